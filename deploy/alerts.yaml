@@ -150,6 +150,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }} is running out of sessions. Close them, or lower session_timeout."
 
+      - alert: RaftTimerFails
+        expr: max by (job) (raft_timer_failing) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: The timer of {{ $labels.job }} does not work, so nothing expires. raftctl status names the error.
+
       - alert: RaftInputRefused
         expr: rate(raft_refused_total[5m]) > 0
         for: 15m # a few refusals are normal while the members change

@@ -14,6 +14,7 @@ tests:
       - { series: 'raft_member_healthy{job="kv", node="1", peer="2"}', values: "1x9 NaN 0 0 1x17" }
       - { series: 'raft_replicas_differ{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_outvoted{job="kv", node="1"}', values: "0x30" }
+      - { series: 'raft_timer_failing{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_last_agreement_timestamp_seconds{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_damage_found_total{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_damaged{job="kv", node="1"}', values: "0x9 1 1 0x18" }
@@ -204,6 +205,18 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: Node 1 is running out of disk space for snapshots. Free some space, or enlarge its disk.
+
+  - name: the timer fails
+    interval: 1m
+    input_series:
+      - { series: 'raft_timer_failing{job="kv", node="1"}', values: "0x19 1" }
+    alert_rule_test:
+      - alertname: RaftTimerFails
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, severity: warning }
+            exp_annotations:
+              summary: The timer of kv does not work, so nothing expires. raftctl status names the error.
 
   - name: clients do not close their sessions
     interval: 1m

@@ -99,6 +99,8 @@ pub mod testing;
 pub use api::actor::RaftActor;
 pub use api::blocking::block_on;
 pub use api::handle::{CommandError, Raft, TypedRaft, Updates};
+#[doc(hidden)]
+pub use api::log_times::LogTimes;
 pub use config::Config;
 #[cfg(feature = "cli")]
 pub use config::args::ConfigArgs;
@@ -232,7 +234,7 @@ pub mod monitoring {
     pub use raft_core::PeerState;
     pub use raft_net::{PeerStats, RoundTrip};
 
-    pub use crate::message::health::{Health, HealthWarning, NotReady};
+    pub use crate::message::health::{ErrorText, Health, HealthWarning, NotReady};
     pub use crate::message::missing_leader::{MissingLeader, MissingVoter};
     pub use crate::message::report::{HistoryEvent, HistoryKind};
     pub use crate::message::report::{MemberDetails, MemberReport};

@@ -57,10 +57,11 @@ pub trait Application: 'static {
         Ok(None)
     }
 
-    /// Handles all timers that are due at `at.log_time_ms`.
+    /// Handles the timers that are due at `at.log_time_ms`. If many can be due at once, handle a few hundred per call.
     ///
     /// # Errors
-    /// After an error, the changes are undone, the node logs a warning, and the timer fires again later.
+    /// After an error, the changes are undone, the node logs a warning, and the timer fires again after a pause,
+    /// which doubles from 2 s to 30 s.
     fn on_deadline(db: &Connection, at: Context) -> Result<(), Error> {
         let _ = (db, at);
         Ok(())
@@ -111,8 +112,8 @@ pub struct Context {
     pub term: Term,
     /// For how long the cluster has had a leader in total, in milliseconds. Timers use this time. It never decreases.
     pub log_time_ms: u64,
-    /// The time of day that SQL sees as `'now'`, in milliseconds since 1970. It comes from the proposers' clocks, so it
-    /// can decrease.
+    /// The time of day that SQL sees as `'now'`, in milliseconds since 1970. It comes from the leader's clock; see
+    /// [`EntryContext::unix_time_ms`](raft_actor::EntryContext::unix_time_ms).
     pub unix_time_ms: u64,
     /// The version of the [`Application`] that the cluster uses.
     pub version: u32,

@@ -1,8 +1,9 @@
-//! The replicated time of day, and the secret for random numbers. Both are in the only row of the table `raft_meta`.
+//! The secret for random numbers, and the time of day before library version 3. Both are in the only row of the table
+//! `raft_meta`.
 //!
-//! A command from [`Db`](crate::Db) has a *stamp*: its proposer's time of day. Timers and commands from elsewhere, such
-//! as HTTP, have no stamp. Their time of day is the time of a recent stamp, plus the log time that has passed since
-//! that stamp.
+//! A command from [`Db`](crate::Db) has a *stamp*: its proposer's time of day. Other commands and timers use the time of
+//! a recent stamp, plus the log time that has passed since. From version 3 on, the log has the time of day, and only the
+//! secret of a stamp is used.
 //!
 //! Invariant: the first stamped command creates the table, so it appears at the same entry on every node.
 

@@ -182,7 +182,7 @@ impl<A: Application> Db<A> {
     /// to call this again.
     pub async fn migrate(&self, migrations: &[Migration]) -> Result<usize, Error> {
         let propose = |list| self.propose::<usize>(Sql::Migrations(list), MIGRATION_TIMEOUT);
-        // An empty list waits for a leader, and corrects the cluster's time of day.
+        // An empty list also waits for a leader, and gives a new cluster its secret for random numbers.
         propose(Vec::new()).await?;
         let (mut history, mut count) = (self.migration_history().await?, 0);
         while let Some(part) = history.next_part(migrations, self.raft.max_command_bytes())? {

@@ -85,8 +85,8 @@ pub struct Sqlite<A = SqlOnly> {
     version: u32,
     /// This node's explanations for the last refusals, in the order of the log.
     details: VecDeque<(LogIndex, String)>,
-    /// Whether an error of `next_deadline` was logged, and no call has succeeded since.
-    has_deadline_error: bool,
+    /// The error of `next_deadline` that was logged, if no call has succeeded since.
+    deadline_error: Option<ApplyError>,
     application: PhantomData<fn() -> A>,
 }
 
@@ -155,7 +155,7 @@ impl<A: Application> Sqlite<A> {
             folder,
             version: 0,
             details: VecDeque::new(),
-            has_deadline_error: false,
+            deadline_error: None,
             application: PhantomData,
         })
     }
@@ -201,6 +201,8 @@ enum Response<A: Application> {
 
 struct Job<A: Application> {
     at: Context,
+    /// The time of day of the entry, from library version 3 on.
+    unix_time_ms: Option<u64>,
     stamp: Option<Stamp>,
     has_math: bool,
     work: Work<A>,
@@ -214,21 +216,29 @@ impl<A: Application> Job<A> {
         };
         writer.set_math(self.has_math).map_err(classify)?;
         writer
-            .run(self.at, self.stamp.as_ref(), access, |db, at| {
-                Ok(Response::Encoded(match &self.work {
-                    Work::Typed(command) => return A::apply(db, at, command).map(Response::Typed),
-                    Work::Sql(Sql::Statements(all)) => {
-                        command::encode(&statement::execute_all(db, all)?)?
-                    }
-                    Work::Sql(Sql::Migrations(all)) => {
-                        command::encode(&migration::apply_all(db, all)?)?
-                    }
-                    Work::Timer => A::on_deadline(db, at).map(|()| Vec::new())?,
-                    Work::VersionSwitch { from } => {
-                        A::version_changed(db, *from, at.version).map(|()| Vec::new())?
-                    }
-                }))
-            })
+            .run(
+                self.at,
+                self.unix_time_ms,
+                self.stamp.as_ref(),
+                access,
+                |db, at| {
+                    Ok(Response::Encoded(match &self.work {
+                        Work::Typed(command) => {
+                            return A::apply(db, at, command).map(Response::Typed);
+                        }
+                        Work::Sql(Sql::Statements(all)) => {
+                            command::encode(&statement::execute_all(db, all)?)?
+                        }
+                        Work::Sql(Sql::Migrations(all)) => {
+                            command::encode(&migration::apply_all(db, all)?)?
+                        }
+                        Work::Timer => A::on_deadline(db, at).map(|()| Vec::new())?,
+                        Work::VersionSwitch { from } => {
+                            A::version_changed(db, *from, at.version).map(|()| Vec::new())?
+                        }
+                    }))
+                },
+            )
             .map_err(classify)
     }
 }
@@ -263,6 +273,7 @@ impl<A: Application> Batch<'_, A> {
         };
         let job = Job {
             at,
+            unix_time_ms: entry.unix_time_ms(),
             stamp,
             has_math: has_math(),
             work,
@@ -426,22 +437,33 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         let outcome = batch.machine.writer.query(A::next_deadline)?;
         let deadline = batch.settle(outcome)?;
         match &deadline {
-            Ok(_) => batch.machine.has_deadline_error = false,
+            Ok(_) => batch.machine.deadline_error = None,
             // Before the first migration, an error is normal.
-            Err(_) if batch.applied.is_empty() || batch.machine.has_deadline_error => {}
+            Err(_) if batch.applied.is_empty() || batch.machine.deadline_error.is_some() => {}
             Err(error) => {
                 tracing::warn!("no timer fires, because `next_deadline` was {error}");
-                batch.machine.has_deadline_error = true;
+                batch.machine.deadline_error = Some(ApplyError::new(error.to_string()));
             }
         }
         Ok(deadline.unwrap_or(None))
     }
 
+    fn deadline_error(&self) -> Option<ApplyError> {
+        self.deadline_error.clone()
+    }
+
     fn on_deadline(batch: &mut Batch<'_, A>, at: EntryContext) -> Result<(), Fatal> {
-        if let Err(error) = batch.run(at, None, Work::Timer)? {
+        Self::try_deadline(batch, at).map(drop)
+    }
+
+    fn try_deadline(
+        batch: &mut Batch<'_, A>,
+        at: EntryContext,
+    ) -> Result<Result<(), ApplyError>, Fatal> {
+        Ok(batch.run(at, None, Work::Timer)?.map(drop).map_err(|error| {
             tracing::warn!(index = %at.index, "the timer fires again later, because `on_deadline` was {error}");
-        }
-        Ok(())
+            ApplyError::new(error.to_string())
+        }))
     }
 
     fn supported_version() -> u32 {

@@ -121,7 +121,7 @@ impl Writer {
             "CREATE TABLE raft_records (key INTEGER PRIMARY KEY, value BLOB NOT NULL)",
         )?;
         let create = |db: &Connection, _| migration::run_script(db, initial_schema);
-        match self.run(Context::default(), None, Access::Migration, create)? {
+        match self.run(Context::default(), None, None, Access::Migration, create)? {
             Outcome::Applied(()) => Ok(self.db.execute_batch("COMMIT")?),
             Outcome::Refused { refusal, .. } => {
                 Err(format!("the initial schema was {refusal}").into())
@@ -195,21 +195,24 @@ impl Writer {
         self.begin(self.syncs)
     }
 
-    /// Runs a command, and undoes it if it is refused. `code` receives `at` with the time of day.
+    /// Runs a command, and undoes it if it is refused. `code` receives `at` with the time of day. An entry
+    /// without `unix_time_ms` gets its time from the [stamps](crate::clock).
     pub(crate) fn run<T>(
         &mut self,
         mut at: Context,
+        unix_time_ms: Option<u64>,
         stamp: Option<&Stamp>,
         access: Access,
         code: impl FnOnce(&Connection, Context) -> Result<T, Error>,
     ) -> Result<Outcome<T>, Fatal> {
         let (db, old_clock) = (&self.db, self.clock);
+        let stamp = stamp.filter(|_| unix_time_ms.is_none() || old_clock.secret.is_none());
         let clock = stamp.map_or(old_clock, |stamp| {
             old_clock.corrected(stamp, at.log_time_ms)
         });
-        at.unix_time_ms = stamp.map_or(clock.unix_time_ms(at.log_time_ms), |stamp| {
-            stamp.unix_time_ms
-        });
+        at.unix_time_ms = unix_time_ms
+            .or(stamp.map(|stamp| stamp.unix_time_ms))
+            .unwrap_or_else(|| clock.unix_time_ms(at.log_time_ms));
         own!(db, "SAVEPOINT raft_command")?.raw_execute()?;
         if clock != old_clock {
             clock.store(db)?;

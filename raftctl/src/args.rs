@@ -68,8 +68,8 @@ pub(crate) enum Command {
     /// Use this when all nodes are lost, or to make a copy of a cluster. Run it for one node only, on any machine. The
     /// other nodes then join that node with empty folders.
     ///
-    /// With --before, the new cluster has only the entries before a command. That needs an earlier backup or snapshot,
-    /// and the log from there to the command. Find the index with `raftctl log entries DIR --last 15m`.
+    /// With --before, the new cluster has only the entries before a command or a time. That needs an earlier backup or
+    /// snapshot, and the log from there on. Find the command with `raftctl log entries DIR --last 15m`.
     Restore(RestoreArgs),
     /// Write the state machine's own bytes from a backup, a snapshot or a data folder to a file.
     ///
@@ -264,9 +264,9 @@ pub(crate) struct RestoreArgs {
     pub(crate) file: PathBuf,
     /// The new data folder. It must be empty or not exist, and can be a mount point.
     pub(crate) dir: PathBuf,
-    /// Leave out this entry and all later ones.
-    #[arg(long, value_name = "INDEX")]
-    pub(crate) before: Option<u64>,
+    /// Leave out this entry and all later ones. A time needs a zone, as in "2026-12-28 14:05 +01:00".
+    #[arg(long, value_name = "INDEX_OR_TIME", value_parser = crate::times::parse_before)]
+    pub(crate) before: Option<crate::times::Before>,
     /// Data folders or backups of the same cluster, with the entries that SOURCE lacks. They are not changed.
     #[arg(long, value_name = "FOLDER_OR_BACKUP", num_args = 1.., requires = "before")]
     pub(crate) log: Vec<PathBuf>,

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use raft_actor::{ClusterFormation, LogEntryData, ProposalId, SessionId, VersionSwitch};
+use raft_actor::{ClusterFormation, LogEntryData, LogTimes, ProposalId, SessionId, VersionSwitch};
 use raft_core::membership::Configuration;
 use raft_core::{Entry, EntryKind, LogIndex};
-use raft_storage::offline::{self, EntryRange};
+use raft_storage::offline::{self, EntryRange, LogSource};
 use serde_json::{Value, json};
 
 use crate::args::EntriesArgs;
 use crate::command::{Command, sql};
 use crate::out::{Exit, Out};
-use crate::{log, text};
+use crate::{log, text, times};
 
 /// The number of bytes of an entry's data that are shown without `--data`.
 const PREVIEW_BYTES: usize = 60;
@@ -48,18 +48,28 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
     );
     // Ignore errors in this first pass. The second pass prints the readable entries, and then reports the error.
     let _ = offline::entries(&args.dir, rest, |entry| {
-        end_ms = log_time_ms(&entry).unwrap_or(end_ms);
+        end_ms = LogTimes::timestamp_ms(&entry).unwrap_or(end_ms);
         true
     });
+    let source = LogSource::open(&args.dir, None);
+    let times = source.map(|it| times::read(&it)).unwrap_or_default();
     let mut failed = None;
     let mut first = true;
     offline::entries(&args.dir, range, |entry| {
-        let age_ms = log_time_ms(&entry).map(|time| end_ms.saturating_sub(time));
+        let age_ms = LogTimes::timestamp_ms(&entry).map(|time| end_ms.saturating_sub(time));
         let is_older = |limit| age_ms.is_none_or(|age| Duration::from_millis(age) > limit);
         if first && args.last.is_some_and(is_older) {
             return true;
         }
-        let shown = show(&entry, age_ms, args.data, std::mem::take(&mut first), out);
+        let time_ms = times.unix_time_ms(&entry);
+        let shown = show(
+            &entry,
+            age_ms,
+            time_ms,
+            args.data,
+            std::mem::take(&mut first),
+            out,
+        );
         failed = shown.err();
         left -= 1;
         failed.is_none() && left > 0
@@ -76,16 +86,10 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
     Ok(Exit::Good)
 }
 
-/// Returns the log time of an entry, or `None` for the entries of Raft itself, which have no time.
-fn log_time_ms(entry: &Entry) -> Option<u64> {
-    let data = (entry.kind == EntryKind::Command).then_some(&entry.data)?;
-    let switch = VersionSwitch::decode(data).map(|(time, _)| time);
-    switch.or_else(|| Some(LogEntryData::decode(data)?.0))
-}
-
 fn show(
     entry: &Entry,
     age_ms: Option<u64>,
+    unix_time_ms: Option<u64>,
     whole: bool,
     first: bool,
     out: &mut Out,
@@ -120,6 +124,10 @@ fn show(
             if let Some(age_ms) = age_ms {
                 value["age_ms"] = age_ms.into();
             }
+            if let Some(ms) = unix_time_ms {
+                value["unix_time_ms"] = ms.into();
+                value["time"] = times::format(ms).into();
+            }
             if whole {
                 value["data_hex"] = text::hex(&data).into();
             }
@@ -129,8 +137,8 @@ fn show(
     if first {
         let (index, term, kind, bytes) = ("index", "term", "kind", "bytes");
         out.line(format!(
-            "{index:>10} {term:>8} {:>9} {kind:<13} {bytes:>9}  data",
-            "age"
+            "{index:>10} {term:>8} {:>9} {:<24} {kind:<13} {bytes:>9}  data",
+            "age", "time"
         ))?;
     }
     let data = describe(entry, whole)?;
@@ -138,12 +146,13 @@ fn show(
         Some(s) => format!("{}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60),
         None => "-".to_owned(),
     };
+    let time = unix_time_ms.map_or_else(|| "-".to_owned(), times::format);
     let kind = match entry.kind {
         EntryKind::Birth => "first entry",
         _ => kind,
     };
     out.line(format!(
-        "{:>10} {:>8} {age:>9} {kind:<13} {size:>9}  {data}",
+        "{:>10} {:>8} {age:>9} {time:<24} {kind:<13} {size:>9}  {data}",
         id.index.0, id.term.0
     ))
 }
@@ -200,6 +209,11 @@ fn in_words(entry: &Entry) -> Option<(String, Value)> {
                     switch.machine, switch.library
                 );
                 let value = json!({ "log_time_ms": time_ms, "says": words });
+                return Some((words, value));
+            }
+            if let Some(clock_ms) = LogTimes::clock_ms(&entry.data) {
+                let words = format!("the leader's clock shows {}", times::format(clock_ms));
+                let value = json!({ "log_time_ms": LogTimes::timestamp_ms(entry), "says": words });
                 return Some((words, value));
             }
             let (time_ms, words) = match LogEntryData::decode(&entry.data)? {

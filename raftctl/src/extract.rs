@@ -157,14 +157,14 @@ fn snapshot_advice(source: &Path) -> String {
 }
 
 /// Reads the content of a snapshot. The storage checks each chunk.
-struct ChunkReader<'s> {
+pub(crate) struct ChunkReader<'s> {
     snapshot: &'s dyn SnapshotSource,
     unread: std::ops::Range<u64>,
     chunk: Bytes,
 }
 
 impl<'s> ChunkReader<'s> {
-    fn new(snapshot: &'s dyn SnapshotSource) -> Self {
+    pub(crate) fn new(snapshot: &'s dyn SnapshotSource) -> Self {
         Self {
             snapshot,
             unread: 0..snapshot.info().chunks(),

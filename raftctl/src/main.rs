@@ -31,6 +31,7 @@ mod repair;
 mod restore;
 mod snapshot;
 mod text;
+mod times;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _};

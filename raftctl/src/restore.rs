@@ -7,13 +7,18 @@ use crate::args::RestoreArgs;
 use crate::backup::print_summary;
 use crate::entries;
 use crate::out::{Exit, Out};
+use crate::times::{self, Before};
 
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit> {
-    let (details, restored) = match args.before.map(LogIndex) {
+    let (details, restored) = match args.before {
         None => (String::new(), offline::restore(&args.file, &args.dir)?),
         Some(before) => {
+            let (before, found) = match before {
+                Before::Index(index) => (index, String::new()),
+                Before::Time(unix_time_ms) => find_time(args, unix_time_ms)?,
+            };
             let report = offline::restore_before(&args.file, &args.dir, before, &args.log)?;
-            (describe(&report, before)?, report.copy)
+            (found + &describe(&report, before)?, report.copy)
         }
     };
     let (node, cluster) = (restored.node.unwrap_or_default(), restored.cluster);
@@ -28,6 +33,22 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
 4. Make a new backup. Restoring another backup of the old cluster would repeat this cluster's terms and fencing tokens."
     );
     print_summary(&args.dir, &restored, &steps, out)
+}
+
+/// Returns the first entry at or after a time, and a line that names the first command from there on.
+fn find_time(args: &RestoreArgs, unix_time_ms: u64) -> anyhow::Result<(LogIndex, String)> {
+    let sources = Vec::from_iter([&args.file].into_iter().chain(&args.log).map(AsRef::as_ref));
+    let (index, crossing) = times::find(&sources, &args.dir, unix_time_ms)?;
+    let line = match crossing.command {
+        Some((entry, ms)) => format!(
+            "- the first command that is left out is entry {}, from {}: {}\n",
+            entry.id.index,
+            times::format(ms),
+            entries::describe(&entry, false)?
+        ),
+        None => format!("- no command follows {}\n", times::format(unix_time_ms)),
+    };
+    Ok((index, line))
 }
 
 /// Returns lines that say what was taken and what was left out.

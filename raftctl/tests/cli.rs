@@ -407,11 +407,14 @@ fn entries_are_listed_from_and_through() {
             .map(|l| l.split_whitespace().collect::<Vec<_>>())
             .collect();
         assert_eq!(code, 0);
-        assert_eq!(lines[0], ["index", "term", "age", "kind", "bytes", "data"]);
+        assert_eq!(
+            lines[0],
+            ["index", "term", "age", "time", "kind", "bytes", "data"]
+        );
         assert_eq!(
             lines[1],
             [
-                "118", "3", "-", "command", "19", "entry", "118", "of", "term", "3"
+                "118", "3", "-", "-", "command", "19", "entry", "118", "of", "term", "3"
             ]
         );
         assert_eq!(lines.len(), 3);

@@ -91,6 +91,8 @@ async fn a_restore_to_just_before_a_delete_gives_exactly_the_earlier_rows() {
         insert(&old[0], 1000).await;
     }
     let expected = rows(&old[0]).await;
+    // The mistake needs a millisecond of its own.
+    tokio::time::sleep(Duration::from_millis(5)).await;
     assert_eq!(expected.len(), 12_500);
     old[0]
         .execute("DELETE FROM orders\n  WHERE id > ?1", [7])
@@ -125,6 +127,24 @@ async fn a_restore_to_just_before_a_delete_gives_exactly_the_earlier_rows() {
     let output = raftctl(dir, &restore.join(" "), 0);
     println!("{line}\n{alone}{gap}{output}");
     assert!(output.contains("the first is: DELETE FROM orders WHERE id > ?1 [7]\n"));
+
+    let time = line.split_whitespace().nth(3).unwrap();
+    let by_time = |time: &str, code| {
+        raftctl(
+            dir,
+            &format!("restore monday.backup time/1 --before {time} --log data/3"),
+            code,
+        )
+    };
+    assert!(by_time("2020-01-01T00:00Z", 1).contains("no source has an entry from before"));
+    assert!(by_time("2999-01-01T00:00+01:00", 1).contains("the last entry is from"));
+    assert!(by_time("2999-01-01T00:00", 2).contains("with a zone"));
+    let named = format!("left out is entry {index}, from {time}: DELETE FROM orders");
+    let output = by_time(time, 0);
+    assert!(output.contains(&named), "{output}");
+    let restored = Db::start(config(dir, "time", 1, 1)).await.unwrap();
+    assert!(rows(&restored).await == expected);
+    restored.raft().shutdown().await.unwrap();
 
     let mut new = Vec::new();
     for n in 1..=3 {

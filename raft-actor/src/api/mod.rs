@@ -7,6 +7,7 @@ mod compare;
 pub(crate) mod dry_run;
 pub(crate) mod handle;
 pub(crate) mod labels;
+pub(crate) mod log_times;
 pub(crate) mod logged;
 pub(crate) mod membership;
 pub(crate) mod metrics;

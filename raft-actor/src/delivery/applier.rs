@@ -32,6 +32,7 @@ use super::answers::AnswerBatch;
 use super::reads::WaitingReads;
 use super::replica::Replica;
 use super::subscription::SubscriptionLog;
+use super::timer_watch::TimerWatch;
 use crate::delivery::compare::digests::Digests;
 use crate::delivery::compare::set_aside::{self, SavedState};
 use crate::ledger::{ApplyProgress, EntryOutcome};
@@ -125,6 +126,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     answer_sender: AnswerSender,
     waiting_reads: WaitingReads,
     pub(crate) digests: Digests,
+    timer_watch: TimerWatch,
     pub(super) is_leader: bool,
     pub(super) digest_announced_at: Instant,
     /// The last applied entry, and when the applier first noticed that entry or last repeated its digest.
@@ -175,6 +177,7 @@ impl<P: ApplierPorts> Applier<P> {
             answer_sender: AnswerSender::default(),
             waiting_reads: WaitingReads::default(),
             digests: Digests::new(id, metrics),
+            timer_watch: TimerWatch::new(metrics),
             is_leader: false,
             metrics: DeliveryMetrics::new(metrics),
             published_progress,
@@ -393,6 +396,13 @@ impl<P: ApplierPorts> Applier<P> {
         let now = self.ports.now();
         self.look_up_watched(now);
         self.exchange_digests(now);
+        let problem = self.replica.borrow_mut().timer_problem();
+        self.timer_watch.update(problem, now);
+    }
+
+    pub(super) fn warnings(&self) -> Vec<crate::HealthWarning> {
+        let warnings = [self.digests.warning(), self.timer_watch.warning];
+        warnings.into_iter().flatten().collect()
     }
 
     /// Sends peers the outcomes of their forwarded proposals, and returns unfinished proposals to the node.

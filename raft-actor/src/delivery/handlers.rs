@@ -146,7 +146,7 @@ impl Handler<GetHealthWarnings> for Delivery {
     type Result = MessageResult<GetHealthWarnings>;
 
     fn handle(&mut self, _: GetHealthWarnings, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.applier.digests.warning().into_iter().collect())
+        MessageResult(self.applier.warnings())
     }
 }
 
@@ -164,7 +164,7 @@ impl Handler<GetSubscribers> for Delivery {
                 lag,
             })
         });
-        let warnings = self.applier.digests.warning().into_iter().collect();
+        let warnings = self.applier.warnings();
         MessageResult((warnings, subscribers.collect()))
     }
 }

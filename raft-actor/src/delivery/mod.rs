@@ -15,6 +15,7 @@ pub(crate) mod recent;
 mod records;
 mod replica;
 pub(crate) mod subscription;
+mod timer_watch;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -45,6 +46,7 @@ pub(crate) use applier::{Applier, ApplierPorts};
 use cursors::Cursors;
 pub(crate) use replica::startup::recover_replica;
 pub(crate) use replica::{RecoverError, Replica};
+pub(crate) use timer_watch::TimerProblem;
 
 /// The maximum total size of the applied entries that are kept in memory for subscribers, in bytes.
 const MAX_RECENT_BYTES: usize = 8 << 20;

@@ -14,6 +14,7 @@ use crate::{CommandOutcome, Delivered, EntryContext, Update, UpdateBatch, Versio
 #[derive(Clone, Copy)]
 pub(super) struct UpdateRecord {
     pub(super) at: EntryContext,
+    unix_time_ms: Option<u64>,
     replay: bool,
     kind: UpdateKind,
 }
@@ -64,7 +65,13 @@ pub(super) fn record_updates(
             term,
             log_time_ms,
         };
-        records.push(UpdateRecord { at, replay, kind });
+        let unix_time_ms = ledger.unix_time_at(index, log_time_ms);
+        records.push(UpdateRecord {
+            at,
+            unix_time_ms,
+            replay,
+            kind,
+        });
     };
     if let Some((timestamp_ms, to)) = VersionSwitch::decode(&entry.data) {
         push(timestamp_ms, UpdateKind::VersionSwitch(to));
@@ -90,15 +97,30 @@ pub(super) fn to_update_batch(
 ) -> UpdateBatch {
     let mut next_command = 0;
     UpdateBatch(Box::new((0..records.len()).map(move |position| {
-        let UpdateRecord { at, replay, kind } = records[position];
+        let UpdateRecord {
+            at,
+            unix_time_ms,
+            replay,
+            kind,
+        } = records[position];
         match kind {
-            UpdateKind::Timer => Update::Timer { at, replay },
-            UpdateKind::VersionSwitch(to) => Update::VersionSwitch { at, replay, to },
+            UpdateKind::Timer => Update::Timer {
+                at,
+                unix_time_ms,
+                replay,
+            },
+            UpdateKind::VersionSwitch(to) => Update::VersionSwitch {
+                at,
+                unix_time_ms,
+                replay,
+                to,
+            },
             UpdateKind::Command(outcome) => {
                 let command = commands[next_command].command.clone();
                 next_command += 1;
                 Update::Command {
                     at,
+                    unix_time_ms,
                     replay,
                     outcome,
                     command,

@@ -12,13 +12,16 @@ use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
 use raft_storage::{OpenedStore, Snapshots};
 
+use crate::delivery::TimerProblem;
 use crate::ledger::ApplyProgress;
+use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
 use crate::machine::call_catching_panic;
 use crate::machine::disk::damage::Damage;
 use crate::machine::disk::hook::MachineCall;
 use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
+use crate::machine::time_of_day::with_unix_time;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
 use crate::{ApplyError, NodeFailure};
 
@@ -46,6 +49,8 @@ pub(crate) struct Replica {
     pub(crate) last_at_start: LogId,
     /// The state machine's next deadline, as of the last call to the state machine.
     deadline_ms: Option<u64>,
+    /// The refusal of the timer's last call.
+    timer_error: Option<ApplyError>,
     /// The log time on this node's clock when the latest read was confirmed.
     pub(super) clock_ms: u64,
     /// The damage that a call to the database has reported, until the applier tells the node.
@@ -82,6 +87,7 @@ impl Replica {
             is_halted: false,
             last_at_start: LogId::ZERO,
             deadline_ms: None,
+            timer_error: None,
             clock_ms: 0,
             found_damage: None,
         }
@@ -245,6 +251,17 @@ impl Replica {
         self.deadline_ms.map(|ms| self.ledger.timer_due_ms(ms))
     }
 
+    /// Returns why the state machine's deadlines are not being handled.
+    pub(crate) fn timer_problem(&mut self) -> Option<TimerProblem> {
+        let Some(deadline_ms) = self.deadline_ms else {
+            let error = self.machine.as_mut()?.disk_hook()?.deadline_error();
+            return error.map(TimerProblem::NoDeadline);
+        };
+        let refusal = self.timer_error.clone();
+        let problem = refusal.map_or(TimerProblem::StaysDue, TimerProblem::Refused);
+        self.ledger.is_timer_overdue(deadline_ms).then_some(problem)
+    }
+
     pub(crate) fn read_state(&self) -> ReadState<'_> {
         let limit = self.deadline_ms.map_or(u64::MAX, |ms| ms.saturating_sub(1));
         ReadState {
@@ -329,7 +346,11 @@ impl Replica {
         let bug =
             |error: OutOfOrder| NodeFailure::Violation(Violation::Invariant(error.to_string()));
         let index = entry.id.index;
+        let previous_time_ms = self.ledger.unix_time_ms();
         let step = self.ledger.begin_entry(entry).map_err(bug)?;
+        if !matches!(step, ApplyStep::Run { .. }) && entry.id > self.last_at_start {
+            self.warn_if_time_stepped_back(entry, previous_time_ms);
+        }
         let at = EntryContext {
             index,
             term: entry.id.term,
@@ -339,9 +360,10 @@ impl Replica {
             && step.is_request()
             && self.ledger.is_timer_due(deadline_ms)
         {
-            drop(self.call(batch, index, MachineCall::Deadline(at))?);
+            self.timer_error = self.call(batch, index, MachineCall::Deadline(at))?.err();
+            let is_refused = self.timer_error.is_some();
             self.ledger
-                .record_timer(index, deadline_ms, self.deadline_ms);
+                .record_timer(index, deadline_ms, self.deadline_ms, is_refused);
         }
         match step {
             ApplyStep::InternalEntry => Ok(None),
@@ -380,6 +402,22 @@ impl Replica {
         }
     }
 
+    #[cold]
+    fn warn_if_time_stepped_back(&self, entry: &Entry, previous_ms: Option<u64>) {
+        if let Some(reading) = ClockReading::parse(&entry.data)
+            && let Some(previous_ms) = previous_ms
+            && let log_time_ms = self.ledger.log_time_ms().max(reading.log_time_ms)
+            && let Some(now_ms) = self.ledger.unix_time_at(entry.id.index, log_time_ms)
+            && now_ms < previous_ms
+        {
+            tracing::warn!(
+                index = %entry.id.index,
+                "the time of day steps back by {} s, because the clock of this leader or of an earlier one is wrong",
+                (previous_ms - now_ms) / 1000
+            );
+        }
+    }
+
     /// Lets the entry at `index` change the state, and updates the deadline. Returns the response or the refusal.
     #[inline]
     fn call(
@@ -390,7 +428,10 @@ impl Replica {
     ) -> Result<Result<Bytes, ApplyError>, NodeFailure> {
         let (library, deadline_ms) = (self.ledger.versions().library, &mut self.deadline_ms);
         let run = || batch.call(self.machine.as_deref_mut(), call, deadline_ms);
-        match call_catching_panic(|| codec::with_library_version(library, run)) {
+        let run = || with_unix_time(self.ledger.unix_time_ms(), run);
+        let result = call_catching_panic(|| codec::with_library_version(library, run));
+        self.ledger.track_deadline(self.deadline_ms);
+        match result {
             Err(message) => Err(NodeFailure::StateMachinePanicked { index, message }),
             Ok(Err(error)) if error.is_fatal => {
                 self.found_damage = error.damage;

@@ -37,6 +37,7 @@ pub(crate) mod report;
 pub(crate) mod serving;
 pub(crate) mod snapshots;
 pub(crate) mod space;
+pub(crate) mod time_of_day;
 pub(crate) mod timer;
 pub(crate) mod upgrade;
 
@@ -99,6 +100,7 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) comparer: crate::group::compare::Comparer,
     pub(crate) version_upgrade: UpgradeState,
     pub(crate) timer: TimerState,
+    pub(crate) system_clock: time_of_day::ClockState,
     pub(crate) leader_handover: HandoverState,
     pub(crate) slow_disk: crate::group::serving::slow_disk::SlowDisk,
     pub(crate) disk_loss_check: DiskLossCheck,

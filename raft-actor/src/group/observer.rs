@@ -308,6 +308,7 @@ impl<P: Ports> Group<P> {
             self.healing.warning,
             self.search.warning(),
             self.upgrade_warning(),
+            self.system_clock.warning,
             self.snapshots.warning(self.view.now.instant),
             space.and_then(|(_, warning)| warning),
         ];

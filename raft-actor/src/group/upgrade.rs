@@ -13,7 +13,7 @@
 //! - The library's first release would misread the entries after a switch. So a switch is never sent to nodes that run
 //!   that release, even before it is applied here. Without the switch entry, their logs accept no later entries.
 
-use raft_core::{Entry, EntryKind, Input, Message, NodeId, OpenMessage, Term};
+use raft_core::{Entry, EntryKind, Message, NodeId, OpenMessage, Term};
 use raft_net::Abilities;
 
 use crate::HealthWarning;
@@ -118,12 +118,11 @@ impl<P: Ports> Group<P> {
         let Some(to) = self.version_upgrade.next_due(&self.view, &progress) else {
             return;
         };
-        let switch = to.to_switch(self.log_time_ms());
         if let Some(Proposed::Appended {
             first_index: first,
             term,
             ..
-        }) = self.step(Input::Propose(vec![switch]))
+        }) = self.append_switch(to)
         {
             self.version_upgrade.last_switch = Some((term, to));
             self.record_version_switch(to);
@@ -248,7 +247,7 @@ impl Versions {
 mod tests {
     use bytes::Bytes;
     use raft_core::membership::{Change, MemberChange};
-    use raft_core::{AppendEntries, LogId, LogIndex};
+    use raft_core::{AppendEntries, Input, LogId, LogIndex};
 
     use super::*;
     use crate::group::view::log_clock::LogClock;

@@ -22,7 +22,11 @@
 //! refused commands, then fired timers: from, count, (first - lowest possible first, last - first)*, all in LEB128
 //! time floors: count u64, (index u64, log time u64)*
 //! overdue timer: 0 none | 1, deadline u64, log time of the next call u64
+//! from version 3 on: backoff u64, clock offsets: count u64, (index u64, offset i64, floor u64)*
 //! ```
+//!
+//! From version 3 on, the session's `lowest_pending` is 2. A release with version 2 then does not recognise the records,
+//! and waits for an upgrade instead of rejecting the additional bytes.
 //!
 //! The records count towards that release's limits of sessions and responses, so it refuses a ledger that is full.
 //!
@@ -40,6 +44,8 @@ use super::answers::{self, MAX_STORED_RESPONSE_BYTES};
 use super::envelope::MAX_TIME_MS;
 use super::index_set::IndexSet;
 use super::sessions::{GUARANTEED_OUTCOMES, MAX_OUTCOMES, MAX_SESSIONS, Session, Sessions};
+use super::time_of_day::{ClockOffset, TIME_OF_DAY_VERSION};
+use super::timer::MAX_BACKOFF_MS;
 use super::versions::{RECORDS_VERSION, Versions};
 use super::window::{OutcomeWindow, RecordedOutcome, WINDOW};
 use super::{Ledger, MachineResponse, SessionId};
@@ -106,7 +112,7 @@ impl Ledger {
         to.put_u64(sessions.iter().len() as u64 + u64::from(has_records));
         if has_records {
             let records = self.encode_records();
-            to.extend(records_session());
+            to.extend(records_session(self.versions));
             to.put_u64(records.len() as u64);
             to.extend(records);
         }
@@ -131,6 +137,15 @@ impl Ledger {
             to.put_u64(deadline_ms);
             to.put_u64(retry_ms);
         }
+        if self.versions.library >= TIME_OF_DAY_VERSION {
+            to.put_u64(self.timer_backoff_ms);
+            to.put_u64(self.clock_offsets.len() as u64);
+            for offset in &self.clock_offsets {
+                to.put_u64(offset.first.0);
+                to.put_i64(offset.offset_ms);
+                to.put_u64(offset.floor_ms);
+            }
+        }
         to
     }
 
@@ -152,6 +167,25 @@ impl Ledger {
             1 => Some((from.read_u64("a timer")?, from.read_u64("a timer")?)),
             _ => return Err(CorruptLedger::Impossible("an invalid timer")),
         };
+        if self.versions.library < TIME_OF_DAY_VERSION {
+            return from.finish();
+        }
+        self.timer_backoff_ms = from.read_u64("a timer")?;
+        if self.timer_backoff_ms > MAX_BACKOFF_MS {
+            return Err(CorruptLedger::Impossible("an invalid timer"));
+        }
+        for _ in 0..from.read_u64("a clock offset")? {
+            let first = LogIndex(from.read_u64("a clock offset")?);
+            let is_increasing = self.clock_offsets.back().is_none_or(|it| it.first < first);
+            if !is_increasing || first > self.last_applied.index {
+                return Err(CorruptLedger::Impossible("a clock offset out of order"));
+            }
+            self.clock_offsets.push_back(ClockOffset {
+                first,
+                offset_ms: from.read_u64("a clock offset")?.cast_signed(),
+                floor_ms: from.read_u64("a clock offset")?,
+            });
+        }
         from.finish()
     }
 
@@ -210,7 +244,7 @@ impl Ledger {
         let mut before = 0;
         let mut session_count = from.read_u64("the number of sessions")?;
         let mut records = None;
-        if let Some(rest) = from.0.strip_prefix(&records_session()[..])
+        if let Some(rest) = from.0.strip_prefix(&records_session(versions)[..])
             && versions.library >= RECORDS_VERSION
             && session_count > 0
         {
@@ -295,8 +329,11 @@ fn store_responses(
 }
 
 /// Returns the encoded session that holds the records, up to the length of its response. It never expires.
-fn records_session() -> Vec<u8> {
-    let mut to = [1, u64::MAX, 0, 1, 1].map(u64::to_be_bytes).concat();
+fn records_session(versions: Versions) -> Vec<u8> {
+    let lowest_pending = 1 + u64::from(versions.library >= TIME_OF_DAY_VERSION);
+    let mut to = [1, u64::MAX, 0, lowest_pending, 1]
+        .map(u64::to_be_bytes)
+        .concat();
     to.push(OUTCOME_RESPONSE);
     encode_log_id(&mut to, LogId::new(Term(1), LogIndex(1)));
     to

@@ -10,7 +10,7 @@
 //! | 4   | Close     | session u64                                            |
 //! | 5   | Cancel    | session u64, sequence u64, lowest_pending u64          |
 //!
-//! Tag 6 is a [version switch](super::versions), which is not a request.
+//! Tag 6 is a [version switch](super::versions), and tag 7 a [clock entry](super::time_of_day). They are not requests.
 //!
 //! Invariants:
 //! - A command has no length field: it ends where the entry ends. Other requests end after their last field. An

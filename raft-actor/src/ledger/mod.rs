@@ -1,8 +1,9 @@
 //! The ledger: replicated records that give each proposal exactly one outcome, however often it is sent.
 //!
 //! The ledger receives every committed entry in log order, and decides whether the entry's command is applied. It
-//! records the sessions and the outcomes of their proposals, the log time, the digest, the versions that are in use,
-//! and the entries at which a command was suppressed or refused, or the timer fired. It does no I/O and has no clock.
+//! records the sessions and the outcomes of their proposals, the log time, the time of day, the digest, the versions that
+//! are in use, and the entries at which a command was suppressed or refused, or the timer fired. It does no I/O and has
+//! no clock.
 //!
 //! Invariants:
 //! - The ledger depends only on the log: nodes that have applied the same entries have the same ledger, even if they
@@ -25,6 +26,7 @@ pub mod fuzz;
 mod id;
 mod index_set;
 mod sessions;
+pub(crate) mod time_of_day;
 mod timer;
 mod versions;
 mod window;
@@ -45,6 +47,7 @@ use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 use digest::{HashedEntry, OutcomeTag};
 use index_set::IndexSet;
 use sessions::Sessions;
+use time_of_day::{ClockOffset, ClockReading};
 use window::RecordedOutcome;
 
 /// How far a node has applied the log.
@@ -208,6 +211,10 @@ pub(crate) struct Ledger {
     time_floors: VecDeque<(LogIndex, u64)>,
     /// A deadline that was still due after its timer had fired, and the log time at which it fires again.
     overdue_timer: Option<(u64, u64)>,
+    /// The pause after the timer's last call if that call was refused, and otherwise 0.
+    timer_backoff_ms: u64,
+    /// The offsets of the time of day, in log order.
+    clock_offsets: VecDeque<ClockOffset>,
     sessions: Sessions,
     running: Option<RunningCommand>,
 }
@@ -225,6 +232,8 @@ impl Ledger {
             timer_indexes: IndexSet::new(),
             time_floors: VecDeque::new(),
             overdue_timer: None,
+            timer_backoff_ms: 0,
+            clock_offsets: VecDeque::new(),
             sessions: Sessions::default(),
             running: None,
         }
@@ -309,12 +318,21 @@ impl Ledger {
                 self.refused_indexes.forget_before(entry.id.index);
                 self.time_floors.clear();
             }
+            if let Some(reading) = ClockReading::parse(&entry.data) {
+                self.set_clock(reading);
+            }
             self.advance_time(time_ms);
             self.finish_entry(&head, OutcomeTag::VersionSwitched, &[]);
             return Ok(ApplyStep::VersionSwitched { previous });
         }
         let settlement = match Request::decode_borrowed(&entry.data) {
-            Err(MalformedEnvelope) => EntryOutcome::Malformed,
+            Err(MalformedEnvelope) => {
+                // A clock entry is no request. It has the same outcome as on the releases that do not know it.
+                if let Some(reading) = ClockReading::parse(&entry.data) {
+                    self.set_clock(reading);
+                }
+                EntryOutcome::Malformed
+            }
             Ok((time_ms, request)) => {
                 self.advance_time(time_ms);
                 match self.process_request(request, entry.id) {
@@ -454,5 +472,7 @@ impl Ledger {
         // The last floor up to `first` can still apply to later entries.
         let count = self.time_floors.partition_point(|(from, _)| *from <= first);
         self.time_floors.drain(..count.saturating_sub(1));
+        let count = self.clock_offsets.partition_point(|it| it.first <= first);
+        self.clock_offsets.drain(..count.saturating_sub(1));
     }
 }

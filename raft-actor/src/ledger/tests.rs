@@ -11,6 +11,7 @@ mod encoding;
 mod hostile;
 mod model;
 mod rules;
+mod time_of_day;
 mod versions;
 
 /// A log whose entries are applied to the ledger as soon as they are appended.

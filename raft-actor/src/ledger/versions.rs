@@ -2,7 +2,8 @@
 //!
 //! A version switch is a log entry that only the leader writes. It is a command entry, but its data is not a
 //! [`Request`](super::Request). The data consists of a dedicated tag, the log time, and the library and state machine
-//! versions (4 bytes each, big-endian). Later versions may append fields.
+//! versions (4 bytes each, big-endian). The [time of day](super::time_of_day) can follow, and later versions may append
+//! more fields.
 //!
 //! Invariants:
 //! - A version never decreases: a switch to a version lower than the current one is ignored.
@@ -14,7 +15,7 @@ use raft_core::{Entry, EntryKind};
 
 /// The newest version of the library's own rules that this release supports. Version 1 distinguishes `Some(None)` from
 /// `None` in commands, responses and snapshots. Version 2 limits how deeply these values can be nested. Version 3
-/// gives the commands of raft-actor-sqlite math functions.
+/// adds the time of day, the backoff of a failing timer, and math functions for the commands of raft-actor-sqlite.
 pub(crate) const LIBRARY_VERSION: u32 = 3;
 /// The library version from which timers fire, and snapshots record which commands were refused.
 pub(crate) const RECORDS_VERSION: u32 = 2;
@@ -22,7 +23,7 @@ pub(crate) const RECORDS_VERSION: u32 = 2;
 /// The first data byte of a version switch, which is the log entry that upgrades the cluster to new versions.
 const VERSION_SWITCH_TAG: u8 = raft_storage::VERSION_SWITCH;
 /// The length of a version switch entry's data in bytes: the tag, the log time and the two versions.
-const VERSION_SWITCH_LEN: usize = 1 + 8 + 4 + 4;
+pub(super) const VERSION_SWITCH_LEN: usize = 1 + 8 + 4 + 4;
 
 /// A library version and a state machine version, which the cluster uses or an application supports. Version 0 is the
 /// first release.

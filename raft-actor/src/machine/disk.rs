@@ -162,6 +162,22 @@ pub trait DiskStateMachine: Sized + Send + 'static {
         Ok(Err(ApplyError::unknown_command()))
     }
 
+    /// Like [`on_deadline`](Self::on_deadline), but can refuse the call. The timer then backs off, so all nodes must
+    /// refuse the same calls. The text of the error can differ.
+    #[doc(hidden)]
+    fn try_deadline(
+        tx: &mut Self::Transaction<'_>,
+        at: EntryContext,
+    ) -> Result<Result<(), ApplyError>, Fatal> {
+        Self::on_deadline(tx, at).map(Ok)
+    }
+
+    /// Returns the error because of which [`next_deadline`](Self::next_deadline) finds no deadline.
+    #[doc(hidden)]
+    fn deadline_error(&self) -> Option<ApplyError> {
+        None
+    }
+
     /// Receives the version that the cluster uses, before each transaction.
     #[doc(hidden)]
     fn set_version(&mut self, version: u32) {

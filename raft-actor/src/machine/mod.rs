@@ -29,6 +29,7 @@ pub(crate) mod query;
 mod simple;
 pub(crate) mod snapshot_file;
 pub(crate) mod stack;
+pub(crate) mod time_of_day;
 mod undecodable;
 
 pub use check::SnapshotCheck;
@@ -50,7 +51,7 @@ pub(crate) use stack::call_catching_panic;
 /// the snapshot fail. So let `apply` refuse commands that would nest the state too deeply.
 ///
 /// [`apply`](Self::apply) must be deterministic: the new state and the response may depend only on the current state
-/// and the arguments. Do not use the time of day, random numbers or the iteration order of a `HashMap`. Nodes compare
+/// and the arguments. Do not use the system clock, random numbers or the iteration order of a `HashMap`. Nodes compare
 /// their responses, and a node whose responses differ from those of a majority of the voters stops with
 /// [`NodeFailure::Diverged`](crate::NodeFailure::Diverged). Keep NaN out of responses, because its bits differ between
 /// processors, such as x86-64 and arm64.
@@ -165,6 +166,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// If the next deadline is later than the previous one and also due, the node calls this again at once. If it is
     /// not later, the next call follows after one second, so a deadline that stays in the past cannot flood the log.
+    /// After 30 seconds of that, the node [warns](crate::HealthWarning::TimerFails).
     fn on_deadline(&mut self, at: EntryContext) {
         let _ = at;
     }
@@ -536,7 +538,8 @@ pub struct EntryContext {
     /// The term of the entry.
     pub term: Term,
     /// The log time of the entry: how long the cluster has had a leader in total, in milliseconds. It never decreases,
-    /// and a wrong system clock does not affect it. Use it instead of the time of day, which differs between nodes.
+    /// and a wrong system clock does not affect it. Use it for deadlines, and [`unix_time_ms`](Self::unix_time_ms) for
+    /// dates.
     ///
     /// It never runs faster than real time. It stands still during elections. If all nodes restart, it continues from
     /// the time of the last command or timer.

@@ -228,7 +228,7 @@ pub(crate) struct OpenedSnapshot {
 }
 
 /// Reads the header and the ledger. Returns the ledger, the byte "content" and the cluster.
-fn read_start(from: &mut dyn Read) -> io::Result<(Ledger, u8, u128)> {
+pub(crate) fn read_start(from: &mut dyn Read) -> io::Result<(Ledger, u8, u128)> {
     let mut header = [0; HEADER_LEN];
     from.read_exact(&mut header)?;
     let mut header = header.as_slice();

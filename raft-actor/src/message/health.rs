@@ -297,6 +297,63 @@ pub enum HealthWarning {
     )]
     #[non_exhaustive]
     StateSetAside,
+    /// For 30 seconds, the state machine's timer has been refused, has left its deadline in the past, or could not
+    /// compute its next deadline. Commands are still applied.
+    #[error(
+        "the timer has not worked for 30 s, so nothing expires. Correct the program or the schema: {error}"
+    )]
+    #[non_exhaustive]
+    TimerFails {
+        /// What went wrong in the last call.
+        error: ErrorText,
+    },
+    /// This node's system clock is about 5 seconds or more from the clocks of most other nodes. While this node leads,
+    /// entries get a wrong [time of day](crate::EntryContext::unix_time_ms).
+    #[error(
+        "this node's clock is {} s {} the other nodes, and sets the time of day while this node leads: synchronise the \
+         clocks",
+        ahead_ms.unsigned_abs().saturating_add(500) / 1000,
+        if *ahead_ms > 0 { "ahead of" } else { "behind" }
+    )]
+    #[non_exhaustive]
+    WrongClock {
+        /// How far the clock is ahead, in milliseconds. The value is negative if the clock is behind.
+        ahead_ms: i64,
+    },
+}
+
+/// The first 200 bytes of an error message, without control characters. Unlike a `String`, it can be part of a
+/// [`HealthWarning`], which is `Copy`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ErrorText([u8; 200]);
+
+impl ErrorText {
+    pub(crate) fn new(text: &str) -> Self {
+        let (mut bytes, text) = ([0; 200], text.replace(char::is_control, " "));
+        let len = bytes.len().min(text.len());
+        bytes[..len].copy_from_slice(&text.as_bytes()[..len]);
+        Self(bytes)
+    }
+
+    /// Returns the message.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        let valid = self.0.utf8_chunks().next().map_or("", |it| it.valid());
+        valid.trim_end_matches('\0')
+    }
+}
+
+impl std::fmt::Display for ErrorText {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl std::fmt::Debug for ErrorText {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.as_str().fmt(f)
+    }
 }
 
 fn describe_database_damage(is_in_index: bool, can_rebuild: bool) -> String {

@@ -17,8 +17,9 @@ use crate::{CodecError, Compacted, EntryContext, SnapshotReader, VersionSwitch};
 /// Something that has happened to the replicated state. [`Updates`](crate::Updates) and [`UpdateBatch`] return these
 /// events in log order. `C` is the type of the commands.
 ///
-/// Each `at` is the value that the state machine has received, so you can pass it to a copy of the state machine. For
-/// `replay`, see [`Delivered::replay`](crate::Delivered::replay).
+/// Each `at` is the value that the state machine has received, so you can pass it to a copy of the state machine. If
+/// that copy reads the time of day, call it inside [`EntryContext::with_unix_time`]. For `replay`,
+/// see [`Delivered::replay`](crate::Delivered::replay).
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Update<C = Bytes> {
@@ -27,6 +28,8 @@ pub enum Update<C = Bytes> {
     Command {
         /// The index, term and log time of the command's entry.
         at: EntryContext,
+        /// The [time of day](EntryContext::unix_time_ms) of the entry.
+        unix_time_ms: Option<u64>,
         /// Whether an earlier subscription on this node may have received this update.
         replay: bool,
         /// Whether the state machine has applied or refused the command.
@@ -39,6 +42,8 @@ pub enum Update<C = Bytes> {
     Unreadable {
         /// The index, term and log time of the command's entry.
         at: EntryContext,
+        /// The [time of day](EntryContext::unix_time_ms) of the entry.
+        unix_time_ms: Option<u64>,
         /// Whether an earlier subscription on this node may have received this update.
         replay: bool,
         /// Usually not `Applied`, because state machines refuse commands that they cannot decode.
@@ -57,6 +62,8 @@ pub enum Update<C = Bytes> {
     Timer {
         /// The index, term and log time of the entry at which the timer has fired.
         at: EntryContext,
+        /// The [time of day](EntryContext::unix_time_ms) of the entry.
+        unix_time_ms: Option<u64>,
         /// Whether an earlier subscription on this node may have received this update.
         replay: bool,
     },
@@ -66,6 +73,8 @@ pub enum Update<C = Bytes> {
     VersionSwitch {
         /// The index, term and log time of the switch.
         at: EntryContext,
+        /// The [time of day](EntryContext::unix_time_ms) of the entry.
+        unix_time_ms: Option<u64>,
         /// Whether an earlier subscription on this node may have received this update.
         replay: bool,
         /// The new versions. One of them may be unchanged.
@@ -136,12 +145,14 @@ impl Update {
         match self {
             Self::Command {
                 at,
+                unix_time_ms,
                 replay,
                 outcome,
                 command,
             }
             | Self::Unreadable {
                 at,
+                unix_time_ms,
                 replay,
                 outcome,
                 command,
@@ -149,20 +160,40 @@ impl Update {
             } => match codec::decode(prefix::strip(&command)) {
                 Ok(command) => Update::Command {
                     at,
+                    unix_time_ms,
                     replay,
                     outcome,
                     command,
                 },
                 Err(error) => Update::Unreadable {
                     at,
+                    unix_time_ms,
                     replay,
                     outcome,
                     command,
                     error,
                 },
             },
-            Self::Timer { at, replay } => Update::Timer { at, replay },
-            Self::VersionSwitch { at, replay, to } => Update::VersionSwitch { at, replay, to },
+            Self::Timer {
+                at,
+                unix_time_ms,
+                replay,
+            } => Update::Timer {
+                at,
+                unix_time_ms,
+                replay,
+            },
+            Self::VersionSwitch {
+                at,
+                unix_time_ms,
+                replay,
+                to,
+            } => Update::VersionSwitch {
+                at,
+                unix_time_ms,
+                replay,
+                to,
+            },
             Self::Snapshot(snapshot) => Update::Snapshot(snapshot),
             Self::Gap { from, first } => Update::Gap { from, first },
         }

@@ -189,6 +189,8 @@ metrics! {
         "1 if the replicas have computed different responses or states, else 0";
     "raft_outvoted": Gauge, Count, [],
         "1 while the node does not serve because its state differs from the others' or is being rebuilt, else 0";
+    "raft_timer_failing": Gauge, Count, [],
+        "1 if the state machine's timer has failed or stayed due for 30 s, else 0";
     "raft_last_agreement_timestamp_seconds": Gauge, Seconds, [],
         "Unix time of the last comparison in which all voters agreed; until then 0, or -1 if none is scheduled";
     "raft_tls_certificate_expiry_timestamp_seconds": Gauge, Seconds, [],

@@ -189,6 +189,9 @@ pub enum Bug {
     DiscardedState,
 }
 
+/// The system clock of a node until the simulation sets it: the start of the year 2027.
+pub const START_UNIX_TIME_MS: u64 = 1_798_761_600_000;
+
 /// A simulated node. See the [module documentation](self).
 pub struct Node {
     group: Group<SimPorts>,
@@ -200,6 +203,8 @@ pub struct Node {
     snapshots: Arc<dyn Snapshots>,
     published_state: Rc<PublishedState>,
     base: Instant,
+    /// The system clock, which stands still between two calls of [`Node::set_unix_time`].
+    unix_time_ms: u64,
 }
 
 impl Node {
@@ -274,7 +279,13 @@ impl Node {
             snapshots,
             published_state: shared.published_state,
             base: now.instant,
+            unix_time_ms: now.unix_time_ms,
         })
+    }
+
+    /// Sets the system clock for the next calls.
+    pub fn set_unix_time(&mut self, ms: u64) {
+        self.unix_time_ms = ms;
     }
 
     /// Enables a deliberate bug in this node.
@@ -668,7 +679,10 @@ impl Node {
     }
 
     fn set_time(&mut self, now: Duration) -> Now {
-        let now = to_clock_reading(self.base, now);
+        let now = Now {
+            unix_time_ms: self.unix_time_ms,
+            ..to_clock_reading(self.base, now)
+        };
         self.applier_ports_mut().now = now;
         now
     }
@@ -690,5 +704,6 @@ fn to_clock_reading(base: Instant, now: Duration) -> Now {
     Now {
         instant: base + now,
         since_boot: now + Duration::from_secs(3600),
+        unix_time_ms: START_UNIX_TIME_MS,
     }
 }

@@ -1,15 +1,18 @@
 //! [`check`]: looks for a list of commands on which a state machine breaks a rule, and shortens it.
 //!
 //! [`case`] generates the lists, [`rules`] tests one, and [`replica`] runs the state machine as a node does.
+//! [`findings`] looks at the results of all lists together.
 //!
 //! Invariant: a list of steps determines everything that the state machine receives, so a seed repeats a failure.
 
 mod case;
+mod findings;
 mod replica;
 mod rules;
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
+use std::io::Write as _;
 use std::mem::Discriminant;
 use std::time::{Duration, Instant};
 
@@ -18,8 +21,9 @@ use bytes::Bytes;
 use super::Rng;
 use crate::machine::{Machine, codec, stack};
 use crate::{Fingerprint, PartHash, StateMachine};
-use case::Step;
-use rules::{Subject, Violation};
+use case::{Log, Step};
+use findings::Findings;
+use rules::{Observation, Subject, Violation};
 
 const SEED_VARIABLE: &str = "RAFT_CHECK_SEED";
 /// The default number of seeds. A state machine with a database needs files and syncs, so it gets a tenth as many.
@@ -90,6 +94,7 @@ where
         random_command: Box::new(random_command),
         seed_count: DEFAULT_SEEDS / if is_database { 10 } else { 1 },
         seed: None,
+        is_strict: false,
     }
 }
 
@@ -121,6 +126,7 @@ pub struct Check<'a, M: StateMachine, V> {
     random_command: Box<RandomCommand<'a, M::Command>>,
     seed_count: u64,
     seed: Option<u64>,
+    is_strict: bool,
 }
 
 type RandomCommand<'a, C> = dyn Fn(&mut Rng) -> C + 'a;
@@ -174,6 +180,14 @@ pub enum Rule {
     /// other's snapshots.
     #[error("until the version switch, a new release must behave like the old one")]
     CompatibleBeforeSwitch,
+    /// A due timer changes the view or its deadline, and neither `on_deadline` nor `next_deadline` fails every time. Only
+    /// a [strict](Check::strict) check fails because of this rule.
+    #[error("a due timer must handle its deadline")]
+    TimerWorks,
+    /// Each variant of the command is accepted at least once. Only a [strict](Check::strict) check fails because of this
+    /// rule.
+    #[error("each kind of command must be accepted at least once")]
+    CommandIsAccepted,
 }
 
 /// A broken rule, and how to see it again.
@@ -220,6 +234,13 @@ where
         self
     }
 
+    /// Makes the test fail if it breaks [`Rule::TimerWorks`] or [`Rule::CommandIsAccepted`]. Otherwise, the check only
+    /// prints a warning. With a single seed it also only warns, because one list may accept no command of a kind.
+    pub fn strict(mut self) -> Self {
+        self.is_strict = true;
+        self
+    }
+
     /// Tests only this seed. The environment variable `RAFT_CHECK_SEED` does the same.
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
@@ -262,10 +283,14 @@ where
             None => (u64::from(fastrand::u32(..)), self.seed_count),
         };
         let variants = case::find_variants(&self.random_command);
+        let mut findings = Findings::<M::Command>::new();
         for offset in (0..count).step_by(SEEDS_PER_WAIT as usize) {
             let lists = (offset..count.min(offset + SEEDS_PER_WAIT))
                 .map(|n| self.generate(first + n, &variants));
-            if let Some((position, steps, violation)) = self.find_violation(lists, None) {
+            let observe = |position: usize, log: &Log, trace: &[Observation<V>]| {
+                findings.add(first + offset + position as u64, log, trace);
+            };
+            if let Some((position, steps, violation)) = self.find_violation(lists, None, observe) {
                 let (steps, Violation { rule, details }) = self.shorten(steps, violation);
                 return Err(CheckFailure {
                     rule,
@@ -274,6 +299,17 @@ where
                     seed: first + offset + position as u64,
                 });
             }
+        }
+        for failure in findings.into_failures() {
+            if self.is_strict && count > 1 {
+                return Err(failure);
+            }
+            // `cargo test` would hide the output of `eprintln` in a test that passes.
+            let CheckFailure { rule, details, .. } = failure;
+            let _ = writeln!(
+                std::io::stderr(),
+                "warning from `testing::check`: {rule}, but {details}"
+            );
         }
         Ok(())
     }
@@ -285,11 +321,12 @@ where
     }
 
     /// Returns the first list that breaks a rule, with its position and the violation. If `wanted` is set, only that
-    /// rule counts.
+    /// rule counts. `observe` receives each list that has passed.
     fn find_violation(
         &self,
         lists: impl Iterator<Item = Vec<Step>>,
         wanted: Option<Rule>,
+        mut observe: impl FnMut(usize, &Log, &[Observation<V>]),
     ) -> Option<(usize, Vec<Step>, Violation)> {
         let (subject, mut passed, mut recorded_at) = (&self.subject, Vec::new(), Instant::now());
         let mut found = None;
@@ -298,7 +335,10 @@ where
             recorded_at = Instant::now();
             let result = trace.and_then(|trace| subject.test(&log, &trace, wanted).map(|()| trace));
             match result {
-                Ok(trace) => passed.push((position, steps, log, trace)),
+                Ok(trace) => {
+                    observe(position, &log, &trace);
+                    passed.push((position, steps, log, trace));
+                }
                 Err(violation) if wanted.is_none_or(|rule| rule == violation.rule) => {
                     found = Some((position, steps, violation));
                     break;
@@ -330,6 +370,7 @@ where
                     tried_steps <= MAX_SHORTENING_STEPS
                 }),
             Some(violation.rule),
+            |_, _, _| {},
         ) {
             (steps, violation) = (shorter, found);
         }

@@ -47,6 +47,7 @@ mod stores;
 mod support;
 mod test_cluster;
 mod threads;
+mod time_of_day;
 mod timers;
 mod tls;
 mod tolerance;

@@ -2,7 +2,10 @@
 //
 // Invariant: the page reads a sample of the log, at most one short page per second, and less if commands are large.
 
-/** @typedef {{ index: number, term: number, command?: unknown, command_base64?: string, refused: boolean? }} Entry */
+/**
+ * @typedef {{ index: number, term: number, unix_time_ms?: number, command?: unknown, command_base64?: string,
+ *   refused: boolean? }} Entry
+ */
 
 const LOG_ROWS = 6;
 /** More than the rows, because the log also has internal entries. */
@@ -12,7 +15,7 @@ const MAX_SHOWN_CHARACTERS = 300;
 /** A subscriber that is this many entries behind is highlighted. */
 const LARGE_LAG = 10_000;
 
-/** @type {{ index: number, term: number, text: string, refused: boolean? }[]} */
+/** @type {{ index: number, term: number, time?: number, text: string, refused: boolean? }[]} */
 let shownEntries = [];
 /** The cluster and the applied index at the last complete read, and the time and the size of the next one. */
 const logReader = { cluster: "", applied: -1, due: 0, count: SAMPLED_ENTRIES, isPaused: false };
@@ -38,10 +41,11 @@ async function updateLog({ node: { cluster, leader, applied } }) {
     // A page of large commands ends before the newest one.
     logReader.count = bytes > MAX_LOG_BYTES_PER_SECOND ? 1 : SAMPLED_ENTRIES;
     const added = page.entries.slice(-LOG_ROWS).filter(entry => !shownEntries.some(it => it.index === entry.index));
-    shownEntries.push(...added.map(it => ({ index: it.index, term: it.term, refused: it.refused, text: textOf(it) })));
+    shownEntries.push(...added.map(it =>
+      ({ index: it.index, term: it.term, time: it.unix_time_ms, refused: it.refused, text: textOf(it) })));
     shownEntries = shownEntries.sort((a, b) => b.index - a.index).slice(0, LOG_ROWS);
-    const rows = shownEntries.map(({ index, term, text, refused }) => element("tr", {},
-      cell("", formatCount(index)), cell("muted", String(term)),
+    const rows = shownEntries.map(({ index, term, time, text, refused }) => element("tr", {},
+      cell("", formatCount(index)), cell("muted", String(term)), timeCell(time),
       element("td", { class: "mono", title: text }, refused ? span("tag bad", "Refused") : "", text)));
     show("log-rows", ...rows.length ? rows : [emptyRow("No recent commands.")]);
   } catch {
@@ -60,6 +64,17 @@ async function updateLog({ node: { cluster, leader, applied } }) {
 function keepLargeNumbers(_key, value, context) {
   const isRounded = typeof value === "number" && !Number.isSafeInteger(value) && context?.source;
   return isRounded ? /** @type {any} */ (JSON).rawJSON(context.source) : value;
+}
+
+/**
+ * Shows a time in the browser's zone, with the date unless it is today.
+ * @param {number} [unixTimeMs]
+ */
+function timeCell(unixTimeMs) {
+  if (unixTimeMs === undefined) return cell("muted", "–");
+  const time = new Date(unixTimeMs), isToday = time.toDateString() === new Date().toDateString();
+  return element("td", { class: "muted", title: time.toString() },
+    isToday ? time.toLocaleTimeString() : time.toLocaleString());
 }
 
 /** @param {Entry} entry */

@@ -20,6 +20,10 @@ wire_types! {
         /// The log time that the state machine received with the command: how long the cluster has had a leader. Timers
         /// are not reported, so a client that keeps a copy of the state compares its deadlines with this time.
         pub log_time_ms: u64,
+        /// The time of day that the state machine received with the command, in milliseconds since 1970. It is absent
+        /// for commands from before library version 3.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub unix_time_ms: Option<u64>,
         /// The command as JSON.
         #[serde(default, deserialize_with = "Json::present", skip_serializing_if = "Option::is_none")]
         pub command: Option<Json>,

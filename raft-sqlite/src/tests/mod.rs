@@ -11,6 +11,7 @@ mod http;
 mod migrations;
 mod replica;
 mod scenarios;
+mod time;
 
 use crate::{Application, Connection, Context, Error};
 

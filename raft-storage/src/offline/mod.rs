@@ -33,6 +33,7 @@ mod export;
 mod extract;
 mod file_kind;
 mod import;
+mod log_source;
 mod recover;
 mod repair;
 mod status;
@@ -55,6 +56,8 @@ pub use extract::extract;
 #[doc(hidden)]
 pub use file_kind::{FileKind, SqliteLeftover};
 pub use import::{Import, ImportEffect};
+#[doc(hidden)]
+pub use log_source::LogSource;
 pub use recover::{Recovery, RecoveryResult, cluster_after};
 pub use repair::{RepairReport, RestoreReport, repair, restore_before};
 pub use status::{

@@ -62,6 +62,7 @@ sim::events! {
     TimerFired = "the timer fired",
     TimerFiredTwice = "the timer fired again at the same entry",
     TimerRetried = "the timer fired again for a deadline that had stayed in the past",
+    TimeSteppedBack = "the time of day stepped back after a wrong clock",
     TimerEntryWritten = "a leader wrote an entry for the timer",
     Delivered = "a subscriber received a command",
     RefusalDelivered = "a subscriber learned that a command was refused",

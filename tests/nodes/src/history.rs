@@ -30,6 +30,7 @@ pub(crate) type CommandId = u64;
 pub(crate) struct AppliedCommand {
     pub(crate) command: CommandId,
     pub(crate) context: EntryContext,
+    pub(crate) unix_time_ms: Option<u64>,
     pub(crate) machine_version: u32,
     pub(crate) is_refused: bool,
     /// The deadlines before the command.
@@ -41,6 +42,7 @@ pub(crate) struct AppliedCommand {
 pub(crate) struct History {
     pub(crate) now: Duration,
     pub(crate) log_time: LogTimeChecker,
+    pub(crate) clocks: crate::time_of_day::SystemClocks,
     pub(crate) order: OrderChecker,
     pub(crate) timers: TimerChecker,
     /// Until this time, nodes with a database may cause empty entries, which look like the entries for the timer.
@@ -166,6 +168,13 @@ impl History {
         let [proposed, now] = times.map(|time| time.as_millis() as i64);
         let entry = (applied.context.term.0, applied.context.log_time_ms as i64);
         if let Err(what) = self.log_time.check_timestamp(entry, (proposed, now)) {
+            self.record_violation(format!("{what} at index {index}"));
+        }
+        if let Some(time_ms) = applied.unix_time_ms
+            && let Err(what) =
+                self.clocks
+                    .check((entry.0, time_ms as i64), (proposed, now), &mut self.counts)
+        {
             self.record_violation(format!("{what} at index {index}"));
         }
         self.log.push(applied);

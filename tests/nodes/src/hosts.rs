@@ -257,6 +257,7 @@ impl World {
         let now = self.queue.now();
         let node = self.hosts[at].node.as_mut()?;
         self.history.lock().now = now;
+        node.set_unix_time(self.history.lock().clocks.read(at, now.as_millis() as i64));
         let result = call(node, now);
         self.step_count += 1;
         self.run_digest = self.run_digest.rotate_left(7) ^ now.as_nanos() as u64 ^ at as u64;
@@ -307,6 +308,10 @@ impl World {
                 tick_count,
             },
         );
+        if self.random.below(1000) == 0 {
+            let now_ms = self.queue.now().as_millis() as i64;
+            (self.history.lock().clocks).jump(host_index, now_ms, &mut self.random);
+        }
         let sweeps = tick_count.is_multiple_of(5);
         self.with_node(host_index, |node, now| node.tick(now, sweeps));
         if sweeps {
@@ -386,6 +391,7 @@ impl World {
                     self.counts.add(Event::LeaderChanged);
                 }
                 self.history.lock().log_time.record_election();
+                self.history.lock().clocks.leaders.insert(term.0, at);
                 self.past_leaders.push(id);
                 self.had_ready_rival = self.has_ready_rival(at);
                 (self.leader, self.highest_leader_term) = (Some(at), term.0);

@@ -31,6 +31,7 @@ mod recovery;
 mod sessions;
 mod simulation;
 mod subscribers;
+mod time_of_day;
 mod timers;
 mod trials;
 

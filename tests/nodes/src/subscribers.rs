@@ -99,13 +99,14 @@ impl Subscriber {
             }
             Update::Command {
                 at,
+                unix_time_ms,
                 outcome,
                 command,
                 ..
             } => {
                 let id = Command::decode(command).unwrap_or_default().id;
                 if let Some(next) = next_command
-                    && (next.context, next.command) == (*at, id)
+                    && (next.context, next.unix_time_ms, next.command) == (*at, *unix_time_ms, id)
                     && is_no_timer_through(at.index)
                     && match outcome {
                         CommandOutcome::Applied => !next.is_refused,

@@ -129,6 +129,7 @@ impl<P: Ports> Group<P> {
         self.maintain_members();
         self.check_versions();
         self.write_timer_entry();
+        self.check_system_clock();
         self.clear_failed_batch();
         self.compare_replicas();
         self.invitations.answer_finished(&self.view);

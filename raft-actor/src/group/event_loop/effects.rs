@@ -146,7 +146,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn write_empty_entry(&mut self, session: SessionId) -> Option<LogId> {
         let (request, mut data): (Request, _) = (Request::Close { session }, Vec::new());
         request.encode_into(self.log_time_ms(), &mut data);
-        match self.step(Input::Propose(vec![data.into()]))? {
+        match self.append_requests(vec![data.into()])? {
             Proposed::Appended {
                 first_index, term, ..
             } => Some(LogId::new(term, first_index)),

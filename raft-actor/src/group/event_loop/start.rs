@@ -302,6 +302,7 @@ impl<L: Link> RecoveredGroup<L> {
             leave_state: LeaveState::default(),
             version_upgrade: UpgradeState::new(config),
             timer: TimerState::default(),
+            system_clock: Default::default(),
             leader_handover: HandoverState::new(now.instant),
             slow_disk: Default::default(),
             disk_loss_check: DiskLossCheck::new(config.election_timeout_min, now.instant),

@@ -145,6 +145,7 @@ impl<P: Ports> Group<P> {
             is_damaged: self.is_damaged(),
             has_failed_snapshot: self.snapshots.has_failed(view.now.instant),
             is_stopping: view.life.running().is_none() || self.leave_state.is_requested(),
+            unix_time_ms: Some(view.now.unix_time_ms),
         }
     }
 

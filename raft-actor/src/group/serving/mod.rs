@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::TICK;
 use crate::group::event_loop::manage::STATUS_REPORT_TAG as REPORT_TAG;
 use crate::group::view::log_clock::LogTime;
-use crate::group::view::{GroupView, Lifecycle, Peer};
+use crate::group::view::{GroupView, Lifecycle, Now, Peer};
 use crate::ledger::{ApplyProgress, Versions};
 use crate::message::labels::Labels;
 
@@ -81,6 +81,9 @@ pub(crate) struct StatusReport {
     /// Whether the sender is shutting down or leaving the cluster. Older releases do not send it.
     #[serde(skip)]
     pub(crate) is_stopping: bool,
+    /// The sender's system clock, in milliseconds since 1970. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) unix_time_ms: Option<u64>,
 }
 
 impl StatusReport {
@@ -93,6 +96,7 @@ impl StatusReport {
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &labels))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_failed_snapshot))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_stopping))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.unix_time_ms))
             .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
@@ -111,6 +115,7 @@ impl StatusReport {
         if rmp_serde::from_read::<_, Option<Labels>>(&mut rest).is_ok() {
             report.has_failed_snapshot = rmp_serde::from_read(&mut rest).unwrap_or_default();
             report.is_stopping = rmp_serde::from_read(&mut rest).unwrap_or_default();
+            report.unix_time_ms = rmp_serde::from_read(&mut rest).unwrap_or_default();
         }
         Some((report, labels))
     }
@@ -127,6 +132,15 @@ pub(crate) struct PeerReportState {
     reliable_from: Option<Instant>,
     /// How many times the peer became unable to serve requests while it was the leader.
     failures: u32,
+}
+
+impl PeerReportState {
+    /// Returns how far this node's system clock is ahead of the peer's, if the report is recent.
+    pub(crate) fn clock_difference_ms(&self, now: Now) -> Option<i64> {
+        let is_recent = now.instant < self.received + 5 * REPORT_INTERVAL;
+        let peer_ms = self.report.unix_time_ms.filter(|_| is_recent)?;
+        Some(now.unix_time_ms.wrapping_sub(peer_ms).cast_signed())
+    }
 }
 
 /// Whether a task that is meant for the leader runs on this node.

@@ -45,20 +45,20 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         ..serving()
     };
     let bytes = [
-        1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2,
+        1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2, 0xc0,
     ];
     assert_eq!(report.encode(None).unwrap(), bytes[..]);
     let labels = [("a".to_owned(), "b".to_owned())].into();
-    report.is_stopping = true;
+    (report.is_stopping, report.unix_time_ms) = (true, Some(9));
     let labelled = report.encode(Some(&labels)).unwrap();
-    assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3");
+    assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3\x09");
     let (decoded, rest) = StatusReport::decode(&labelled).unwrap();
     // Older releases read the labels in the same way, and ignore what follows.
     assert_eq!(
         (decoded, rmp_serde::from_slice(rest).unwrap()),
         (report, labels)
     );
-    report.is_stopping = false;
+    (report.is_stopping, report.unix_time_ms) = (false, None);
     let longer = [&bytes[..], b"more"].concat();
     assert_eq!(StatusReport::decode(&longer).unwrap().0, report);
     report.has_failed_snapshot = false;

@@ -32,6 +32,8 @@ pub(crate) struct Now {
     /// The time since the machine booted, used for the protocol's ticks. It keeps running while the machine is
     /// suspended, because leases keep expiring.
     pub(crate) since_boot: Duration,
+    /// The system clock, in milliseconds since 1970. It can jump, so only the time of day depends on it.
+    pub(crate) unix_time_ms: u64,
 }
 
 /// The state that all components of a node's Raft group can read. `L` is the type of a connection to a peer.

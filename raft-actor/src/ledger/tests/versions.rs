@@ -128,7 +128,7 @@ fn refusals_and_timers_are_encoded_from_version_2_on() {
     append_version_switch(&mut log, versions(2, 0));
     let session = log.open_session(1000);
     let (refused, applied) = (append(&mut log, true), append(&mut log, false));
-    log.ledger.record_timer(applied, 900, Some(900));
+    log.ledger.record_timer(applied, 900, Some(900), false);
     let encoded = log.ledger.encode();
     let decoded = Ledger::decode(&encoded).unwrap();
     assert_eq!(decoded, log.ledger);

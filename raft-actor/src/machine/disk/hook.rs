@@ -46,6 +46,10 @@ pub trait DiskHook {
     fn take_damage(&self) -> Option<Damage> {
         None
     }
+    /// See [`DiskStateMachine::deadline_error`].
+    fn deadline_error(&self) -> Option<ApplyError> {
+        None
+    }
     /// See [`DiskStateMachine::first_state`].
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
         Ok(copy_file(file)?)
@@ -156,6 +160,10 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
         self.database.as_ref()?.take_damage()
     }
 
+    fn deadline_error(&self) -> Option<ApplyError> {
+        self.database.as_ref()?.deadline_error()
+    }
+
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
         self.database.as_ref().ok_or(NOT_OPEN)?.first_state(file)
     }
@@ -208,7 +216,10 @@ impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
                 };
                 return apply_encoded(at, command, apply);
             }
-            MachineCall::Deadline(at) => D::on_deadline(&mut self.0, at),
+            MachineCall::Deadline(at) => {
+                let called = D::try_deadline(&mut self.0, at).map_err(ApplyError::of_database)?;
+                return called.map(|()| Bytes::new());
+            }
             MachineCall::VersionChanged(from, to) if from == to => Ok(()),
             MachineCall::VersionChanged(from, to) => D::version_changed(&mut self.0, from, to),
         };

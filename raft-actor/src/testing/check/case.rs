@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::Rng;
 use crate::SessionId;
+use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{LIBRARY_VERSION, Request, Versions};
 use crate::machine::codec;
 
@@ -22,6 +23,9 @@ const BURST_COMMANDS: usize = 260;
 const MAX_DRAWS: usize = 2000;
 /// The upper limits from which each wait chooses, in milliseconds of log time.
 const MAX_WAITS_MS: [u64; 4] = [100, 10_000, 3_600_000, 7 * 24 * 3_600_000];
+
+/// The time of day at which each list begins: the start of the year 2027.
+const START_UNIX_TIME_MS: u64 = 1_798_761_600_000;
 
 #[derive(Clone)]
 pub(super) enum Step {
@@ -133,13 +137,24 @@ impl Log {
 
     pub(super) fn push_switch(&mut self, machine: u32) {
         let library = LIBRARY_VERSION;
-        self.push(Versions { library, machine }.to_switch(self.time_ms));
+        let reading = ClockReading {
+            log_time_ms: self.time_ms,
+            unix_time_ms: START_UNIX_TIME_MS + self.time_ms,
+        };
+        self.push(reading.to_switch(Versions { library, machine }));
     }
 
     /// Returns a line for each entry except the first, which sets the versions, and for each event.
     pub(super) fn describe<C: DeserializeOwned + Debug>(&self) -> Vec<String> {
+        self.describe_through::<C>(self.entries.len())
+    }
+
+    pub(super) fn describe_through<C: DeserializeOwned + Debug>(
+        &self,
+        count: usize,
+    ) -> Vec<String> {
         let mut lines = Vec::new();
-        for (entry, number) in self.entries.iter().zip(1..) {
+        for (entry, number) in self.entries[..count].iter().zip(1..) {
             let line = match Request::decode(&entry.data) {
                 Ok((_, Request::Plain { command })) => match codec::decode::<C>(&command) {
                     Ok(command) => format!("command {command:?}"),

@@ -9,6 +9,7 @@ use super::case::{Log, MAX_COMMANDS, Step};
 use super::replica::{End, Snapshot, TestReplica};
 use super::{NewMachine, OldRelease, Rule};
 use crate::StateMachine;
+use crate::delivery::TimerProblem;
 use crate::ledger::MachineResponse;
 use crate::machine::{call_catching_panic, codec};
 
@@ -53,8 +54,12 @@ impl Rule {
 
 /// What the undisturbed replica has computed for one entry.
 pub(super) struct Observation<V> {
-    response: Option<MachineResponse>,
+    pub(super) response: Option<MachineResponse>,
     view: V,
+    /// Whether the timer has fired, and the view differs from the previous one.
+    pub(super) has_view_changed: bool,
+    pub(super) has_timer_fired: bool,
+    pub(super) timer_problem: Option<TimerProblem>,
     deadline_ms: Option<u64>,
 }
 
@@ -146,7 +151,16 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
             Rule::Invariant.ensure(inspect(replica, invariant)?, details)?;
         }
         let deadline_ms = replica.replica.progress().timer_due_ms;
+        let has_timer_fired = replica.replica.ledger.has_timer_fired(new[0].id.index);
+        // Comparing views can be slow, so they are compared only where it matters.
+        let has_view_changed = has_timer_fired
+            && trace
+                .last()
+                .is_some_and(|before| !is_same(&view, &before.view));
         trace.push(Observation {
+            has_view_changed,
+            has_timer_fired,
+            timer_problem: replica.replica.timer_problem(),
             response,
             view,
             deadline_ms,

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_core::{Input, Raft, Rejection};
+use raft_core::{Raft, Rejection};
 use raft_net::Abilities;
 
 use super::*;
@@ -66,7 +66,7 @@ impl<P: Ports> Group<P> {
             Some(Proposed::Rejected(Rejection::Busy))
         } else {
             let commands = encode_proposals(proposals.iter_mut(), [self.log_time_ms(); 2]);
-            self.step(Input::Propose(commands))
+            self.append_requests(commands)
         };
         match proposed {
             Some(Proposed::Appended {

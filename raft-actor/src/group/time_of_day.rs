@@ -1,0 +1,137 @@
+//! The leader's part in the [time of day](crate::ledger::time_of_day), and the warning about a wrong system clock.
+//!
+//! Invariants:
+//! - Every request follows a reading of the system clock of the leader that has appended it.
+//! - A clock entry is appended only together with a request, so an idle cluster writes none.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_core::{Input, Term};
+
+use crate::HealthWarning;
+use crate::group::Group;
+use crate::group::event_loop::ports::Ports;
+use crate::ledger::Versions;
+use crate::ledger::time_of_day::{ClockReading, MAX_DRIFT_MS, TIME_OF_DAY_VERSION};
+use crate::shared::proposal::Proposed;
+
+/// A node warns if its clock is this far from the clocks of most peers. The rest of 5 s allows for a report's delay.
+const MAX_CLOCK_ERROR_MS: u64 = 4500;
+/// The warning needs a difference that lasts this long, because reports from before a pause can still arrive.
+const WARNING_DELAY: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(crate) struct ClockState {
+    /// The term and the offset of the last reading that this node has appended.
+    written: Option<(Term, i64)>,
+    differs_since: Option<Instant>,
+    pub(crate) warning: Option<HealthWarning>,
+}
+
+impl<P: Ports> Group<P> {
+    fn read_clock(&mut self) -> ClockReading {
+        ClockReading {
+            log_time_ms: self.log_time_ms(),
+            unix_time_ms: self.view.now.unix_time_ms,
+        }
+    }
+
+    fn is_reading_due(&self, reading: ClockReading) -> bool {
+        let Some(term) = self.view.raft().map(|raft| raft.term()) else {
+            return false;
+        };
+        if let Some((_, offset_ms)) = self.system_clock.written.filter(|it| it.0 == term) {
+            return offset_ms.abs_diff(reading.offset_ms()) >= MAX_DRIFT_MS;
+        }
+        // The unapplied entries of earlier leaders may switch the version. If they do not, all nodes skip the entry.
+        let applied = self.ports.applied();
+        applied.versions.library >= TIME_OF_DAY_VERSION
+            || applied.term < term && !self.view.log_clock.is_unused()
+    }
+
+    /// Appends encoded requests, after a clock entry if one is due. The result describes only the requests.
+    pub(crate) fn append_requests(&mut self, mut requests: Vec<Bytes>) -> Option<Proposed> {
+        let reading = self.read_clock();
+        if !self.is_reading_due(reading) {
+            return self.step(Input::Propose(requests));
+        }
+        requests.insert(0, reading.to_entry());
+        let mut proposed = self.append_with_reading(requests, reading);
+        if let Some(Proposed::Appended {
+            first_index,
+            entry_count,
+            ..
+        }) = &mut proposed
+        {
+            (*first_index, *entry_count) = (first_index.next(), *entry_count - 1);
+        }
+        proposed
+    }
+
+    /// Appends the entry that switches the cluster to `versions`.
+    pub(crate) fn append_switch(&mut self, versions: Versions) -> Option<Proposed> {
+        let reading = self.read_clock();
+        match versions.library >= TIME_OF_DAY_VERSION {
+            true => self.append_with_reading(vec![reading.to_switch(versions)], reading),
+            false => self.step(Input::Propose(vec![
+                versions.to_switch(reading.log_time_ms),
+            ])),
+        }
+    }
+
+    fn append_with_reading(
+        &mut self,
+        entries: Vec<Bytes>,
+        reading: ClockReading,
+    ) -> Option<Proposed> {
+        let proposed = self.step(Input::Propose(entries));
+        if let Some(Proposed::Appended { term, .. }) = proposed {
+            self.system_clock.written = Some((term, reading.offset_ms()));
+        }
+        proposed
+    }
+
+    /// Compares this node's system clock with those of its peers. Called with every tick.
+    pub(crate) fn check_system_clock(&mut self) {
+        let (now, state) = (self.view.now, &mut self.system_clock);
+        let peers = self.view.peers.values().filter(|peer| peer.connected);
+        let differences = peers.filter_map(|peer| peer.reported.as_ref()?.clock_difference_ms(now));
+        let Some(ahead_ms) = find_clock_error_ms(differences) else {
+            (state.differs_since, state.warning) = (None, None);
+            return;
+        };
+        if now.instant >= *state.differs_since.get_or_insert(now.instant) + WARNING_DELAY {
+            let warning = HealthWarning::WrongClock { ahead_ms };
+            if state.warning.replace(warning).is_none() {
+                tracing::warn!("{warning}");
+            }
+        }
+    }
+}
+
+/// Returns the smallest of the differences that are too large, if more than half of them are.
+fn find_clock_error_ms(differences: impl Iterator<Item = i64> + Clone) -> Option<i64> {
+    let large = differences
+        .clone()
+        .filter(|ms| ms.unsigned_abs() >= MAX_CLOCK_ERROR_MS);
+    let is_majority = 2 * large.clone().count() > differences.count();
+    large
+        .min_by_key(|ms| ms.unsigned_abs())
+        .filter(|_| is_majority)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_whose_clock_differs_from_most_peers_warns() {
+        let error = |differences: &[i64]| find_clock_error_ms(differences.iter().copied());
+        assert_eq!(error(&[]), None);
+        assert_eq!(error(&[3000, -3000]), None);
+        assert_eq!(error(&[4, 60_000]), None);
+        assert_eq!(error(&[-5010, -4990]), Some(-4990));
+        assert_eq!(error(&[5000]), Some(5000));
+    }
+}

@@ -1,0 +1,238 @@
+//! The time of day in SQL, and timers that fail.
+
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use raft_actor::monitoring::HealthWarning;
+use raft_actor::testing::{Rule, TestCluster, check};
+use raft_actor::{NodeId, OnDisk, Position, Update};
+use serde::{Deserialize, Serialize};
+
+use super::cluster::{select, start, wait_until};
+use super::{Script, rows};
+use crate::{Application, Connection, Context, Db, Error, Migration, Options, SqlOnly, Sqlite};
+
+const EVENTS: &str =
+    "CREATE TABLE events (id INTEGER PRIMARY KEY, at DEFAULT (unixepoch('subsec')))";
+
+#[tokio::test]
+async fn a_command_without_a_stamp_has_the_right_time_in_a_new_cluster_and_after_an_outage() {
+    let cluster = TestCluster::new(1).unwrap();
+    let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    for outage_ms in [0, 1500] {
+        tokio::time::sleep(Duration::from_millis(outage_ms)).await;
+        let options = Options::new().initial_schema(EVENTS);
+        let db = Db::<Script>::start_with(cluster.config(NodeId(1)), options)
+            .await
+            .unwrap();
+        let (before, insert) = (now(), vec!["INSERT INTO events DEFAULT VALUES".to_owned()]);
+        db.raft()
+            .apply::<OnDisk<Sqlite<Script>>>(&insert)
+            .await
+            .unwrap();
+        let at: f64 = select(&db, "SELECT at FROM events ORDER BY id DESC LIMIT 1")
+            .await
+            .parse()
+            .unwrap();
+        assert!(
+            (before - 1.0..now() + 1.0).contains(&at),
+            "{at} instead of {before}"
+        );
+        db.raft().shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn rows_from_three_nodes_are_in_the_order_of_their_timestamps() {
+    let (_cluster, nodes) = start::<SqlOnly>(3).await;
+    nodes[0]
+        .migrate(&[Migration::new("events", EVENTS)])
+        .await
+        .unwrap();
+    let write = async |db: &Db| {
+        for _ in 0..30 {
+            db.execute("INSERT INTO events DEFAULT VALUES", [])
+                .await
+                .unwrap();
+        }
+    };
+    join_all(nodes.iter().cycle().take(30).map(write)).await;
+    let older = "SELECT count(*), sum(b.at < a.at) FROM events a JOIN events b ON b.id = a.id + 1";
+    assert_eq!(select(&nodes[0], older).await, "899|0");
+}
+
+const SESSIONS: &str = "CREATE TABLE sessions (id INTEGER PRIMARY KEY, deadline);
+                        CREATE TABLE visits (session REFERENCES sessions ON DELETE CASCADE);
+                        CREATE TABLE other (x)";
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Command {
+    Open,
+    Visit,
+}
+
+const CORRECT: u8 = 0;
+const KEEPS_ROWS: u8 = 1;
+const WRONG_TABLE_IN_TIMER: u8 = 2;
+const WRONG_TABLE_IN_DEADLINE: u8 = 3;
+const WRONG_TABLE_IN_COMMAND: u8 = 4;
+
+struct Sessions<const MISTAKE: u8>;
+
+impl<const MISTAKE: u8> Application for Sessions<MISTAKE> {
+    type Command = Command;
+    type Response = usize;
+
+    fn apply(db: &Connection, at: Context, command: &Command) -> Result<usize, Error> {
+        let sql = match command {
+            Command::Open => "INSERT INTO sessions (deadline) VALUES (?1 + 50)",
+            Command::Visit if MISTAKE == WRONG_TABLE_IN_COMMAND => "INSERT INTO typo VALUES (?1)",
+            Command::Visit => "INSERT INTO other VALUES (?1)",
+        };
+        Ok(db.execute(sql, [at.log_time_ms.cast_signed()])?)
+    }
+
+    fn next_deadline(db: &Connection) -> Result<Option<u64>, Error> {
+        let table = if MISTAKE == WRONG_TABLE_IN_DEADLINE {
+            "typo"
+        } else {
+            "sessions"
+        };
+        Ok(rows(db, &format!("SELECT min(deadline) FROM {table}"))?
+            .parse()
+            .ok())
+    }
+
+    fn on_deadline(db: &Connection, at: Context) -> Result<(), Error> {
+        let sql = match MISTAKE {
+            KEEPS_ROWS => "DELETE FROM sessions WHERE deadline > ?1 + 1000",
+            WRONG_TABLE_IN_TIMER => "DELETE FROM typo WHERE deadline <= ?1",
+            _ => "DELETE FROM sessions WHERE deadline <= ?1",
+        };
+        Ok(db.execute(sql, [at.log_time_ms.cast_signed()]).map(drop)?)
+    }
+}
+
+/// Returns the rule and the details with which a strict check fails.
+fn strict_failure<const MISTAKE: u8>() -> Option<(Rule, String)> {
+    let check = || {
+        let machine = || Db::<Sessions<MISTAKE>>::with(Options::new().initial_schema(SESSIONS));
+        let command = |rng: &mut fastrand::Rng| {
+            if rng.bool() {
+                Command::Open
+            } else {
+                Command::Visit
+            }
+        };
+        let view = |it: &OnDisk<Sqlite<_>>| {
+            it.reader()
+                .read(|db| rows(db, "SELECT * FROM sessions"))
+                .unwrap()
+        };
+        check(machine, command, view).seeds(6)
+    };
+    if MISTAKE == KEEPS_ROWS {
+        check().run();
+    }
+    check()
+        .strict()
+        .try_run()
+        .err()
+        .map(|it| (it.rule, it.details))
+}
+
+#[test]
+fn only_a_strict_check_fails_for_mistakes_in_timers_and_for_commands_that_are_never_accepted() {
+    assert_eq!(strict_failure::<CORRECT>(), None);
+    for (failure, rule, text) in [
+        (
+            strict_failure::<KEEPS_ROWS>(),
+            Rule::TimerWorks,
+            "neither the view nor the deadline",
+        ),
+        (
+            strict_failure::<WRONG_TABLE_IN_TIMER>(),
+            Rule::TimerWorks,
+            "no such table: typo",
+        ),
+        (
+            strict_failure::<WRONG_TABLE_IN_DEADLINE>(),
+            Rule::TimerWorks,
+            "`next_deadline` was",
+        ),
+        (
+            strict_failure::<WRONG_TABLE_IN_COMMAND>(),
+            Rule::CommandIsAccepted,
+            "like Visit",
+        ),
+    ] {
+        let (found, details) = failure.expect(text);
+        assert!(
+            found == rule && details.contains(text),
+            "{found}: {details}"
+        );
+    }
+}
+
+async fn timer_warning<A: Application>(db: &Db<A>) -> Option<String> {
+    let warnings = db.raft().health_warnings().await.unwrap();
+    let found = warnings
+        .iter()
+        .find(|it| matches!(it, HealthWarning::TimerFails { .. }));
+    found.map(ToString::to_string)
+}
+
+#[tokio::test]
+async fn a_timer_with_too_much_work_blocks_no_writes_is_reported_and_is_cured_by_an_index() {
+    let cluster = TestCluster::new(1).unwrap();
+    let config = cluster
+        .config(NodeId(1))
+        .propose_timeout(Duration::from_secs(120));
+    let db = Db::<Sessions<CORRECT>>::start_with(config, Options::new())
+        .await
+        .unwrap();
+    let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
+                INSERT INTO sessions SELECT i, 1 FROM n;
+                INSERT INTO sessions VALUES (0, NULL);
+                INSERT INTO visits SELECT 0 FROM sessions a, sessions b WHERE b.id < 20";
+    let mut migrations = vec![Migration::new("1", format!("{SESSIONS}; {rows}"))];
+    db.migrate(&migrations).await.unwrap();
+    wait_until("the warning", async || {
+        db.execute("INSERT INTO other VALUES (1)", [])
+            .await
+            .unwrap();
+        timer_warning(&db).await.is_some()
+    })
+    .await;
+    let warning = timer_warning(&db).await.unwrap();
+    assert!(warning.contains("too much work"), "{warning}");
+    assert!(
+        db.raft()
+            .metrics()
+            .contains("raft_timer_failing{node=\"1\"} 1")
+    );
+
+    migrations.push(Migration::new(
+        "2",
+        "CREATE INDEX by_session ON visits (session)",
+    ));
+    db.migrate(&migrations).await.unwrap();
+    wait_until("the end of the warning", async || {
+        timer_warning(&db).await.is_none()
+    })
+    .await;
+    assert_eq!(select(&db, "SELECT count(*) FROM sessions").await, "1");
+
+    let (mut updates, mut calls_ms) = (
+        db.raft().updates(Position::Start).await.unwrap(),
+        Vec::new(),
+    );
+    while calls_ms.len() < 4 {
+        if let Update::Timer { at, .. } = updates.recv().await.unwrap() {
+            calls_ms.push(at.log_time_ms);
+        }
+    }
+    for (pair, pause_ms) in calls_ms.windows(2).zip([2000, 4000, 8000]) {
+        assert!(pair[1] >= pair[0] + pause_ms, "{calls_ms:?}");
+    }
+}
