@@ -154,7 +154,7 @@ groups:
         expr: max by (job) (raft_timer_failing) == 1
         labels: { severity: warning }
         annotations:
-          summary: The timer of {{ $labels.job }} does not work, so nothing expires. raftctl status names the error.
+          summary: The timer of {{ $labels.job }} does not handle its deadlines. raftctl status names the error.
 
       - alert: RaftInputRefused
         expr: rate(raft_refused_total[5m]) > 0

@@ -216,7 +216,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, severity: warning }
             exp_annotations:
-              summary: The timer of kv does not work, so nothing expires. raftctl status names the error.
+              summary: The timer of kv does not handle its deadlines. raftctl status names the error.
 
   - name: clients do not close their sessions
     interval: 1m

@@ -111,13 +111,17 @@ fn choose(
         );
     };
     let mut later = crossings.split_off(&last);
-    if let Some((index, _)) = crossings.iter().find(|(_, it)| it.is_preceded) {
+    if let Some((index, _)) = crossings.first_key_value() {
         bail!(
             "the log reaches {wanted} at entry {index}, but is earlier again at entry {last}, because a leader's clock \
              was wrong. Pass an index to --before"
         );
     }
     match later.pop_first() {
+        Some((index, crossing)) if !crossing.is_preceded && index != last.next() => bail!(
+            "the log reaches {wanted} between the entries {last} and {index}, whose times no source has. Add folders or \
+             backups to --log, or pass an index to --before"
+        ),
         Some(found) => Ok(found),
         None => bail!(
             "no source has an entry from {wanted} or later: the last entry is from {}. Check the zone, or add a newer \
@@ -181,6 +185,27 @@ mod tests {
                 .unwrap()
                 .0,
             LogIndex(5)
+        );
+    }
+
+    #[test]
+    fn a_time_in_a_gap_between_the_sources_is_rejected() {
+        let choose = |last| {
+            let crossings = BTreeMap::from([(LogIndex(9), Crossing::default())]);
+            choose(crossings, Some((LogIndex(last), 0)), "noon").map(|it| it.0.0)
+        };
+        assert_eq!(choose(8).unwrap(), 9);
+        assert!(
+            choose(7)
+                .unwrap_err()
+                .to_string()
+                .contains("between the entries 7 and 9")
+        );
+        assert!(
+            choose(12)
+                .unwrap_err()
+                .to_string()
+                .contains("earlier again")
         );
     }
 }

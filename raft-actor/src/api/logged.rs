@@ -32,7 +32,7 @@ pub enum LogEntryData {
 impl LogEntryData {
     /// Decodes the data of a command entry. Returns the [log time](crate::EntryContext::log_time_ms) of the entry, in
     /// milliseconds, and its content. Returns `None` if the data is invalid or has a format that this version does not
-    /// know, or if the entry is a [`VersionSwitch`](crate::VersionSwitch).
+    /// know, or if the entry is a [`VersionSwitch`](crate::VersionSwitch) or only sets the time of day.
     #[must_use]
     pub fn decode(data: &Bytes) -> Option<(u64, Self)> {
         let (time_ms, request) = Request::decode(data).ok()?;

@@ -397,7 +397,8 @@ impl<P: ApplierPorts> Applier<P> {
         self.look_up_watched(now);
         self.exchange_digests(now);
         let problem = self.replica.borrow_mut().timer_problem();
-        self.timer_watch.update(problem, now);
+        let log_time_ms = self.published_progress.log_time_ms;
+        self.timer_watch.update(problem, now, log_time_ms);
     }
 
     pub(super) fn warnings(&self) -> Vec<crate::HealthWarning> {

@@ -23,7 +23,8 @@ pub(crate) enum TimerProblem {
 }
 
 pub(crate) struct TimerWatch {
-    since: Option<Instant>,
+    /// When the problem began, also in log time.
+    since: Option<(Instant, u64)>,
     pub(super) warning: Option<HealthWarning>,
     gauge: Gauge,
 }
@@ -39,9 +40,17 @@ impl TimerWatch {
         }
     }
 
-    pub(super) fn update(&mut self, problem: Option<TimerProblem>, now: Instant) {
-        self.since = problem.as_ref().and(self.since.or(Some(now)));
-        let has_lasted = self.since.is_some_and(|since| now >= since + WARNING_DELAY);
+    pub(super) fn update(&mut self, problem: Option<TimerProblem>, now: Instant, log_time_ms: u64) {
+        self.since = problem
+            .as_ref()
+            .and(self.since.or(Some((now, log_time_ms))));
+        let has_lasted = self.since.is_some_and(|(since, since_ms)| {
+            // A node that applies nothing may only have missed the call that succeeded.
+            let applied = Duration::from_millis(log_time_ms.saturating_sub(since_ms));
+            let is_current = applied >= WARNING_DELAY / 3
+                || matches!(problem, Some(TimerProblem::NoDeadline(_)));
+            is_current && now >= since + WARNING_DELAY
+        });
         let warning = problem
             .filter(|_| has_lasted)
             .map(|problem| HealthWarning::TimerFails {

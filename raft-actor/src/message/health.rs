@@ -299,9 +299,7 @@ pub enum HealthWarning {
     StateSetAside,
     /// For 30 seconds, the state machine's timer has been refused, has left its deadline in the past, or could not
     /// compute its next deadline. Commands are still applied.
-    #[error(
-        "the timer has not worked for 30 s, so nothing expires. Correct the program or the schema: {error}"
-    )]
+    #[error("the timer has not handled its deadlines for 30 s: {error}")]
     #[non_exhaustive]
     TimerFails {
         /// What went wrong in the last call.

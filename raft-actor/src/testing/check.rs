@@ -235,7 +235,7 @@ where
     }
 
     /// Makes the test fail if it breaks [`Rule::TimerWorks`] or [`Rule::CommandIsAccepted`]. Otherwise, the check only
-    /// prints a warning. With a single seed it also only warns, because one list may accept no command of a kind.
+    /// prints a warning. With a single seed, the second rule also only warns, because one list may be too short for it.
     pub fn strict(mut self) -> Self {
         self.is_strict = true;
         self
@@ -301,7 +301,7 @@ where
             }
         }
         for failure in findings.into_failures() {
-            if self.is_strict && count > 1 {
+            if self.is_strict && (count > 1 || failure.rule != Rule::CommandIsAccepted) {
                 return Err(failure);
             }
             // `cargo test` would hide the output of `eprintln` in a test that passes.

@@ -1,5 +1,6 @@
 //! Queries over HTTP.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use raft_actor::testing::TestCluster;
+use raft_actor::{LogIndex, Update};
 use raft_http::{Api, Server};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -89,13 +91,13 @@ impl Client {
         serde_json::from_slice(&body).unwrap()
     }
 
-    /// Returns the index of an answer that matches its index.
-    fn query_last_index(&mut self) -> u64 {
+    /// Returns the index of an answer, and the index of the last command that the answer contains.
+    fn query_last_index(&mut self) -> (u64, u64) {
         self.send("SELECT entry FROM last");
         let answer = self.receive();
-        let index = answer["index"].to_string();
-        assert_eq!(answer["value"], json!([index, index]), "{answer}");
-        index.parse().unwrap()
+        assert_eq!(answer["value"][0], answer["value"][1], "{answer}");
+        let command = answer["value"][0].as_str().unwrap().parse().unwrap();
+        (answer["index"].as_u64().unwrap(), command)
     }
 }
 
@@ -118,11 +120,27 @@ async fn every_answer_matches_its_position_under_concurrent_writes() {
             db.apply(&()).await.unwrap();
         }
     };
-    for indexes in tokio::join!(queries, writes)
-        .0
-        .into_iter()
-        .map(Result::unwrap)
-    {
+    let (seen, ()) = tokio::join!(queries, writes);
+    // An answer can also be at an internal entry.
+    let (log, mut commands) = (db.raft().applied_log().await.unwrap(), BTreeSet::new());
+    let mut position = LogIndex::ZERO;
+    while position < log.last_index() {
+        let (updates, last) = log.read_after(position, 1 << 20).await.unwrap();
+        commands.extend(
+            updates
+                .filter(|it| matches!(it, Update::Command { .. }))
+                .map(|it| it.index().0),
+        );
+        position = last;
+    }
+    for indexes in seen.into_iter().map(Result::unwrap) {
+        for (index, command) in &indexes {
+            assert_eq!(
+                commands.range(..=index).next_back(),
+                Some(command),
+                "at {index}"
+            );
+        }
         assert!(
             indexes.is_sorted() && indexes[0] < indexes[999],
             "no write was concurrent"

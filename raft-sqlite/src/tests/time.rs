@@ -62,7 +62,7 @@ async fn rows_from_three_nodes_are_in_the_order_of_their_timestamps() {
 }
 
 const SESSIONS: &str = "CREATE TABLE sessions (id INTEGER PRIMARY KEY, deadline);
-                        CREATE TABLE visits (session REFERENCES sessions ON DELETE CASCADE);
+                        CREATE TABLE visits (session INTEGER REFERENCES sessions ON DELETE CASCADE);
                         CREATE TABLE other (x)";
 
 #[derive(Debug, Serialize, Deserialize)]

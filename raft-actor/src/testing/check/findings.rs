@@ -83,7 +83,8 @@ impl<C: DeserializeOwned + Debug> Findings<C> {
                 Some(problem @ TimerProblem::NoDeadline(_)) => {
                     record(Attempt::NextDeadline, always(problem))
                 }
-                _ => record(Attempt::NextDeadline, None),
+                _ if seen.deadline_ms.is_some() => record(Attempt::NextDeadline, None),
+                _ => {}
             }
             if let Ok(command) = codec::decode::<C>(command) {
                 let refusal = response.as_ref().err().map(|reason| {

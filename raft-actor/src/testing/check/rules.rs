@@ -60,7 +60,7 @@ pub(super) struct Observation<V> {
     pub(super) has_view_changed: bool,
     pub(super) has_timer_fired: bool,
     pub(super) timer_problem: Option<TimerProblem>,
-    deadline_ms: Option<u64>,
+    pub(super) deadline_ms: Option<u64>,
 }
 
 type Trace<V> = [Observation<V>];
