@@ -189,7 +189,7 @@ async fn a_query_waits_for_the_wal_while_commands_continue() {
     assert!(!answer.is_finished());
     pool.resume_reads();
     let pinned = db.raft().read(Sqlite::<LastIndex>::reader).await.unwrap();
-    assert_eq!(answer.await.unwrap(), pinned.index.0);
+    assert_eq!(answer.await.unwrap(), (pinned.index.0, pinned.index.0));
 
     // Outside a server, only the first read is pinned, so that a handle that is kept does not stop the WAL.
     db.apply(&()).await.unwrap();
