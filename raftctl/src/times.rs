@@ -106,8 +106,8 @@ fn choose(
 ) -> anyhow::Result<(LogIndex, Crossing)> {
     let Some((last, last_ms)) = last_earlier else {
         bail!(
-            "no source has an entry from before {wanted}. Use an older backup, or pass an index to --before: entries \
-             from before library version 3 have no time of day"
+            "no source has an entry from before {wanted}. Check the zone, use an older backup, or pass an index to \
+             --before: entries from before library version 3 have no time of day"
         );
     };
     let mut later = crossings.split_off(&last);

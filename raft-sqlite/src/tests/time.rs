@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use raft_actor::monitoring::HealthWarning;
 use raft_actor::testing::{Rule, TestCluster, check};
-use raft_actor::{NodeId, OnDisk, Position, Update};
+use raft_actor::{Config, NodeId, OnDisk, Position, Update};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{select, start, wait_until};
@@ -40,6 +40,46 @@ async fn a_command_without_a_stamp_has_the_right_time_in_a_new_cluster_and_after
         );
         db.raft().shutdown().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_log_from_before_version_3_replays_with_its_dates_in_1970() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = Config::at("memory/old-dates:1")
+        .cluster(["memory/old-dates:1"])
+        .data_dir(folder.path());
+    let start = async |is_automatic| {
+        let options = Options::new().initial_schema(EVENTS);
+        Db::<Script>::start_with(config.clone().automatic_upgrade(is_automatic), options)
+            .await
+            .unwrap()
+    };
+    let insert = vec!["INSERT INTO events DEFAULT VALUES".to_owned()];
+    let db = start(false).await;
+    db.raft()
+        .apply::<OnDisk<Sqlite<Script>>>(&insert)
+        .await
+        .unwrap();
+    db.raft().allow_upgrade().await.unwrap();
+    wait_until("the switch", async || {
+        db.raft().versions().await.unwrap().library >= 3
+    })
+    .await;
+    db.raft()
+        .apply::<OnDisk<Sqlite<Script>>>(&insert)
+        .await
+        .unwrap();
+    assert_eq!(
+        select(&db, "SELECT date(at, 'unixepoch') < '1971' FROM events").await,
+        "1, 0"
+    );
+    let before = select(&db, "SELECT * FROM events").await;
+    db.raft().shutdown().await.unwrap();
+
+    std::fs::remove_dir_all(folder.path().join("state")).unwrap();
+    let db = start(true).await;
+    assert_eq!(select(&db, "SELECT * FROM events").await, before);
+    db.raft().shutdown().await.unwrap();
 }
 
 #[tokio::test]
