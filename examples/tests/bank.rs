@@ -75,7 +75,7 @@ fn imported_rows_and_transfers_reach_all_nodes_and_survive_kills() {
     assert_eq!(write_first_state("old.db").stderr, "");
     assert!(!write_first_state("old.db").status.success());
 
-    let port = examples::free_ports().unwrap();
+    let port = processes::free_ports(3).unwrap()[0];
     let lead = ["--cluster-start=lead", "--first-state=first"];
     let join = format!("--cluster-start=join=127.0.0.1:{port}");
     let start = |n: u16| match n {

@@ -139,7 +139,7 @@ impl Node {
 #[test]
 fn documents_reach_all_nodes_and_survive_kills() {
     let folder = tempfile::tempdir().unwrap();
-    let port = examples::free_ports().unwrap();
+    let port = processes::free_ports(3).unwrap()[0];
     let join = format!("join=127.0.0.1:{port}");
     let start = |n: u16| Node::start(folder.path(), port + n, if n == 0 { "lead" } else { &join });
     let first = start(0);

@@ -121,7 +121,7 @@ impl Node {
 #[test]
 fn writes_are_read_on_all_nodes_while_nodes_are_killed_and_removed() {
     let folder = tempfile::tempdir().unwrap();
-    let port = examples::free_ports().unwrap();
+    let port = processes::free_ports(3).unwrap()[0];
     let start = |n: u16, member: Option<u16>| {
         let member = member.map(|n| port + n);
         Node::start(port + n, folder.path(), member)
