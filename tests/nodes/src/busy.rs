@@ -188,7 +188,9 @@ impl World {
     pub(crate) fn block_idle_leader(&mut self) {
         let at = self.leader.unwrap_or_default();
         self.read_slowly(at, 6);
-        self.after(4_000, move |world| {
+        // The leader notices the block after 2 s, and waits 1 s for a successor. If a marker is committed meanwhile, that
+        // wait begins again when the successor has reported the marker.
+        self.after(4_500, move |world| {
             let node = world.hosts[at].node.as_ref();
             if node.is_some_and(|node| node.health().ready) {
                 world.fail(format!("not-ready: n{at} is ready, but blocked in a read"));
