@@ -161,6 +161,10 @@ fn verify_once(dir: &Path) -> VerificationReport {
     let (folder, mut pointer) = (Folder::unlocked(dir), None);
     match open_unchecked(dir) {
         Ok(Some(db)) => pointer = verify_database(&*db, &mut report),
+        Err(OpenError::Storage(_)) if inspect(dir).is_ok_and(|view| view.database.is_none()) => {
+            let reason = "was not created completely; the node creates it again";
+            report.add_note(&path, StoredItem::Database, reason);
+        }
         Err(OpenError::Storage(error)) => report.add_error(&path, StoredItem::Database, &error),
         // The call of `inspect` below reports a database that is missing or cannot be opened.
         Ok(None) | Err(_) => {}

@@ -21,6 +21,27 @@ fn run_all_reads(dir: &Path) {
 }
 
 #[test]
+#[cfg(feature = "rocksdb")]
+fn a_database_whose_creation_was_interrupted_is_no_problem() {
+    use crate::folder::store::crash_point::{self, CrashPoint};
+
+    for _ in each_store_kind().filter(|kind| *kind == crate::StoreKind::RocksDb) {
+        let dir = tempfile::tempdir().unwrap();
+        crash_point::request_crash_at(CrashPoint::MarkFileCreated);
+        crate::test_stores::open(dir.path(), Some(NODE)).unwrap_err();
+        // A full disk can leave a database without its column families.
+        drop(rocksdb::DB::open_default(dir.path().join(crate::folder::DATABASE)).unwrap());
+        let report = verify(dir.path()).unwrap();
+        assert!(report.problems.is_empty(), "{report:?}");
+        assert!(
+            report.notes[0].reason.contains("creates it again"),
+            "{report:?}"
+        );
+        open_store(dir.path());
+    }
+}
+
+#[test]
 fn the_status_describes_an_intact_folder_without_changing_it() {
     for _ in each_store_kind() {
         let dir = folder_with_snapshot();
