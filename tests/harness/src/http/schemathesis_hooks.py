@@ -1,8 +1,9 @@
-"""Keeps the requests of schemathesis inside the test's cluster, and its server running."""
+"""Keeps the requests of schemathesis inside the test's cluster and its server running, and explains batches to it."""
 
 import os
 
 import schemathesis
+from schemathesis.openapi.checks import AcceptedNegativeData
 
 
 def with_own_address(value):
@@ -25,3 +26,11 @@ def before_call(context, case, kwargs):
     parameters = case.path_parameters or {}
     if case.path == "/v1/members/{id}" and str(parameters.get("id")).lstrip("+0") == "1":
         parameters["id"] = "3"
+
+
+@schemathesis.hook
+def filter_failure(context, failure, case, response):
+    # A batch has the status 200 even if a command is invalid. The result of that command has the error.
+    if isinstance(failure, AcceptedNegativeData) and case.path == "/v1/batches" and response.status_code == 200:
+        return not any(it.get("error", {}).get("code") == "invalid" for it in response.json()["results"])
+    return True
