@@ -3,7 +3,7 @@
 import os
 
 import schemathesis
-from schemathesis.openapi.checks import AcceptedNegativeData
+from schemathesis.core.failures import AcceptedNegativeData
 
 
 def with_own_address(value):
