@@ -18,7 +18,7 @@
 pub(crate) mod event_loop;
 pub(crate) mod view;
 
-// The features.
+// Each of the following modules is one feature of the group.
 pub(crate) mod compare;
 mod connections;
 pub(crate) mod damage;
