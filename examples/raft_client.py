@@ -100,7 +100,7 @@ class Client:
         if token is not None:
             token = token.lstrip("\ufeff")  # A file can begin with a byte order mark.
             if len(token.split()) != 1 or not token.isascii():
-                raise ValueError("the token must be one word of ASCII characters, without its rights")
+                raise ValueError("the token must be one word of ASCII characters, without its permissions")
             self._headers["Authorization"] = f"Bearer {token.strip()}"
         self._tls = tls or ssl.create_default_context()
         self._timeout, self._attempt_timeout = timeout, attempt_timeout

@@ -66,7 +66,7 @@
 //! - `metrics-0-25` (on by default): also reports [`metrics`] to a recorder for version 0.25 of the crate `metrics`.
 //!   Version 0.24 is always supported.
 //! - `cli`: adds `ConfigArgs`, which reads the configuration from flags, environment variables and a file, and the
-//!   module `service`, with the signals and exit codes that supervisors expect.
+//!   module `service`, with the signals and exit codes that supervisors expect, and the extraction of an earlier state.
 //!
 //! # Other crates
 //! The protocol is in the crate `raft-actor-core`, the storage in `raft-actor-storage` and the network in
@@ -101,6 +101,11 @@ pub use api::blocking::block_on;
 pub use api::handle::{CommandError, Raft, TypedRaft, Updates};
 #[doc(hidden)]
 pub use api::log_times::LogTimes;
+#[doc(hidden)]
+pub use api::sql;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use api::times;
 pub use config::Config;
 #[cfg(feature = "cli")]
 pub use config::args::ConfigArgs;

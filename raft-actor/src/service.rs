@@ -42,6 +42,8 @@ use std::{fmt, io};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
+pub use crate::api::extraction::{ExtractError, Extracted, Extraction};
+pub use crate::api::times::Before;
 pub use crate::config::args::program::{parse_args, parse_args_from};
 use crate::platform::{ReloadSignal, shutdown_signal};
 use crate::{ConfigArgsError, NodeFailure, StartError};

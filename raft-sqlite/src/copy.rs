@@ -112,6 +112,13 @@ pub(crate) fn write_snapshot(
     finding.map_or(Ok(()), |finding| Err(io::Error::other(finding)))
 }
 
+/// Returns a checked copy of the database in `file`, without what belongs to its cluster.
+pub(crate) fn prepare_export(file: &Path, pool: &Pool) -> Result<NamedTempFile, Fatal> {
+    let copy = Copy::new(&open_pinned(file)?, &pool.temporary_folder)?;
+    copy.find_damage(pool.setup)?.map_or(Ok(()), Err)?;
+    copy.without_cluster_data()
+}
+
 pub(crate) fn restore(file: &Path, from: &mut dyn Read) -> Result<(), Fatal> {
     let mut header = [0; FILE_HEADER.len()];
     if from.read_exact(&mut header).is_err() || header != *FILE_HEADER {

@@ -240,6 +240,12 @@ pub(crate) fn violates_deferred_key(db: &Connection) -> bool {
     current != 0
 }
 
+/// Whether `sql` ends with a complete statement. A semicolon inside a trigger does not complete it.
+pub(crate) fn is_complete(sql: &str) -> bool {
+    // SAFETY: The function only reads the text, which ends with a NUL.
+    std::ffi::CString::new(sql).is_ok_and(|sql| unsafe { ffi::sqlite3_complete(sql.as_ptr()) } != 0)
+}
+
 /// Whether the path of the database no longer leads to the open file.
 pub(crate) fn has_moved(db: &Connection) -> bool {
     let (mut has_moved, request): (c_int, _) = (0, ffi::SQLITE_FCNTL_HAS_MOVED);

@@ -32,6 +32,7 @@ mod application;
 mod authorizer;
 mod clock;
 mod command;
+mod console;
 mod copy;
 mod damage;
 mod db;

@@ -25,8 +25,8 @@ use crate::pool::Pool;
 use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
 use crate::{
-    Application, Connection, Context, Error, Reader, SqlOnly, copy, ffi, fingerprint, math,
-    migration, schema, schema_check, shrink, statement,
+    Application, Connection, Context, Error, Reader, SqlOnly, console, copy, ffi, fingerprint,
+    math, migration, schema, schema_check, shrink, statement,
 };
 
 const DATABASE: &str = "db";
@@ -394,6 +394,27 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         Ok(Box::new(move |to| {
             copy::write_snapshot(pinned, setup_for_reads::<A>, &copies, to)
         }))
+    }
+
+    fn export(&self) -> Result<SnapshotWriter, Fatal> {
+        let copy = copy::prepare_export(&self.file(), &self.pool)?;
+        Ok(Box::new(move |to| {
+            io::copy(&mut copy.reopen()?, to).map(drop)
+        }))
+    }
+
+    fn sql_hook() -> Option<Arc<dyn std::any::Any + Send + Sync>> {
+        Some(Arc::new(console::hook::<A>()))
+    }
+
+    fn content_bytes(&self) -> Option<u64> {
+        let pragma = |name| {
+            self.writer
+                .db
+                .pragma_query_value(None, name, |row| row.get::<_, u32>(0))
+                .ok()
+        };
+        Some(u64::from(pragma("page_count")?) * u64::from(pragma("page_size")?))
     }
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {

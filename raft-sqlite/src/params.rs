@@ -4,58 +4,42 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+pub(crate) use raft_actor::sql::Value;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ToSql};
-use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use crate::tokens;
 
-/// A value of SQLite. In a text, bytes that are not UTF-8 are replaced.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Value {
-    #[serde(rename = "n")]
-    Null,
-    #[serde(rename = "i")]
-    Integer(i64),
-    #[serde(rename = "r")]
-    Real(f64),
-    #[serde(rename = "t")]
-    Text(String),
-    #[serde(rename = "b")]
-    Blob(ByteBuf),
+/// Copies a value. In a text, bytes that are not UTF-8 are replaced.
+pub(crate) fn value_of(value: ValueRef<'_>) -> Value {
+    match value {
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(number) => Value::Integer(number),
+        ValueRef::Real(number) => Value::Real(number),
+        ValueRef::Text(bytes) => Value::Text(String::from_utf8_lossy(bytes).into_owned()),
+        ValueRef::Blob(bytes) => Value::Blob(ByteBuf::from(bytes)),
+    }
 }
 
-impl Value {
-    pub(crate) fn new(value: ValueRef<'_>) -> Self {
-        match value {
-            ValueRef::Null => Self::Null,
-            ValueRef::Integer(number) => Self::Integer(number),
-            ValueRef::Real(number) => Self::Real(number),
-            ValueRef::Text(bytes) => Self::Text(String::from_utf8_lossy(bytes).into_owned()),
-            ValueRef::Blob(bytes) => Self::Blob(ByteBuf::from(bytes)),
-        }
+/// The trait `ToSql` differs between the versions of rusqlite, so [`Value`] does not implement it.
+pub(crate) fn as_param(value: &Value) -> &dyn ToSql {
+    match value {
+        Value::Null => &rusqlite::types::Null,
+        Value::Integer(number) => number,
+        Value::Real(number) => number,
+        Value::Text(text) => text,
+        Value::Blob(bytes) => &**bytes,
     }
+}
 
-    /// The trait `ToSql` differs between the versions of rusqlite, so this type does not implement it.
-    pub(crate) fn as_param(&self) -> &dyn ToSql {
-        match self {
-            Self::Null => &rusqlite::types::Null,
-            Self::Integer(number) => number,
-            Self::Real(number) => number,
-            Self::Text(text) => text,
-            Self::Blob(bytes) => &**bytes,
-        }
-    }
-
-    pub(crate) fn as_ref(&self) -> ValueRef<'_> {
-        match self {
-            Self::Null => ValueRef::Null,
-            Self::Integer(number) => ValueRef::Integer(*number),
-            Self::Real(number) => ValueRef::Real(*number),
-            Self::Text(text) => ValueRef::Text(text.as_bytes()),
-            Self::Blob(bytes) => ValueRef::Blob(bytes),
-        }
+pub(crate) fn as_ref(value: &Value) -> ValueRef<'_> {
+    match value {
+        Value::Null => ValueRef::Null,
+        Value::Integer(number) => ValueRef::Integer(*number),
+        Value::Real(number) => ValueRef::Real(*number),
+        Value::Text(text) => ValueRef::Text(text.as_bytes()),
+        Value::Blob(bytes) => ValueRef::Blob(bytes),
     }
 }
 
@@ -142,7 +126,7 @@ impl Params for NamedParams {
         self.0
             .iter()
             .flat_map(|(_, value)| value)
-            .for_each(|value| each(value.as_param()));
+            .for_each(|value| each(as_param(value)));
     }
 
     fn as_named(&self) -> Option<&Self> {
@@ -209,7 +193,7 @@ fn to_value(value: &dyn ToSql) -> Result<Value, String> {
             None => Connection::open_in_memory().map(|db| converter.get_or_init(|| db))?,
         };
         let mut select = db.prepare_cached("SELECT ?1")?;
-        select.query_row([value], |row| row.get_ref(0).map(Value::new))
+        select.query_row([value], |row| row.get_ref(0).map(value_of))
     });
     converted.map_err(|error| error.to_string())
 }

@@ -63,7 +63,7 @@ impl Statement {
         self.check_params()?;
         check_text(&self.sql)?;
         let mut statement = db.prepare_cached(&self.sql)?;
-        read(statement.query(params_from_iter(self.params.iter().map(Value::as_param)))?)
+        read(statement.query(params_from_iter(self.params.iter().map(params::as_param)))?)
     }
 
     fn execute(&self, db: &Connection, response_bytes: &mut usize) -> Result<Executed, Error> {
@@ -78,7 +78,7 @@ impl Statement {
             }
             let mut all = Vec::new();
             while let Some(row) = rows.next()? {
-                let values = (0..columns).map(|column| row.get_ref(column).map(Value::new));
+                let values = (0..columns).map(|column| row.get_ref(column).map(params::value_of));
                 let values = values.collect::<Result<Vec<_>, _>>()?;
                 *response_bytes += values.iter().map(size_bytes).sum::<usize>();
                 if *response_bytes > MAX_RESPONSE_BYTES {
@@ -193,7 +193,7 @@ impl Executed {
         let mut select = db.prepare(&format!("SELECT {}", columns.join(", ")))?;
         let rows = self.rows.iter().map(|row| {
             select.query_row(
-                params_from_iter(row.iter().map(Value::as_param)),
+                params_from_iter(row.iter().map(params::as_param)),
                 &mut convert,
             )
         });
@@ -218,8 +218,8 @@ impl Executed {
             .ok_or(rusqlite::Error::QueryReturnedNoRows)?;
         let value = row
             .get(column)
-            .ok_or(rusqlite::Error::InvalidColumnIndex(column))?
-            .as_ref();
+            .map(params::as_ref)
+            .ok_or(rusqlite::Error::InvalidColumnIndex(column))?;
         T::column_result(value).map_err(|error: FromSqlError| {
             rusqlite::Error::FromSqlConversionFailure(column, value.data_type(), error.into())
         })

@@ -265,8 +265,8 @@ pub(crate) struct RestoreArgs {
     /// The new data folder. It must be empty or not exist, and can be a mount point.
     pub(crate) dir: PathBuf,
     /// Leave out this entry and all later ones. A time needs a zone, as in "2026-12-28 14:05 +01:00".
-    #[arg(long, value_name = "INDEX_OR_TIME", value_parser = crate::times::parse_before)]
-    pub(crate) before: Option<crate::times::Before>,
+    #[arg(long, value_name = "INDEX_OR_TIME")]
+    pub(crate) before: Option<raft_actor::service::Before>,
     /// Data folders or backups of the same cluster, with the entries that SOURCE lacks. They are not changed.
     #[arg(long, value_name = "FOLDER_OR_BACKUP", num_args = 1.., requires = "before")]
     pub(crate) log: Vec<PathBuf>,

@@ -3,7 +3,6 @@
 use rmpv::ValueRef;
 use rmpv::decode::read_value_ref_with_max_depth;
 use serde::{Serialize, Serializer};
-use serde_json::Value;
 
 /// The nesting limit. Deeper commands are shown as bytes, because JSON parsers reject more than about 128 levels.
 const MAX_DEPTH: usize = 120;
@@ -37,32 +36,6 @@ impl<'a> Command<'a> {
         let value = read_value_ref_with_max_depth(&mut data, 2 * MAX_DEPTH).ok()?;
         data.is_empty().then_some(Self(value))
     }
-}
-
-/// Returns the SQL in a command of raft-actor-sqlite: the statements with their parameters, or the new migrations.
-pub(crate) fn sql(data: &[u8]) -> Option<String> {
-    raft_actor::split_prefix(data).filter(|(_, typed)| typed.is_empty())?;
-    let command = serde_json::to_value(Command::decode(data)?).ok()?;
-    let mut parts = Vec::new();
-    for statement in command["s"].as_array().into_iter().flatten() {
-        // Each parameter except NULL is a map from its type to its value.
-        let values = statement[1].as_array()?.iter();
-        let values: Vec<_> = values
-            .map(|it| it.as_object()?.values().next().cloned())
-            .collect();
-        parts.push(match (statement[0].as_str()?, values.is_empty()) {
-            (sql, true) => sql.to_owned(),
-            (sql, false) => format!("{sql} {}", Value::from(values)),
-        });
-    }
-    for migration in command["m"].as_array().into_iter().flatten() {
-        parts.extend(
-            migration[2]
-                .as_str()
-                .map(|sql| format!("migration {}: {sql}", migration[0])),
-        );
-    }
-    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 impl Serialize for Command<'_> {

@@ -1,21 +1,23 @@
 //! `raftctl log entries`: streams the log, one entry per line.
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use raft_actor::{ClusterFormation, LogEntryData, LogTimes, ProposalId, SessionId, VersionSwitch};
+use raft_actor::{sql, times};
 use raft_core::membership::Configuration;
 use raft_core::{Entry, EntryKind, LogIndex};
 use raft_storage::offline::{self, EntryRange, LogSource};
 use serde_json::{Value, json};
 
 use crate::args::EntriesArgs;
-use crate::command::{Command, sql};
+use crate::command::Command;
 use crate::out::{Exit, Out};
-use crate::{log, text, times};
+use crate::{log, text};
 
 /// The number of bytes of an entry's data that are shown without `--data`.
 const PREVIEW_BYTES: usize = 60;
-/// The number of characters of a command's JSON that are shown without `--data`.
+/// The number of characters of a command's JSON that a terminal shows without `--data`.
 const PREVIEW_CHARS: usize = 100;
 
 /// The requested range is empty, because `--through` is lower than `--from`.
@@ -106,7 +108,7 @@ fn show(
                 "term": id.term.0,
                 "kind": kind,
                 "bytes": size,
-                "preview": text::preview(&data, Some(PREVIEW_BYTES)),
+                "preview": text::preview(&sql::without_secret(data.clone()), Some(PREVIEW_BYTES)),
             });
             if let Some(id) = name {
                 value["session"] = id.session.0.into();
@@ -118,7 +120,7 @@ fn show(
             if let Some(decoded) = decoded {
                 value["command"] = json!(decoded);
             }
-            if let Some(sql) = sql(&data) {
+            if let Some(sql) = sql::describe(&data) {
                 value["sql"] = sql.into();
             }
             if let Some(age_ms) = age_ms {
@@ -141,7 +143,8 @@ fn show(
             "age", "time"
         ))?;
     }
-    let data = describe(entry, whole)?;
+    // A program such as grep must see the whole command.
+    let data = describe(entry, whole || !std::io::stdout().is_terminal())?;
     let age = match age_ms.map(|age| age / 1000) {
         Some(s) => format!("{}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60),
         None => "-".to_owned(),
@@ -164,7 +167,7 @@ pub(crate) fn describe(entry: &Entry, whole: bool) -> anyhow::Result<String> {
     }
     let (_, data) = unwrapped(entry);
     let decoded = Command::decode(&data).filter(|_| entry.kind == EntryKind::Command);
-    let mut line = text::printable_json(&match (sql(&data), decoded) {
+    let mut line = text::printable_json(&match (sql::describe(&data), decoded) {
         (Some(sql), _) => Vec::from_iter(sql.trim().lines().map(str::trim)).join(" "),
         (None, Some(decoded)) => serde_json::to_string(&decoded)?,
         (None, None) => return Ok(text::preview(&data, (!whole).then_some(PREVIEW_BYTES))),

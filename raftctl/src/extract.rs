@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Read, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail};
-use bytes::{Buf as _, Bytes};
+use raft_actor::times::ChunkReader;
 use raft_actor::{SnapshotRest, skip_to_state};
 use raft_core::LogId;
 use raft_storage::offline::{self, FileKind, OfflineError, SqliteLeftover};
@@ -49,11 +49,22 @@ pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit>
     let extracted = extracted.map_err(|error| explain(error, args))?;
 
     let mut warnings = Vec::new();
-    if later_commands > 0 {
+    if later_commands > 0 && args.source.is_file() {
+        warnings.push(format!(
+            "{file} lacks later commands: the log of {source} has {later_commands} after the snapshot, usually because they \
+             arrived during the backup. To include them, run your program with `--extract NEW --from {source}`"
+        ));
+    } else if later_commands > 0 {
         warnings.push(format!(
             "{file} lacks later commands: the log of {source} has {later_commands} after the snapshot. To include \
              them, {}",
             snapshot_advice(&args.source)
+        ));
+    }
+    if matches!(FileKind::of(&args.file), Some(FileKind::Sqlite)) {
+        warnings.push(format!(
+            "{file} can contain the secret behind `random()`. Before you pass the file on, run `sqlite3 {file} 'PRAGMA \
+             secure_delete = ON; DROP TABLE IF EXISTS raft_meta'`"
         ));
     }
     if !extracted.is_verified {
@@ -154,32 +165,4 @@ fn snapshot_advice(source: &Path) -> String {
          '.backup FILE'`",
         folder.display()
     )
-}
-
-/// Reads the content of a snapshot. The storage checks each chunk.
-pub(crate) struct ChunkReader<'s> {
-    snapshot: &'s dyn SnapshotSource,
-    unread: std::ops::Range<u64>,
-    chunk: Bytes,
-}
-
-impl<'s> ChunkReader<'s> {
-    pub(crate) fn new(snapshot: &'s dyn SnapshotSource) -> Self {
-        Self {
-            snapshot,
-            unread: 0..snapshot.info().chunks(),
-            chunk: Bytes::new(),
-        }
-    }
-}
-
-impl Read for ChunkReader<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.chunk.is_empty()
-            && let Some(number) = self.unread.next()
-        {
-            self.chunk = self.snapshot.read_chunk(number).map_err(io::Error::other)?;
-        }
-        (&mut self.chunk).reader().read(buffer)
-    }
 }

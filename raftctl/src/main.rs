@@ -31,7 +31,6 @@ mod repair;
 mod restore;
 mod snapshot;
 mod text;
-mod times;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _};

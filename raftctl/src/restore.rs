@@ -1,24 +1,27 @@
 //! `raftctl restore`.
 
-use raft_core::LogIndex;
-use raft_storage::offline::{self, RestoreReport};
+use raft_actor::times;
+use raft_storage::offline::{self, OfflineError, RestoreReport};
 
 use crate::args::RestoreArgs;
 use crate::backup::print_summary;
 use crate::entries;
 use crate::out::{Exit, Out};
-use crate::times::{self, Before};
 
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let (details, restored) = match args.before {
         None => (String::new(), offline::restore(&args.file, &args.dir)?),
         Some(before) => {
-            let (before, found) = match before {
-                Before::Index(index) => (index, String::new()),
-                Before::Time(unix_time_ms) => find_time(args, unix_time_ms)?,
-            };
-            let report = offline::restore_before(&args.file, &args.dir, before, &args.log)?;
-            (found + &describe(&report, before)?, report.copy)
+            let sources =
+                Vec::from_iter([&args.file].into_iter().chain(&args.log).map(AsRef::as_ref));
+            let found = times::find(&sources, &args.dir, before).map_err(|error| {
+                match error.downcast() {
+                    Ok(error) => anyhow::Error::new::<OfflineError>(*error),
+                    Err(error) => anyhow::anyhow!(error),
+                }
+            })?;
+            let report = offline::restore_before(&args.file, &args.dir, found.index, &args.log)?;
+            (describe(&report, &found)?, report.copy)
         }
     };
     let (node, cluster) = (restored.node.unwrap_or_default(), restored.cluster);
@@ -35,31 +38,22 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
     print_summary(&args.dir, &restored, &steps, out)
 }
 
-/// Returns the first entry at or after a time, and a line that names the first command from there on.
-fn find_time(args: &RestoreArgs, unix_time_ms: u64) -> anyhow::Result<(LogIndex, String)> {
-    let sources = Vec::from_iter([&args.file].into_iter().chain(&args.log).map(AsRef::as_ref));
-    let (index, crossing) = times::find(&sources, &args.dir, unix_time_ms)?;
-    let line = match crossing.command {
-        Some((entry, ms)) => format!(
-            "- the first command that is left out is entry {}, from {}: {}\n",
-            entry.id.index,
-            times::format(ms),
-            entries::describe(&entry, false)?
-        ),
-        None => format!("- no command follows {}\n", times::format(unix_time_ms)),
-    };
-    Ok((index, line))
-}
-
 /// Returns lines that say what was taken and what was left out.
-fn describe(report: &RestoreReport, before: LogIndex) -> anyhow::Result<String> {
+fn describe(report: &RestoreReport, found: &times::Found) -> anyhow::Result<String> {
     let (mut lines, last) = (report.notes.clone(), report.newest.index);
-    lines.push(match &report.left_out {
-        Some(entry) => format!(
+    let before = found.index;
+    lines.push(match (&found.command, &report.left_out) {
+        (Some((entry, ms)), _) => format!(
+            "left out the entries from {before} through {last}. The first command that is left out is entry {}, from {}: {}",
+            entry.id.index,
+            times::format(*ms),
+            entries::describe(entry, false)?
+        ),
+        (None, Some(entry)) => format!(
             "left out the entries from {before} through {last}, of which the first is: {}",
             entries::describe(entry, false)?
         ),
-        None => {
+        (None, None) => {
             format!("warning: no source has entry {before}, so check that this is the right index")
         }
     });
@@ -70,8 +64,8 @@ fn describe(report: &RestoreReport, before: LogIndex) -> anyhow::Result<String> 
         ));
     }
     lines.push(
-        "if the old cluster still works, you can keep its later writes. Instead of the steps below, start this folder with \
-         its own address, list and cluster name, and copy the lost data back with commands"
+        "if the old cluster still works, you can keep its later writes. Instead of the steps below, run your program with \
+         --extract, and copy the lost data back"
             .to_owned(),
     );
     Ok(lines.iter().map(|line| format!("- {line}\n")).collect())

@@ -10,6 +10,8 @@ mod cli;
 mod common;
 mod damage;
 mod extract;
+mod extraction;
 mod locked;
 mod remote;
+mod sql;
 mod undo;

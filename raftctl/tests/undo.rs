@@ -1,4 +1,4 @@
-//! Runs the `raftctl` commands of `docs/undo.md` on clusters with SQLite.
+//! Finds a command in the log of a cluster with SQLite, and restores the cluster to just before it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -36,15 +36,6 @@ fn raftctl(dir: &Path, line: &str, code: i32) -> String {
     let output = ended.stdout + &ended.stderr;
     assert_eq!(ended.status.code(), Some(code), "{line}: {output}");
     output
-}
-
-/// Returns the first command in the manual that begins with `start`.
-fn from_manual(start: &str) -> &'static str {
-    let lines = include_str!("../../docs/undo.md").lines();
-    lines
-        .filter_map(|it| it.trim().strip_prefix("$ raftctl "))
-        .find(|it| it.starts_with(start))
-        .unwrap()
 }
 
 async fn insert(db: &Db, count: usize) {
@@ -103,9 +94,8 @@ async fn a_restore_to_just_before_a_delete_gives_exactly_the_earlier_rows() {
     old[2].raft().take_snapshot().await.unwrap();
     old[2].raft().shutdown().await.unwrap();
 
-    let (list, pattern) = from_manual("log entries").split_once(" | grep ").unwrap();
-    let entries = raftctl(dir, list, 0);
-    let line = entries.lines().find(|it| it.contains(pattern)).unwrap();
+    let entries = raftctl(dir, "log entries data/3 --last 15m", 0);
+    let line = entries.lines().find(|it| it.contains("DELETE")).unwrap();
     let index = line.split_whitespace().next().unwrap();
     let alone = raftctl(dir, &format!("restore data/3 new/1 --before {index}"), 1);
     assert!(alone.contains("The state in data/3 is too new"), "{alone}");
@@ -122,9 +112,8 @@ async fn a_restore_to_just_before_a_delete_gives_exactly_the_earlier_rows() {
         )),
         "{gap}"
     );
-    let words = from_manual("restore monday.backup").split(' ');
-    let restore = Vec::from_iter(words.map(|it| it.parse::<u64>().map_or(it, |_| index)));
-    let output = raftctl(dir, &restore.join(" "), 0);
+    let restore = format!("restore monday.backup new/1 --before {index} --log data/3");
+    let output = raftctl(dir, &restore, 0);
     println!("{line}\n{alone}{gap}{output}");
     assert!(output.contains("the first is: DELETE FROM orders WHERE id > ?1 [7]\n"));
 
@@ -202,6 +191,9 @@ async fn entries_show_their_age_their_sql_and_comparisons() {
             .iter()
             .any(|it| it["meaning"]["says"] == "marker: the replicas are compared")
     );
+    find("a check for new migrations");
+    // The end of this statement is beyond what a terminal shows.
+    assert!(raftctl(temp.path(), "log entries ages/1", 0).contains("(random()))"));
     assert_eq!(recent.last().unwrap()["age_ms"], 0);
     assert_eq!(
         entries(&format!("--through {}", migration["index"])).last(),

@@ -32,6 +32,7 @@ mod matrix;
 mod node;
 mod protocol;
 mod report;
+mod restart;
 mod run;
 mod slow_store;
 mod subscribers;
@@ -52,6 +53,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Measures the start of a node whose log has the default limit in bytes.
+    Restart,
     /// Starts a cluster and measures it (the default command).
     Run(run::Options),
     /// Runs all benchmarks in several rounds, and prints the medians and their ratios.
@@ -78,6 +81,7 @@ fn run_command(arguments: Arguments) -> anyhow::Result<bool> {
         None => run::run_workloads(&arguments.run),
         Some(Command::Run(options)) => run::run_workloads(&options),
         Some(Command::Matrix(options)) => matrix::run_matrix(&options),
+        Some(Command::Restart) => restart::run(),
         Some(Command::Node(options)) => node::run_node(&options).map(|()| true),
         Some(Command::Nodes(options)) => node::run_cluster(&options).map(|()| true),
         Some(Command::HttpClients) => node::run_http_clients().map(|()| true),

@@ -139,7 +139,7 @@ fn unknown(error: impl std::error::Error) -> (StatusCode, String) {
 /// If the command line has --http but not --cluster-start, every failure has the exit code 1.
 /// An example: kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 --cluster-start lead
 #[derive(Parser)]
-#[command(name = "kv", next_line_help = true, mut_arg("http", |flag| flag.required(true)))]
+#[command(name = "kv", next_line_help = true)]
 #[command(mut_arg("cluster_start", |flag| flag.visible_alias("cluster")))]
 struct Args {
     /// Instead of --cluster-start: members of the cluster to join. Without either, a new node starts a new cluster.
@@ -149,11 +149,16 @@ struct Args {
     node: ConfigArgs,
     #[command(flatten)]
     server: HttpArgs,
+    #[command(flatten)]
+    flags: raft_http::ServiceFlags,
 }
 
 /// Supports the command lines of earlier versions. A new program calls `Service::from_args` instead.
 fn service(words: &[OsString]) -> Result<Service, raft_actor::Fatal> {
     let args: Args = parse_args_from(words)?;
+    if args.flags.extracts() {
+        return Ok(Service::new(Config::at(""), "").flags(args.flags));
+    }
     let missing = |error| Args::command().error(ErrorKind::MissingRequiredArgument, error);
     let config = match args.node.config_over(Config::lead) {
         Err(error @ ConfigArgsError::Missing { .. }) => missing(error).exit(),

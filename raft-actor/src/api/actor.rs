@@ -57,6 +57,7 @@ pub struct RaftActor {
     pub(crate) tls_ca: Option<std::path::PathBuf>,
     pub(crate) has_own_thread: bool,
     pub(crate) has_database: bool,
+    pub(crate) sql_hook: Option<super::sql::SqlHook>,
 }
 
 /// A message that stops the actors of a node that has ended. It also stops their thread, unless the application shares

@@ -2,10 +2,10 @@
 
 use std::io::{self, Read};
 
-use raft_core::{Entry, EntryKind, LogIndex};
+use raft_core::{Entry, LogIndex};
 
 use crate::ledger::time_of_day::ClockReading;
-use crate::ledger::{ApplyStep, Ledger, Request, Versions};
+use crate::ledger::{ApplyStep, Ledger};
 use crate::machine::snapshot_file;
 
 /// Computes the times of day as a node does: from the ledger in the snapshot, and the entries after it.
@@ -53,11 +53,7 @@ impl LogTimes {
     /// Returns the log time that is stored in an entry. The entries of Raft itself have none.
     #[must_use]
     pub fn timestamp_ms(entry: &Entry) -> Option<u64> {
-        let data = (entry.kind == EntryKind::Command).then_some(&entry.data)?;
-        let request = Request::decode_borrowed(data).ok().map(|(ms, _)| ms);
-        request
-            .or_else(|| Some(Versions::parse_switch(data)?.0))
-            .or_else(|| Some(ClockReading::parse(data)?.log_time_ms))
+        crate::ledger::timestamp_ms(entry)
     }
 
     /// Returns the leader's system clock, if the data of a command entry has it.

@@ -5,6 +5,8 @@ pub(crate) mod backup;
 pub(crate) mod blocking;
 mod compare;
 pub(crate) mod dry_run;
+#[cfg(feature = "cli")]
+pub(crate) mod extraction;
 pub(crate) mod handle;
 pub(crate) mod labels;
 pub(crate) mod log_times;
@@ -12,6 +14,9 @@ pub(crate) mod logged;
 pub(crate) mod membership;
 pub(crate) mod metrics;
 pub(crate) mod report;
+pub mod sql;
 pub(crate) mod start;
 pub(crate) mod subscriptions;
+#[cfg(feature = "cli")]
+pub mod times;
 pub(crate) mod unconfirmed;

@@ -68,9 +68,9 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 ///
 /// A path that begins with `~/` is relative to the home folder.
 ///
-/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Four names do not need a prefix:
-/// `--cluster-name`, `--first-state`, `--compare-every` and `--snapshot-margin-bytes`. If your application has one of
-/// these flags, the node takes that setting only from the variable or the file.
+/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Five names do not need a prefix:
+/// `--cluster-name`, `--first-state`, `--compare-every`, `--snapshot-margin-bytes` and `--keep-log`. If your application
+/// has one of these flags, the node takes that setting only from the variable or the file.
 ///
 /// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
 /// that the settings select:
@@ -270,6 +270,7 @@ impl ConfigArgs {
             })?;
             origins.insert(name, origin);
         }
+        config.is_margin_given |= origins.contains_key("snapshot_margin_entries");
         for (setting, missing) in [
             (
                 "at",

@@ -132,6 +132,8 @@ settings! {
         current_thread: bool = false,
         delivery_arbiter: Option<ArbiterHandle> = None,
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
+        /// Whether a flag, a variable or a file has set the margin, even if to its default value.
+        is_margin_given: bool = false,
         /// The addresses that were passed to `join`, or those of the other listed nodes.
         join_addresses: Vec<String> = Vec::new(),
         labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),
@@ -368,17 +370,34 @@ settings! {
 
     snapshot_margin_bytes: Option<u64> = None => {
         flag: "SIZE", text::parse_byte_size;
-        help: "The maximum size of the entries that --snapshot-margin-entries keeps. The default is a quarter of \
-               --snapshot-every-bytes or 64MiB, whichever is more, and 16 times that with a database";
+        help: "The maximum size of the entries that --keep-log and --snapshot-margin-entries keep. The default is a \
+               quarter of --snapshot-every-bytes or 64MiB, whichever is more, and 16 times that with a database";
         range: Bytes(1 << 20, MAX_BYTES_SETTING), "the size of the log is measured in steps of 1 MiB";
-        /// Limits the size of the entries that [stay in the log](SnapshotPolicy::margin_entries) after a snapshot. To
-        /// undo a command, you need a log that reaches back to the last backup. For that purpose, raise both this limit
-        /// and `margin_entries`. A longer log slows down the start, because the node reads the whole log.
+        /// Limits the size of the *margin*: the entries that stay in the log after a snapshot, because of
+        /// [`keep_log`](Self::keep_log) or [`margin_entries`](SnapshotPolicy::margin_entries). A longer log slows down
+        /// the start, because the node reads the whole log.
         ///
         /// The default is a quarter of [`every_bytes`](SnapshotPolicy::every_bytes) or 64 MiB, whichever is more. With
-        /// a database, the default is 16 times as large. The range is 1 MiB to 1 TiB. Without a state machine, the
-        /// setting has no effect.
+        /// a database, the default is 16 times as large. If none of the three settings is set, the margin also takes at
+        /// most a third of the disk space that is left for the log. The range is 1 MiB to 1 TiB. Without a state
+        /// machine, the setting has no effect.
         pub fn snapshot_margin_bytes(bytes: u64) => Some(bytes);
+    }
+
+    keep_log: Option<Duration> = None => {
+        flag: "TIME", text::parse_duration;
+        help: "How long entries stay in the log after a snapshot, so that you can undo a mistake. The default is 2d, or \
+               0s if you have set --snapshot-margin-entries";
+        range: Time(Duration::ZERO, 3650 * DAY), "with more, the log would never be compacted";
+        /// Keeps the entries of this much [log time](crate::EntryContext::log_time_ms) after a snapshot, so that you
+        /// can get an earlier state back. It should cover the time between two backups, plus the time that you need to
+        /// notice a mistake. The default is two days, or zero if you have changed
+        /// [`margin_entries`](SnapshotPolicy::margin_entries).
+        ///
+        /// The log keeps at least `margin_entries`, and at most [`snapshot_margin_bytes`](Self::snapshot_margin_bytes).
+        /// If you set an age that does not fit into that size, the node [warns](crate::HealthWarning::KeepLogTooLong).
+        /// Without a state machine, the setting has no effect.
+        pub fn keep_log(age: Duration) => Some(age);
     }
 
     retention as "retention_entries": Option<u64> = None => {

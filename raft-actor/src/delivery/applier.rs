@@ -406,6 +406,14 @@ impl<P: ApplierPorts> Applier<P> {
         warnings.into_iter().flatten().collect()
     }
 
+    /// The size of the database's content, if the state machine reports it.
+    pub(crate) fn database_bytes(&self) -> Option<u64> {
+        let mut replica = self.replica.borrow_mut();
+        replica
+            .call_machine(|machine| machine.disk_hook()?.content_bytes())
+            .ok()??
+    }
+
     /// Sends peers the outcomes of their forwarded proposals, and returns unfinished proposals to the node.
     fn send_answers(&mut self, answers: AnswerBatch) {
         self.answer_sender.send(answers.peer_answers, |id, frame| {

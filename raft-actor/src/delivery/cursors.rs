@@ -6,14 +6,17 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use raft_core::LogIndex;
+use raft_net::lock;
 use raft_storage::{LogStorage, MetadataUpdate};
 
 use crate::SubscribeError;
 use crate::delivery::subscription::Cursor;
+use crate::shared::backlog::BacklogCounters;
 
 /// How often cursors are saved. Each save needs a disk sync.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,6 +29,7 @@ pub(crate) struct Cursors {
     cursors: BTreeMap<String, CursorState>,
     storage: Addr<LogStorage>,
     saved_at: Instant,
+    counters: Arc<BacklogCounters>,
 }
 
 struct CursorState {
@@ -35,7 +39,12 @@ struct CursorState {
 }
 
 impl Cursors {
-    pub(crate) fn new(cursors: BTreeMap<String, LogIndex>, storage: Addr<LogStorage>) -> Self {
+    pub(crate) fn new(
+        cursors: BTreeMap<String, LogIndex>,
+        storage: Addr<LogStorage>,
+        counters: Arc<BacklogCounters>,
+    ) -> Self {
+        *lock(&counters.cursors) = cursors.values().copied().collect();
         let state = |(name, at): (String, LogIndex)| {
             let state = CursorState {
                 position: Rc::new(Cell::new(at)),
@@ -47,6 +56,7 @@ impl Cursors {
             cursors: cursors.into_iter().map(state).collect(),
             storage,
             saved_at: Instant::now(),
+            counters,
         }
     }
 
@@ -139,6 +149,7 @@ impl Cursors {
             return;
         }
         self.saved_at = now;
+        *lock(&self.counters.cursors) = self.cursors.values().map(|it| it.position.get()).collect();
         if let Some(sent) = self.write_changes() {
             // The result is ignored, because the storage reports a failed write to the node itself.
             actix_rt::spawn(async move { drop(sent.await) });

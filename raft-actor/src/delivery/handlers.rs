@@ -165,6 +165,10 @@ impl Handler<GetSubscribers> for Delivery {
             })
         });
         let warnings = self.applier.warnings();
-        MessageResult((warnings, subscribers.collect()))
+        MessageResult((
+            warnings,
+            subscribers.collect(),
+            self.applier.database_bytes(),
+        ))
     }
 }

@@ -196,6 +196,7 @@ impl Delivery {
         let (lag, snapshots) = (parts.backlog_counters, parts.snapshots);
         let shares_caller_thread = thread == Thread::SharedWithNode;
         Self {
+            cursors: Cursors::new(parts.cursors, parts.storage, Arc::clone(&lag)),
             applier: Applier::new(
                 parts.id,
                 &parts.metrics,
@@ -205,7 +206,6 @@ impl Delivery {
                 shares_caller_thread,
                 actors,
             ),
-            cursors: Cursors::new(parts.cursors, parts.storage),
             subscription_tasks: Vec::new(),
             positions: Vec::new(),
             thread,

@@ -283,6 +283,10 @@ impl Replica {
         Some(self.machine.as_mut()?.disk_hook()?.snapshot_space())
     }
 
+    pub(crate) fn sql_hook(&mut self) -> Option<crate::machine::disk::hook::AnySqlHook> {
+        self.machine.as_mut()?.disk_hook()?.sql_hook()
+    }
+
     /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
     /// restored or is outvoted. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {

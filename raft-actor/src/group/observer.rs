@@ -311,6 +311,8 @@ impl<P: Ports> Group<P> {
             self.system_clock.warning,
             self.snapshots.warning(self.view.now.instant),
             space.and_then(|(_, warning)| warning),
+            self.incoming_snapshots.space.log_warning(),
+            self.keep_log_warning(),
         ];
         *shared.warnings.borrow_mut() = warnings.into_iter().flatten().collect();
         let is_outnumbered = self.search.is_outnumbered(&self.view);

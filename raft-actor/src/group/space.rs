@@ -1,4 +1,5 @@
-//! The disk space that snapshots need. A node rejects a snapshot that cannot fit, and warns before that happens.
+//! The disk space that snapshots and the log need. A node rejects a snapshot that cannot fit, and warns before a
+//! snapshot or the log no longer fits.
 //!
 //! Invariants:
 //! - The node's thread never waits for the disk. It reads the result of the last measurement.
@@ -19,6 +20,8 @@ pub(crate) struct SpaceMonitor {
     folder: Option<PathBuf>,
     /// Set if the state is in a database.
     snapshot_space: Option<SnapshotSpaceFn>,
+    /// The size limit of the margin, unless it adapts to the disk.
+    fixed_margin_bytes: Option<u64>,
     state: Mutex<MonitorState>,
 }
 
@@ -26,15 +29,22 @@ pub(crate) struct SpaceMonitor {
 struct MonitorState {
     /// The space for the next snapshot that this node takes.
     own: Option<Space>,
+    log_room_bytes: Option<u64>,
+    log_warning: Option<HealthWarning>,
     /// If the latest snapshot from a leader was rejected: the index of its last entry, and the space that it needs.
     refused: Option<(LogIndex, Space)>,
 }
 
 impl SpaceMonitor {
-    pub(crate) fn new(folder: Option<PathBuf>, snapshot_space: Option<SnapshotSpaceFn>) -> Self {
+    pub(crate) fn new(
+        folder: Option<PathBuf>,
+        snapshot_space: Option<SnapshotSpaceFn>,
+        fixed_margin_bytes: Option<u64>,
+    ) -> Self {
         Self {
             folder,
             snapshot_space,
+            fixed_margin_bytes,
             state: Mutex::default(),
         }
     }
@@ -47,7 +57,7 @@ impl SpaceMonitor {
         FolderSpace::measure(self.folder.as_deref()?)
     }
 
-    /// Measures the space for the next snapshot of this node. This blocks.
+    /// Measures the space for the log and for the next snapshot of this node. This blocks.
     pub(crate) fn update(&self) {
         // A snapshot in progress already uses some of the space that it needs.
         let Some(folder) = self.measure().filter(|it| !it.has_partial_snapshot) else {
@@ -62,6 +72,51 @@ impl SpaceMonitor {
             space.needed_bytes = space.needed_bytes.saturating_sub(folder.snapshot_bytes);
         }
         lock(&self.state).own = Some(space);
+        self.update_log_room(&folder, space.needed_bytes);
+    }
+
+    fn update_log_room(&self, folder: &FolderSpace, snapshot_bytes: u64) {
+        let usable = folder.free_bytes + folder.log_bytes;
+        // A node that is far from having room for a snapshot needs its log all the more.
+        let room_bytes = usable - snapshot_bytes.min(usable / 2);
+        // A third is for the growth between two snapshots, and for the store's own files.
+        let too_large = self
+            .fixed_margin_bytes
+            .filter(|bytes| *bytes > room_bytes / 3 * 2);
+        let warning = match too_large {
+            Some(margin_bytes) => Some(HealthWarning::MarginTooLarge {
+                margin_bytes,
+                room_bytes,
+            }),
+            None => {
+                (folder.log_bytes / 3 > folder.free_bytes).then_some(HealthWarning::LogFillsDisk {
+                    log_bytes: folder.log_bytes,
+                    free_bytes: folder.free_bytes,
+                })
+            }
+        };
+        let previous = {
+            let mut state = lock(&self.state);
+            state.log_room_bytes = Some(room_bytes);
+            std::mem::replace(&mut state.log_warning, warning)
+        };
+        if let Some((warning, dir)) = warning.zip(self.folder.as_deref()) {
+            if previous.is_none() {
+                tracing::warn!("{warning}");
+            }
+            if let Err(error) = folder.create_reserve(dir) {
+                tracing::debug!(%error, "cannot reserve disk space for the next start");
+            }
+        }
+    }
+
+    /// The disk space that the log can use: its current size and the free space, less the space for a snapshot.
+    pub(crate) fn log_room_bytes(&self) -> Option<u64> {
+        lock(&self.state).log_room_bytes
+    }
+
+    pub(crate) fn log_warning(&self) -> Option<HealthWarning> {
+        lock(&self.state).log_warning
     }
 
     /// Checks whether a snapshot of `bytes` that ends at `last` can be received and restored. This blocks.

@@ -476,3 +476,12 @@ impl Ledger {
         self.clock_offsets.drain(..count.saturating_sub(1));
     }
 }
+
+/// Returns the log time that is stored in an entry. The entries of Raft itself have none.
+pub(crate) fn timestamp_ms(entry: &Entry) -> Option<u64> {
+    let data = (entry.kind == EntryKind::Command).then_some(&entry.data)?;
+    let request = Request::decode_borrowed(data).ok().map(|(ms, _)| ms);
+    request
+        .or_else(|| Some(Versions::parse_switch(data)?.0))
+        .or_else(|| Some(time_of_day::ClockReading::parse(data)?.log_time_ms))
+}

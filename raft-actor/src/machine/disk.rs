@@ -178,6 +178,25 @@ pub trait DiskStateMachine: Sized + Send + 'static {
         None
     }
 
+    /// Returns the functions with which an operator runs SQL.
+    #[doc(hidden)]
+    #[must_use]
+    fn sql_hook() -> Option<hook::AnySqlHook> {
+        None
+    }
+
+    /// Returns the size of the data, without files whose size differs between equal nodes.
+    #[doc(hidden)]
+    fn content_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but for a file that leaves the cluster.
+    #[doc(hidden)]
+    fn export(&self) -> Result<SnapshotWriter, Fatal> {
+        self.snapshot()
+    }
+
     /// Receives the version that the cluster uses, before each transaction.
     #[doc(hidden)]
     fn set_version(&mut self, version: u32) {

@@ -318,6 +318,46 @@ pub enum HealthWarning {
         /// How far the clock is ahead, in milliseconds. The value is negative if the clock is behind.
         ahead_ms: i64,
     },
+    /// The entries of [`Config::keep_log`](crate::Config::keep_log) do not fit into
+    /// [`Config::snapshot_margin_bytes`](crate::Config::snapshot_margin_bytes), so the log does not reach back as far.
+    #[error(
+        "the log does not reach back as far as `keep_log`, because it is limited to {} MiB: raise \
+         `snapshot_margin_bytes`, or lower `keep_log` and make backups more often",
+        margin_bytes >> 20
+    )]
+    #[non_exhaustive]
+    KeepLogTooLong {
+        /// The size limit of the margin.
+        margin_bytes: u64,
+    },
+    /// The settings allow a longer log than the disk can hold. A node stops when its disk is full.
+    #[error(
+        "the log may keep {} MiB after a snapshot, and would then fill the disk: set `snapshot_margin_bytes` to at most \
+         {}MiB, or enlarge the disk",
+        margin_bytes >> 20,
+        ((room_bytes / 3) >> 20).max(1)
+    )]
+    #[non_exhaustive]
+    MarginTooLarge {
+        /// The [size limit of the margin](crate::Config::snapshot_margin_bytes).
+        margin_bytes: u64,
+        /// The disk space that the log can use.
+        room_bytes: u64,
+    },
+    /// The log takes more than three times the space that is still free. A node stops when its disk is full.
+    #[error(
+        "the log takes {} MiB, and only {} MiB of its disk are free: enlarge the disk. Or find what keeps the entries: \
+         `retention_entries` or the margin, a cursor that is behind, a failing snapshot, or an outvoted state",
+        log_bytes >> 20,
+        free_bytes >> 20
+    )]
+    #[non_exhaustive]
+    LogFillsDisk {
+        /// The size of the log on the disk.
+        log_bytes: u64,
+        /// The free space, which is measured every five seconds.
+        free_bytes: u64,
+    },
 }
 
 /// The first 200 bytes of an error message, without control characters. Unlike a `String`, it can be part of a

@@ -67,6 +67,8 @@ pub struct ClusterReport {
     pub members: Vec<MemberReport>,
     /// The last [comparison](crate::Raft::compare) of the replicas that this node knows of.
     pub comparison: Option<crate::Comparison>,
+    /// The time since that comparison.
+    pub comparison_age: Option<Duration>,
     /// The newest 32 events of each kind, in the order of their sequence numbers. It is kept in memory only.
     pub history: Vec<HistoryEvent>,
 }
@@ -142,10 +144,14 @@ pub struct NodeResources {
     pub warnings: Vec<HealthWarning>,
     /// The disk space that the data folder uses apart from the snapshot and the database, or `None` without a data folder.
     pub log_bytes: Option<u64>,
-    /// The size of the state machine's database, if it has one.
+    /// The size of the state machine's database, if it has one. For SQLite, this leaves out the WAL.
     pub database_bytes: Option<u64>,
     /// The size of the latest snapshot, if there is one.
     pub snapshot_bytes: Option<u64>,
+    /// Whether that snapshot is a checkpoint, which lacks the state because the database has it.
+    pub is_checkpoint: bool,
+    /// How far the log reaches back, in [log time](crate::EntryContext::log_time_ms).
+    pub log_age: Option<Duration>,
     /// The space that is left on the disk of the data folder.
     pub free_bytes: Option<u64>,
     /// The time since the [background check](crate::Config::check_bytes_per_second) last finished reading the snapshot
@@ -215,4 +221,6 @@ pub enum HistoryKind {
     VersionSwitched = 9,
     /// The state of the node was [found wrong](crate::HealthWarning::Outvoted).
     Outvoted = 10,
+    /// The node has written a checkpoint: a snapshot without the state, which is in a database.
+    CheckpointTaken = 11,
 }

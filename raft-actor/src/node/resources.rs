@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::LogId;
-use raft_storage::{FolderSpace, Snapshots as _, folder_bytes};
+use raft_core::{LogId, LogIndex};
+use raft_storage::{FolderSpace, LogReader, Snapshots as _, folder_bytes};
 
 use super::shell::Shell;
 use crate::group::event_loop::event::Event;
 use crate::group::space::SpaceMonitor;
+use crate::ledger::timestamp_ms;
 use crate::shared::message::GetSubscribers;
 use crate::{HealthWarning, NodeResources};
 
@@ -30,13 +31,25 @@ pub(super) fn watch_space(monitor: &Arc<SpaceMonitor>) {
     });
 }
 
+/// Returns the log time at which the log begins. Raft's own entries have no time, so this reads a few entries.
+fn first_time_ms(log: &dyn LogReader, first: LogIndex) -> Option<u64> {
+    let entries = log.read(first, LogIndex::MAX, 4 << 10).ok()?;
+    entries.iter().find_map(timestamp_ms)
+}
+
 impl Shell {
     /// Carries out [`Task::MeasureResources`](crate::group::event_loop::ports::Task::MeasureResources).
-    pub(crate) fn measure_resources(&self, folder: Option<PathBuf>, snapshot: Option<LogId>) {
+    pub(crate) fn measure_resources(
+        &self,
+        folder: Option<PathBuf>,
+        snapshot: Option<LogId>,
+        first: LogIndex,
+        log_time_ms: u64,
+    ) {
         let (snapshots, node) = (Arc::clone(&self.snapshots), self.node.clone());
         let sent = self.components.delivery.send(GetSubscribers);
         actix_rt::spawn(async move {
-            let (mut warnings, mut subscribers) = sent.await.unwrap_or_default();
+            let (mut warnings, mut subscribers, content_bytes) = sent.await.unwrap_or_default();
             let subscriber_count = subscribers.len();
             subscribers.sort_by_key(|it| (it.name.is_none(), it.position));
             subscribers.truncate(MAX_LISTED_SUBSCRIBERS);
@@ -56,8 +69,11 @@ impl Shell {
                     checked_ago: None,
                     warnings,
                     log_bytes: used.map(|used| used.saturating_sub(other_bytes)),
-                    database_bytes,
+                    database_bytes: content_bytes.or(database_bytes),
                     snapshot_bytes,
+                    is_checkpoint: false,
+                    log_age: first_time_ms(&*snapshots, first)
+                        .map(|ms| Duration::from_millis(log_time_ms.saturating_sub(ms))),
                     free_bytes: folder
                         .as_deref()
                         .and_then(raft_storage::platform::free_bytes),

@@ -194,7 +194,12 @@ impl Ports for Shell {
                 let sent = self.components.listener.send(GetListenerStats);
                 self.forward(sent, Event::ListenerStats);
             }
-            Task::MeasureResources { folder, snapshot } => self.measure_resources(folder, snapshot),
+            Task::MeasureResources {
+                folder,
+                snapshot,
+                first,
+                log_time_ms,
+            } => self.measure_resources(folder, snapshot, first, log_time_ms),
             Task::CloseComponents => {
                 self.write_report.mute();
                 self.components.snapshot_sender.stop();

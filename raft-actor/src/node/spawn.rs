@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use actix::prelude::*;
-use raft_core::{ClusterId, LogIndex, NodeId, Raft, Recovered};
+use raft_core::{ClusterId, NodeId, Raft, Recovered};
 use raft_net::{
     BoundListener, FrameEncoder, Limits, Listener, LocalNode, PeerSender, Recipients,
     SnapshotSender, Tls, TlsFiles, TlsName,
@@ -22,6 +22,7 @@ use crate::group::event_loop::start::{RecoveredGroup, RecoveredNode};
 use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
 use crate::machine::Machine;
+use crate::machine::disk::hook::AnySqlHook;
 use crate::node::Node;
 use crate::node::counting_receiver::CountingReceiver;
 use crate::node::join::{join_cluster, prepare_first_node};
@@ -87,6 +88,7 @@ pub(crate) struct StartedNode {
     pub(crate) components: Components,
     pub(crate) handles: GroupHandles,
     pub(crate) has_database: bool,
+    pub(crate) sql_hook: Option<AnySqlHook>,
 }
 
 impl PreparedNode {
@@ -271,7 +273,7 @@ fn open_store(config: &Config) -> Result<OpenedStore, StartError> {
 fn create_actors(
     is_api_running: Box<dyn Fn() -> bool>,
     (start, store, cursors): RecoveredNode<PeerSender>,
-    replica: Replica,
+    mut replica: Replica,
     local_node: LocalNode,
     bound: BoundListener,
     tls: Option<Tls>,
@@ -280,12 +282,11 @@ fn create_actors(
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     super::resources::watch_space(&shared.incoming_snapshots.space);
     let (has_machine, has_database) = (replica.has_machine(), replica.journal.is_some());
+    let sql_hook = replica.sql_hook();
     if has_machine {
-        // Measure the sizes of the most recently applied entries. They are not applied again, but they can be among the
+        // Measure the entries that were applied before this start. They are not applied again, but they can be among the
         // entries that the log keeps after the next snapshot.
-        let last = replica.last_applied().index;
-        let margin = start.view.core_config.compaction_margin_entries;
-        let first = LogIndex(last.0.saturating_sub(margin)).max(start.first_index);
+        let (first, last) = (start.first_index, replica.last_applied().index);
         let (counters, log) = (Arc::clone(&shared.backlog_counters), store.reader());
         let after_snapshot = start.snapshot.last.index.next();
         let is_persistent = replica.journal.is_none() && last >= after_snapshot;
@@ -299,12 +300,8 @@ fn create_actors(
                 ));
             }
         };
-        // With a database, there are many entries to read, so another thread measures them. Until it has finished, the
-        // margin is limited only by its number of entries, not by their size.
-        match replica.journal.is_some() || is_persistent {
-            true => drop(actix_rt::task::spawn_blocking(measure)),
-            false => measure(),
-        }
+        // Until another thread has read the entries, the margin is limited only by its number of entries.
+        drop(actix_rt::task::spawn_blocking(measure));
     }
 
     // The frame size limit is the same on every node, regardless of its settings, because every log entry must reach
@@ -411,5 +408,6 @@ fn create_actors(
         components,
         handles: shared,
         has_database,
+        sql_hook,
     }
 }

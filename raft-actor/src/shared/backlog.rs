@@ -1,7 +1,7 @@
 //! Tracks the apply backlog: the size of the committed entries in memory, and the proposals that are in the log.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use raft_core::{Commit, Entry, LogIndex};
 
@@ -26,6 +26,8 @@ pub(crate) struct BacklogCounters {
     /// The index of the entry for which the applier is beginning a transaction, or 0.
     beginning_index: AtomicU64,
     pub(crate) log_sizes: LogSizes,
+    /// The positions of the named cursors. They are updated whenever the cursors are saved.
+    pub(crate) cursors: Mutex<Vec<LogIndex>>,
 }
 
 fn total_bytes(entries: &[Entry]) -> usize {
@@ -44,6 +46,7 @@ impl BacklogCounters {
             activity: AtomicU64::new(0),
             beginning_index: AtomicU64::new(0),
             log_sizes: LogSizes::default(),
+            cursors: Mutex::default(),
         }
     }
 
@@ -132,6 +135,12 @@ impl Backlog {
 
     pub(crate) fn log_sizes(&self) -> &LogSizes {
         &self.counters.log_sizes
+    }
+
+    /// The position of the oldest named cursor that can continue in a log that begins after `log_start`.
+    pub(crate) fn oldest_cursor(&self, log_start: LogIndex) -> Option<LogIndex> {
+        let cursors = raft_net::lock(&self.counters.cursors);
+        cursors.iter().copied().filter(|at| *at >= log_start).min()
     }
 
     /// The total size of the unapplied committed entries in memory, in bytes.

@@ -1,18 +1,28 @@
-//! The sizes of applied entries, to the nearest MiB, so that the log behind a snapshot can be limited in bytes.
+//! The sizes and ages of applied entries, to the nearest MiB, so that the log behind a snapshot can be limited by both.
 
 use std::sync::{Mutex, MutexGuard};
 
 use raft_core::{Entry, LogIndex};
 use raft_storage::{LogReader, StorageError};
 
+use crate::ledger::timestamp_ms;
+
 pub(crate) const MIB: u64 = 1 << 20;
 
-/// The indexes of the entries at which the total size of the log passes each multiple of 1 MiB, in order.
+/// An entry at which the total size of the log passes a multiple of 1 MiB.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    index: LogIndex,
+    /// The entries of Raft itself have no time.
+    log_time_ms: Option<u64>,
+}
+
+/// The marks of the log, in order.
 #[derive(Debug, Default)]
-pub(crate) struct LogSizes(Mutex<Vec<LogIndex>>);
+pub(crate) struct LogSizes(Mutex<Vec<Mark>>);
 
 impl LogSizes {
-    fn mib_boundaries(&self) -> MutexGuard<'_, Vec<LogIndex>> {
+    fn mib_boundaries(&self) -> MutexGuard<'_, Vec<Mark>> {
         raft_net::lock(&self.0)
     }
 
@@ -21,7 +31,10 @@ impl LogSizes {
         let mut marks = self.mib_boundaries();
         entries.iter().fold(offset, |start, entry| {
             let end = start + entry.size_bytes() as u64;
-            marks.extend((start / MIB..end / MIB).map(|_| entry.id.index));
+            marks.extend((start / MIB..end / MIB).map(|_| Mark {
+                index: entry.id.index,
+                log_time_ms: timestamp_ms(entry),
+            }));
             end
         })
     }
@@ -53,13 +66,31 @@ impl LogSizes {
     /// How many entries up to `last` fit into `bytes`, or `u64::MAX` if all do.
     pub(crate) fn entries_within(&self, last: LogIndex, bytes: u64) -> u64 {
         let marks = self.mib_boundaries();
-        let mut earlier = marks.iter().rev().filter(|mark| **mark <= last);
+        let mut earlier = marks.iter().rev().filter(|mark| mark.index <= last);
         let start = earlier.nth(usize::try_from(bytes / MIB).unwrap_or(usize::MAX));
-        start.map_or(u64::MAX, |start| last.0 - start.0)
+        start.map_or(u64::MAX, |start| last.0 - start.index.0)
+    }
+
+    /// How many entries up to `last` include all that are newer than `log_time_ms`, or `u64::MAX` if all may be newer.
+    pub(crate) fn entries_since(&self, last: LogIndex, log_time_ms: u64) -> u64 {
+        let is_old = |mark: &&Mark| mark.log_time_ms.is_some_and(|ms| ms < log_time_ms);
+        let start = self.mib_boundaries().iter().rfind(is_old).copied();
+        start.map_or(u64::MAX, |start| last.0.saturating_sub(start.index.0))
+    }
+
+    /// The log time at which the newest `bytes` of the log begin, or `None` if the log is shorter.
+    pub(crate) fn time_within(&self, bytes: u64) -> Option<u64> {
+        let marks = self.mib_boundaries();
+        let count = usize::try_from(bytes / MIB).ok()?.max(2);
+        marks[marks.len().checked_sub(count)?].log_time_ms
+    }
+
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.mib_boundaries().len() as u64 * MIB
     }
 
     /// Forgets the entries up to `start`, which were removed from the log.
     pub(crate) fn remove_through(&self, start: LogIndex) {
-        self.mib_boundaries().retain(|mark| *mark > start);
+        self.mib_boundaries().retain(|mark| mark.index > start);
     }
 }

@@ -132,7 +132,7 @@ pub(crate) enum Returned {
 
 /// Asks `Delivery` for the warnings and for all subscribers.
 #[derive(Message)]
-#[rtype(result = "(Vec<HealthWarning>, Vec<SubscriberReport>)")]
+#[rtype(result = "(Vec<HealthWarning>, Vec<SubscriberReport>, Option<u64>)")]
 pub(crate) struct GetSubscribers;
 
 /// The state at a marker.

@@ -21,6 +21,7 @@ mod forming;
 mod handle;
 mod handovers;
 mod identity;
+mod keep_log;
 mod labels;
 mod leader_task;
 mod leaving;

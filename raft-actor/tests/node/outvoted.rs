@@ -35,6 +35,14 @@ async fn diverge(cluster: &mut Cluster) -> ProposalId {
         "{ended:?}"
     );
     cluster[3].ask(Shutdown).await.unwrap_err();
+    crate::support::wait_until("a peer to know why the node has stopped", async || {
+        cluster[1]
+            .ask_ok(raft_actor::GetReport::local())
+            .await
+            .members[2]
+            .is_outvoted
+    })
+    .await;
     id
 }
 

@@ -195,7 +195,7 @@ fn authorization(token: &str) -> Result<HeaderValue, ClientError> {
         .filter(|_| is_valid);
     let invalid = || {
         ClientError::permanent(
-            "the token must be one word of printable ASCII characters, without its rights",
+            "the token must be one word of printable ASCII characters, without its permissions",
         )
     };
     let mut value = value.ok_or_else(invalid)?;

@@ -15,12 +15,13 @@
  *   snapshot: number, warnings: string[], log_bytes: number?, snapshot_bytes: number?, free_bytes: number?,
  *   subscriber_count: number, subscribers: { name: string?, position: number, lag: number }[],
  *   cluster_name: string?, database_bytes: number?, versions: { machine: number, waits_for_program: boolean },
- *   replicas_differ: boolean?, age_ms: number? }} NodeReport
+ *   replicas_differ: boolean?, is_checkpoint: boolean?, log_age_ms: number?, age_ms: number? }} NodeReport
  * @typedef {{ sequence: number, time_ms: number, kind: string, node: string, term: number, cause: string,
  *   duration_ms: number? }} HistoryEvent
  * @typedef {{ verdict: string, reason: string, time_ms: number, node: NodeReport, commit: number, members: Member[],
  *   tolerance: { voters: number, healthy: number, needed: number, can_fail: number }, latency_limits_ms: number[],
- *   history: HistoryEvent[], comparison: { verdict: string, summary: string }? }} ClusterReport
+ *   history: HistoryEvent[], comparison: { verdict: string, summary: string }?,
+ *   comparison_age_ms: number? }} ClusterReport
  * @typedef {{ status: number, code: string, title: string, detail: string, effect: string }} Problem
  * @typedef {Error & { problem?: Problem }} RequestError
  * @typedef {Record<string, string | number>} Attributes

@@ -4,7 +4,7 @@
 
 /**
  * @typedef {{ index: number, term: number, unix_time_ms?: number, command?: unknown, command_base64?: string,
- *   refused: boolean? }} Entry
+ *   sql?: string, refused: boolean? }} Entry
  */
 
 const LOG_ROWS = 6;
@@ -78,8 +78,8 @@ function timeCell(unixTimeMs) {
 }
 
 /** @param {Entry} entry */
-function textOf({ command, command_base64: bytes }) {
-  const text = bytes === undefined ? JSON.stringify(command) : `base64 ${bytes}`;
+function textOf({ command, command_base64: bytes, sql }) {
+  const text = sql ?? (bytes === undefined ? JSON.stringify(command) : `base64 ${bytes}`);
   return text.length > MAX_SHOWN_CHARACTERS ? `${text.slice(0, MAX_SHOWN_CHARACTERS)}…` : text;
 }
 
@@ -99,9 +99,9 @@ function showStorage({ node }) {
   show("subscriber-rows", ...rows.length ? rows : [emptyRow("No subscribers.")]);
   const size = node.snapshot_bytes === null ? "" : `${formatBytes(node.snapshot_bytes)}, `;
   const facts = {
-    "Log": formatBytes(node.log_bytes),
+    "Log": formatBytes(node.log_bytes) + (node.log_age_ms === null ? "" : `, ${formatAge(node.log_age_ms)}`),
     ...node.database_bytes ? { "Database": formatBytes(node.database_bytes) } : {},
-    "Snapshot": node.snapshot ? `${size}up to ${formatCount(node.snapshot)}` : "none yet",
+    [node.is_checkpoint ? "Checkpoint" : "Snapshot"]: node.snapshot ? `${size}up to ${formatCount(node.snapshot)}` : "none yet",
     "Disk free": formatBytes(node.free_bytes),
   };
   show("disk", ...Object.entries(facts).map(([name, value]) =>

@@ -49,7 +49,8 @@ function showReport(report) {
   const works = tolerance.voters > 0 && tolerance.healthy >= tolerance.needed && !/ has failed/.test(report.verdict);
   showVerdict(report.verdict, !works ? "bad" : isHealthy && node.leader ? "good" : "warn", report.reason);
   const tone = comparison?.verdict === "equal" ? "muted" : "warn";
-  show("comparison", comparison ? span(tone, `Last comparison: ${comparison.summary}`) : "");
+  const age = report.comparison_age_ms === null ? "" : `, ${formatAge(report.comparison_age_ms)} ago`;
+  show("comparison", comparison ? span(tone, `Last comparison${age}: ${comparison.summary}`) : "");
   show("connection", span("dot good", `Live from node ${node.id}`));
   const name = `${node.cluster_name ?? "cluster"} `;
   show("cluster", ...node.cluster ? [name, span("mono", node.cluster.slice(0, 8))] : []);
@@ -72,7 +73,7 @@ function showFailure({ problem }) {
   if (needsToken) {
     connection = "Needs a token";
     const reason = userToken ? "The token was refused. Enter one" : "Enter a token";
-    showVerdict("This node needs a token.", "warn", `${reason} that has the right to read.${old}`);
+    showVerdict("This node needs a token.", "warn", `${reason} that has the permission \`read\`.${old}`);
   } else if (problem?.code === "starting") {
     showVerdict("The node is starting.", "warn", `It is opening its log or joining its cluster.${old}`);
   } else {

@@ -20,7 +20,7 @@ use super::ServeError;
 use super::tokens::{self, Token, TokenFile};
 use crate::wire::{Code, Problem};
 
-/// What a client may do. No right includes another one.
+/// What a client may do. No permission includes another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[non_exhaustive]
@@ -29,7 +29,8 @@ pub enum Right {
     Read,
     /// Propose commands, and manage sessions and proposals.
     Write,
-    /// Change the members and the leader, take snapshots, allow upgrades and download backups.
+    /// Change the members and the leader, take snapshots, allow upgrades, download backups and run SQL queries. With
+    /// [`Write`](Self::Write), also run SQL that writes.
     Admin,
 }
 
@@ -45,7 +46,7 @@ impl fmt::Display for Right {
 
 /// Which clients a server accepts.
 ///
-/// By default, programs on the same host have all rights, and others have none. As soon as there is a token or a
+/// By default, programs on the same host have all permissions, and others have none. As soon as there is a token or a
 /// [client CA](crate::HttpConfig::client_ca), every client needs credentials. The health checks, the OpenAPI
 /// description and the dashboard's page, which contains no data, never need any.
 #[derive(Clone, Default)]
@@ -57,7 +58,8 @@ pub struct Access {
     /// The host on which the server listens. Web pages at its other ports are foreign.
     pub(super) own_host: String,
     pub(super) is_insecure: bool,
-    /// The rights of clients with a certificate, or `None` if there is no client CA.
+    pub(super) allows_sql: bool,
+    /// The permissions of clients with a certificate, or `None` if there is no client CA.
     pub(super) certificate_rights: Option<Vec<Right>>,
     pub(super) keeps_own_routes_open: bool,
 }
@@ -113,7 +115,7 @@ impl Credentials {
 pub(super) struct ClientName(pub(super) Arc<str>);
 
 impl Access {
-    /// Returns the default: all rights for programs on the same host.
+    /// Returns the default: all permissions for programs on the same host.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -144,8 +146,8 @@ impl Access {
         self
     }
 
-    /// Accepts the tokens in a file with lines such as `backup job: read,admin TOKEN`. The name is optional, and lines
-    /// that begin with `#` are ignored. A change applies at once, and ends the streams of revoked tokens. If the file
+    /// Accepts the tokens in a file with lines such as `backup job: read,admin TOKEN`. The name is optional, and a word
+    /// that begins with `#` starts a comment. A change applies at once, and ends the streams of revoked tokens. If the file
     /// becomes unreadable or invalid, the server logs a warning and keeps the previous tokens.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
@@ -178,10 +180,18 @@ impl Access {
     }
 
     /// Declares the network trusted, so that other hosts can connect without TLS and credentials. Without tokens,
-    /// anyone on the network then has all rights.
+    /// anyone on the network then has all permissions.
     #[must_use]
     pub fn insecure(mut self, on: bool) -> Self {
         self.is_insecure = on;
+        self
+    }
+
+    /// Offers the routes of `raftctl sql` although the server requires no credentials. Every program that reaches the
+    /// server can then read and change the whole database.
+    #[must_use]
+    pub fn allow_sql(mut self, on: bool) -> Self {
+        self.allows_sql = on;
         self
     }
 
@@ -328,12 +338,12 @@ impl Access {
         Err(match name {
             Some(_) => Problem::new(
                 Code::Forbidden,
-                format_args!("this request needs the right `{right}`"),
+                format_args!("this request needs the permission `{right}`"),
             ),
             None => Problem::new(
                 Code::Unauthenticated,
                 "send a valid token in the header `Authorization: Bearer TOKEN`, or a client certificate. For /v1/log, a \
-                 token with only the right `read` can be the parameter `access_token`",
+                 token with only the permission `read` can be the parameter `access_token`",
             ),
         })
     }

@@ -177,6 +177,7 @@ fn query_failed(why: impl std::fmt::Display) -> Problem {
 pub struct Api {
     codec: Box<dyn Codec>,
     pub(super) is_strict: bool,
+    pub(super) has_sql: bool,
     pub(super) query: Option<Box<QueryFn>>,
     pub(super) routes: Vec<(Right, Router)>,
     pub(super) dashboard: Option<Dashboard>,
@@ -203,6 +204,7 @@ impl Api {
         Self {
             codec: Box::new(codec),
             is_strict: false,
+            has_sql: true,
             query: None,
             routes: Vec::new(),
             dashboard: Some(Dashboard::default()),
@@ -369,6 +371,13 @@ impl Api {
     #[must_use]
     pub fn without_dashboard(mut self) -> Self {
         self.dashboard = None;
+        self
+    }
+
+    /// Turns off the routes of `raftctl sql`, with which an administrator reads and changes a SQLite database.
+    #[must_use]
+    pub fn without_sql(mut self) -> Self {
+        self.has_sql = false;
         self
     }
 

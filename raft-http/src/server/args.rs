@@ -24,10 +24,10 @@ pub struct HttpArgs {
     /// Accepts clients with a certificate from this CA. It must not be the CA of the nodes.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
     http_client_ca: Option<PathBuf>,
-    /// The rights of clients with a certificate.
+    /// The permissions of clients with a certificate.
     #[arg(
         long,
-        value_name = "RIGHT,...",
+        value_name = "PERMISSION,...",
         value_delimiter = ',',
         default_value = "read,write"
     )]
@@ -49,7 +49,7 @@ pub struct HttpArgs {
     /// is 2m.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "http")]
     http_keep_alive: Option<Duration>,
-    /// Trusts the network: other hosts can connect without TLS, and have all rights if there are no tokens.
+    /// Trusts the network: other hosts can connect without TLS, and have all permissions if there are no tokens.
     #[arg(long, requires = "http")]
     http_insecure: bool,
 }

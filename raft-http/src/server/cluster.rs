@@ -171,6 +171,8 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         log_bytes: resources.log_bytes,
         database_bytes: resources.database_bytes,
         snapshot_bytes: resources.snapshot_bytes,
+        is_checkpoint: Some(resources.is_checkpoint),
+        log_age_ms: resources.log_age.map(whole_ms),
         free_bytes: resources.free_bytes,
         checked_ago_ms: resources.checked_ago.map(whole_ms),
         subscriber_count,
@@ -203,6 +205,7 @@ async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
         },
         members,
         comparison: report.comparison.as_ref().map(compare::describe),
+        comparison_age_ms: report.comparison_age.map(whole_ms),
         latency_limits_ms: limits.filter(|it| *it < Duration::MAX).map(ms).collect(),
         history,
     })
@@ -231,7 +234,13 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
             Some(UnhealthyReason::Behind(_)) => MemberState::CatchingUp,
             Some(_) => MemberState::Unreachable,
         },
-        reason: member.unhealthy.as_ref().map(ToString::to_string),
+        reason: member.unhealthy.as_ref().map(|reason| match reason {
+            UnhealthyReason::Behind(_) if member.is_outvoted => {
+                "outvoted: it serves again after a decision with `raftctl compare --trust`"
+                    .to_owned()
+            }
+            reason => reason.to_string(),
+        }),
         damaged: Some(member.is_damaged),
         too_old: Some(member.is_too_old),
         outvoted: Some(member.is_outvoted),
@@ -337,6 +346,9 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
     let seconds = member.unreachable_ms.unwrap_or(0) / 1000;
     let missing_mib = member.missing_disk_bytes.unwrap_or(0).div_ceil(1 << 20);
     let problem = match member.state {
+        MemberState::Unreachable if member.outvoted == Some(true) => {
+            "has stopped, and its state differs from the others': start it again, and run `raftctl compare`"
+        }
         MemberState::Unreachable => &format!("has been unreachable for {seconds} s"),
         _ if member.outvoted == Some(true) && missing_mib == 0 => match member.damaged {
             Some(true) => "has damaged data, and does not serve",
@@ -348,10 +360,10 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
         _ if missing_mib > 0 => {
             &format!("lacks disk space for a snapshot: free {missing_mib} MiB more on its disk")
         }
-        MemberState::CatchingUp => "is catching up",
         MemberState::Snapshot => "is receiving a snapshot",
         _ if member.damaged == Some(true) => "has damaged data",
         _ if member.in_minority == Some(true) => "is in the minority: run `raftctl compare`",
+        MemberState::CatchingUp => "is catching up",
         _ => return None,
     };
     Some(format!("Node {} {problem}.", member.id))

@@ -36,6 +36,9 @@ mod response;
 mod routes;
 #[cfg(feature = "cli")]
 mod service;
+#[cfg(feature = "cli")]
+mod service_flags;
+mod sql;
 mod strict;
 mod tls;
 mod tokens;
@@ -57,6 +60,9 @@ pub use node::NodeHandle;
 use node::{Node, Shared};
 #[cfg(feature = "cli")]
 pub use service::Service;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use service_flags::ServiceFlags;
 
 /// Serves `node` at an address, or with an [`HttpConfig`]. This is [`Server::bind`] followed by [`Server::attach`].
 ///

@@ -115,6 +115,7 @@ pub(super) struct NodeState {
     pub(super) token_file: Option<Arc<super::tokens::TokenFile>>,
     pub(super) streams: super::log::Streams,
     pub(super) pacing: super::pacing::Pacing,
+    pub(super) sql_queries: Semaphore,
     stop: watch::Receiver<bool>,
     cluster: OnceLock<Cluster>,
 }
@@ -159,6 +160,7 @@ impl Node {
             api,
             streams: Default::default(),
             pacing: Default::default(),
+            sql_queries: Semaphore::new(super::sql::MAX_RUNNING_QUERIES),
             stop: shared.stop.subscribe(),
             cluster: OnceLock::new(),
         }));

@@ -32,8 +32,15 @@ pub(super) async fn observe(
         .find(|it| request.method() == it)
         .unwrap_or("other");
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let route = route.as_ref().map_or("other", MatchedPath::as_str);
     let mut response = next.run(request).await;
+    let is_administrative = response.extensions().get::<Administrative>().is_some();
+    // The SQL routes are in the fallback, and so have no matched path.
+    let unmatched = if is_administrative {
+        uri.path()
+    } else {
+        "other"
+    };
+    let route = route.as_ref().map_or(unmatched, MatchedPath::as_str);
     let (status, took) = (response.status().as_u16(), started.elapsed());
     if let Some(metrics) = shared.metrics() {
         metrics.record_request(method, route, status, took);
@@ -42,7 +49,7 @@ pub(super) async fn observe(
         .extensions()
         .get::<ClientName>()
         .map(|name| &*name.0);
-    if response.extensions().get::<Administrative>().is_some() {
+    if is_administrative {
         // Only the path says which member was concerned.
         let path = if client.is_none() && status >= 400 {
             route

@@ -1,4 +1,4 @@
-//! The table of routes: which right each one needs, and the OpenAPI description of them all.
+//! The table of routes: which permission each one needs, and the OpenAPI description of them all.
 
 use std::sync::Arc;
 
@@ -23,7 +23,9 @@ use super::observe::{Administrative, observe};
 use super::request::{receive, wants_events};
 use super::response::{JSON, PROBLEM_JSON};
 use super::tokens::end_when_revoked;
-use super::{Api, Right, admin, backup, budget, cluster, commands, compare, events, health, log};
+use super::{
+    Api, Right, admin, backup, budget, cluster, commands, compare, events, health, log, sql,
+};
 use crate::wire::{Code, Problem};
 
 /// Some routes with their descriptions.
@@ -78,7 +80,16 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
     ] {
         all = all.merge(describe(routes, Some(right)).route_layer(guard(right, group)));
     }
-    let (router, description) = all.split_for_parts();
+    let writes = describe(sql::write_routes(), Some(Right::Admin));
+    let writes = writes.route_layer(guard(Right::Write, Group::Operators));
+    let sql = describe(sql::query_routes(), Some(Right::Admin)).merge(writes);
+    let (sql, sql_description) = sql
+        .route_layer(guard(Right::Admin, Group::Operators))
+        .split_for_parts();
+    let (router, mut description) = all.split_for_parts();
+    if shared.url.is_some() {
+        description.merge(sql_description);
+    }
     let description = to_json(description);
     let wrong_method =
         async || Problem::new(Code::MethodNotAllowed, "the header Allow lists the methods");
@@ -101,9 +112,13 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
     for (right, own) in api.routes.drain(..).filter(|(_, own)| own.has_routes()) {
         router = router.merge(own.route_layer(guard(right, Group::Own)));
     }
-    // An application that merges the router has a fallback of its own.
+    // As a fallback, the SQL routes yield to the program's own. An application that merges the router has a fallback of
+    // its own.
+    let sql = sql
+        .method_not_allowed_fallback(wrong_method)
+        .fallback(not_found);
     match shared.url {
-        Some(_) => router.fallback(not_found),
+        Some(_) => router.fallback_service(sql.with_state(Arc::clone(shared))),
         None => router,
     }
 }
@@ -179,7 +194,7 @@ async fn run_own_route(
     Ok(next.run(Request::from_parts(parts, bytes.into())).await)
 }
 
-/// Adds the right and the errors to the description of each route.
+/// Adds the permission and the errors to the description of each route.
 fn describe(mut routes: Routes, right: Option<Right>) -> Routes {
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
     let error = ResponseBuilder::new()

@@ -9,20 +9,21 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use raft_actor::service::{Signals, exit_code, parse_args};
+use raft_actor::service::{Extraction, Signals, exit_code, parse_args};
 use raft_actor::{BytesStateMachine, Config, ConfigArgs, ConfigArgsError, Fatal, NotReady, Raft};
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use super::{Api, HttpArgs, HttpConfig, ServeError, Server};
+use super::{Api, HttpArgs, HttpConfig, ServeError, Server, ServiceFlags};
 
 /// The exit code that tells a supervisor not to restart the program.
 const CANNOT_START: u8 = 2;
@@ -38,7 +39,6 @@ type Announcement = Box<dyn FnOnce(raft_actor::NodeId, &Server)>;
     about = "Runs one node of a cluster, with an HTTP server",
     next_line_help = true
 )]
-#[command(mut_arg("http", |flag| flag.required(true)))]
 struct ServiceArgs<F: clap::Args> {
     #[command(flatten)]
     own: F,
@@ -46,6 +46,8 @@ struct ServiceArgs<F: clap::Args> {
     node: ConfigArgs,
     #[command(flatten)]
     server: HttpArgs,
+    #[command(flatten)]
+    flags: ServiceFlags,
 }
 
 #[derive(clap::Args)]
@@ -55,6 +57,7 @@ struct NoFlags;
 ///
 /// It reads the settings from flags, variables and the file that `--config` names, and logs to the standard error.
 /// SIGHUP reloads the tokens. SIGTERM and ctrl-c stop the node after a handover. The API is [strict](Api::strict).
+/// With `--extract`, the program only [writes an earlier state](Extraction) to a file.
 ///
 /// ```no_run
 /// # use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
@@ -78,6 +81,8 @@ pub struct Service {
     settings: Result<(Config, HttpConfig), Fatal>,
     /// The parsed settings. They let an error name the flag or the line of the settings file that has a wrong value.
     sources: Option<(ConfigArgs, HttpArgs)>,
+    /// What to extract instead of running a node, and to which file.
+    extraction: Option<(Extraction, PathBuf)>,
     startup: Vec<Task>,
     tasks: Vec<Task>,
     announce: Option<Announcement>,
@@ -87,7 +92,9 @@ impl Service {
     /// Reads the settings of the node and the server. After `--help` or an unknown flag, the process exits.
     pub fn from_args() -> Self {
         match parse_args::<ServiceArgs<NoFlags>>() {
-            Ok(args) => Self::from_parsed(args.node.config(), args.node, args.server),
+            Ok(args) => {
+                Self::from_parsed(args.node.config(), args.node, args.server).flags(args.flags)
+            }
             Err(error) => Self::from_settings(Err(error.into())),
         }
     }
@@ -100,7 +107,7 @@ impl Service {
             std::process::exit(CANNOT_START.into())
         });
         (
-            Self::from_parsed(args.node.config(), args.node, args.server),
+            Self::from_parsed(args.node.config(), args.node, args.server).flags(args.flags),
             args.own,
         )
     }
@@ -118,6 +125,16 @@ impl Service {
             .settings
             .map(|(node, http)| (node, http.keep_own_routes_open()));
         service
+    }
+
+    /// Adopts the flags that only a service has. The example `kv` parses its own command line, so it calls this itself.
+    #[doc(hidden)]
+    pub fn flags(mut self, flags: ServiceFlags) -> Self {
+        if let Ok((_, http)) = &mut self.settings {
+            http.access.allows_sql = flags.allows_sql;
+        }
+        self.extraction = flags.extraction;
+        self
     }
 
     fn from_parsed(
@@ -138,6 +155,7 @@ impl Service {
         Self {
             settings,
             sources: None,
+            extraction: None,
             startup: Vec::new(),
             tasks: Vec::new(),
             announce: None,
@@ -190,7 +208,12 @@ impl Service {
     /// If it is called inside an async runtime. A program with its own runtime uses [`raft_actor::service`].
     #[must_use = "return the exit code from `main`"]
     pub fn run(self, machine: impl BytesStateMachine, api: impl FnOnce(&Raft) -> Api) -> ExitCode {
-        let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into());
+        // An extraction repeats old commands, whose log lines would only mislead.
+        let level = self
+            .extraction
+            .as_ref()
+            .map_or(LevelFilter::INFO, |_| LevelFilter::OFF);
+        let filter = EnvFilter::builder().with_default_directive(level.into());
         let log = tracing_subscriber::fmt()
             .with_writer(io::stderr)
             // The program can outlive its terminal. Reporting a failed write there would panic.
@@ -198,11 +221,17 @@ impl Service {
             .with_ansi(io::stderr().is_terminal());
         let _ = log.with_env_filter(filter.from_env_lossy()).try_init();
 
-        let result = Runtime::new().map_err(Failure::of).and_then(|runtime| {
-            let result = actix::System::new().block_on(self.serve(runtime.handle(), machine, api));
-            runtime.shutdown_timeout(TASK_EXIT_TIMEOUT);
-            result
-        });
+        let result = match &self.extraction {
+            Some((extraction, file)) => (extraction.write(machine, file))
+                .map(|extracted| drop(writeln!(io::stdout(), "{extracted}")))
+                .map_err(Failure::of),
+            None => Runtime::new().map_err(Failure::of).and_then(|runtime| {
+                let result =
+                    actix::System::new().block_on(self.serve(runtime.handle(), machine, api));
+                runtime.shutdown_timeout(TASK_EXIT_TIMEOUT);
+                result
+            }),
+        };
         let Err(Failure(code, error)) = result else {
             return ExitCode::SUCCESS;
         };

@@ -140,14 +140,38 @@ impl TokenFile {
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
         let invalid = |number| {
             failed(format!(
-                "line {number} must have the form `[NAME:] RIGHTS TOKEN`, with rights such as read,write,admin"
+                "line {number} must have the form `[NAME:] PERMISSIONS TOKEN`, with permissions such as read,write,admin"
             ))
         };
-        let tokens = lines.map(|(line, number)| parse(line, number).ok_or_else(|| invalid(number)));
+        let tokens = lines
+            .map(|(line, number)| parse_with_comment(line, number).ok_or_else(|| invalid(number)));
         let tokens = tokens.collect::<Result<Arc<[_]>, _>>()?;
         check(&tokens).map_err(|error| failed(error.to_string()))?;
+        let path = self.path.display();
+        if super::platform::is_readable_by_all(&self.path) {
+            tracing::warn!(
+                "every user of this machine can read the tokens in {path}: run `chmod o-r` on that file"
+            );
+        }
+        for (count, token) in tokens.iter().enumerate() {
+            if let Some(first) = tokens[..count].iter().find(|it| it.matches(&token.secret)) {
+                tracing::warn!(
+                    "in {path}, {} is the same as {}, so it has the permissions of both: give each its own token",
+                    token.name,
+                    first.name
+                );
+            }
+        }
         Ok(tokens)
     }
+}
+
+/// A name and a token can contain `#` too, so the comment is the first one after a valid line.
+fn parse_with_comment(line: &str, number: usize) -> Option<Token> {
+    let ends = line.match_indices('#').map(|(at, _)| &line[..at]);
+    let ends = ends.filter(|start| start.ends_with(char::is_whitespace));
+    ends.chain([line])
+        .find_map(|line| parse(line.trim_end(), number))
 }
 
 fn parse(line: &str, number: usize) -> Option<Token> {
@@ -204,4 +228,25 @@ pub(super) fn end_when_revoked(
             }
         }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_can_follow_a_token() {
+        for (line, name, secret) in [
+            (
+                "read abc # until May: admin def",
+                "the token in line 1",
+                "abc",
+            ),
+            ("job #2: read, write a#c\t#old", "job #2", "a#c"),
+            ("ann: admin #abc", "ann", "#abc"),
+        ] {
+            let token = parse_with_comment(line, 1).unwrap();
+            assert_eq!((&*token.name, &*token.secret), (name, secret));
+        }
+    }
 }

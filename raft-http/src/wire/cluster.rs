@@ -52,10 +52,14 @@ wire_types! {
         pub damaged: Option<bool>,
         /// The size of the log on disk. It is `null` without a data folder.
         pub log_bytes: Option<u64>,
-        /// The size of the state machine's database, if it has one.
+        /// The size of the state machine's database, if it has one. For SQLite, this leaves out the WAL.
         pub database_bytes: Option<u64>,
         /// The size of the snapshot.
         pub snapshot_bytes: Option<u64>,
+        /// Whether the snapshot is a checkpoint, which lacks the state because the database has it.
+        pub is_checkpoint: Option<bool>,
+        /// How far the log reaches back. Time without a leader does not count.
+        pub log_age_ms: Option<u64>,
         /// The free space on the disk of the data folder.
         pub free_bytes: Option<u64>,
         /// The time since the background check for damage last finished reading the snapshot and the log. It is `null`
@@ -115,6 +119,8 @@ wire_types! {
         pub members: Vec<MemberReport>,
         /// The last comparison of the replicas that the node knows of.
         pub comparison: Option<Comparison>,
+        /// The time since that comparison.
+        pub comparison_age_ms: Option<u64>,
         /// The upper limits of the buckets in `latency_counts`.
         pub latency_limits_ms: Vec<f64>,
         /// The newest 32 events of each kind, the oldest first.
@@ -198,7 +204,7 @@ wire_types! {
         /// When the event happened.
         pub time_ms: u64,
         /// `election`, `transfer`, `stepped_down`, `connection_lost`, `connection_regained`, `member_changed`,
-        /// `snapshot_taken`, `snapshot_installed`, `version_switched` or `outvoted`.
+        /// `snapshot_taken`, `checkpoint_taken`, `snapshot_installed`, `version_switched` or `outvoted`.
         pub kind: String,
         /// The node that the event is about, such as the new leader.
         pub node: String,

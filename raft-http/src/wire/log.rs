@@ -30,6 +30,9 @@ wire_types! {
         /// The command as bytes, if JSON cannot represent it or the request has `bytes=true`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub command_base64: Option<Base64>,
+        /// With raft-actor-sqlite, the statements or migrations in `command_base64`, as text for people.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub sql: Option<String>,
         /// Whether the state machine refused the command, which then had no effect. It is `null` if the node no longer
         /// knows, which can happen only to commands from before library version 2.
         #[cfg_attr(feature = "server", schema(required))]

@@ -25,6 +25,7 @@ mod commands;
 mod compare;
 mod log;
 mod problem;
+mod sql;
 mod values;
 
 pub use admin::*;
@@ -33,4 +34,5 @@ pub use commands::*;
 pub use compare::*;
 pub use log::*;
 pub use problem::*;
+pub use sql::*;
 pub use values::*;

@@ -116,7 +116,7 @@ macro_rules! codes {
 codes! {
     Invalid 400 "The request is invalid"
     Unauthenticated 401 "The request needs a valid token or client certificate"
-    Forbidden 403 "The client does not have the right to make this request"
+    Forbidden 403 "The client does not have the permission to make this request"
     ForeignOrigin 403 "The request comes from a foreign web page"
     ForeignHost 403 "The request names a host that is not allowed"
     NotFound 404 "There is no such route"

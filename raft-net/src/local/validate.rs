@@ -142,10 +142,16 @@ impl LocalNode {
             return Err(Refusal::WrongCluster { theirs, ours });
         }
         if from == node {
-            return Err(if theirs.process_nonce == self.0.process_nonce {
-                Refusal::Itself { node }
-            } else {
+            return Err(if theirs.process_nonce != self.0.process_nonce {
                 Refusal::DuplicateNode { node }
+            } else if state.cluster.is_some() && theirs.to < node {
+                // This node has replaced an earlier member at the same address, which its log still lists.
+                Refusal::NotMe {
+                    asked: theirs.to,
+                    am: node,
+                }
+            } else {
+                Refusal::Itself { node }
             });
         }
         if let Side::Dialled(asked) = side

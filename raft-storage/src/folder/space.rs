@@ -1,10 +1,15 @@
-//! Measures how much disk space a data folder uses, and how much is free.
+//! Measures how much disk space a data folder uses and how much is free, and reserves space for a start on a full disk.
 
-use std::{fs, path::Path};
+use std::{fs, io, io::Write as _, path::Path};
 
-use super::state::STATE_FOLDER;
+use super::{DATABASE, files::private_file_options, state::STATE_FOLDER};
 use crate::platform;
 use crate::snapshot::files::{PARTIAL_SUFFIX, SNAPSHOT_FOLDER};
+
+const MIB: u64 = 1 << 20;
+/// A file that only occupies space. Each start deletes it, so that the node can write until it has shortened its log.
+const RESERVE_FILE: &str = "reserve";
+const MAX_RESERVE_BYTES: u64 = 128 * MIB;
 
 /// The disk space of a data folder at one moment.
 #[doc(hidden)]
@@ -16,6 +21,8 @@ pub struct FolderSpace {
     /// The size of the state machine's database.
     pub database_bytes: u64,
     pub snapshot_bytes: u64,
+    /// The size of the log store.
+    pub log_bytes: u64,
     /// Whether a snapshot is being written or received.
     pub has_partial_snapshot: bool,
 }
@@ -34,9 +41,39 @@ impl FolderSpace {
                 .min()?,
             database_bytes: folder_bytes(&state),
             snapshot_bytes: folder_bytes(&snapshots),
+            log_bytes: folder_bytes(&data_dir.join(DATABASE)),
             has_partial_snapshot: list(&snapshots).any(is_partial),
         })
     }
+
+    /// Creates the file `reserve` in `data_dir`, unless it exists or would take more than half of the free space.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn create_reserve(&self, data_dir: &Path) -> io::Result<()> {
+        let bytes = ((self.free_bytes + self.log_bytes) / 6).min(MAX_RESERVE_BYTES);
+        let path = data_dir.join(RESERVE_FILE);
+        if self.free_bytes < 2 * bytes || path.exists() {
+            return Ok(());
+        }
+        // A file system can compress zeros.
+        let mut block = vec![0; MIB as usize];
+        getrandom::fill(&mut block).map_err(|error| io::Error::other(error.to_string()))?;
+        let mut file = private_file_options().create_new(true).open(path)?;
+        (0..bytes / MIB).try_for_each(|_| file.write_all(&block))
+    }
+}
+
+pub(super) fn release_reserve(data_dir: &Path) {
+    // Usually, there is no such file.
+    let _ = fs::remove_file(data_dir.join(RESERVE_FILE));
+}
+
+/// Returns the size limit for the files of the log store in the folder `store`. A store has a few more files than its
+/// entries need, so they are smaller on a small disk.
+pub(crate) fn max_file_bytes(store: &Path) -> u64 {
+    let room = platform::free_bytes(store).map(|free| free + folder_bytes(store));
+    room.map_or(u64::MAX, |room| (room / 32 / MIB).max(1) * MIB)
 }
 
 /// Returns the total size of the files below `folder`, without the holes of sparse files. It skips files that

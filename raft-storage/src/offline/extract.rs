@@ -1,5 +1,4 @@
-//! Creates a file from the snapshot in a data folder, a backup file or a snapshot file. The caller interprets the
-//! snapshot's content.
+//! Creates a file from the snapshot or the log in a data folder or a backup. The caller interprets their content.
 
 use std::{fs::File, path::Path};
 
@@ -51,6 +50,33 @@ pub fn extract<T, E: From<OfflineError>>(
     let (snapshot, file) = (open()?, TemporaryFile::create(to));
     let file = file.map_err(OfflineError::from)?;
     let filled = fill(snapshot.as_deref().map(|it| it as _), &file.file)?;
+    file.rename_to(to, false)?;
+    Ok(filled)
+}
+
+/// Creates the file `to`, which `fill` writes. `fill` receives a path next to it for a temporary folder, which is
+/// deleted afterwards. The file must not be inside one of the `sources`.
+///
+/// # Errors
+/// See [`OfflineError`], and the errors of `fill`. An existing file is not replaced, and an incomplete one is deleted.
+pub fn extract_with_folder<T, E: From<OfflineError>>(
+    sources: &[&Path],
+    to: &Path,
+    fill: impl FnOnce(&Path, &File) -> Result<T, E>,
+) -> Result<T, E> {
+    let create = || {
+        if to.symlink_metadata().is_ok() {
+            return Err(OfflineError::Exists {
+                path: to.to_owned(),
+            });
+        }
+        sources
+            .iter()
+            .try_for_each(|from| check_outside_data_folders(from, to))?;
+        Ok((TemporaryFolder::create(to)?, TemporaryFile::create(to)?))
+    };
+    let (folder, file) = create()?;
+    let filled = fill(&folder.dir.join("node"), &file.file)?;
     file.rename_to(to, false)?;
     Ok(filled)
 }

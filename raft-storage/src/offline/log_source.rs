@@ -53,6 +53,17 @@ impl LogSource {
         self.snapshot.as_deref().map(|it| it as _)
     }
 
+    /// The index of the last entry.
+    #[must_use]
+    pub fn last_index(&self) -> LogIndex {
+        let last = self
+            .view
+            .database
+            .as_ref()
+            .map(|(_, found, _)| found.outline.last());
+        last.unwrap_or_default().index
+    }
+
     /// Calls `each` with the entries from the index `from` on, until it returns false.
     ///
     /// # Errors

@@ -52,7 +52,7 @@ pub use deprecated::{
 pub use error::OfflineError;
 pub use export::{ExportFormat, ExportSummary, ExportTarget, export};
 #[doc(hidden)]
-pub use extract::extract;
+pub use extract::{extract, extract_with_folder};
 #[doc(hidden)]
 pub use file_kind::{FileKind, SqliteLeftover};
 pub use import::{Import, ImportEffect};

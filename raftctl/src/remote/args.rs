@@ -107,6 +107,11 @@ pub(crate) enum ClusterCommand {
     /// Each node reads its whole state, which can take minutes. Without --trust, no state is changed.
     /// The exit code is 0 if the replicas are equal, and 3 if they differ or not all voters were compared.
     Compare(CompareArgs),
+    /// Run SQL on a program with SQLite: one query, or with --write, statements as one transaction.
+    ///
+    /// A query needs the permission `admin`, and a write also `write`. A server without tokens needs --http-sql. The
+    /// result of a query can have up to 16 MiB. A write is sent once, and never repeated.
+    Sql(SqlArgs),
     /// Add a node that was started with `join` and without addresses, and is waiting.
     Add {
         /// The address at which the new node waits for the other nodes (its --at), as HOST:PORT.
@@ -183,5 +188,30 @@ pub(crate) struct CompareArgs {
     pub(super) yes: bool,
     /// How long to wait for each comparison, and for the rebuilds. The nodes continue after this time.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
+    pub(super) timeout: Duration,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SqlArgs {
+    /// The SQL.
+    #[arg(required_unless_present = "file", conflicts_with = "file")]
+    pub(super) sql: Option<String>,
+    /// Read the SQL from this file, or from the standard input if it is `-`.
+    #[arg(long, value_name = "FILE")]
+    pub(super) file: Option<PathBuf>,
+    /// Run the statements on all nodes, either all of them or none.
+    #[arg(long)]
+    pub(super) write: bool,
+    /// Change nothing unless the statements insert, update or delete exactly this many rows in total.
+    #[arg(long, value_name = "ROWS", requires = "write")]
+    pub(super) expect: Option<u64>,
+    /// Print CSV. A text that a spreadsheet would run as a formula gets a leading `'`. --json changes no value.
+    #[arg(long, conflicts_with = "write")]
+    pub(super) csv: bool,
+    /// Query a node's current state, which needs no leader but can lack recent writes.
+    #[arg(long, conflicts_with = "write")]
+    pub(super) stale: bool,
+    /// Interrupt the query after this time, which can be at most 10m.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration, conflicts_with = "write")]
     pub(super) timeout: Duration,
 }

@@ -74,6 +74,9 @@ pub(super) async fn run(
             "\nA node that is outvoted or has a damaged database waits for a decision. See `raftctl status`, find out which\n\
              node is right, and run `raftctl compare --trust NODE`."
         }
+        _ if report(nodes).await.is_ok_and(|it| it.members.iter().all(|it| it.state == MemberState::Healthy)) => {
+            "\nAll nodes serve. If they run different releases, compare again when the upgrade is complete."
+        }
         _ => "\nCheck these nodes with `raftctl status`, and compare again when they serve.",
     })?;
     Ok(Exit::Degraded)

@@ -9,6 +9,7 @@ mod args;
 mod backup;
 mod compare;
 mod nodes;
+mod sql;
 mod status;
 
 use std::path::PathBuf;
@@ -155,6 +156,7 @@ async fn run_command(
         ClusterCommand::Status => return status::status(nodes, out).await,
         ClusterCommand::Watch => return status::watch(nodes, out).await,
         ClusterCommand::Compare(args) => return compare::run(nodes, &args, out).await,
+        ClusterCommand::Sql(args) => return sql::run(nodes, &args, out).await,
         ClusterCommand::Upgrade => return upgrade(nodes, out).await,
         ClusterCommand::Add {
             address,

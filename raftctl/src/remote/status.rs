@@ -167,7 +167,7 @@ fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
 }
 
 /// Describes the versions, the labels and the last comparison. For each listed node, also describes the size of its
-/// database, and when its background check last finished.
+/// database, how far its log reaches back, and when its background check last finished.
 fn describe_details(cluster: &Cluster<'_>) -> String {
     let report = cluster.report();
     let nodes = cluster.0.iter().map(|(_, report)| &report.node);
@@ -201,13 +201,24 @@ fn describe_details(cluster: &Cluster<'_>) -> String {
         ))
     });
     add("Database", sizes.collect());
+    let logs = nodes.clone().filter_map(|node| {
+        Some(format!(
+            "{} on node {}",
+            duration(node.log_age_ms?),
+            node.id
+        ))
+    });
+    add("The log reaches back", logs.collect());
     let checks = nodes.map(|node| match node.checked_ago_ms {
         Some(age) => format!("{} ago on node {}", duration(age), node.id),
         None => format!("not yet on node {}", node.id),
     });
     add("Checked for damage", checks.collect());
+    let age = report
+        .comparison_age_ms
+        .map(|age| format!(", {} ago", duration(age)));
     add(
-        "Last comparison",
+        &format!("Last comparison{}", age.unwrap_or_default()),
         report
             .comparison
             .iter()
@@ -307,9 +318,10 @@ fn state(member: &MemberReport) -> String {
             .snapshot_received_bytes
             .zip(member.snapshot_total_bytes),
     ) {
-        (state, ..) if member.outvoted == Some(true) && state != MemberState::Unreachable => {
-            "outvoted".to_owned()
+        (MemberState::Unreachable, ..) if member.outvoted == Some(true) => {
+            "stopped, outvoted".to_owned()
         }
+        _ if member.outvoted == Some(true) => "outvoted".to_owned(),
         (MemberState::Healthy, ..) if member.in_minority == Some(true) => "differs".to_owned(),
         (MemberState::Healthy, ..) if member.damaged == Some(true) => "damaged".to_owned(),
         (MemberState::Healthy, ..) => "healthy".to_owned(),
@@ -326,13 +338,14 @@ fn state(member: &MemberReport) -> String {
     }
 }
 
-pub(super) fn table<const N: usize>(
-    header: [&str; N],
-    rows: impl Iterator<Item = [String; N]>,
+pub(super) fn table(
+    header: impl IntoIterator<Item: AsRef<str>>,
+    rows: impl Iterator<Item: IntoIterator<Item = String>>,
 ) -> String {
     let mut table = Table::new();
+    let header = Vec::from_iter(header.into_iter().map(|name| printable(name.as_ref())));
     table.load_preset(presets::NOTHING).set_header(header);
-    table.add_rows(rows.map(|row| row.map(|cell| printable(&cell))));
+    table.add_rows(rows.map(|row| Vec::from_iter(row.into_iter().map(|cell| printable(&cell)))));
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }

@@ -33,6 +33,7 @@ pub(crate) struct SharedState {
     pub(super) propose_timeout: Duration,
     pub(super) max_command_bytes: usize,
     pub(super) tls_ca: Option<std::path::PathBuf>,
+    pub(crate) sql_hook: Option<crate::api::sql::SqlHook>,
 }
 
 /// Asks for the [`SharedState`] of a node.
@@ -50,6 +51,7 @@ impl Handler<GetSharedState> for RaftActor {
             propose_timeout: self.propose_timeout,
             max_command_bytes: self.max_command_bytes,
             tls_ca: self.tls_ca.clone(),
+            sql_hook: self.sql_hook,
         })
     }
 }

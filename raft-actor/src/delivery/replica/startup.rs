@@ -95,6 +95,30 @@ impl Replica {
         Ok(())
     }
 
+    /// Applies the log through `last`, and writes the state machine's data.
+    ///
+    /// # Errors
+    /// The log cannot be read, or the state machine has failed or is too old.
+    #[cfg(feature = "cli")]
+    pub(crate) fn export(
+        &mut self,
+        log: &dyn LogReader,
+        last: LogIndex,
+        to: &mut dyn std::io::Write,
+    ) -> Result<(), crate::Fatal> {
+        if self.is_waiting_for_upgrade() {
+            return Err("this program does not support the version of the state".into());
+        }
+        self.apply_log(log, last)??;
+        let written = self.call_machine(|machine| {
+            stack::with_large_stack(|| {
+                let exported = machine.disk_hook().and_then(|disk| disk.export());
+                Ok(exported.unwrap_or_else(|| Ok(machine.snapshot()))?(to)?)
+            })
+        });
+        written?.unwrap_or(Ok(()))
+    }
+
     /// Applies the log through `last`. After the inner error, the state is intact, but has not reached `last`.
     fn apply_log(
         &mut self,

@@ -76,6 +76,16 @@ impl<P: Ports> Group<P> {
             if self.counts_here(&found) {
                 self.record_verdict(&found);
             }
+            // A node that has just started also learns of an earlier comparison, but not of its time.
+            let now = self.view.now.instant;
+            let age_ms = self
+                .view
+                .log_clock
+                .read(now)
+                .ms
+                .saturating_sub(self.comparer.marker_time_ms);
+            let at = now.checked_sub(Duration::from_millis(age_ms));
+            self.comparer.last_at = found.member(self.view.id).and(at);
             self.comparer.last = Some(found);
         }
     }
@@ -175,6 +185,13 @@ impl<P: Ports> Group<P> {
             findings.agreed = findings.agreed.max(agreed);
             self.note_difference(index);
         }
+    }
+
+    /// Tells the peers why this node is about to stop, so that they can tell the operator.
+    pub(crate) fn on_diverged(&mut self, index: LogIndex) {
+        self.become_outvoted(index, "its responses differ from the majority's");
+        self.comparer.own.is_outvoted = true;
+        self.send_replica_status();
     }
 
     /// Takes this node out of service, because its state differs at `index`, which it must have applied.

@@ -65,6 +65,7 @@ pub(crate) struct Comparer {
     updated_at: Instant,
     /// The last finished comparison.
     pub(crate) last: Option<Comparison>,
+    pub(crate) last_at: Option<Instant>,
     findings: findings::Findings,
     requests: request::Requests,
     rebuild: rebuild::Rebuild,
@@ -96,6 +97,7 @@ impl Comparer {
             busy_at: None,
             updated_at: now,
             last: None,
+            last_at: None,
             findings: findings::Findings::new(now),
             requests: request::Requests::default(),
             rebuild: rebuild::Rebuild::default(),

@@ -181,9 +181,7 @@ impl<P: Ports> Group<P> {
             FromDelivery::ResponsesAgree(index) => self.on_responses_agree(index),
             FromDelivery::ResponsesTied { agreed, index } => self.on_responses_tied(agreed, index),
             FromDelivery::SetAside(result) => self.on_state_set_aside(result),
-            FromDelivery::Diverged(index) => {
-                self.become_outvoted(index, "its responses differ from the majority's")
-            }
+            FromDelivery::Diverged(index) => self.on_diverged(index),
             FromDelivery::BatchFailed(last) => self.note_failed_batch(last),
             FromDelivery::DatabaseDamaged(damage) => self.on_database_damaged(damage),
             FromDelivery::SnapshotWanted => self.request_full_snapshot(LogIndex::ZERO, None),

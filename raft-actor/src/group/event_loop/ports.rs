@@ -149,6 +149,9 @@ pub(crate) enum Task {
     MeasureResources {
         folder: Option<PathBuf>,
         snapshot: Option<LogId>,
+        /// The first entry of the log.
+        first: raft_core::LogIndex,
+        log_time_ms: u64,
     },
     /// Stops all components of the node.
     CloseComponents,

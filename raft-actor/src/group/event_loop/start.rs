@@ -37,7 +37,7 @@ use crate::group::serving::handover::HandoverState;
 use crate::group::snapshots::checkpoints::MARGIN_FACTOR;
 use crate::group::snapshots::incoming::IncomingSnapshots;
 use crate::group::snapshots::retention::Retention;
-use crate::group::snapshots::{SnapshotSchedule, StoredSnapshot};
+use crate::group::snapshots::{SnapshotSchedule, StoredSnapshot, margin};
 use crate::group::space::SpaceMonitor;
 use crate::group::timer::TimerState;
 use crate::group::upgrade::UpgradeState;
@@ -174,6 +174,8 @@ impl<L: Link> RecoveredGroup<L> {
             config,
         };
         let folder = view.config.data_folder().map(Into::into);
+        let fixed_margin = margin::fixed_bytes(&view.config, state.kind_on_disk.is_some());
+        let fixed_margin = fixed_margin.filter(|_| state.has_machine);
         let start = Self {
             view,
             disk_state,
@@ -189,7 +191,11 @@ impl<L: Link> RecoveredGroup<L> {
             has_machine: state.has_machine,
             has_fingerprints: state.has_fingerprints,
             notes,
-            space: Arc::new(SpaceMonitor::new(folder, state.snapshot_space)),
+            space: Arc::new(SpaceMonitor::new(
+                folder,
+                state.snapshot_space,
+                fixed_margin,
+            )),
         };
         Ok((start, store, cursors))
     }

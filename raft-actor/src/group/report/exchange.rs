@@ -115,9 +115,12 @@ impl<P: Ports> Group<P> {
         if reporter.measuring_since.is_none() && !measured_at.is_some_and(is_recent) {
             reporter.measuring_since = Some(now);
             let snapshot = self.view.raft().and_then(|raft| raft.snapshot());
+            let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
             self.ports.start(Task::MeasureResources {
                 folder: self.admissions.data_folder.clone(),
                 snapshot: snapshot.map(|snapshot| snapshot.last),
+                first: log_start.unwrap_or_default().next(),
+                log_time_ms: self.view.log_clock.read(now).ms,
             });
         }
         reporter.waiting.push((request, now, caller));
@@ -166,6 +169,7 @@ impl<P: Ports> Group<P> {
 
     pub(crate) fn on_resources_measured(&mut self, mut resources: NodeResources) {
         resources.checked_ago = self.healing.checked_at.map(|at| self.view.now.instant - at);
+        resources.is_checkpoint = self.snapshots.has_checkpoint();
         self.reporter.measuring_since = None;
         self.reporter.resources = Some((self.view.now.instant, resources));
         self.finish_reports();

@@ -21,13 +21,14 @@ use crate::message::report::{HistoryEvent, HistoryKind};
 use HistoryKind::*;
 
 /// The kinds that a node shares if they are about itself. Each node observes the other kinds on its own.
-const SHARED_KINDS: [HistoryKind; 7] = [
+const SHARED_KINDS: [HistoryKind; 8] = [
     Outvoted,
     VersionSwitched,
     Election,
     Transfer,
     SteppedDown,
     SnapshotTaken,
+    CheckpointTaken,
     SnapshotInstalled,
 ];
 
@@ -141,7 +142,7 @@ impl<P: Ports> Group<P> {
             duration: since.map(|since| now - since),
         };
         self.reporter.history.add(now, event);
-        if kind != SnapshotTaken {
+        if !matches!(kind, SnapshotTaken | CheckpointTaken) {
             self.reporter.last_round = None;
         }
     }
@@ -255,7 +256,11 @@ impl<P: Ports> Group<P> {
     pub(crate) fn record_snapshot_taken(&mut self, last: LogId, took: Duration) {
         let cause = format!("it covers the log up to entry {}", last.index);
         let began = self.view.now.instant.checked_sub(took);
-        self.record(SnapshotTaken, self.view.id, &cause, began);
+        let kind = match self.snapshots.is_taking_checkpoint() {
+            true => CheckpointTaken,
+            false => SnapshotTaken,
+        };
+        self.record(kind, self.view.id, &cause, began);
     }
 
     pub(crate) fn record_snapshot_installed(&mut self, from: NodeId) {

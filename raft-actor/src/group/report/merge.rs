@@ -217,6 +217,7 @@ impl<P: Ports> Group<P> {
             tolerance,
             members,
             comparison: self.comparer.last.clone(),
+            comparison_age: self.comparer.last_at.map(|at| now - at),
             history: self.reporter.history.events(now, time),
             status,
         }

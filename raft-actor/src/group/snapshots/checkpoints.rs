@@ -48,7 +48,7 @@ pub(super) struct Checkpoints {
 }
 
 impl SnapshotSchedule {
-    fn has_checkpoint(&self) -> bool {
+    pub(crate) fn has_checkpoint(&self) -> bool {
         self.checkpoints.newest == Some(self.snapshot_index)
     }
 

@@ -1,7 +1,7 @@
 //! Takes snapshots, and compacts the log after each one.
 //!
 //! To take a snapshot, the [`Applier`](crate::delivery::Applier) captures the state between two entries, and a separate
-//! thread writes it to a file. The next log write then records the file and compacts the log, keeping a margin of
+//! thread writes it to a file. The next log write then records the file and compacts the log, keeping a [`margin`] of
 //! entries behind the snapshot. None of these steps blocks the node. If the state is in a database, most snapshots are
 //! [`checkpoints`].
 //!
@@ -13,6 +13,7 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod incoming;
+pub(crate) mod margin;
 pub(crate) mod retention;
 mod transfer;
 
@@ -25,7 +26,6 @@ use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task, ToDelivery};
 use crate::group::snapshots::checkpoints::Checkpoints;
 use crate::group::snapshots::retention::Retention;
-use crate::group::view::Lifecycle;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::snapshot_file::substitute_id;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot};
@@ -40,13 +40,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The maximum delay before a failed snapshot is retried. The delay is long because each attempt writes the whole
 /// state, and may also read it back.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
-
-/// The lowest default limit for the entries that the log keeps after a snapshot has covered them. The limit is otherwise a
-/// quarter of the bytes between two snapshots.
-const MIN_MARGIN_BYTES: u64 = 64 * MIB;
-/// For lagging followers, a leader keeps up to this many times the usual amount of log behind a snapshot, or up to
-/// three times the size of the snapshot.
-const MAX_MARGIN_FACTOR: u64 = 16;
 
 /// After a snapshot of more than this size, the next one waits until the log has grown by that snapshot's size.
 const LARGE_SNAPSHOT_BYTES: u64 = 16 * MIB;
@@ -70,7 +63,8 @@ pub(crate) struct StoredSnapshot {
 pub(crate) struct SnapshotSchedule {
     interval_entries: u64,
     interval_bytes: u64,
-    margin_bytes: u64,
+    /// The size limit of the margin at the last compaction, if there was one since the start.
+    last_margin_bytes: Option<u64>,
     /// The part of each threshold that applies on this node, in 1,024ths. It differs between nodes, so that they do not
     /// all need the time and the memory for a snapshot at once.
     threshold_share: u64,
@@ -120,7 +114,7 @@ impl SnapshotSchedule {
         Self {
             interval_entries: or_never(policy.every_entries),
             interval_bytes: or_never(policy.every_bytes),
-            margin_bytes: (policy.every_bytes / 4).max(MIN_MARGIN_BYTES),
+            last_margin_bytes: None,
             // 158 is 256 divided by the golden ratio. This factor spreads the shares of consecutive ids evenly between
             // three quarters and the whole threshold.
             threshold_share: 1024 - id.0.wrapping_sub(1).wrapping_mul(158) % 256,
@@ -144,6 +138,14 @@ impl SnapshotSchedule {
         applied_bytes.saturating_sub(self.applied_bytes_at_snapshot)
     }
 
+    /// By how many bytes the log must grow before another snapshot is worth its cost.
+    fn min_growth_bytes(&self) -> u64 {
+        match self.snapshot_bytes {
+            ..=LARGE_SNAPSHOT_BYTES => 0,
+            bytes => bytes,
+        }
+    }
+
     /// Whether the log has grown enough for a snapshot.
     fn is_due(&self, applied: LogIndex, applied_bytes: u64, now: Instant) -> bool {
         let (entries, bytes) = (
@@ -153,8 +155,7 @@ impl SnapshotSchedule {
         let reaches = |value: u64, threshold: u64| {
             u128::from(value) * 1024 >= u128::from(threshold) * u128::from(self.threshold_share)
         };
-        let is_worth_cost =
-            self.snapshot_bytes <= LARGE_SNAPSHOT_BYTES || reaches(bytes, self.snapshot_bytes);
+        let is_worth_cost = reaches(bytes, self.min_growth_bytes());
         let is_log_too_long = |retention: &Retention| retention.is_exceeded(entries, now);
         entries > 0
             && (is_worth_cost
@@ -172,6 +173,11 @@ impl SnapshotSchedule {
 
     pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {
         self.snapshot_index < index
+    }
+
+    /// Whether the snapshot that was started last is a checkpoint.
+    pub(crate) fn is_taking_checkpoint(&self) -> bool {
+        self.kind == SnapshotKind::Checkpoint
     }
 
     fn may_try(&self, kind: SnapshotKind, now: Instant) -> bool {
@@ -282,7 +288,10 @@ impl<P: Ports> Group<P> {
         let is_due = match target {
             Some(_) if is_awaited && self.healing.needs_substitute(progress.index) => true,
             Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
-            None => !is_paused && schedule.is_due(progress.index, bytes, now),
+            None => {
+                !is_paused && schedule.is_due(progress.index, bytes, now)
+                    || progress.index > schedule.snapshot_index && self.is_log_too_large(is_paused)
+            }
         };
         match (&schedule.stage, schedule.kind) {
             (SnapshotStage::Idle, _) if is_due => self.capture_state(kind),
@@ -440,33 +449,6 @@ impl<P: Ports> Group<P> {
     fn is_last_failure_tolerated(&self) -> bool {
         let damage = self.snapshots.failed_with;
         damage.is_some() && damage <= self.tolerated_damage()
-    }
-
-    /// Converts the byte limits for the log that is kept behind a new snapshot into entry counts, and passes the counts
-    /// to Raft.
-    fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
-        let (sizes, margin_bytes) = (self.backlog.log_sizes(), self.snapshots.margin_bytes);
-        let max_margin_bytes = margin_bytes.saturating_mul(MAX_MARGIN_FACTOR);
-        let margin_bytes = match self.view.config.snapshot_margin_bytes {
-            Some(configured) => configured,
-            None if self.snapshots.is_on_disk => max_margin_bytes,
-            None => margin_bytes,
-        };
-        let mut margin = self.view.core_config.compaction_margin_entries;
-        // Without a state machine, the log is the application's only data, so the log keeps the configured length.
-        if self.snapshots.retention.is_none() && margin != u64::MAX {
-            margin = margin.min(sizes.entries_within(last, margin_bytes));
-        }
-        // The entries that are kept for a follower are limited by size. With a limit on their number, the receiver of a
-        // large snapshot would never catch up. Between two large snapshots, the log grows by at least the size of a
-        // snapshot.
-        let held =
-            sizes.entries_within(last, snapshot_bytes.saturating_mul(3).max(max_margin_bytes));
-        let damaged = self.healing.compaction_target();
-        let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
-        if let Lifecycle::Running(raft) = &mut self.view.life {
-            raft.set_compaction_limits(margin.min(intact), held.min(intact));
-        }
     }
 
     /// Removes a snapshot's file, unless a log write refers to the snapshot or is about to. If Raft has stopped, the

@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_storage::StateFolders;
@@ -29,6 +30,9 @@ pub enum MachineCall<'c> {
     /// Switches from the first version to the second.
     VersionChanged(u32, u32),
 }
+
+/// A `SqlHook`, whose type depends on the handle `Raft` and so belongs to a higher layer.
+pub(crate) type AnySqlHook = Arc<dyn Any + Send + Sync>;
 
 /// The database of a state machine.
 pub trait DiskHook {
@@ -57,6 +61,18 @@ pub trait DiskHook {
     /// Checks that a snapshot of this version can be restored and opened, without changing the current database.
     fn check_restore(&mut self, _version: u32, _snapshot: &mut dyn io::Read) -> Result<(), Fatal> {
         Ok(())
+    }
+    /// See [`DiskStateMachine::sql_hook`].
+    fn sql_hook(&self) -> Option<AnySqlHook> {
+        None
+    }
+    /// See [`DiskStateMachine::content_bytes`].
+    fn content_bytes(&self) -> Option<u64> {
+        None
+    }
+    /// See [`DiskStateMachine::export`].
+    fn export(&self) -> Option<Result<SnapshotWriter, Fatal>> {
+        None
     }
     /// Sets the version that the cluster uses.
     fn set_version(&mut self, _: u32) {}
@@ -174,6 +190,18 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
             D::restore(folder, version, &mut io::BufReader::new(snapshot))?;
             (self.open)(folder).map(drop)
         })?
+    }
+
+    fn sql_hook(&self) -> Option<AnySqlHook> {
+        D::sql_hook()
+    }
+
+    fn content_bytes(&self) -> Option<u64> {
+        self.database.as_ref()?.content_bytes()
+    }
+
+    fn export(&self) -> Option<Result<SnapshotWriter, Fatal>> {
+        self.database.as_ref().map(D::export)
     }
 
     fn set_version(&mut self, version: u32) {

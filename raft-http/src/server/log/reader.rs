@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use raft_actor::{AppliedLog, CommandOutcome, LogIndex, NodeEnded, SubscriptionEnd, Update};
+use raft_actor::{AppliedLog, CommandOutcome, LogIndex, NodeEnded, SubscriptionEnd, Update, sql};
 use tokio::time::{Instant, timeout_at};
 
 use super::memory::{Chunk, Memory};
@@ -125,6 +125,10 @@ impl Reader {
         else {
             return None;
         };
+        let (sql, command) = match self.node.raft.sql_hook() {
+            Some(_) => (sql::describe(&command), sql::without_secret(command)),
+            None => (None, command),
+        };
         let (command, command_base64) = match self.wants_bytes {
             true => (None, Some(command.into())),
             false => self.node.api.decode(&command),
@@ -137,6 +141,7 @@ impl Reader {
             unix_time_ms,
             command,
             command_base64,
+            sql,
             refused: match outcome {
                 CommandOutcome::Applied => Some(false),
                 CommandOutcome::Refused => Some(true),

@@ -31,7 +31,12 @@ use super::{
     Change, CheckResult, Database, Item, OpenMode, Records, ScanItem, Written,
     manifest::{self, TornManifest},
 };
-use crate::{OpenError, StorageError, folder::DATABASE, format::run, snapshot::random_id};
+use crate::{
+    OpenError, StorageError,
+    folder::{DATABASE, space::max_file_bytes},
+    format::run,
+    snapshot::random_id,
+};
 use options::{LOG, STATE};
 
 const BACKGROUND_ERRORS_PROPERTY: &str = "rocksdb.background-errors";
@@ -112,7 +117,7 @@ impl RocksDb {
         if purpose == OpenMode::Create {
             return Self::open_writable(path, true);
         }
-        let families = options::column_families(&existing_families(path)?);
+        let families = options::column_families(&existing_families(path)?, u64::MAX);
         let options = options::read_only_options(purpose == OpenMode::ReadWhileInUse);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false);
         Self::from_db(path, db, None)
@@ -120,7 +125,7 @@ impl RocksDb {
 
     /// Opens the database for writing. If `fresh` is set, a missing database is created.
     fn open_writable(path: &Path, fresh: bool) -> Result<Self, StorageError> {
-        let families = options::column_families(&existing_families(path)?);
+        let families = options::column_families(&existing_families(path)?, max_file_bytes(path));
         let db = DB::open_cf_descriptors(&options::database_options(fresh), path, families);
         Self::from_db(path, db, Some(options::write_options()))
     }

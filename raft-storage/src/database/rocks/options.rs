@@ -19,6 +19,8 @@ pub(super) const STATE: &str = "state";
 /// write throughput. 64 MiB needs twice the memory and disk space of 32 MiB, and takes 1.7 times as long to open. In
 /// one measurement, 8 MiB halved the throughput with batches of 1,024 entries.
 const MEMTABLE_BYTES: usize = 32 << 20;
+/// RocksDB's default size for the files that a compaction writes.
+const MAX_TABLE_BYTES: u64 = 64 << 20;
 /// RocksDB writes table files to the disk in pieces of this many bytes.
 const TABLE_WRITE_BYTES: u64 = 256 << 10;
 /// The highest rate at which RocksDB writes table files. A lower limit shortens the slowest commits further, but delays
@@ -102,24 +104,30 @@ pub(super) fn read_only_options(written: bool) -> Options {
 
 /// Returns our column families and any others that exist. RocksDB only opens a database if all its column families are
 /// listed. If a newer version has added some, the user should get a version error instead of RocksDB's error.
-pub(super) fn column_families(existing_families: &[String]) -> Vec<ColumnFamilyDescriptor> {
-    let mut names = vec![LOG, STATE];
+pub(super) fn column_families(
+    existing_families: &[String],
+    max_file_bytes: u64,
+) -> Vec<ColumnFamilyDescriptor> {
+    // The unused default family is listed because RocksDB preallocates log files for the largest memtable.
+    let own = [LOG, STATE, rocksdb::DEFAULT_COLUMN_FAMILY_NAME];
+    let mut names = own.to_vec();
     let others = existing_families.iter().map(String::as_str);
-    names.extend(others.filter(|name| ![LOG, STATE].contains(name)));
+    names.extend(others.filter(|name| !own.contains(name)));
     names
         .into_iter()
-        .map(|name| ColumnFamilyDescriptor::new(name, column_family_options(name)))
+        .map(|name| ColumnFamilyDescriptor::new(name, column_family_options(name, max_file_bytes)))
         .collect()
 }
 
-fn column_family_options(name: &str) -> Options {
+fn column_family_options(name: &str, max_file_bytes: u64) -> Options {
     let mut options = Options::default();
     let memtable = if name == LOG {
         MEMTABLE_BYTES
     } else {
         STATE_MEMTABLE_BYTES
     };
-    options.set_write_buffer_size(memtable);
+    options.set_write_buffer_size(max_file_bytes.min(memtable as u64) as usize);
+    options.set_target_file_size_base(max_file_bytes.min(MAX_TABLE_BYTES));
     // Old entries are deleted as whole table files, which RocksDB does not do in level 0. A flushed file does not
     // overlap with any other, so it is moved to level 1 without rewriting it.
     options.set_level_zero_file_num_compaction_trigger(1);

@@ -5,7 +5,7 @@
 //! a crash between two steps, a restart resumes there. If the mark file records a start, the database must exist.
 //!
 //! Invariants:
-//! - Nothing is written to a folder that will be refused. The database is first opened for reading only, and checked.
+//! - No data is changed in a folder that will be refused. The database is first opened for reading only, and checked.
 //! - The mark file determines the kind of store in an existing folder, regardless of the requested kind.
 //! - Before a store is returned, the new number of starts is durable in the database and in the mark file.
 
@@ -28,7 +28,7 @@ use crate::{
         files::WatchedFile,
         limits,
         mark::{self, Mark, MarkRecord},
-        sync_folder,
+        space, sync_folder,
     },
     format::records::{FolderOwner, SnapshotPointer},
     snapshot::files::SnapshotFiles,
@@ -95,6 +95,7 @@ fn open_locked(
     let record = mark.record();
     check_store_owner(folder.path(), record.owner, node)?;
     has_database(&folder, record)?;
+    space::release_reserve(folder.path());
     crash_point::crash_if_requested(CrashPoint::MarkFileCreated)?;
     let mut purpose = OpenMode::WriteExisting;
     if record.is_fresh() {
@@ -103,7 +104,7 @@ fn open_locked(
     }
     let (mut db, found, owner) = open_checked(&folder, record, purpose)?;
     check_store_owner(folder.path(), owner.node, node)?;
-    db.limit_segments(segment_bytes);
+    db.limit_segments(segment_bytes.min(space::max_file_bytes(&folder.database_path())));
     let (db, mut found) = (make_writable(db, &found)?, found);
     crash_point::crash_if_requested(CrashPoint::DatabaseCreated)?;
     let owner = FolderOwner {

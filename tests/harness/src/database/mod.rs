@@ -4,6 +4,7 @@
 //! - [`migrations`]: the migrations and plain SQL that these faults interrupt, with SQLite.
 //! - [`read_only`]: SQLite needs no folder other than the data folder.
 //! - [`full_disk`]: a full disk stops one node, even if the command ignores SQLite's error.
+//! - [`service`]: a service with default settings on a small disk, and `raftctl sql` while the leader is killed.
 //! - [`transfer`]: a node without data receives a full snapshot, whose transfer is interrupted.
 //! - [`edited`]: a row that was edited on one node is found, and the untouched data survives.
 //! - [`tables`]: compares the application's tables at the end of each scenario.
@@ -13,6 +14,7 @@ mod faults;
 mod full_disk;
 mod migrations;
 mod read_only;
+mod service;
 pub(crate) mod tables;
 mod transfer;
 
@@ -45,6 +47,10 @@ pub(crate) enum Scenario {
     FullDisk,
     /// Only SQLite: a row is edited on one of three or five nodes.
     Edited,
+    /// Only SQLite: the log fits a disk of 150 MiB.
+    SmallDisk,
+    /// Only SQLite: the leader is killed during `raftctl sql --write`.
+    Sql,
 }
 
 pub(crate) fn run_database_tests(
@@ -60,10 +66,7 @@ pub(crate) fn run_database_tests(
         let mut parts = parts.clone();
         if database != Database::Sqlite {
             parts.retain(|part| {
-                !matches!(
-                    part,
-                    Scenario::ReadOnly | Scenario::FullDisk | Scenario::Edited
-                )
+                matches!(part, Scenario::Faults | Scenario::Emptied | Scenario::Late)
             });
         }
         if parts.is_empty() {
@@ -88,6 +91,8 @@ pub(crate) fn run_database_tests(
                 Scenario::Edited => edited::run(report, random),
                 Scenario::ReadOnly => read_only::run(report),
                 Scenario::FullDisk => full_disk::run(report),
+                Scenario::SmallDisk => service::run_small_disk(report),
+                Scenario::Sql => service::run_killed_leader(report),
             })
         })?;
     }

@@ -1,26 +1,38 @@
-//! The time of day of entries: computing it, showing it, and finding the entry for a time.
+//! The time of day of stored entries: parsing it, showing it, and finding the entry for a time.
 
 use std::collections::BTreeMap;
+use std::io::{self, Read};
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
-use anyhow::bail;
+use bytes::{Buf as _, Bytes};
 use jiff::Timestamp;
-use raft_actor::LogTimes;
-use raft_core::{Entry, LogIndex};
+use raft_core::{Entry, EntryKind, LogIndex};
+use raft_storage::SnapshotSource;
 use raft_storage::offline::LogSource;
 
-use crate::entries;
-use crate::extract::ChunkReader;
+use crate::{Fatal, LogEntryData, LogTimes};
 
-/// The first entry that a restore leaves out.
+/// The first entry that is left out of an earlier state. It can be parsed from an index, or from a time with its zone,
+/// such as `2026-12-28 14:05 +01:00`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Before {
+#[non_exhaustive]
+pub enum Before {
+    /// The entry with this index.
     Index(LogIndex),
-    /// The first entry at or after this time, in milliseconds since 1970.
-    Time(u64),
+    /// The first entry at or after this time.
+    Time(SystemTime),
 }
 
-pub(crate) fn parse_before(text: &str) -> Result<Before, String> {
+impl std::str::FromStr for Before {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse_before(text)
+    }
+}
+
+fn parse_before(text: &str) -> Result<Before, String> {
     if let Ok(index) = text.parse() {
         return Ok(Before::Index(LogIndex(index)));
     }
@@ -32,7 +44,7 @@ pub(crate) fn parse_before(text: &str) -> Result<Before, String> {
         .replace(" -", "-");
     let time = joined.parse::<Timestamp>().ok();
     let time = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    time.map(Before::Time).ok_or_else(|| {
+    time.map(|ms| Before::Time(SystemTime::UNIX_EPOCH + Duration::from_millis(ms))).ok_or_else(|| {
         "expected an index, or a date and a time with a zone, such as \"2026-12-28 14:05 +01:00\" or \
          2026-12-28T13:05:30Z"
             .to_owned()
@@ -40,13 +52,15 @@ pub(crate) fn parse_before(text: &str) -> Result<Before, String> {
 }
 
 /// Formats a time in UTC, in a form that `--before` accepts.
-pub(crate) fn format(unix_time_ms: u64) -> String {
+#[must_use]
+pub fn format(unix_time_ms: u64) -> String {
     Timestamp::from_millisecond(unix_time_ms.cast_signed())
         .map_or_else(|_| unix_time_ms.to_string(), |time| format!("{time:.3}"))
 }
 
 /// Computes the times of a log. Entries that follow damage have none.
-pub(crate) fn read(source: &LogSource) -> LogTimes {
+#[must_use]
+pub fn read(source: &LogSource) -> LogTimes {
     let restored = source
         .snapshot()
         .map(|it| LogTimes::from_snapshot(&mut ChunkReader::new(it)));
@@ -56,21 +70,38 @@ pub(crate) fn read(source: &LogSource) -> LogTimes {
     times
 }
 
+/// The result of [`find`].
+#[derive(Debug)]
+pub struct Found {
+    /// The first entry that is left out.
+    pub index: LogIndex,
+    /// For a time: the first command from that entry on, with its time of day.
+    pub command: Option<(Entry, u64)>,
+}
+
 /// An entry at which the log reaches a time.
 #[derive(Debug, Default)]
-pub(crate) struct Crossing {
+struct Crossing {
     /// Whether the previous entry of some source is known to be earlier than that time.
     is_preceded: bool,
     /// The first command from this entry on, with its time.
-    pub(crate) command: Option<(Entry, u64)>,
+    command: Option<(Entry, u64)>,
 }
 
-/// Finds the first entry at or after the time `wanted_ms`. Backup files are unpacked next to `target`.
-pub(crate) fn find(
-    sources: &[&Path],
-    target: &Path,
-    wanted_ms: u64,
-) -> anyhow::Result<(LogIndex, Crossing)> {
+/// Returns the index that `before` means in the logs of `sources`. Backup files are unpacked next to `target`.
+///
+/// # Errors
+/// A source cannot be read, or the sources do not show where the time is.
+pub fn find(sources: &[&Path], target: &Path, before: Before) -> Result<Found, Fatal> {
+    let wanted_ms = match before {
+        Before::Index(index) => {
+            return Ok(Found {
+                index,
+                command: None,
+            });
+        }
+        Before::Time(time) => time.duration_since(SystemTime::UNIX_EPOCH)?.as_millis() as u64,
+    };
     let (mut crossings, mut last_earlier) = (BTreeMap::<LogIndex, Crossing>::new(), None);
     for path in sources {
         let source = LogSource::open(path, Some(target))?;
@@ -87,7 +118,7 @@ pub(crate) fn find(
                         .entry(*current.get_or_insert(entry.id.index))
                         .or_default();
                     crossing.is_preceded |= is_preceded;
-                    if crossing.command.is_none() && entries::command(&entry).is_some() {
+                    if crossing.command.is_none() && command_of(&entry).is_some() {
                         crossing.command = Some((entry, ms));
                     }
                 }
@@ -95,7 +126,15 @@ pub(crate) fn find(
             true
         })?;
     }
-    choose(crossings, last_earlier, &format(wanted_ms))
+    let (index, Crossing { command, .. }) = choose(crossings, last_earlier, &format(wanted_ms))?;
+    Ok(Found { index, command })
+}
+
+pub(crate) fn command_of(entry: &Entry) -> Option<Bytes> {
+    match (entry.kind, LogEntryData::decode(&entry.data)?) {
+        (EntryKind::Command, (_, LogEntryData::Command { command, .. })) => Some(command),
+        _ => None,
+    }
 }
 
 /// `last_earlier` is the index and the time of the last entry that is earlier than the time `wanted`.
@@ -103,31 +142,60 @@ fn choose(
     mut crossings: BTreeMap<LogIndex, Crossing>,
     last_earlier: Option<(LogIndex, u64)>,
     wanted: &str,
-) -> anyhow::Result<(LogIndex, Crossing)> {
+) -> Result<(LogIndex, Crossing), String> {
     let Some((last, last_ms)) = last_earlier else {
-        bail!(
+        return Err(format!(
             "no source has an entry from before {wanted}. Check the zone, use an older backup, or pass an index to \
              --before: entries from before library version 3 have no time of day"
-        );
+        ));
     };
     let mut later = crossings.split_off(&last);
     if let Some((index, _)) = crossings.first_key_value() {
-        bail!(
+        return Err(format!(
             "the log reaches {wanted} at entry {index}, but is earlier again at entry {last}, because a leader's clock \
              was wrong. Pass an index to --before"
-        );
+        ));
     }
     match later.pop_first() {
-        Some((index, crossing)) if !crossing.is_preceded && index != last.next() => bail!(
+        Some((index, crossing)) if !crossing.is_preceded && index != last.next() => Err(format!(
             "the log reaches {wanted} between the entries {last} and {index}, whose times no source has. Add folders or \
              backups to --log, or pass an index to --before"
-        ),
+        )),
         Some(found) => Ok(found),
-        None => bail!(
+        None => Err(format!(
             "no source has an entry from {wanted} or later: the last entry is from {}. Check the zone, or add a newer \
              folder to --log",
             format(last_ms)
-        ),
+        )),
+    }
+}
+
+/// Reads the content of a snapshot. The storage checks each chunk.
+pub struct ChunkReader<'s> {
+    snapshot: &'s dyn SnapshotSource,
+    unread: std::ops::Range<u64>,
+    chunk: Bytes,
+}
+
+impl<'s> ChunkReader<'s> {
+    /// Starts at the beginning of `snapshot`.
+    pub fn new(snapshot: &'s dyn SnapshotSource) -> Self {
+        Self {
+            snapshot,
+            unread: 0..snapshot.info().chunks(),
+            chunk: Bytes::new(),
+        }
+    }
+}
+
+impl Read for ChunkReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.is_empty()
+            && let Some(number) = self.unread.next()
+        {
+            self.chunk = self.snapshot.read_chunk(number).map_err(io::Error::other)?;
+        }
+        (&mut self.chunk).reader().read(buffer)
     }
 }
 
@@ -137,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_time_needs_a_zone() {
-        let expected = Before::Time(1_798_463_100_000);
+        let expected = Before::Time(SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_463_100));
         for text in [
             "2026-12-28 14:05 +01:00",
             "2026-12-28 14:05:00 +0100",

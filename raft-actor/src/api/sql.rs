@@ -1,0 +1,138 @@
+//! How the HTTP server and raftctl use raft-actor-sqlite without depending on it: the functions that run an operator's
+//! SQL, and the SQL in a log entry.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::machine::disk::prefix;
+use crate::{Consistency, ProposeError, Raft, ReadError};
+
+/// The result of a function in a [`SqlHook`].
+pub type SqlFuture<T> = Pin<Box<dyn Future<Output = Result<T, SqlError>> + Send>>;
+
+/// The functions of raft-actor-sqlite that run an operator's SQL on a node.
+#[derive(Clone, Copy, Debug)]
+pub struct SqlHook {
+    /// Runs one query. Dropping the future interrupts it.
+    pub query: fn(Raft, String, Consistency) -> SqlFuture<Table>,
+    /// Runs a script as one transaction, and returns the number of changed rows. With a number, any other is refused.
+    pub write: fn(Raft, String, Option<u64>) -> SqlFuture<u64>,
+}
+
+/// The result of a query.
+#[derive(Debug)]
+pub struct Table {
+    /// The names of the columns.
+    pub columns: Vec<String>,
+    /// The values of each row.
+    pub rows: Vec<Vec<Value>>,
+}
+
+/// A value of SQLite, as a command encodes it.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum Value {
+    #[serde(rename = "n")]
+    Null,
+    #[serde(rename = "i")]
+    Integer(i64),
+    #[serde(rename = "r")]
+    Real(f64),
+    #[serde(rename = "t")]
+    Text(String),
+    #[serde(rename = "b")]
+    Blob(serde_bytes::ByteBuf),
+}
+
+/// Why SQL has failed.
+#[derive(Debug)]
+pub enum SqlError {
+    /// The SQL is wrong or exceeds a limit, and has had no effect.
+    Rejected(String),
+    /// The write was not committed, or its outcome is unknown.
+    Propose(ProposeError),
+    /// The node cannot answer a query now.
+    Read(ReadError),
+}
+
+impl Raft {
+    /// Returns the functions that run SQL, if the state machine is that of raft-actor-sqlite.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sql_hook(&self) -> Option<SqlHook> {
+        self.shared.sql_hook
+    }
+}
+
+/// The prefix of a command; see `command.rs` in raft-actor-sqlite. It begins with the time and the secret.
+#[derive(Deserialize)]
+struct Prefix<'a>(#[serde(borrow)] (IgnoredAny, Option<&'a [u8]>), Option<Sql>);
+
+#[derive(Deserialize)]
+enum Sql {
+    #[serde(rename = "s")]
+    Statements(Vec<(String, Vec<Value>, IgnoredAny)>),
+    #[serde(rename = "m")]
+    Migrations(Vec<(String, IgnoredAny, Option<String>)>),
+}
+
+fn decode(command: &[u8]) -> Option<Prefix<'_>> {
+    rmp_serde::from_slice(prefix::split(command)?.0).ok()
+}
+
+/// Returns the SQL in a command as text for people: the statements with their parameters, or the new migrations.
+#[must_use]
+pub fn describe(command: &[u8]) -> Option<String> {
+    let literal = |value: &Value| match value {
+        Value::Null => "null".to_owned(),
+        Value::Integer(number) => number.to_string(),
+        Value::Real(number) => format!("{number:?}"),
+        Value::Text(text) => format!("{text:?}"),
+        Value::Blob(bytes) => format!(
+            "x'{}'",
+            String::from_iter(bytes.iter().map(|it| format!("{it:02x}")))
+        ),
+    };
+    let (parts, without_parts) = match decode(command)?.1? {
+        Sql::Statements(statements) => {
+            let parts = statements
+                .into_iter()
+                .map(|(sql, values, _)| match &values[..] {
+                    [] => sql,
+                    _ => format!(
+                        "{sql} [{}]",
+                        Vec::from_iter(values.iter().map(literal)).join(",")
+                    ),
+                });
+            (Vec::from_iter(parts), "an empty transaction")
+        }
+        Sql::Migrations(list) => {
+            let parts = list
+                .into_iter()
+                .filter_map(|(name, _, sql)| Some(format!("migration {name:?}: {}", sql?)));
+            (Vec::from_iter(parts), "a check for new migrations")
+        }
+    };
+    Some(if parts.is_empty() {
+        without_parts.to_owned()
+    } else {
+        parts.join("; ")
+    })
+}
+
+/// Returns `command` with zeros instead of the secret from which SQL's `random()` is computed.
+#[must_use]
+pub fn without_secret(command: Bytes) -> Bytes {
+    let Some(Prefix((_, Some(secret)), _)) = decode(&command) else {
+        return command;
+    };
+    let (start, mut bytes) = (
+        secret.as_ptr().addr() - command.as_ptr().addr(),
+        command.to_vec(),
+    );
+    bytes[start..start + secret.len()].fill(0);
+    bytes.into()
+}

@@ -1,0 +1,151 @@
+//! Decides how many entries stay in the log after a snapshot (the *margin*), and keeps the log within its disk.
+//!
+//! The *room* is the disk space that the log can use; see [`SpaceMonitor`](crate::group::space::SpaceMonitor). On a small
+//! disk, a default margin gets a third of it, and the growth between two snapshots an eighth. The rest is for lagging
+//! followers, the store's own files and a growing state.
+//!
+//! Invariant: lack of room never shortens a plain log, a margin that the user has set, or the entries that a named
+//! cursor would otherwise find. An outvoted node takes no snapshots at all.
+
+use std::time::Duration;
+
+use raft_core::LogIndex;
+
+use crate::group::Group;
+use crate::group::event_loop::ports::Ports;
+use crate::group::view::Lifecycle;
+use crate::shared::log_sizes::MIB;
+use crate::{Config, HealthWarning, SnapshotPolicy};
+
+/// The lowest default limit for the size of the margin. The limit is otherwise a quarter of the bytes between two
+/// snapshots.
+const MIN_MARGIN_BYTES: u64 = 64 * MIB;
+/// With a database, the default limit is this many times as high. For lagging followers, a leader also keeps up to
+/// this many times the usual limit, or up to three times the size of the snapshot.
+const MAX_MARGIN_FACTOR: u64 = 16;
+const DEFAULT_KEEP_LOG: Duration = Duration::from_secs(2 * 24 * 60 * 60);
+
+fn has_own_margin_entries(config: &Config) -> bool {
+    config.is_margin_given
+        || config.snapshots.margin_entries != SnapshotPolicy::default().margin_entries
+}
+
+fn usual_bytes(config: &Config) -> u64 {
+    (config.snapshots.every_bytes / 4).max(MIN_MARGIN_BYTES)
+}
+
+/// Returns the size limit of the margin, regardless of the room.
+fn allowed_bytes(config: &Config, is_on_disk: bool) -> u64 {
+    let factor = if is_on_disk { MAX_MARGIN_FACTOR } else { 1 };
+    (config.snapshot_margin_bytes).unwrap_or(usual_bytes(config).saturating_mul(factor))
+}
+
+/// Returns the size limit of the margin if the user has chosen the margin, so that it does not adapt to the room.
+pub(crate) fn fixed_bytes(config: &Config, is_on_disk: bool) -> Option<u64> {
+    let is_fixed = has_own_margin_entries(config)
+        || config.snapshot_margin_bytes.is_some()
+        || config.keep_log.is_some();
+    is_fixed.then(|| allowed_bytes(config, is_on_disk))
+}
+
+impl<P: Ports> Group<P> {
+    /// Returns the room divided by `divisor`, or `u64::MAX` if the log does not adapt to it.
+    fn share_of_room(&self, divisor: u64) -> u64 {
+        let room = self.incoming_snapshots.space.log_room_bytes();
+        room.filter(|_| self.incoming_snapshots.has_machine)
+            .map_or(u64::MAX, |room| (room / divisor).max(MIB))
+    }
+
+    /// The size limit of the margin on this disk.
+    fn margin_bytes(&self) -> u64 {
+        let (config, is_on_disk) = (&self.view.config, self.snapshots.is_on_disk);
+        fixed_bytes(config, is_on_disk)
+            .unwrap_or_else(|| allowed_bytes(config, is_on_disk).min(self.share_of_room(3)))
+    }
+
+    /// Whether the log needs a snapshot before the thresholds are reached, because of the room or a smaller margin.
+    /// `is_paused` says that a checkpoint would delete a full snapshot that may be needed again.
+    pub(super) fn is_log_too_large(&self, is_paused: bool) -> bool {
+        let schedule = &self.snapshots;
+        let is_on_request =
+            (schedule.interval_entries, schedule.interval_bytes) == (u64::MAX, u64::MAX);
+        let min_growth = if schedule.is_on_disk {
+            0
+        } else {
+            schedule.min_growth_bytes()
+        };
+        let growth = self
+            .share_of_room(if is_paused { 4 } else { 8 })
+            .max(min_growth);
+        let margin = self.margin_bytes();
+        let has_shrunk = schedule
+            .last_margin_bytes
+            .is_none_or(|last| margin < last / 2);
+        !is_on_request
+            && (schedule.growth_bytes(self.backlog.applied_bytes()) >= growth
+                || has_shrunk
+                    && self.backlog.log_sizes().total_bytes() > margin.saturating_add(growth))
+    }
+
+    /// Converts the limits for the log behind the new snapshot, which ends at `last`, into entry counts, and passes the
+    /// counts to Raft.
+    pub(super) fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
+        let (sizes, config) = (self.backlog.log_sizes(), &self.view.config);
+        let mut margin = self.view.core_config.compaction_margin_entries;
+        // Without a state machine, the log is the application's only data, so the log keeps the configured length.
+        if self.incoming_snapshots.has_machine && margin != u64::MAX {
+            let default_age = (!has_own_margin_entries(config)).then_some(DEFAULT_KEEP_LOG);
+            if let Some(age) = config.keep_log.or(default_age).filter(|age| !age.is_zero()) {
+                let now_ms = self.ports.applied().log_time_ms;
+                let since_ms = now_ms.saturating_sub(age.as_millis() as u64);
+                margin = margin.max(sizes.entries_since(last, since_ms));
+            }
+            let for_cursors = self.entries_for_cursors(last, margin);
+            margin = margin
+                .min(sizes.entries_within(last, self.margin_bytes()))
+                .max(for_cursors);
+        }
+        // The entries that are kept for a follower are limited by size. With a limit on their number, the receiver of a
+        // large snapshot would never catch up. Between two large snapshots, the log grows by at least the size of a
+        // snapshot.
+        let held_bytes = usual_bytes(config).saturating_mul(MAX_MARGIN_FACTOR);
+        let held_bytes = held_bytes.max(snapshot_bytes.saturating_mul(3));
+        let held = sizes.entries_within(last, held_bytes.min(self.share_of_room(2)));
+        let damaged = self.healing.compaction_target();
+        let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
+        self.snapshots.last_margin_bytes = Some(self.margin_bytes());
+        if let Lifecycle::Running(raft) = &mut self.view.life {
+            raft.set_compaction_limits(margin.min(intact), held.min(intact));
+        }
+    }
+
+    /// On a small disk, returns how many entries up to `last` the named cursors need. A cursor keeps only as many as the
+    /// log could have on a large disk, with a margin of `margin` entries.
+    fn entries_for_cursors(&self, last: LogIndex, margin: u64) -> u64 {
+        let (schedule, sizes) = (&self.snapshots, self.backlog.log_sizes());
+        let allowed = allowed_bytes(&self.view.config, schedule.is_on_disk);
+        let is_small = self.margin_bytes() < allowed
+            || self.share_of_room(8) < self.view.config.snapshots.every_bytes;
+        let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
+        let cursor = self.backlog.oldest_cursor(log_start.unwrap_or_default());
+        let needed = cursor.map_or(0, |cursor| last.0.saturating_sub(cursor.0));
+        let longest = margin.saturating_add(schedule.interval_entries);
+        let longest = longest
+            .min(sizes.entries_within(last, allowed.saturating_add(schedule.interval_bytes)));
+        if is_small { needed.min(longest) } else { 0 }
+    }
+
+    /// Returns a warning if the size limit of the margin cuts into a `keep_log` that the user has set.
+    pub(crate) fn keep_log_warning(&self) -> Option<HealthWarning> {
+        let wanted = self
+            .view
+            .config
+            .keep_log
+            .filter(|_| self.incoming_snapshots.has_machine)?;
+        let margin_bytes = self.margin_bytes();
+        let begins_ms = self.backlog.log_sizes().time_within(margin_bytes)?;
+        let now_ms = self.view.log_clock.read(self.view.now.instant).ms;
+        let kept = Duration::from_millis(now_ms.saturating_sub(begins_ms));
+        (kept < wanted).then_some(HealthWarning::KeepLogTooLong { margin_bytes })
+    }
+}

@@ -1,0 +1,98 @@
+//! The flags that only a [`Service`](super::Service) has.
+//!
+//! Invariant: if the program has a flag with one of these names, the flag here begins with `--raft-` instead.
+
+use std::path::PathBuf;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use raft_actor::service::{Before, Extraction};
+
+/// Add these flags after the program's own and those of the server.
+#[derive(Debug, Default)]
+pub struct ServiceFlags {
+    pub(super) allows_sql: bool,
+    /// What to extract instead of running a node, and to which file.
+    pub(super) extraction: Option<(Extraction, PathBuf)>,
+}
+
+/// Returns clap's id for a flag. No field of a program can have this id.
+fn id(name: &str) -> String {
+    format!("raft.{name}")
+}
+
+impl ServiceFlags {
+    /// Whether the program only extracts a state, and so needs no settings.
+    #[must_use]
+    pub fn extracts(&self) -> bool {
+        self.extraction.is_some()
+    }
+}
+
+impl clap::Args for ServiceFlags {
+    fn augment_args(command: Command) -> Command {
+        let flag = |name: &str, help: &'static str| {
+            let is_taken = command.get_arguments().any(|flag| {
+                flag.get_long() == Some(name)
+                    || flag
+                        .get_all_aliases()
+                        .is_some_and(|all| all.contains(&name))
+            });
+            let prefix = if is_taken { "raft-" } else { "" };
+            Arg::new(id(name))
+                .long(format!("{prefix}{name}"))
+                .help(help)
+                .help_heading("Earlier states")
+        };
+        let path = |name, value_name, help| {
+            flag(name, help)
+                .value_name(value_name)
+                .value_parser(value_parser!(PathBuf))
+        };
+        let flags = [
+            flag("http-sql", "Allows `raftctl sql` although the server has no tokens")
+                .action(ArgAction::SetTrue)
+                .help_heading("HTTP"),
+            path("extract", "FILE", "Writes an earlier state to this new file, instead of running a node").requires(id("from")),
+            path("from", "BACKUP_OR_FOLDER", "The backup or the data folder with which the extraction begins")
+                .requires(id("extract")),
+            path("log", "FOLDER_OR_BACKUP", "Data folders or backups with later entries. Their nodes can be running")
+                .num_args(1..)
+                .action(ArgAction::Append)
+                .requires(id("extract")),
+            flag("before", "The first entry to leave out: an index, or a time such as \"2026-12-28 14:05 +01:00\"")
+                .value_name("INDEX_OR_TIME")
+                .value_parser(value_parser!(Before))
+                .requires(id("extract")),
+        ];
+        command
+            .args(flags)
+            .mut_arg("http", |flag| flag.required_unless_present(id("extract")))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl clap::FromArgMatches for ServiceFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let path = |name| matches.get_one::<PathBuf>(&id(name)).cloned();
+        let extraction = path("from").map(|from| {
+            let logs = matches
+                .get_many::<PathBuf>(&id("log"))
+                .into_iter()
+                .flatten();
+            let before = matches.get_one::<Before>(&id("before")).copied();
+            let extraction = logs.fold(Extraction::new(from), Extraction::log);
+            before.into_iter().fold(extraction, Extraction::before)
+        });
+        Ok(Self {
+            allows_sql: matches.get_flag(&id("http-sql")),
+            extraction: extraction.zip(path("extract")),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|flags| *self = flags)
+    }
+}

@@ -1,0 +1,140 @@
+//! The routes with which an operator runs SQL on a program with raft-actor-sqlite.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use raft_actor::Consistency;
+use raft_actor::sql::{SqlError, SqlHook, Value};
+use serde_json::json;
+use tokio::time::timeout;
+use utoipa_axum::routes;
+
+use super::node::{Node, Shared};
+use super::request::{Body, Nothing, Query, invalid};
+use super::response::Reply;
+use super::routes::Routes;
+use crate::wire::{Base64, Code, Json, Problem, SqlQuery, SqlRows, SqlWrite, SqlWritten};
+
+const DEFAULT_TIMEOUT_MS: u32 = 30_000;
+const MAX_TIMEOUT_MS: u32 = 600_000;
+/// The program's own reads use the same connections.
+pub(super) const MAX_RUNNING_QUERIES: usize = 2;
+
+pub(super) fn query_routes() -> Routes {
+    Routes::new().routes(routes!(query_sql))
+}
+
+pub(super) fn write_routes() -> Routes {
+    Routes::new().routes(routes!(write_sql))
+}
+
+fn hook(node: &Node, shared: &Shared) -> Result<SqlHook, Problem> {
+    let why = match node.raft.sql_hook() {
+        None => "this program does not use raft-actor-sqlite",
+        Some(_) if !node.api.has_sql => "this program has turned SQL off",
+        Some(hook) if shared.access.needs_credentials() || shared.access.allows_sql => {
+            return Ok(hook);
+        }
+        Some(_) => {
+            "this server has no tokens, so SQL is off: start it with --http-tokens or --http-sql"
+        }
+    };
+    Err(Problem::new(Code::NoQueries, why))
+}
+
+/// Run a SQL query
+///
+/// At most two queries run at a time. A server without credentials offers this route only with `--http-sql`.
+#[utoipa::path(
+    post,
+    path = "/v1/sql/query",
+    request_body = SqlQuery,
+    responses((status = 200, description = "All rows", body = SqlRows)),
+)]
+async fn query_sql(
+    node: Node,
+    State(shared): State<Arc<Shared>>,
+    _: Query<Nothing>,
+    body: Body,
+) -> Result<Reply<SqlRows>, Problem> {
+    let (hook, request) = (hook(&node, &shared)?, body.json::<SqlQuery>()?);
+    let limit = Duration::from_millis(request.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS).into());
+    if request.timeout_ms > Some(MAX_TIMEOUT_MS) {
+        return Err(invalid("the timeout can be at most 10 minutes"));
+    }
+    let busy = |_| {
+        Problem::new(
+            Code::Busy,
+            "two SQL queries are already running: try again later",
+        )
+    };
+    let _permit = node.sql_queries.try_acquire().map_err(busy)?;
+    let consistency = match request.stale {
+        true => Consistency::Stale,
+        false => Consistency::Linearizable,
+    };
+    let too_slow = |_| {
+        Problem::new(
+            Code::ReadTimeout,
+            format_args!("the query was interrupted after {limit:?}"),
+        )
+    };
+    let table = timeout(
+        limit,
+        (hook.query)(node.raft.clone(), request.sql, consistency),
+    )
+    .await;
+    let table = table.map_err(too_slow)?.map_err(problem)?;
+    let rows = table
+        .rows
+        .into_iter()
+        .map(|row| row.into_iter().map(to_json).collect());
+    Ok(Reply(SqlRows {
+        columns: table.columns,
+        rows: rows.collect(),
+    }))
+}
+
+/// Run SQL statements as one transaction
+///
+/// This needs the permissions `admin` and `write`. Do not repeat a request whose effect is unknown.
+#[utoipa::path(
+    post,
+    path = "/v1/sql/write",
+    request_body = SqlWrite,
+    responses((status = 200, description = "The transaction is committed", body = SqlWritten)),
+)]
+async fn write_sql(
+    node: Node,
+    State(shared): State<Arc<Shared>>,
+    _: Query<Nothing>,
+    body: Body,
+) -> Result<Reply<SqlWritten>, Problem> {
+    let (hook, request) = (hook(&node, &shared)?, body.json::<SqlWrite>()?);
+    let changes = (hook.write)(node.raft.clone(), request.sql, request.expect).await;
+    Ok(Reply(SqlWritten {
+        changes: changes.map_err(problem)?,
+    }))
+}
+
+fn to_json(value: Value) -> Json {
+    let json = match value {
+        Value::Null => json!(null),
+        Value::Integer(number) => json!(number),
+        Value::Real(f64::INFINITY) => json!("Inf"),
+        Value::Real(f64::NEG_INFINITY) => json!("-Inf"),
+        Value::Real(number) => json!(number),
+        Value::Text(text) => json!(text),
+        Value::Blob(bytes) => json!({ "base64": Base64(bytes.into_vec().into()) }),
+    };
+    Json::new(&json).unwrap_or_default()
+}
+
+fn problem(error: SqlError) -> Problem {
+    match error {
+        SqlError::Rejected(why) => Problem::new(Code::Refused, why),
+        SqlError::Propose(error) => error.into(),
+        SqlError::Read(error) => error.into(),
+    }
+}

@@ -1,0 +1,146 @@
+//! `sql`: runs a query or a transaction, and prints rows as a table, CSV or JSON.
+//!
+//! Invariant: no value can act as a control sequence in a terminal, or as a formula in a spreadsheet.
+
+use std::io::{read_to_string, stdin};
+
+use raft_http::wire::{Base64, Code, Effect, Json, SqlWritten};
+use raft_http::{Client, Method};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::args::SqlArgs;
+use super::nodes::{ANSWER_TIMEOUT, Candidates};
+use super::{CHANGE_TIMEOUT, Failure, status};
+use crate::out::{Exit, Out};
+use crate::text;
+
+/// The characters with which a formula can begin, including their full-width forms.
+const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Rows {
+    columns: Vec<String>,
+    rows: Vec<Vec<Value>>,
+}
+
+pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyhow::Result<Exit> {
+    if args.csv && out.is_json() {
+        return Err(Failure::usage("choose either --csv or --json").into());
+    }
+    let sql = match &args.file {
+        None => Ok(args.sql.clone().unwrap_or_default()),
+        Some(file) if file.as_os_str() == "-" => read_to_string(stdin()),
+        Some(file) => raft_http::read_text_file(file),
+    };
+    let sql = sql.map_err(|error| Failure::usage(format_args!("cannot read the SQL: {error}")))?;
+    let sql = sql.trim_start_matches('\u{feff}');
+    if args.write {
+        let changes = write(nodes, sql, args.expect)
+            .await
+            .map_err(explain_write)?;
+        out.json(|| json!({ "changes": changes }))?;
+        out.line(format!("changed {}", count_rows(changes)))?;
+        return Ok(Exit::Good);
+    }
+    let timeout_ms = u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX);
+    let body = Json::new(&json!({ "sql": sql, "stale": args.stale, "timeout_ms": timeout_ms }))?;
+    let node = Candidates::find(nodes)
+        .await?
+        .ready()
+        .with_timeout(args.timeout + ANSWER_TIMEOUT);
+    let rows = node
+        .call::<Rows>(Method::POST, "/v1/sql/query", Some(&body))
+        .await;
+    let rows = rows.map_err(|error| Failure {
+        effect: Effect::None,
+        ..explain(error.into())
+    })?;
+    out.json(|| json!(rows))?;
+    if args.csv {
+        print_csv(&rows, out)?;
+    } else if !out.is_json() {
+        let cells = rows
+            .rows
+            .iter()
+            .map(|row| Vec::from_iter(row.iter().map(cell)));
+        out.line(status::table(&rows.columns, cells))?;
+        out.line(format!("({})", count_rows(rows.rows.len() as u64)))?;
+    }
+    Ok(Exit::Good)
+}
+
+async fn write(nodes: &[Client], sql: &str, expect: Option<u64>) -> Result<u64, Failure> {
+    let body = Json::new(&json!({ "sql": sql, "expect": expect })).map_err(Failure::usage)?;
+    let node = Candidates::find(nodes)
+        .await?
+        .ready()
+        .with_timeout(CHANGE_TIMEOUT);
+    Ok(node
+        .call::<SqlWritten>(Method::POST, "/v1/sql/write", Some(&body))
+        .await?
+        .changes)
+}
+
+fn explain(failure: Failure) -> Failure {
+    match failure.code {
+        Some(Code::NotFound) => {
+            failure.with_outcome("This node has no SQL routes. It may run an older release.")
+        }
+        _ => failure,
+    }
+}
+
+fn explain_write(failure: Failure) -> Failure {
+    let outcome = match failure.effect {
+        Effect::None => "Nothing was changed.",
+        Effect::Applied => "The transaction was committed.",
+        _ => "The transaction may have been committed: check with a query before you repeat it.",
+    };
+    explain(failure).with_outcome(outcome)
+}
+
+fn count_rows(count: u64) -> String {
+    format!("{count} row{}", if count == 1 { "" } else { "s" })
+}
+
+fn cell(value: &Value) -> String {
+    match (value, Base64::deserialize(&value["base64"])) {
+        (Value::Null, _) => "NULL".to_owned(),
+        (Value::String(text), _) => text.clone(),
+        (_, Ok(bytes)) => format!("x'{}'", text::hex(&bytes.0)),
+        (number, _) => number.to_string(),
+    }
+}
+
+fn print_csv(Rows { columns, rows }: &Rows, out: &mut Out) -> anyhow::Result<()> {
+    out.line(Vec::from_iter(columns.iter().map(|name| csv_text(name))).join(","))?;
+    let field = |value: &Value| match value {
+        Value::Null => String::new(),
+        Value::String(text) => csv_text(text),
+        other => cell(other),
+    };
+    rows.iter()
+        .try_for_each(|row| out.line(Vec::from_iter(row.iter().map(field)).join(",")))
+}
+
+/// Quotes every text, so that an empty text differs from NULL. Line breaks and tabs are the only control characters
+/// that are not escaped.
+fn csv_text(text: &str) -> String {
+    let guard = if text.trim_start().starts_with(FORMULA_STARTS) {
+        "'"
+    } else {
+        ""
+    };
+    let pieces = text.split_inclusive(['\n', '\t']).map(|piece| {
+        let end = ["\r\n", "\n", "\t"]
+            .into_iter()
+            .find(|end| piece.ends_with(end))
+            .unwrap_or("");
+        text::printable_json(&piece[..piece.len() - end.len()]) + end
+    });
+    format!(
+        "\"{guard}{}\"",
+        String::from_iter(pieces).replace('"', "\"\"")
+    )
+}
