@@ -36,7 +36,7 @@ spec:
   # One pod for each address in --cluster-start. Before you change this, read docs/deploy.md.
   replicas: 3
   # By default, the second pod starts when the first is ready, which needs the second. Updates still replace one pod at
-  # a time, and wait until it is ready.
+  # a time, and wait until it is ready. But they do not wait for other pods, so begin one only while all are ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: kv }

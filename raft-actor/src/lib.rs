@@ -194,6 +194,7 @@ pub mod members {
 
     pub use crate::api::dry_run::{BeginDryRun, DryRun};
     pub use crate::api::handle::{Leadership, WatchLeadership};
+    pub use crate::api::upgrade::ReleaseUpgrade;
     pub use crate::group::formation::ClusterFormation;
     pub use crate::message::change::{
         ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,

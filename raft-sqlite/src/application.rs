@@ -67,7 +67,8 @@ pub trait Application: 'static {
         Ok(())
     }
 
-    /// Returns the highest [version](Context::version) that this program supports. Raise it when `apply` changes.
+    /// Returns the highest [version](Context::version) that this program supports. Raise it when `apply` changes what an existing
+    /// command does. A new variant of the command needs no version.
     #[must_use]
     fn supported_version() -> u32 {
         0

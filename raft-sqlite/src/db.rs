@@ -1,10 +1,12 @@
 //! `Db`: the handle through which a program writes and reads.
 
+mod migrate;
+
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use raft_actor::{
     CodecError, CommandError, Committed, Config, LogIndex, MemberRole, OnDisk, Propose,
@@ -16,16 +18,11 @@ use tokio::sync::Semaphore;
 
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
-use crate::migration::plan::History;
 use crate::pool::MAX_READS;
 use crate::{
-    Application, Error, Executed, Migration, Options, Params, SqlOnly, Sqlite, Statement, copy,
-    damage, schema_check,
+    Application, Error, Executed, Options, Params, SqlOnly, Sqlite, Statement, copy, damage,
 };
 
-/// How long [`Db::migrate`] waits. This is long enough for the other nodes to start, and for a migration that works up
-/// to its limits.
-const MIGRATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How often a read is attempted if the node replaces its database meanwhile.
 const READ_ATTEMPTS: usize = 3;
 
@@ -165,60 +162,6 @@ impl<A: Application> Db<A> {
     {
         let (db, executed) = (self.current(), executed.clone());
         async move { db.read(move |db| executed.map_rows(db, convert)).await }
-    }
-
-    /// Applies the migrations that the database does not have yet, and returns their number. Every node may call this at
-    /// each start. It waits up to 30 minutes for a leader, and for each command.
-    ///
-    /// Either all new migrations are applied, or none. The exception is a list whose new migrations exceed
-    /// `max_command_bytes` together. It is applied in parts, and a failure keeps the earlier parts.
-    ///
-    /// A new migration can be anywhere in the list, and runs after those that are applied. A list that lacks applied
-    /// migrations is accepted if it has no new ones, so that an older program can still start. In an adopted database, the
-    /// migrations that sqlx, diesel, refinery, goose or dbmate has recorded count as applied.
-    ///
-    /// # Errors
-    /// [`Error::Refused`] if a migration fails or cannot run, or if an applied one was edited. After any error, it is safe
-    /// to call this again.
-    pub async fn migrate(&self, migrations: &[Migration]) -> Result<usize, Error> {
-        let propose = |list| self.propose::<usize>(Sql::Migrations(list), MIGRATION_TIMEOUT);
-        // An empty list also waits for a leader, and gives a new cluster its secret for random numbers.
-        propose(Vec::new()).await?;
-        let (mut history, mut count) = (self.migration_history().await?, 0);
-        while let Some(part) = history.next_part(migrations, self.raft.max_command_bytes())? {
-            let refusal = match propose(part.list).await {
-                Ok(applied) => {
-                    count += applied.min(part.new_count);
-                    None
-                }
-                Err(refusal @ Error::Refused { .. }) => Some(refusal),
-                Err(error) => return Err(error),
-            };
-            // If another node has applied migrations meanwhile, the command was planned for an outdated history.
-            if std::mem::replace(&mut history, self.migration_history().await?) == history {
-                return refusal.map_or(Ok(count), Err);
-            }
-        }
-        if count > 0
-            && let Ok(pool) = self.stale().with_machine(|it| Arc::clone(&it.pool)).await
-        {
-            blocking::unblock(move || {
-                schema_check::warn(schema_check::check(&pool.file, pool.setup, false))
-            })
-            .await;
-        }
-        Ok(count)
-    }
-
-    /// Reads the current history. A node that has just joined may have to catch up first.
-    async fn migration_history(&self) -> Result<History, Error> {
-        let deadline = Instant::now() + MIGRATION_TIMEOUT;
-        loop {
-            match self.current().read(History::read).await {
-                Err(Error::Read(ReadError::TimedOut { .. })) if Instant::now() < deadline => {}
-                result => return result,
-            }
-        }
     }
 
     /// Returns a handle whose reads see all acknowledged writes.
@@ -470,7 +413,12 @@ impl<A: Application> Db<A> {
             }
             other => return Ok(other?),
         };
-        let (reason, detail) = (reason.reason().to_owned(), self.detail(index).await);
+        // The text names the member if one lacks the command.
+        let (text, reason) = (reason.to_string(), reason.reason().to_owned());
+        let detail = match text == reason {
+            true => self.detail(index).await,
+            false => Some(text),
+        };
         Err(Error::Refused { reason, detail })
     }
 

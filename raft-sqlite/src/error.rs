@@ -59,6 +59,13 @@ impl Error {
         Self::Refused { reason, detail }
     }
 
+    /// Creates the error with which an older program refuses a command that it cannot decode. Return it for a command
+    /// that must wait for a new [version](crate::Context::version).
+    #[must_use]
+    pub fn unknown_command() -> Self {
+        Self::refuse(raft_actor::ApplyError::unknown_command().reason())
+    }
+
     /// Returns SQLite's extended result code, such as `rusqlite::ffi::SQLITE_CONSTRAINT_UNIQUE`, if SQLite has caused
     /// this error.
     #[must_use]

@@ -10,6 +10,7 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 
 pub(crate) const FIRST_LIBRARY_VERSION: u32 = 3;
+pub(crate) const NEEDS_UPGRADE: &str = "commands need library version 3 for it. Upgrade all nodes, and run `raftctl upgrade` if `automatic_upgrade` is off";
 
 #[derive(Clone, Copy)]
 enum Body {
@@ -148,9 +149,7 @@ pub(crate) fn install(db: &Connection, functions: &[Function]) -> rusqlite::Resu
 pub(crate) fn advice(name: &str) -> Option<&'static str> {
     let has = |functions: &[Function]| functions.iter().any(|it| it.0.eq_ignore_ascii_case(name));
     if has(EXACT) {
-        Some(
-            "commands need library version 3 for it. Upgrade all nodes, and run `raftctl upgrade` if `automatic_upgrade` is off",
-        )
+        Some(NEEDS_UPGRADE)
     } else if has(ONLY_IN_READS) {
         Some(
             "its result can differ between systems, so only a read may call it. Pass the result as a parameter",

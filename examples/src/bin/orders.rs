@@ -38,7 +38,7 @@ impl Application for Orders {
 fn main() -> ExitCode {
     let (service, flags) = Service::with_flags::<Flags>();
     service
-        .after_start(async move |raft| {
+        .migrate(async move |raft| {
             let mut migrations = vec![Migration::new("orders", SCHEMA)];
             for file in &flags.migration {
                 migrations.push(Migration::new(

@@ -20,3 +20,4 @@ pub(crate) mod subscriptions;
 #[cfg(feature = "cli")]
 pub mod times;
 pub(crate) mod unconfirmed;
+pub(crate) mod upgrade;

@@ -134,6 +134,15 @@ impl Config {
         }
     }
 
+    /// Keeps this node from switching the cluster to newer versions until you call
+    /// [`Raft::release_upgrade`](crate::Raft::release_upgrade). Do that when the migrations at the start have succeeded:
+    /// if they fail, the old release can then still run. A new cluster does not wait. `Service::migrate` does both.
+    #[must_use]
+    pub fn hold_upgrade(mut self) -> Self {
+        self.holds_upgrade = true;
+        self
+    }
+
     /// Creates the configuration of a node that starts from a [list of addresses](Self::cluster), or with
     /// [`lead`](crate::RaftActor::lead) or [`join`](crate::RaftActor::join). The cluster assigns the node's id. If the
     /// data folder already belongs to a member of a cluster, the node continues as this member.

@@ -134,6 +134,7 @@ settings! {
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
         /// Whether a flag, a variable or a file has set the margin, even if to its default value.
         is_margin_given: bool = false,
+        holds_upgrade: bool = false,
         /// The addresses that were passed to `join`, or those of the other listed nodes.
         join_addresses: Vec<String> = Vec::new(),
         labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),
@@ -579,8 +580,8 @@ settings! {
 
     automatic_upgrade: bool = true => {
         flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "on";
-        help: "Switch the cluster to a newer version as soon as all members support it. With off, nodes can still \
-               return to the older program, but a new cluster fires no timers until you run raftctl upgrade";
+        help: "Switch the cluster to a newer version as soon as all members support it. With off, nodes can \
+               return to the older program until you run raftctl upgrade";
         /// Sets whether this node, as the leader, switches the cluster to a newer version as soon as all members
         /// support it. This applies to the version of the state machine
         /// ([`supported_version`](crate::StateMachine::supported_version)) and to the [library

@@ -8,6 +8,7 @@ use raft_core::{Entry, EntryKind};
 
 use super::Replica;
 use crate::ledger::Request;
+use crate::machine::variants::without_mark;
 use crate::{CommandOutcome, Delivered, EntryContext, Update, UpdateBatch, VersionSwitch};
 
 /// An [`Update`] without its command.
@@ -42,7 +43,10 @@ pub(super) fn to_delivered(replica: &Replica, entry: &Entry, replay: bool) -> Op
         index,
         term: entry.id.term,
         replay,
-        command: entry.data.slice_ref(command),
+        command: match replica.has_variants() {
+            true => without_mark(entry.data.slice_ref(command)),
+            false => entry.data.slice_ref(command),
+        },
     })
 }
 

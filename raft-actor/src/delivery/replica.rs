@@ -7,6 +7,7 @@
 mod journal;
 mod replay;
 pub(crate) mod startup;
+mod too_old;
 
 use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
@@ -22,6 +23,7 @@ use crate::machine::disk::hook::MachineCall;
 use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::time_of_day::with_unix_time;
+use crate::machine::variants::Variants;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
 use crate::{ApplyError, NodeFailure};
 
@@ -41,6 +43,7 @@ pub(crate) struct Replica {
     pub(crate) ledger: Ledger,
     /// The highest versions that the application supports.
     pub(super) supported: Versions,
+    variants: Option<Variants>,
     pub(super) upgrade_stall: Stall,
     pub(crate) notes: crate::shared::notes::Notes,
     /// Whether the state can apply nothing more, and waits for a snapshot that replaces it.
@@ -61,8 +64,8 @@ pub(crate) struct Replica {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stall {
     NotStalled,
-    /// The next entry switches to versions that the application does not support.
-    BeforeVersionSwitch,
+    /// The next entry has versions or a command that the application does not support.
+    BeforeEntry,
     /// The stored state has unsupported versions, so it was not restored into the state machine.
     StateNotRestored,
 }
@@ -79,6 +82,7 @@ impl Replica {
                 library: LIBRARY_VERSION,
                 machine: machine.as_ref().map_or(0, |m| m.supported_version()),
             },
+            variants: machine.as_ref().and_then(|m| m.variants()),
             machine,
             snapshot_cluster_id: None,
             ledger: Ledger::new(),
@@ -291,34 +295,6 @@ impl Replica {
     /// restored or is outvoted. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {
         self.upgrade_stall != Stall::StateNotRestored && !self.is_outvoted()
-    }
-
-    /// Whether applying has stopped until the application is upgraded.
-    pub(crate) fn is_waiting_for_upgrade(&self) -> bool {
-        self.upgrade_stall != Stall::NotStalled
-    }
-
-    /// Whether `entry` switches to versions that the application does not support. If so, `entry` is not applied.
-    pub(crate) fn check_stall(&mut self, entry: &Entry) -> bool {
-        match Versions::from_switch_entry(entry) {
-            Some((_, versions)) if !self.supported.supports(versions) => {
-                self.stall_until_upgrade(Stall::BeforeVersionSwitch, versions);
-                true
-            }
-            _ => false,
-        }
-    }
-
-    fn stall_until_upgrade(&mut self, stall: Stall, needed: Versions) {
-        if self.upgrade_stall == Stall::NotStalled {
-            let (index, supported) = (self.last_applied().index, self.supported);
-            tracing::error!(
-                %index,
-                "stopped applying commands: the cluster uses {needed}, but this program supports only {supported}. Start \
-                 this node with the newer program. Until then, it stores the log and votes, but answers no reads"
-            );
-        }
-        self.upgrade_stall = stall;
     }
 
     /// Calls `apply`, which applies entries, and then stores their effects. A database does both in one transaction,

@@ -8,7 +8,7 @@
 //! - A member that is not connected to the leader does not count as supporting newer versions, because it may be
 //!   restarting with the older release.
 //! - The first leader of a new cluster writes the switch before any command. It relies on the last handshakes, because
-//!   all members have just answered.
+//!   all members have just answered. Without `automatic_upgrade`, that switch only enables timers.
 //! - Versions never decrease.
 //! - The library's first release would misread the entries after a switch. So a switch is never sent to nodes that run
 //!   that release, even before it is applied here. Without the switch entry, their logs accept no later entries.
@@ -28,6 +28,8 @@ use crate::shared::proposal::Proposed;
 /// The state that a node needs to switch the cluster to newer versions of the state machine and the library.
 pub(crate) struct UpgradeState {
     is_automatic: bool,
+    /// Whether the program has yet to finish its migrations.
+    is_held: bool,
     /// The term and the versions of the last version-switch entry that this node has appended.
     last_switch: Option<(Term, Versions)>,
     /// The state machine and library versions that the cluster used when this node last checked.
@@ -38,6 +40,7 @@ impl UpgradeState {
     pub(crate) fn new(config: &crate::Config) -> Self {
         Self {
             is_automatic: config.automatic_upgrade,
+            is_held: config.holds_upgrade,
             last_switch: None,
             used_versions: Versions::default(),
         }
@@ -46,6 +49,11 @@ impl UpgradeState {
     pub(crate) fn allow_upgrade(&mut self) {
         tracing::info!("this node may switch the cluster to newer versions while it leads");
         self.is_automatic = true;
+    }
+
+    /// Returns whether the switch was held back.
+    pub(crate) fn release(&mut self) -> bool {
+        std::mem::take(&mut self.is_held)
     }
 
     /// Records which versions are in use. Returns whether they have changed.
@@ -66,19 +74,26 @@ impl UpgradeState {
         progress: &ApplyProgress,
     ) -> Option<Versions> {
         let is_behind = progress.supported != progress.versions && !progress.is_waiting_for_upgrade;
-        let raft = view
-            .raft()
-            .filter(|_| self.is_automatic && is_behind && view.leads())?;
+        let raft = view.raft().filter(|_| is_behind && view.leads())?;
         // Until this leader has applied the entries of earlier leaders, it does not know whether they switched
         // versions.
         let is_new = view.log_clock.is_unused() && progress.term < raft.term();
         if !is_new && (progress.term < raft.term() || raft.change_is_under_way()) {
             return None;
         }
+        let limit = match (self.is_automatic, view.log_clock.is_unused()) {
+            (true, is_unused) if is_unused || !self.is_held => progress.supported,
+            // Timers need this version, and a cluster without commands has nothing to roll back.
+            (false, true) => Versions {
+                library: RECORDS_VERSION,
+                machine: 0,
+            },
+            _ => return None,
+        };
         let members = raft.configuration().members().into_iter();
         let others = members.filter(|id| *id != view.id);
         let supported = others.map(|id| supported_by(id, view, is_new));
-        let all = supported.fold(progress.supported, Versions::min);
+        let all = supported.fold(limit, Versions::min);
         let to = progress.versions.max(all);
         (to != progress.versions && self.last_switch != Some((raft.term(), to))).then_some(to)
     }

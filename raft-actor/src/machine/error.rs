@@ -9,12 +9,14 @@ use super::disk::damage::Damage;
 ///
 /// `?` converts every [`Error`](std::error::Error) into a refusal, so use it only for errors that depend on nothing but
 /// the command and the state. For an error of this node alone, such as a full disk, return [`fatal`](Self::fatal).
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Eq)]
 pub struct ApplyError {
     reason: Arc<str>,
     pub(crate) is_fatal: bool,
     /// Set if a fatal error is caused by damage in the database.
     pub(crate) damage: Option<Damage>,
+    /// The member whose program lacks the command. Only the proposer knows it, so it is not part of the reason.
+    pub(crate) lacked_by: Option<raft_core::NodeId>,
 }
 
 /// The maximum length of an [`ApplyError`] message, in bytes. Longer messages are truncated.
@@ -37,6 +39,7 @@ impl ApplyError {
             reason: reason.into(),
             is_fatal: false,
             damage: None,
+            lacked_by: None,
         }
     }
 
@@ -96,7 +99,19 @@ impl std::fmt::Debug for ApplyError {
 
 impl std::fmt::Display for ApplyError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.reason)
+        match self.lacked_by {
+            Some(member) => write!(
+                f,
+                "the program of node {member} does not have this command yet: upgrade or remove that node first"
+            ),
+            None => f.write_str(&self.reason),
+        }
+    }
+}
+
+impl PartialEq for ApplyError {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.reason, self.is_fatal, self.damage) == (&other.reason, other.is_fatal, other.damage)
     }
 }
 

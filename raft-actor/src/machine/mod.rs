@@ -31,6 +31,7 @@ pub(crate) mod snapshot_file;
 pub(crate) mod stack;
 pub(crate) mod time_of_day;
 mod undecodable;
+pub(crate) mod variants;
 
 pub use check::SnapshotCheck;
 pub(crate) use check::{snapshot_check_of, write_and_check};
@@ -92,15 +93,15 @@ pub(crate) use stack::call_catching_panic;
 /// [`Propose::of`](crate::Propose::of), responses and snapshots have no such check.
 ///
 /// # Changing a state machine
-/// During an upgrade, some nodes run the old version of your application and some the new one, but all must compute the
-/// same results from the same log. `#[serde(default)]` on a new field is not enough for that: an old node ignores the
-/// field, so it applies a different command, and its state differs from then on. In the same way, old nodes refuse a
-/// command with a new variant, and new nodes apply it.
+/// During an upgrade, some nodes run the old release and some the new one, but all must compute the same results from
+/// the same log. So **to change a command, add a variant** to its enum. While a member lacks the variant, the command is
+/// refused, and a node that meets it later waits for its upgrade. This does not cover a new field, which an old node
+/// ignores, nor nested enums, nor enums with `#[serde(tag)]` or `#[serde(untagged)]`.
 ///
-/// So increase the [version](Self::supported_version) when you change what commands do. The cluster switches to the new
-/// version when every member supports it, and each node then calls [`version_changed`](Self::version_changed). Before
-/// that, the new version must apply commands as the old one does, and you should not propose commands that the old one
-/// does not know. `docs/versions.md` shows all steps.
+/// For such changes, and for a change of the state's format or of what a command does, increase the
+/// [version](Self::supported_version). The cluster switches to the new version when every member supports it, and each
+/// node then calls [`version_changed`](Self::version_changed). Before that, the new release must apply commands as the
+/// old one does. `docs/upgrade.md` shows all steps.
 pub trait StateMachine: Send + 'static {
     /// The commands that clients propose. The log stores them, so newer versions must still be able to decode them.
     type Command: Serialize + DeserializeOwned;
@@ -343,6 +344,11 @@ pub trait BytesStateMachine: Send + 'static {
     }
 
     #[doc(hidden)]
+    fn variants(&self) -> Option<variants::Variants> {
+        None
+    }
+
+    #[doc(hidden)]
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
         None
     }
@@ -476,6 +482,10 @@ impl<S: StateMachine> BytesStateMachine for S {
 
     fn machine_type(&self) -> Option<MachineType> {
         Some(MachineType::of::<S>())
+    }
+
+    fn variants(&self) -> Option<variants::Variants> {
+        variants::Variants::of::<S::Command>()
     }
 
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {

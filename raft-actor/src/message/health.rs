@@ -186,7 +186,7 @@ pub enum HealthWarning {
         nodes: usize,
     },
     /// The cluster could use newer versions, but [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is
-    /// off. A new cluster then fires no timers.
+    /// off.
     #[error(
         "the cluster uses old versions, because `automatic_upgrade` is off{}",
         match .fires_timers {
@@ -262,11 +262,11 @@ pub enum HealthWarning {
     )]
     #[non_exhaustive]
     DatabaseLocked,
-    /// This node's program does not support the [version](crate::VersionStatus) that the cluster uses. The node keeps
-    /// voting and storing entries, but applies none, and is not ready.
+    /// This node's program does not support the [version](crate::VersionStatus) that the cluster uses, or lacks the
+    /// variant of a command. The node keeps voting and storing entries, but applies none, and is not ready.
     #[error(
-        "this node applies no commands, because its program is too old for the version that the cluster uses: start it \
-         with the newer program, and keep its data folder"
+        "this node applies no commands, because its program is too old for the version or a command that the cluster \
+         uses: start it with the newer program, and keep its data folder"
     )]
     #[non_exhaustive]
     ProgramTooOld,

@@ -188,6 +188,7 @@ pub(crate) struct RecoveredState {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) has_machine: bool,
     pub(crate) has_fingerprints: bool,
+    pub(crate) variants: Option<crate::machine::variants::Variants>,
     /// If the state is in a database, the kind of the stored snapshot.
     pub(crate) kind_on_disk: Option<SnapshotKind>,
     pub(crate) snapshot_space: Option<SnapshotSpaceFn>,

@@ -57,6 +57,7 @@ use crate::{
 };
 
 pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
+pub use crate::machine::variants::Variants;
 pub use subscribers::{Received, SubscriberKind};
 
 use crate::delivery::recover_replica;
@@ -187,6 +188,8 @@ pub enum Bug {
     IgnoredSync,
     /// A node replaces a disputed state without setting it aside.
     DiscardedState,
+    /// A node sends and appends commands without checking their variants.
+    UncheckedVariants,
 }
 
 /// The system clock of a node until the simulation sets it: the start of the year 2027.
@@ -293,6 +296,9 @@ impl Node {
         let ports = &mut self.group.ports;
         ports.backlog = Some(self.group.backlog.clone());
         ports.injected_bug = Some(bug);
+        if bug == Bug::UncheckedVariants {
+            self.group.view.variants = None;
+        }
         if bug == Bug::BacklogIsLag {
             self.group.view.serving.first_term = Some(Term(u64::MAX));
         }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Rng;
+use crate::machine::variants::{Name, Variants, hides_variants};
 use crate::machine::{Machine, codec, stack};
 use crate::{Fingerprint, PartHash, StateMachine};
 use case::{Log, Step};
@@ -136,9 +137,29 @@ type NewMachine<'a> = dyn Fn() -> Box<dyn Machine> + 'a;
 struct OldRelease<'a> {
     new_machine: Box<NewMachine<'a>>,
     version: u32,
+    /// The variants of the old release, if the nodes know those of both releases.
+    variants: Option<Variants>,
     /// Returns a command as the old release would propose it, or `None` if it has no such command.
     convert: fn(&[u8]) -> Option<Bytes>,
 }
+
+impl OldRelease<'_> {
+    /// Returns the forms in which `command` can reach the log while some nodes run this release.
+    fn forms_of(&self, command: &Bytes) -> Vec<Bytes> {
+        let variant = self.variants.zip(Name::of(command));
+        let is_held_back = variant.is_some_and(|(old, name)| old.find(name.text()).is_none());
+        let converted = (self.convert)(command).filter(|it| is_held_back || it != command);
+        converted
+            .into_iter()
+            .chain((!is_held_back).then(|| command.clone()))
+            .collect()
+    }
+}
+
+/// Ends the details of [`Rule::CompatibleBeforeSwitch`].
+const UPGRADE_ADVICE: &str = "\nTo change a command, leave its variant as it is, and add a new variant to the outermost enum. For \
+    any other change, raise `supported_version`, and behave like the old release until the switch. Until then, refuse \
+    what that release cannot decode with `unknown_command()`";
 
 /// A rule that a state machine must follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -216,11 +237,13 @@ where
         self
     }
 
-    /// Also tests a rolling upgrade from the release that `new_machine` creates. Until the version switch, commands are
-    /// converted to that release's type, and omitted if it cannot decode them.
+    /// Also tests a rolling upgrade from the release that `new_machine` creates. During the upgrade, both releases
+    /// receive each command as the old one would send it, and as the new one sends it. Only a new variant of the
+    /// command waits for the end of the upgrade, as it does in a cluster.
     pub fn upgrade_from<O: StateMachine>(mut self, new_machine: impl Fn() -> O + 'a) -> Self {
         self.subject.old = Some(OldRelease {
             version: new_machine().supported_version(),
+            variants: Variants::of::<M::Command>().and(Variants::of::<O::Command>()),
             new_machine: Box::new(move || Box::new(new_machine())),
             convert: |bytes| codec::encode(&codec::decode::<O::Command>(bytes).ok()?).ok(),
         });
@@ -291,7 +314,10 @@ where
                 findings.add(first + offset + position as u64, log, trace);
             };
             if let Some((position, steps, violation)) = self.find_violation(lists, None, observe) {
-                let (steps, Violation { rule, details }) = self.shorten(steps, violation);
+                let (steps, Violation { rule, mut details }) = self.shorten(steps, violation);
+                if rule == Rule::CompatibleBeforeSwitch {
+                    details += UPGRADE_ADVICE;
+                }
                 return Err(CheckFailure {
                     rule,
                     details,
@@ -299,6 +325,13 @@ where
                     seed: first + offset + position as u64,
                 });
             }
+        }
+        if hides_variants::<M::Command>() {
+            let _ = writeln!(
+                std::io::stderr(),
+                "warning from `testing::check`: the command's type hides its variants, for example with `tag` or \
+                 `untagged`. So a new variant needs a new version, which `upgrade_from` checks"
+            );
         }
         for failure in findings.into_failures() {
             if self.is_strict && (count > 1 || failure.rule != Rule::CommandIsAccepted) {

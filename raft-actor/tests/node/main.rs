@@ -54,4 +54,5 @@ mod tls;
 mod tolerance;
 mod typed;
 mod updates;
+mod variants;
 mod versions;

@@ -355,7 +355,7 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
             _ => "is outvoted, and does not serve: run `raftctl compare`",
         },
         _ if member.too_old == Some(true) => {
-            "runs a program that is too old for the cluster's version: start the newer one"
+            "runs a program that is too old for the cluster: start the newer one"
         }
         _ if missing_mib > 0 => {
             &format!("lacks disk space for a snapshot: free {missing_mib} MiB more on its disk")

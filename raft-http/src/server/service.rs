@@ -84,6 +84,8 @@ pub struct Service {
     /// What to extract instead of running a node, and to which file.
     extraction: Option<(Extraction, PathBuf)>,
     startup: Vec<Task>,
+    /// How much of the startup code must succeed before the cluster may switch versions.
+    migrations_end: usize,
     tasks: Vec<Task>,
     announce: Option<Announcement>,
 }
@@ -157,6 +159,7 @@ impl Service {
             sources: None,
             extraction: None,
             startup: Vec::new(),
+            migrations_end: 0,
             tasks: Vec::new(),
             announce: None,
         }
@@ -168,7 +171,20 @@ impl Service {
         self
     }
 
-    /// Runs `code`, such as migrations, when the node has a leader and has caught up. Until the code has finished,
+    /// Runs the migrations in `code` as [`after_start`](Self::after_start) does, but keeps the cluster from switching to
+    /// newer versions until they have succeeded. So if they fail, the old release can still run.
+    ///
+    /// A new cluster switches first. So does one whose migration raft-actor-sqlite refuses for its version. Other code
+    /// that needs the switch belongs in a later `after_start`.
+    pub fn migrate<F>(mut self, code: impl FnOnce(Raft) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<(), Fatal>> + Send + 'static,
+    {
+        self.migrations_end = self.startup.len() + 1;
+        self.after_start(code)
+    }
+
+    /// Runs `code` when the node has a leader and has caught up. Until the code has finished,
     /// `/readyz`, commands, queries and your own routes answer 503. The routes for operators work meanwhile.
     ///
     /// An error or a panic ends the program. The exit code is 2, or 1 if the node has lost its leader meanwhile.
@@ -246,7 +262,10 @@ impl Service {
         api: impl FnOnce(&Raft) -> Api,
     ) -> Result<(), Failure> {
         let mut signals = Signals::listen().map_err(Failure::of)?;
-        let (config, http) = self.settings.map_err(Failure::at_start)?;
+        let (mut config, http) = self.settings.map_err(Failure::at_start)?;
+        if self.migrations_end > 0 {
+            config = config.hold_upgrade();
+        }
         let server = Server::bind(http)
             .map_err(|error| Failure::at_start(locate(error, self.sources.as_ref())))?;
         let raft = tokio::select! {
@@ -261,8 +280,11 @@ impl Service {
                 api(&raft).strict()
             };
             server.attach(&raft, api).await.map_err(Failure::of)?;
-            for code in self.startup {
+            for (count, code) in (1..).zip(self.startup) {
                 run_when_ready(code, &raft, runtime).await?;
+                if count == self.migrations_end {
+                    raft.release_upgrade().await.map_err(Failure::of)?;
+                }
             }
             is_preparing.store(false, Ordering::Release);
             tracing::info!("serving clients at {}", server.url());

@@ -25,6 +25,21 @@ pub struct Abilities {
     pub library_version: u32,
     /// The CRC-32C of the cluster name in the node's settings, or 0 if no name is set.
     pub cluster_name_hash: u32,
+    /// A Bloom filter of the variants of the program's command, or zeros if the node did not send one.
+    pub(crate) variants: [u64; VARIANT_WORDS],
+}
+
+const VARIANT_WORDS: usize = 32;
+
+/// Returns the bits of a name in the Bloom filter, as words and masks. With eight bits, a program with 50 variants seems
+/// to have one in a million other names.
+fn variant_bits(name: &str) -> impl Iterator<Item = (usize, u64)> {
+    let mut hash = u64::from(crc32c::crc32c(name.as_bytes()));
+    std::iter::repeat_with(move || {
+        hash = hash.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        ((hash >> 59) as usize, 1 << ((hash >> 53) & 63))
+    })
+    .take(8)
 }
 
 impl Abilities {
@@ -57,16 +72,44 @@ impl Abilities {
         self.cluster_name_hash = crc32c::crc32c(name.as_bytes());
     }
 
+    /// Records the variants of the program's command.
+    #[doc(hidden)]
+    pub fn set_variants(&mut self, names: &[&str]) {
+        // A program without any variant must differ from one that sends no filter.
+        for (word, mask) in names
+            .iter()
+            .chain(&[""])
+            .flat_map(|name| variant_bits(name))
+        {
+            self.variants[word] |= mask;
+        }
+    }
+
+    /// Whether the program's command certainly does not have this variant.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_variant(&self, name: &str) -> bool {
+        variant_bits(name).any(|(word, mask)| self.variants[word] & mask == 0)
+            && self.has_variants()
+    }
+
+    fn has_variants(&self) -> bool {
+        self.variants != [0; VARIANT_WORDS]
+    }
+
     /// Appends the encoded abilities to `extra`, the extensible last field of a handshake.
     pub(crate) fn encode(&self, extra: &mut Vec<u8>) {
         extra.put_u64(self.features);
         extra.put_u32(self.machine_version);
         extra.put_u64(self.max_command_bytes);
-        if self.library_version > 0 || self.cluster_name_hash > 0 {
+        if self.library_version > 0 || self.cluster_name_hash > 0 || self.has_variants() {
             extra.put_u32(self.library_version);
         }
-        if self.cluster_name_hash > 0 {
+        if self.cluster_name_hash > 0 || self.has_variants() {
             extra.put_u32(self.cluster_name_hash);
+        }
+        if self.has_variants() {
+            self.variants.iter().for_each(|word| extra.put_u64(*word));
         }
     }
 
@@ -79,6 +122,9 @@ impl Abilities {
             abilities.max_command_bytes = extra.try_get_u64()?;
             abilities.library_version = extra.try_get_u32()?;
             abilities.cluster_name_hash = extra.try_get_u32()?;
+            if extra.len() >= 8 * VARIANT_WORDS {
+                abilities.variants = std::array::from_fn(|_| extra.get_u64());
+            }
             Ok::<_, bytes::TryGetError>(())
         };
         // Reading stops early if the sender runs an older version with fewer fields.
@@ -99,6 +145,7 @@ mod tests {
             max_command_bytes: 0x0d0e_0f10_1112_1314,
             library_version: 0x1516_1718,
             cluster_name_hash: 0x191a_1b1c,
+            ..Abilities::default()
         };
         let mut extra = Vec::new();
         all.encode(&mut extra);
@@ -113,6 +160,19 @@ mod tests {
         assert_eq!(Abilities::decode(&extra[..8]), first);
         assert_eq!(Abilities::decode(&extra[..11]), first);
         assert_eq!(Abilities::decode(&[]), Abilities::default());
+    }
+
+    #[test]
+    fn a_peer_learns_which_variants_are_missing() {
+        let (mut own, mut extra) = (Abilities::default(), Vec::new());
+        assert!(!own.lacks_variant("Put"));
+        let names = Vec::from_iter((0..50).map(|n| format!("Variant{n}")));
+        own.set_variants(&Vec::from_iter(names.iter().map(String::as_str)));
+        own.encode(&mut extra);
+        let received = Abilities::decode(&extra);
+        assert!((0..5000).all(|n| received.lacks_variant(&format!("Variant{n}")) == (n >= 50)));
+        // Every release must compute the same bits.
+        assert_eq!(Vec::from_iter(variant_bits("Put").map(|it| it.0)), [0; 8]);
     }
 
     #[test]

@@ -361,8 +361,7 @@ fn example_handshakes() -> [(&'static str, FrameKind, HandshakeInfo); 6] {
         features: Abilities::VERSION_SWITCH,
         machine_version: 7,
         max_command_bytes: 4 << 20,
-        library_version: 0,
-        cluster_name_hash: 0,
+        ..Abilities::default()
     };
     [
         ("hello", FrameKind::Hello, members_without_folders),

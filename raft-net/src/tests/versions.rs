@@ -18,6 +18,7 @@ const TEST_ABILITIES: Abilities = Abilities {
     max_command_bytes: 4 << 20,
     library_version: 2,
     cluster_name_hash: 9,
+    variants: [5; 32],
 };
 
 /// The handshake fields as the first release encodes them.

@@ -163,8 +163,8 @@ pub(crate) enum ClusterCommand {
     },
     /// Allow a cluster with `--automatic-upgrade off` to switch to newer versions. Nodes cannot roll back afterwards.
     ///
-    /// This acts on each listed node, and lasts until that node restarts. List all voters, because only the leader
-    /// makes the switch.
+    /// List all voters, because only the leader makes the switch. The command waits for the switch. After 10 s, it fails,
+    /// and names the members that prevent it. A node keeps the permission until it restarts.
     Upgrade,
 }
 

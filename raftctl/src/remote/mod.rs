@@ -11,6 +11,7 @@ mod compare;
 mod nodes;
 mod sql;
 mod status;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::slice;
@@ -157,7 +158,7 @@ async fn run_command(
         ClusterCommand::Watch => return status::watch(nodes, out).await,
         ClusterCommand::Compare(args) => return compare::run(nodes, &args, out).await,
         ClusterCommand::Sql(args) => return sql::run(nodes, &args, out).await,
-        ClusterCommand::Upgrade => return upgrade(nodes, out).await,
+        ClusterCommand::Upgrade => return upgrade::run(nodes, out).await,
         ClusterCommand::Add {
             address,
             learner,
@@ -288,14 +289,4 @@ async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Re
         nodes.len()
     );
     Ok(answers)
-}
-
-/// Allows the upgrade on each listed node. Fails if none of them is the leader, as only the leader switches versions.
-async fn upgrade(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
-    let answers = on_each_node(nodes, "/v1/node/allow-upgrade", out).await?;
-    anyhow::ensure!(
-        answers.iter().any(|answer| answer["is_leader"] == true),
-        "none of these nodes leads, so the cluster does not switch yet: repeat the command with the URLs of all voters"
-    );
-    Ok(Exit::Good)
 }

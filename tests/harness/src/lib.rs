@@ -56,7 +56,7 @@ mod documents {
     struct SqliteReadmeDoctests;
     #[doc = include_str!("../../../docs/guide.md")]
     struct GuideDoctests;
-    #[doc = include_str!("../../../docs/versions.md")]
+    #[doc = include_str!("../../../docs/upgrade.md")]
     struct VersionsDoctests;
     #[doc = include_str!("../../../docs/durability.md")]
     struct DurabilityDoctests;

@@ -184,7 +184,23 @@ impl World {
     /// Gives a command its number, and creates the proposal.
     pub(crate) fn command_with(&mut self, content: Command) -> (CommandId, Propose) {
         let id = self.history.lock().record_proposal(self.queue.now());
-        (id, Propose::new(Command { id, ..content }.encode()))
+        // Clients use the new variant as soon as any host has had the new program.
+        let has_new_program = self
+            .hosts
+            .iter()
+            .any(|it| it.highest_version > Some(self.old_version));
+        let is_new = id.is_multiple_of(4) && has_new_program && !self.are_faults_healed;
+        (
+            id,
+            Propose::new(
+                Command {
+                    id,
+                    is_new,
+                    ..content
+                }
+                .encode(),
+            ),
+        )
     }
 
     /// Returns the call that submits a command to the node on host `at`, and records its place in that node's order.

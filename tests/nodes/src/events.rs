@@ -49,6 +49,7 @@ sim::events! {
     Left = "a member left",
     DiskLost = "a member lost its disk, and had to be replaced",
     LossNoticed = "a node ended, because it had lost entries that it had acknowledged",
+    NewVariantApplied = "a command that only the newer program has was applied",
     VersionSwitched = "the cluster switched to a newer version of the state machine",
     RolledBack = "a node got the older program after the switch",
     CommandRepeated = "a client proposed a command again that was applied already",

@@ -138,13 +138,14 @@ impl World {
         host.is_work_scheduled = Default::default();
         (host.expects_disk_failure, host.is_stopping) = (false, false);
         host.highest_version = host.highest_version.max(Some(host.supported_version));
-        let machine = CountingMachine::new(
+        let mut machine = CountingMachine::new(
             self.history.clone(),
             Arc::clone(&host.apply_delay),
             Arc::clone(&host.edit),
             host.supported_version,
             host.on_disk.as_ref().map(|it| it.database.clone()),
         );
+        machine.has_new_variant = host.supported_version > self.old_version;
         let count_restores = || self.history.lock().counts.of(Event::DatabaseRestored);
         let restores = count_restores();
         let times = (self.start_instant, self.queue.now());
@@ -523,7 +524,13 @@ impl World {
             let versions = node.versions();
             let used = (first.machine_version, versions.library);
             let supported = (self.old_version, versions.supported_library);
-            if self.is_upgrade_automatic && (used.0 < supported.0 || used.1 < supported.1) {
+            // Without automatic upgrades, a new cluster only enables timers.
+            let supported = if self.is_upgrade_automatic {
+                supported
+            } else {
+                (0, 2)
+            };
+            if used.0 < supported.0 || used.1 < supported.1 {
                 self.fail(format!(
                     "first-version: the first command has the versions {used:?}, but all nodes support {supported:?}"
                 ));

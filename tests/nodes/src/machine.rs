@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_actor::simulation::{DiskHook, spend};
+use raft_actor::simulation::{DiskHook, Variants, spend};
 use raft_actor::{
     ApplyError, BytesStateMachine, EntryContext, Fatal, FingerprintWriter, SnapshotWriter,
 };
@@ -69,6 +69,8 @@ pub(crate) struct CountingMachine {
     apply_delay: Arc<ApplyDelay>,
     edit: Arc<Edit>,
     max_supported_version: u32,
+    /// Whether the program has the variant [`NEW`].
+    pub(crate) has_new_variant: bool,
     pub(crate) state: State,
     /// Set if the state is in a database.
     pub(crate) database: Option<SharedDatabase>,
@@ -87,6 +89,7 @@ impl CountingMachine {
             apply_delay,
             edit,
             max_supported_version: max_version,
+            has_new_variant: false,
             state: State::default(),
             database,
         }
@@ -107,22 +110,44 @@ pub(crate) struct Command {
     /// Whether the state machine responds with an error. It still counts the command.
     pub(crate) is_refused: bool,
     pub(crate) change: Option<DeadlineChange>,
+    /// Whether the command has the variant [`NEW`].
+    pub(crate) is_new: bool,
 }
+
+/// The variants of a command, which begins like an enum in MessagePack. Only the newer program has the second.
+const OLD: &str = "Old";
+const NEW: &str = "New";
+/// The first byte of a command that a node has made invalid.
+const INVALID: u8 = 0xc1;
 
 impl Command {
     pub(crate) fn encode(self) -> Bytes {
         let numbers = [self.id, self.apply_ms, self.is_refused.into()];
-        let mut bytes = numbers.map(u64::to_be_bytes).concat();
+        let variant = if self.is_new { NEW } else { OLD };
+        let mut bytes = [
+            b"\x81\xa3",
+            variant.as_bytes(),
+            &numbers.map(u64::to_be_bytes).concat(),
+        ]
+        .concat();
         bytes.extend(self.change.into_iter().flat_map(DeadlineChange::encode));
         bytes.into()
     }
 
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    /// Every program refuses an invalid command. It is decoded nevertheless, so that the history has that refusal.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let valid = bytes.strip_prefix(&[INVALID]);
+        let named = valid.unwrap_or(bytes);
+        let named = named
+            .strip_prefix(b"\x81\xa3")
+            .or(named.strip_prefix(b"\x81\xdb\0\0\0\x03"))?;
+        let (variant, mut bytes) = named.split_at_checked(NEW.len())?;
         let [id, apply_ms, is_refused] = read_numbers(&mut bytes).ok()?;
         Some(Self {
             id,
             apply_ms,
-            is_refused: is_refused != 0,
+            is_refused: is_refused != 0 || valid.is_some(),
+            is_new: variant == NEW.as_bytes() && valid.is_none(),
             change: bytes.first_chunk().copied().map(DeadlineChange::decode),
         })
     }
@@ -143,6 +168,13 @@ pub(crate) fn read_state(from: &mut dyn Read) -> io::Result<(u64, u64, Deadlines
 impl BytesStateMachine for CountingMachine {
     fn apply(&mut self, context: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
         let command = Command::decode(command).ok_or_else(ApplyError::unknown_command)?;
+        if command.is_new && !self.has_new_variant {
+            let text = format!(
+                "variant-known: an old program refuses entry {}",
+                context.index
+            );
+            self.history.lock().record_violation(text);
+        }
         self.apply_delay.simulate_delay(command.apply_ms);
         let applied = AppliedCommand {
             command: command.id,
@@ -155,6 +187,9 @@ impl BytesStateMachine for CountingMachine {
         let mut history = self.history.lock();
         let is_first_node = history.len() == self.state.applied_count;
         history.record_applied(self.state.applied_count, applied);
+        history
+            .counts
+            .add_if(is_first_node && command.is_new, Event::NewVariantApplied);
         if let Some(change) = command.change {
             let event = self.state.deadlines.change(change, context.log_time_ms);
             if is_first_node {
@@ -231,6 +266,18 @@ impl BytesStateMachine for CountingMachine {
 
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
         self.database.is_some().then_some(self)
+    }
+
+    fn variants(&self) -> Option<Variants> {
+        let names: &[&str] = if self.has_new_variant {
+            &[OLD, NEW]
+        } else {
+            &[OLD]
+        };
+        Some(Variants {
+            names,
+            decodes: |_| false,
+        })
     }
 
     fn supported_version(&self) -> u32 {

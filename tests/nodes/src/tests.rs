@@ -60,6 +60,11 @@ fn detects_a_discarded_state() {
 }
 
 #[test]
+fn detects_a_new_variant_that_reaches_an_old_program() {
+    assert_bug_is_detected(Bug::UncheckedVariants, "variant-known:");
+}
+
+#[test]
 fn the_same_seed_produces_the_same_run() {
     for seed in 0..5 {
         let [one, other] = [seed; 2].map(|seed| run_seed(seed, &Options::default()));

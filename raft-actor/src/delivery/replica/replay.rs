@@ -179,7 +179,7 @@ impl Replica {
                             .into_iter();
                     }
                     let entry = entries.next().ok_or("the log has a gap")?;
-                    if self.check_stall(&entry) {
+                    if self.check_switch(&entry) {
                         self.upgrade_stall = Stall::StateNotRestored;
                         return Ok(true);
                     }

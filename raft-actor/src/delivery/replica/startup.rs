@@ -47,6 +47,7 @@ impl Replica {
             progress: self.progress(),
             cluster: self.snapshot_cluster_id,
             has_machine: self.has_machine(),
+            variants: self.variants,
             has_fingerprints: self.has_fingerprints(),
             kind_on_disk: self.journal.as_ref().map(|journal| journal.kind_at_start),
             snapshot_space: self.snapshot_space(),
@@ -151,9 +152,7 @@ impl Replica {
             });
             applied.map_err(|failure| failure.to_string())?;
             if self.is_waiting_for_upgrade() {
-                return Ok(Err(
-                    "this program does not support the cluster's version".to_owned()
-                ));
+                return Ok(Err("this program is too old for the log".to_owned()));
             }
         }
         Ok(Ok(()))

@@ -171,6 +171,7 @@ impl<L: Link> RecoveredGroup<L> {
             serving: Serving::new(progress, last),
             has_known_leader: false,
             is_reading_first_entry: false,
+            variants: state.variants,
             config,
         };
         let folder = view.config.data_folder().map(Into::into);
@@ -231,6 +232,10 @@ impl<L: Link> RecoveredGroup<L> {
         abilities.set_cluster_name(&self.view.config.cluster_name);
         let supported = self.view.serving.progress.supported;
         supported.add_to_abilities(&mut abilities);
+        self.view
+            .variants
+            .iter()
+            .for_each(|it| abilities.set_variants(it.names));
         abilities
     }
 

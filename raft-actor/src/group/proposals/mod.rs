@@ -6,3 +6,4 @@ pub(crate) mod own_session;
 pub(crate) mod pacing;
 pub(crate) mod queue;
 pub(crate) mod router;
+mod variants;

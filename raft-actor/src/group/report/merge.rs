@@ -162,6 +162,7 @@ impl<P: Ports> Group<P> {
                     .then(|| Versions::of(peer.abilities)),
                 None => (id == status.id).then_some(progress.supported),
             };
+            let is_behind = matches!(view.unhealthy, Some(UnhealthyReason::Behind(_)));
             MemberReport {
                 id,
                 address: member.address.clone(),
@@ -176,8 +177,11 @@ impl<P: Ports> Group<P> {
                 is_outvoted: self.is_outvoted(id),
                 is_in_minority: self.is_in_minority(id),
                 is_too_old: versions.is_some_and(|it| {
+                    let is_as_old =
+                        progress.supported.supports(it) && (id == status.id || is_behind);
                     !it.supports(progress.versions)
-                        || progress.is_waiting_for_upgrade && progress.supported.supports(it)
+                        || progress.is_waiting_for_upgrade && is_as_old
+                        || is_behind && self.view.lacks_variants(id)
                 }),
                 unreachable_for: view.unreachable_for,
                 lag: view.lag,

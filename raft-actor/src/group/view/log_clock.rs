@@ -16,6 +16,7 @@ use raft_storage::{LogReader, StorageError};
 use serde::{Deserialize, Serialize};
 
 use crate::ledger::{ApplyProgress, MAX_TIME_MS, Request, Versions};
+use crate::machine::snapshot_file::FIRST_ENTRY;
 
 /// A reading of the clock that timestamps log entries. Of two readings, the greater one is the more recent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,7 +71,10 @@ impl LogClock {
         Ok(Self {
             time: time.unwrap_or_default(),
             since: None,
-            first_timed_index: time.map(|_| LogIndex::ZERO),
+            // A first state ends at entry 1, which has no time.
+            first_timed_index: time
+                .filter(|it| it.ms > 0 || last > FIRST_ENTRY.index)
+                .map(|_| LogIndex::ZERO),
         })
     }
 

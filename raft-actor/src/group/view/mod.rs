@@ -57,6 +57,7 @@ pub(crate) struct GroupView<L> {
     pub(crate) has_known_leader: bool,
     /// Whether the first log entry, which contains the cluster id, is being read from disk.
     pub(crate) is_reading_first_entry: bool,
+    pub(crate) variants: Option<crate::machine::variants::Variants>,
 }
 
 /// The phase of a node's lifecycle.

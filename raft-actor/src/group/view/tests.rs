@@ -50,6 +50,7 @@ pub(crate) fn follower_view(id: NodeId) -> View {
         serving: Serving::default(),
         has_known_leader: false,
         is_reading_first_entry: false,
+        variants: None,
         config: crate::Config::without_id(),
     }
 }

@@ -33,7 +33,9 @@ use crate::message::reply::Reply;
 use crate::shared::proposal::batch::BatchReply;
 use crate::shared::proposal::local_outcome::Watch;
 use crate::shared::proposal::sequences::SequenceTracker;
-use crate::{Cancellation, Committed, ProposalId, ProposeError, SessionId, UnknownCause};
+use crate::{
+    ApplyError, Cancellation, Committed, ProposalId, ProposeError, SessionId, UnknownCause,
+};
 
 /// The outcome of a proposal.
 pub(crate) type ProposalOutcome = Result<Settled, ProposeError>;
@@ -84,6 +86,7 @@ pub(crate) struct Proposal {
     /// The command in the encoding that distinguishes `Some(None)` from `None`. Set only if it differs from the plain
     /// encoding and neither has been chosen yet.
     pub(crate) nested_encoding: Option<Box<Bytes>>,
+    pub(crate) variant_check: VariantCheck,
     /// Whether the proposal still needs an id from the node's own session.
     pub(crate) needs_id: bool,
     /// Tracks the proposal's sequence number as outstanding. Set only if the id comes from the node's own session.
@@ -131,6 +134,31 @@ pub(crate) enum ReplyTo {
 /// A callback that passes the node the id of its own session, or the error from opening it. Can run on any thread.
 pub(crate) type OwnSessionReply = Box<dyn FnOnce(Result<SessionId, ProposeError>) + Send>;
 
+/// The result of checking the [variant](crate::machine::variants) of a command on this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VariantCheck {
+    Pending,
+    Done,
+    /// The command was made invalid, because this member's program lacks its variant.
+    LackedBy(NodeId),
+}
+
+impl VariantCheck {
+    /// Names the member in the refusal of a command that was made invalid.
+    fn explain(
+        self,
+        mut result: Result<Committed, ProposeError>,
+    ) -> Result<Committed, ProposeError> {
+        if let (Self::LackedBy(member), Err(ProposeError::Refused { reason, .. })) =
+            (self, &mut result)
+            && *reason == ApplyError::unknown_command()
+        {
+            reason.lacked_by = Some(member);
+        }
+        result
+    }
+}
+
 impl Waiter {
     pub(crate) fn new(to: ReplyTo, start: Instant, deadline: Instant, permit: Permit) -> Self {
         Self {
@@ -148,6 +176,7 @@ impl Proposal {
         Self {
             request,
             nested_encoding: None,
+            variant_check: VariantCheck::Pending,
             needs_id: false,
             ticket: None,
             copy_count: 0,
@@ -282,12 +311,16 @@ impl Proposal {
         {
             ticket.mark_done();
         }
-        let Waiter { to, permit, .. } = self.waiter;
+        let (Waiter { to, permit, .. }, check) = (self.waiter, self.variant_check);
         // Release the permit before the answer, because the caller may propose again at once.
         drop(permit);
         match to {
-            ReplyTo::Propose(answer) => answer.send(outcome.and_then(|s| to_committed(s, id))),
-            ReplyTo::Batch(place) => place.fill(outcome.and_then(|s| to_committed(s, id))),
+            ReplyTo::Propose(answer) => {
+                answer.send(check.explain(outcome.and_then(|s| to_committed(s, id))))
+            }
+            ReplyTo::Batch(place) => {
+                place.fill(check.explain(outcome.and_then(|s| to_committed(s, id))))
+            }
             ReplyTo::Open(answer) => answer.send(to_opened(outcome)),
             ReplyTo::Close(answer) => answer.send(to_closed(outcome, &self.request)),
             ReplyTo::Cancel(answer) => answer.send(to_cancel_result(outcome, id)),

@@ -86,15 +86,25 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
             let due_ms = replica.replica.progress().timer_due_ms;
             match step {
                 Step::Command(command) => {
-                    let Some(command) =
-                        old.map_or(Some(command.clone()), |old| (old.convert)(command))
-                    else {
-                        continue;
-                    };
+                    let mut forms = old.map_or(vec![command.clone()], |old| old.forms_of(command));
+                    let Some(command) = forms.pop() else { continue };
                     // A timer gets its own entry, so that its changes are not attributed to a refused command.
                     if due_ms.is_some_and(|due_ms| due_ms <= log.time_ms) {
                         log.push_request(None);
                         self.observe(&mut replica, log, trace)?;
+                    }
+                    if let Some(converted) = forms.pop() {
+                        log.push_request(Some(converted));
+                        self.observe(&mut replica, log, trace)?;
+                        if replica
+                            .replica
+                            .progress()
+                            .timer_due_ms
+                            .is_some_and(|due_ms| due_ms <= log.time_ms)
+                        {
+                            log.push_request(None);
+                            self.observe(&mut replica, log, trace)?;
+                        }
                     }
                     log.push_request(Some(command));
                 }
@@ -108,7 +118,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 }
                 Step::FallBehind => log.behind_at = Some(trace.len()),
                 Step::Snapshot => log.snapshot_at = Some(trace.len()),
-                Step::Switch if old.is_some_and(|old| old.version < self.version) => {
+                Step::Switch if old.is_some_and(|old| old.version <= self.version) => {
                     (old, log.switch_at) = (None, Some(trace.len()));
                     log.push_switch(self.version);
                 }

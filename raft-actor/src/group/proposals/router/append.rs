@@ -56,7 +56,9 @@ impl<P: Ports> Group<P> {
 
     /// Appends `proposals` to this node's log. The node must be the leader.
     fn append_proposals(&mut self, proposals: Vec<Proposal>) {
+        let (max_bytes, _) = self.cluster_max_command_bytes();
         let mut proposals = self.refuse_too_large(proposals);
+        self.view.check_variants(proposals.iter_mut(), max_bytes);
         if proposals.is_empty() {
             return;
         }
@@ -186,7 +188,7 @@ impl<P: Ports> Group<P> {
 
     /// The smallest limit for commands among this node and the connected members, in bytes. Also returns the member
     /// that has this limit, if it is lower than this node's.
-    fn cluster_max_command_bytes(&self) -> (usize, Option<NodeId>) {
+    pub(super) fn cluster_max_command_bytes(&self) -> (usize, Option<NodeId>) {
         let members = self.view.peers.iter();
         let members = members.filter(|(_, peer)| peer.connected && !peer.is_provisional);
         let limits = members.map(|(id, _)| {

@@ -6,6 +6,7 @@ use raft_net::Abilities;
 use super::*;
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::shared::link::Urgency;
+use crate::shared::proposal::VariantCheck;
 use crate::shared::proposal::Waiter;
 
 impl<P: Ports> Group<P> {
@@ -16,6 +17,10 @@ impl<P: Ports> Group<P> {
             return;
         };
         let knows_runs = peer.abilities.has(Abilities::ORDERED_FORWARDING);
+        let (max_bytes, _) = self.cluster_max_command_bytes();
+        let newest_first = self.router.waiting.iter_mut().rev();
+        let unchecked = newest_first.take_while(|it| it.variant_check == VariantCheck::Pending);
+        self.view.check_variants(unchecked, max_bytes);
         while self.router.may_forward(leader, now) {
             let (count, frame) = self.router.next_forward_frame(knows_runs);
             let sent = self.ports.send(&peer.link, frame, Urgency::Batched);

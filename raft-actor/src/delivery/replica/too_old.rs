@@ -1,0 +1,72 @@
+//! Stops applying at an entry for which the program is too old, until the program is upgraded.
+
+use raft_core::{Entry, EntryKind};
+
+use super::{Replica, Stall};
+use crate::ledger::{Request, Versions};
+
+impl Replica {
+    pub(crate) fn has_variants(&self) -> bool {
+        self.variants.is_some()
+    }
+
+    /// Whether applying has stopped until the application is upgraded.
+    pub(crate) fn is_waiting_for_upgrade(&self) -> bool {
+        self.upgrade_stall != Stall::NotStalled
+    }
+
+    /// Whether the application is too old for `entry`. If so, `entry` is not applied.
+    #[inline]
+    pub(crate) fn check_stall(&mut self, entry: &Entry) -> bool {
+        self.check_switch(entry) || self.check_variant(entry)
+    }
+
+    fn check_variant(&mut self, entry: &Entry) -> bool {
+        let Some(variants) = self.variants.filter(|_| entry.kind == EntryKind::Command) else {
+            return false;
+        };
+        let Ok((_, Request::Plain { command } | Request::InSession { command, .. })) =
+            Request::decode_borrowed(&entry.data)
+        else {
+            return false;
+        };
+        let Some(name) = variants.missing_in(command).map(String::from_utf8_lossy) else {
+            return false;
+        };
+        self.stall(
+            Stall::BeforeEntry,
+            format_args!("this program does not have the command {name:?} of the next entry"),
+        );
+        true
+    }
+
+    /// Whether `entry` switches to versions that the application does not support.
+    pub(super) fn check_switch(&mut self, entry: &Entry) -> bool {
+        match Versions::from_switch_entry(entry) {
+            Some((_, versions)) if !self.supported.supports(versions) => {
+                self.stall_until_upgrade(Stall::BeforeEntry, versions);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn stall_until_upgrade(&mut self, stall: Stall, needed: Versions) {
+        let supported = self.supported;
+        self.stall(
+            stall,
+            format_args!("the cluster uses {needed}, but this program supports only {supported}"),
+        );
+    }
+
+    fn stall(&mut self, stall: Stall, why: std::fmt::Arguments<'_>) {
+        if self.upgrade_stall == Stall::NotStalled {
+            tracing::error!(
+                index = %self.last_applied().index,
+                "stopped applying commands: {why}. Start this node with the newer program. Until then, it stores the log \
+                 and votes, but answers no reads"
+            );
+        }
+        self.upgrade_stall = stall;
+    }
+}

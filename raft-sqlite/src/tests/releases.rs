@@ -1,0 +1,193 @@
+//! The second release of a program: a new variant of the command, and migrations that hold back the version switch.
+
+use std::time::Duration;
+
+use raft_actor::testing::TestCluster;
+use raft_actor::{Config, HealthWarning, NodeId, Propose, ProposeError};
+use serde::{Deserialize, Serialize};
+
+use crate::{Application, Connection, Context, Db, Error, Migration, Options};
+
+#[derive(Serialize, Deserialize)]
+enum OldCommand {
+    Add(i64),
+}
+
+#[derive(Serialize, Deserialize)]
+enum NewCommand {
+    Add(i64),
+    Double,
+}
+
+struct Old;
+struct New<const VERSION: u32 = 0>;
+
+impl Application for Old {
+    type Command = OldCommand;
+    type Response = i64;
+
+    fn apply(
+        db: &Connection,
+        _: Context,
+        OldCommand::Add(amount): &OldCommand,
+    ) -> Result<i64, Error> {
+        Ok(
+            db.query_row("UPDATE t SET n = n + ?1 RETURNING n", [amount], |row| {
+                row.get(0)
+            })?,
+        )
+    }
+}
+
+impl<const VERSION: u32> Application for New<VERSION> {
+    type Command = NewCommand;
+    type Response = i64;
+
+    fn apply(db: &Connection, at: Context, command: &NewCommand) -> Result<i64, Error> {
+        match command {
+            NewCommand::Add(amount) => Old::apply(db, at, &OldCommand::Add(*amount)),
+            NewCommand::Double => {
+                Ok(db.query_row("UPDATE t SET n = 2 * n RETURNING n", [], |row| row.get(0))?)
+            }
+        }
+    }
+
+    fn supported_version() -> u32 {
+        VERSION
+    }
+}
+
+async fn start<A: Application>(config: Config) -> Db<A> {
+    let options = Options::new().initial_schema("CREATE TABLE t (n); INSERT INTO t VALUES (1)");
+    Db::start_with(config.propose_timeout(Duration::from_secs(60)), options)
+        .await
+        .unwrap()
+}
+
+async fn replace<A: Application, B: Application>(old: Db<A>, config: Config) -> Db<B> {
+    old.raft().shutdown().await.unwrap();
+    start(config).await
+}
+
+async fn value<A: Application>(db: &Db<A>) -> i64 {
+    db.query_row("SELECT n FROM t", [], |row| row.get(0))
+        .await
+        .unwrap()
+}
+
+async fn wait_until(mut holds: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), waiting)
+        .await
+        .unwrap();
+}
+
+async fn wait_until_too_old(db: &Db<Old>) {
+    wait_until(async || {
+        let warnings = db.raft().health_warnings().await.unwrap();
+        matches!(warnings[..], [HealthWarning::ProgramTooOld { .. }])
+    })
+    .await;
+    assert!(db.raft().health().await.unwrap().live);
+}
+
+#[tokio::test]
+async fn a_new_variant_waits_for_all_members_and_stops_none() {
+    let cluster = TestCluster::new(3).unwrap();
+    let config = |id| cluster.config(NodeId(id));
+    let (one, two, three) = tokio::join!(
+        start::<Old>(config(1)),
+        start::<Old>(config(2)),
+        start::<Old>(config(3))
+    );
+    one.apply(&OldCommand::Add(1)).await.unwrap();
+
+    // One node is upgraded, and sends the command at once.
+    let one: Db<New> = replace(one, config(1)).await;
+    let error = one.apply(&NewCommand::Double).await.unwrap_err();
+    assert!(
+        error.is_certainly_not_applied() && error.to_string().contains("the program of node "),
+        "{error}"
+    );
+    // For an old node, the same bytes are garbage. A later replay by the new program must refuse them too.
+    for garbage in [&b"\xa6Double"[..], b"\xa4None", b"\xdb\0\0\0\x04None"] {
+        let refused = two.raft().propose(Propose::new(garbage)).await;
+        assert!(
+            matches!(refused, Err(ProposeError::Refused { .. })),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(three.apply(&OldCommand::Add(1)).await.unwrap(), 3);
+
+    // An old node is down while nodes that have never seen it use the command.
+    three.raft().shutdown().await.unwrap();
+    let (one, two): (Db<New>, Db<New>) =
+        tokio::join!(replace(one, config(1)), replace(two, config(2)));
+    wait_until(async || one.apply(&NewCommand::Double).await.is_ok_and(|n| n == 6)).await;
+    let three = start::<Old>(config(3)).await;
+    wait_until_too_old(&three).await;
+    wait_until(async || one.raft().report().await.unwrap().members[2].is_too_old).await;
+    let three: Db<New> = replace(three, config(3)).await;
+    assert_eq!(value(&three).await, 6);
+
+    // A node without its database replays the log, first with the old program.
+    two.raft().shutdown().await.unwrap();
+    let file = three.file().await.unwrap();
+    three.raft().shutdown().await.unwrap();
+    std::fs::remove_dir_all(file.parent().unwrap()).unwrap();
+    let (two, three) = tokio::join!(start::<New>(config(2)), start::<Old>(config(3)));
+    wait_until_too_old(&three).await;
+    let three: Db<New> = replace(three, config(3)).await;
+    assert_eq!(
+        [value(&one).await, value(&two).await, value(&three).await],
+        [6; 3]
+    );
+    for db in [one, two, three] {
+        db.raft().shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_old_release_serves_again_after_a_failed_migration() {
+    let cluster = TestCluster::new(1).unwrap();
+    let config = || cluster.config(NodeId(1)).hold_upgrade();
+    let old = start::<Old>(config()).await;
+    old.apply(&OldCommand::Add(1)).await.unwrap();
+    let new: Db<New<1>> = replace(old, config()).await;
+    let failing = [Migration::new(
+        "wrong",
+        "ALTER TABLE t ADD COLUMN m CHECK (n > 5)",
+    )];
+    new.migrate(&failing).await.unwrap_err();
+    let old: Db<Old> = replace(new, config()).await;
+    assert_eq!(old.apply(&OldCommand::Add(1)).await.unwrap(), 3);
+
+    let new: Db<New<1>> = replace(old, config()).await;
+    new.migrate(&[Migration::new("right", "ALTER TABLE t ADD COLUMN m")])
+        .await
+        .unwrap();
+    assert!(new.raft().release_upgrade().await.unwrap());
+    wait_until(async || new.raft().versions().await.unwrap().machine == 1).await;
+    new.raft().shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_migration_that_needs_the_switch_gets_it() {
+    let cluster = TestCluster::new(1).unwrap();
+    let db = start::<Old>(cluster.config(NodeId(1)).automatic_upgrade(false)).await;
+    db.apply(&OldCommand::Add(1)).await.unwrap();
+    assert_eq!(db.raft().versions().await.unwrap().library, 2);
+    let db: Db<Old> = replace(db, cluster.config(NodeId(1)).hold_upgrade()).await;
+    assert_eq!(
+        db.migrate(&[Migration::new("math", "UPDATE t SET n = floor(7.5)")])
+            .await
+            .unwrap(),
+        1
+    );
+    assert_eq!(value(&db).await, 7);
+    db.raft().shutdown().await.unwrap();
+}
