@@ -200,12 +200,15 @@ impl Ports for Shell {
                 first,
                 log_time_ms,
             } => self.measure_resources(folder, snapshot, first, log_time_ms),
-            Task::CloseComponents => {
+            Task::CloseComponents(delay) => {
                 self.write_report.mute();
                 self.components.snapshot_sender.stop();
                 let fingerprints = self.fingerprints.clone();
                 let (closing, node) = (self.components.clone().stop_all(), self.node.clone());
                 actix_rt::spawn(async move {
+                    if !delay.is_zero() {
+                        tokio::time::sleep(delay).await;
+                    }
                     // A cancelled fingerprint keeps the database open until it has returned.
                     let _ = timeout(FINGERPRINT_EXIT_TIMEOUT, fingerprints.closed()).await;
                     node.do_send(Event::ComponentsClosed(closing.await));

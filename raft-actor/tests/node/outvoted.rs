@@ -35,12 +35,14 @@ async fn diverge(cluster: &mut Cluster) -> ProposalId {
         "{ended:?}"
     );
     cluster[3].ask(Shutdown).await.unwrap_err();
+    // The node may have stopped before it has connected to the other follower.
     crate::support::wait_until("a peer to know why the node has stopped", async || {
-        cluster[1]
-            .ask_ok(raft_actor::GetReport::local())
-            .await
-            .members[2]
-            .is_outvoted
+        let local = raft_actor::GetReport::local;
+        let reports = [
+            cluster[1].ask_ok(local()).await,
+            cluster[2].ask_ok(local()).await,
+        ];
+        reports.iter().any(|report| report.members[2].is_outvoted)
     })
     .await;
     id

@@ -24,6 +24,12 @@ impl<C> Clone for Sum<C> {
     }
 }
 
+impl<C> Default for Sum<C> {
+    fn default() -> Self {
+        new()
+    }
+}
+
 impl<C: Command> SimpleStateMachine for Sum<C> {
     type Command = C;
     type Response = u8;

@@ -66,7 +66,7 @@ pub(super) fn router(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
 fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
     let guard = |right, group| from_fn_with_state((Arc::clone(shared), right, group), guard);
     let mut all =
-        Routes::with_openapi(Description::openapi()).merge(describe(health::routes(), None));
+        Routes::with_openapi(Description::openapi()).merge(describe(health::routes(), &[]));
     for (right, group, routes) in [
         (Right::Write, Group::Clients, commands::write_routes()),
         (Right::Read, Group::Clients, commands::query_routes()),
@@ -78,11 +78,11 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
         (Right::Admin, Group::Operators, backup::routes()),
         (Right::Admin, Group::Operators, compare::routes()),
     ] {
-        all = all.merge(describe(routes, Some(right)).route_layer(guard(right, group)));
+        all = all.merge(describe(routes, &[right]).route_layer(guard(right, group)));
     }
-    let writes = describe(sql::write_routes(), Some(Right::Admin));
+    let writes = describe(sql::write_routes(), &[Right::Admin, Right::Write]);
     let writes = writes.route_layer(guard(Right::Write, Group::Operators));
-    let sql = describe(sql::query_routes(), Some(Right::Admin)).merge(writes);
+    let sql = describe(sql::query_routes(), &[Right::Admin]).merge(writes);
     let (sql, sql_description) = sql
         .route_layer(guard(Right::Admin, Group::Operators))
         .split_for_parts();
@@ -194,8 +194,9 @@ async fn run_own_route(
     Ok(next.run(Request::from_parts(parts, bytes.into())).await)
 }
 
-/// Adds the permission and the errors to the description of each route.
-fn describe(mut routes: Routes, right: Option<Right>) -> Routes {
+/// Adds the permissions and the errors to the description of each route.
+fn describe(mut routes: Routes, rights: &[Right]) -> Routes {
+    let right = rights.first();
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
     let error = ResponseBuilder::new()
         .description("An error")
@@ -215,13 +216,8 @@ fn describe(mut routes: Routes, right: Option<Right>) -> Routes {
                 right.map_or("health".to_owned(), |right| right.to_string()),
             ]);
             // The empty requirement says that a server can be configured without tokens.
-            let token = |right: Right| {
-                vec![
-                    SecurityRequirement::new("token", [right.to_string()]),
-                    Default::default(),
-                ]
-            };
-            operation.security = right.map(token);
+            let token = SecurityRequirement::new("token", rights.iter().map(Right::to_string));
+            operation.security = right.map(|_| vec![token, Default::default()]);
             for statuses in ["4XX", "5XX"] {
                 operation
                     .responses

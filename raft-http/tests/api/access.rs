@@ -114,7 +114,8 @@ async fn every_described_route_needs_its_own_right() {
     {
         for (method, operation) in operations.as_object().unwrap() {
             let (method, path) = (method.to_uppercase(), path.replace("{id}", "9"));
-            let needed = operation["security"][0]["token"][0].as_str().unwrap();
+            let all_needed = operation["security"][0]["token"].as_array().unwrap();
+            let needed = all_needed[0].as_str().unwrap();
             for stranger in [
                 http.clone(),
                 bearer("nothing"),
@@ -133,7 +134,7 @@ async fn every_described_route_needs_its_own_right() {
                 let answer = bearer(right).send(&method, &path, "").await;
                 assert_eq!(
                     [401, 403].contains(&answer.status),
-                    right != needed,
+                    right != needed || all_needed.len() > 1,
                     "{method} {path}: {answer:?}"
                 );
             }

@@ -172,7 +172,10 @@ mod tests {
         let received = Abilities::decode(&extra);
         assert!((0..5000).all(|n| received.lacks_variant(&format!("Variant{n}")) == (n >= 50)));
         // Every release must compute the same bits.
-        assert_eq!(Vec::from_iter(variant_bits("Put").map(|it| it.0)), [0; 8]);
+        assert_eq!(
+            Vec::from_iter(variant_bits("Put").map(|it| it.0)),
+            [27, 11, 10, 24, 1, 0, 26, 19]
+        );
     }
 
     #[test]

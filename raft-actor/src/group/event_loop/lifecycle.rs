@@ -196,7 +196,15 @@ impl<P: Ports> Group<P> {
             peer.connected = false;
         }
         self.cancel_comparison();
-        self.ports.start(Task::CloseComponents);
+        // Closing a connection drops its queued frames, one of which tells the peer that this node has diverged.
+        let delay = match self.view.life {
+            Lifecycle::Failed {
+                why: NodeFailure::Diverged { .. },
+                ..
+            } => std::time::Duration::from_millis(200),
+            _ => std::time::Duration::ZERO,
+        };
+        self.ports.start(Task::CloseComponents(delay));
     }
 
     /// Begins a leadership transfer before the node stops. Returns `false` if this node is not the leader, or if no

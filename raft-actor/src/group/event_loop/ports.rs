@@ -153,8 +153,8 @@ pub(crate) enum Task {
         first: raft_core::LogIndex,
         log_time_ms: u64,
     },
-    /// Stops all components of the node.
-    CloseComponents,
+    /// Stops all components of the node after this delay.
+    CloseComponents(std::time::Duration),
     /// Stops the node's own actor.
     StopActor,
 }
