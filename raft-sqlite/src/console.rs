@@ -132,7 +132,7 @@ async fn count_changes<A: Application>(
             .await
             .map_err(|error| match convert(error) {
                 // Whatever its outcome, the trial has no effect.
-                SqlError::Propose(ProposeError::Unknown { .. }) => {
+                SqlError::Propose(error) if !error.is_certainly_not_applied() => {
                     SqlError::Rejected("the trial run has not finished".to_owned())
                 }
                 SqlError::Rejected(why) => SqlError::Rejected(renumber(&why).unwrap_or(why)),

@@ -22,6 +22,7 @@ pub(crate) struct SpaceMonitor {
     snapshot_space: Option<SnapshotSpaceFn>,
     /// The size limit of the margin, unless it adapts to the disk.
     fixed_margin_bytes: Option<u64>,
+    margin_settings: String,
     state: Mutex<MonitorState>,
 }
 
@@ -40,11 +41,13 @@ impl SpaceMonitor {
         folder: Option<PathBuf>,
         snapshot_space: Option<SnapshotSpaceFn>,
         fixed_margin_bytes: Option<u64>,
+        margin_settings: String,
     ) -> Self {
         Self {
             folder,
             snapshot_space,
             fixed_margin_bytes,
+            margin_settings,
             state: Mutex::default(),
         }
     }
@@ -100,13 +103,15 @@ impl SpaceMonitor {
             state.log_room_bytes = Some(room_bytes);
             std::mem::replace(&mut state.log_warning, warning)
         };
-        if let Some((warning, dir)) = warning.zip(self.folder.as_deref()) {
-            if previous.is_none() {
-                tracing::warn!("{warning}");
-            }
-            if let Err(error) = folder.create_reserve(dir) {
-                tracing::debug!(%error, "cannot reserve disk space for the next start");
-            }
+        let Some(dir) = &self.folder else { return };
+        let Some(warning) = warning else {
+            return FolderSpace::release_reserve(dir, None);
+        };
+        if previous.is_none() {
+            tracing::warn!("{warning}");
+        }
+        if let Err(error) = folder.create_reserve(dir, &self.margin_settings) {
+            tracing::debug!(%error, "cannot reserve disk space for the next start");
         }
     }
 

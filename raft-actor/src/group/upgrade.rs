@@ -30,6 +30,8 @@ pub(crate) struct UpgradeState {
     is_automatic: bool,
     /// Whether the program has yet to finish its migrations.
     is_held: bool,
+    /// Whether this process has led the cluster before its first command.
+    has_founded: bool,
     /// The term and the versions of the last version-switch entry that this node has appended.
     last_switch: Option<(Term, Versions)>,
     /// The state machine and library versions that the cluster used when this node last checked.
@@ -41,6 +43,7 @@ impl UpgradeState {
         Self {
             is_automatic: config.automatic_upgrade,
             is_held: config.holds_upgrade,
+            has_founded: false,
             last_switch: None,
             used_versions: Versions::default(),
         }
@@ -83,8 +86,8 @@ impl UpgradeState {
         }
         let limit = match (self.is_automatic, view.log_clock.is_unused()) {
             (true, is_unused) if is_unused || !self.is_held => progress.supported,
-            // Timers need this version, and a cluster without commands has nothing to roll back.
-            (false, true) => Versions {
+            // Timers need this version, and a new cluster has no earlier release to roll back to.
+            (false, is_unused) if is_unused || self.has_founded => Versions {
                 library: RECORDS_VERSION,
                 machine: 0,
             },
@@ -130,6 +133,7 @@ impl<P: Ports> Group<P> {
         if self.version_upgrade.set_used_versions(progress.versions) {
             self.disconnect_old_peers();
         }
+        self.version_upgrade.has_founded |= self.view.leads() && self.view.log_clock.is_unused();
         let Some(to) = self.version_upgrade.next_due(&self.view, &progress) else {
             return;
         };

@@ -17,6 +17,8 @@ use super::{call_catching_panic, codec};
 /// A map with one entry, which precedes the name of a variant that has fields.
 const MAP_OF_ONE: u8 = 0x81;
 const STR_32: u8 = 0xdb;
+/// The most that the mark adds to a command.
+pub(crate) const MARK_BYTES: usize = 4;
 /// MessagePack never uses this byte.
 const INVALID: u8 = 0xc1;
 
@@ -77,6 +79,11 @@ impl<'c> Name<'c> {
             start + header_len + usize::from(len),
         ];
         (offsets[2] <= command.len()).then_some(Self { command, offsets })
+    }
+
+    /// Whether `command` may give its variant as a number, which serde accepts too.
+    pub(crate) fn is_number(command: &[u8]) -> bool {
+        matches!(prefix::strip(command), [0..0x80] | [MAP_OF_ONE, 0..0x80, ..])
     }
 
     pub(crate) fn text(&self) -> &'c [u8] {

@@ -251,6 +251,7 @@ fn open_store(config: &Config) -> Result<OpenedStore, StartError> {
     Ok(match &config.store {
         Store::NotConfigured => return Err(ConfigError::NoDataDir.into()),
         Store::Folder(dir) => {
+            raft_storage::FolderSpace::release_reserve(dir, Some(&config.margin_settings()));
             let opened = open_folder(dir, config.id, config.store_kind.unwrap_or_default())?;
             if let Some(configured) = config.store_kind
                 && let Ok(found) = offline::store_kind(dir)

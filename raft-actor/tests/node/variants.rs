@@ -99,6 +99,74 @@ async fn a_node_that_is_rolled_back_waits_at_the_new_variant() {
     }
 }
 
+#[tokio::test]
+async fn the_largest_command_is_protected_too() {
+    #[derive(Serialize, Deserialize)]
+    enum Large {
+        Fill(String),
+    }
+    impl Command for Large {
+        fn apply(self, _: u8) -> u8 {
+            2
+        }
+    }
+    let cluster = TestCluster::new(1).unwrap();
+    let config = || cluster.config(NodeId(1)).max_command_bytes(1024);
+    let raft = Raft::start_with(config(), new::<Large>()).await.unwrap();
+    let fill = |len| Large::Fill("x".repeat(len));
+    raft.apply::<Sum<Large>>(&fill(1016)).await.unwrap_err();
+    raft.apply::<Sum<Large>>(&fill(1015)).await.unwrap();
+    raft.shutdown().await.unwrap();
+
+    let raft = Raft::start_with(config(), new::<Old>()).await.unwrap();
+    wait_until("the node to wait", async || {
+        !raft.health_warnings().await.unwrap().is_empty()
+    })
+    .await;
+    raft.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_refused_number_does_not_become_a_new_variant() {
+    let cluster = TestCluster::new(1).unwrap();
+    let config = || cluster.config(NodeId(1));
+    let raft = Raft::start_with(config(), new::<Old>()).await.unwrap();
+    let second_variant = raft_actor::Propose::new(&b"\x81\x01\x91\x07"[..]);
+    raft.propose(second_variant).await.unwrap_err();
+    raft.shutdown().await.unwrap();
+
+    let raft = Raft::start_with(config(), new::<New>()).await.unwrap();
+    assert_eq!(raft.read(|sum: &Sum<New>| sum.0).await.unwrap().value, 1);
+    raft.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_command_that_was_refused_before_the_switch_does_not_prevent_a_rollback() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Versioned;
+    impl SimpleStateMachine for Versioned {
+        type Command = New;
+        type Response = u8;
+
+        fn apply(&mut self, _: EntryContext, _: New) -> Result<u8, ApplyError> {
+            Err(ApplyError::unknown_command())
+        }
+
+        fn supported_version(&self) -> u32 {
+            1
+        }
+    }
+    let cluster = TestCluster::new(1).unwrap();
+    let config = || cluster.config(NodeId(1)).automatic_upgrade(false);
+    let raft = Raft::start_with(config(), Versioned).await.unwrap();
+    raft.apply::<Versioned>(&New::Set { n: 7 }).await.unwrap_err();
+    raft.shutdown().await.unwrap();
+
+    let raft = Raft::start_with(config(), new::<Old>()).await.unwrap();
+    assert_eq!(raft.apply::<Sum<Old>>(&Old::Add { n: 1 }).await.unwrap(), 2);
+    raft.shutdown().await.unwrap();
+}
+
 #[test]
 fn the_check_accepts_a_new_variant_but_no_other_change() {
     fn upgrade<O: Command, C: Command + std::fmt::Debug>(

@@ -183,7 +183,7 @@ async fn a_migration_that_needs_the_switch_gets_it() {
     assert_eq!(db.raft().versions().await.unwrap().library, 2);
     let db: Db<Old> = replace(db, cluster.config(NodeId(1)).hold_upgrade()).await;
     assert_eq!(
-        db.migrate(&[Migration::new("math", "UPDATE t SET n = floor(7.5)")])
+        db.migrate(&[Migration::new("math", "UPDATE t SET n = CAST(floor(7.5) AS INTEGER)")])
             .await
             .unwrap(),
         1

@@ -1,13 +1,15 @@
 //! Measures how much disk space a data folder uses and how much is free, and reserves space for a start on a full disk.
 
-use std::{fs, io, io::Write as _, path::Path};
+use std::io::{self, Read as _, Write as _};
+use std::{fs, path::Path};
 
 use super::{DATABASE, files::private_file_options, state::STATE_FOLDER};
 use crate::platform;
 use crate::snapshot::files::{PARTIAL_SUFFIX, SNAPSHOT_FOLDER};
 
 const MIB: u64 = 1 << 20;
-/// A file that only occupies space. Each start deletes it, so that the node can write until it has shortened its log.
+/// A file that occupies space. It begins with the settings for the margin. A start with other settings deletes it, so that
+/// the node can write until it has shortened its log. A supervisor's restart with the same settings would waste it.
 const RESERVE_FILE: &str = "reserve";
 const MAX_RESERVE_BYTES: u64 = 128 * MIB;
 
@@ -46,27 +48,40 @@ impl FolderSpace {
         })
     }
 
-    /// Creates the file `reserve` in `data_dir`, unless it exists or would take more than half of the free space.
+    /// Creates the file `reserve` in `data_dir`, unless it exists. It takes at most half of the free space.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn create_reserve(&self, data_dir: &Path) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn create_reserve(&self, data_dir: &Path, settings: &str) -> io::Result<()> {
         let bytes = ((self.free_bytes + self.log_bytes) / 6).min(MAX_RESERVE_BYTES);
+        let blocks = bytes.min(self.free_bytes / 2) / MIB;
         let path = data_dir.join(RESERVE_FILE);
-        if self.free_bytes < 2 * bytes || path.exists() {
+        if blocks == 0 || path.exists() {
             return Ok(());
         }
         // A file system can compress zeros.
         let mut block = vec![0; MIB as usize];
         getrandom::fill(&mut block).map_err(|error| io::Error::other(error.to_string()))?;
         let mut file = private_file_options().create_new(true).open(path)?;
-        (0..bytes / MIB).try_for_each(|_| file.write_all(&block))
+        file.write_all(settings.as_bytes())?;
+        (0..blocks).try_for_each(|_| file.write_all(&block))
     }
-}
 
-pub(super) fn release_reserve(data_dir: &Path) {
-    // Usually, there is no such file.
-    let _ = fs::remove_file(data_dir.join(RESERVE_FILE));
+    /// Deletes the file `reserve` in `data_dir`, unless it was created with `keep_for` as its settings.
+    #[doc(hidden)]
+    pub fn release_reserve(data_dir: &Path, keep_for: Option<&str>) {
+        let path = data_dir.join(RESERVE_FILE);
+        let is_kept = keep_for.is_some_and(|settings| {
+            let mut stored = vec![0; settings.len()];
+            let read = fs::File::open(&path).and_then(|mut file| file.read_exact(&mut stored));
+            read.is_ok() && stored == settings.as_bytes()
+        });
+        if !is_kept {
+            // Usually, there is no such file.
+            let _ = fs::remove_file(path);
+        }
+    }
 }
 
 /// Returns the size limit for the files of the log store in the folder `store`. A store has a few more files than its

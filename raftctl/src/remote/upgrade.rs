@@ -19,9 +19,12 @@ pub(super) async fn run(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit>
     let began = Instant::now();
     loop {
         // This route needs only the permission `admin`.
-        let mut reports = Vec::new();
+        let (mut reports, mut is_any_silent) = (Vec::new(), false);
         for node in nodes {
-            reports.extend(nodes::node_report(&node.with_timeout(nodes::ANSWER_TIMEOUT)).await);
+            match nodes::node_report(&node.with_timeout(nodes::ANSWER_TIMEOUT)).await {
+                Ok(report) => reports.push(report),
+                Err(error) => is_any_silent |= error.problem().is_none(),
+            }
         }
         let versions = reports.iter().map(|it| &it.versions);
         let wanted = versions
@@ -29,11 +32,11 @@ pub(super) async fn run(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit>
             .map(|it| (it.supported_machine, it.supported_library))
             .max();
         let used = versions.clone().map(|it| (it.machine, it.library)).max();
-        // Nodes of early releases give no report to an administrator.
-        let Some((machine, library)) = used else {
+        // Nodes of early releases refuse to give a report to an administrator.
+        if used.is_none() && !is_any_silent && answers.iter().any(|it| it["is_leader"] == true) {
             return Ok(Exit::Good);
-        };
-        if used >= wanted {
+        }
+        if let Some((machine, library)) = used.filter(|_| used >= wanted) {
             out.line(format!("The cluster uses version {machine} of the state machine and {library} of the library."))?;
             return Ok(Exit::Good);
         }

@@ -177,6 +177,7 @@ impl<L: Link> RecoveredGroup<L> {
         let folder = view.config.data_folder().map(Into::into);
         let fixed_margin = margin::fixed_bytes(&view.config, state.kind_on_disk.is_some());
         let fixed_margin = fixed_margin.filter(|_| state.has_machine);
+        let margin_settings = view.config.margin_settings();
         let start = Self {
             view,
             disk_state,
@@ -196,6 +197,7 @@ impl<L: Link> RecoveredGroup<L> {
                 folder,
                 state.snapshot_space,
                 fixed_margin,
+                margin_settings,
             )),
         };
         Ok((start, store, cursors))

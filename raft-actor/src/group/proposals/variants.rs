@@ -4,6 +4,8 @@
 //! - A command that this program or a known member lacks still goes through the log, but as an invalid one. So a retry
 //!   with the same id gets the outcome of the first attempt.
 //! - A member counts with its last handshake, also while it is down. A member that was never seen does not count.
+//! - Before the switch to this program's version, no command is marked. The program may refuse it until then, and after
+//!   a rollback, all nodes would wait at a command that had no effect.
 
 use raft_core::NodeId;
 
@@ -30,7 +32,8 @@ impl<L> GroupView<L> {
             .is_some_and(|peer| names.iter().any(|name| peer.abilities.lacks_variant(name)))
     }
 
-    /// Marks the commands that are not checked yet, or makes them invalid. None grows beyond `max_bytes`.
+    /// Marks the commands that are not checked yet, or makes them invalid. None grows beyond `max_bytes`, so a
+    /// follower leaves the largest commands to the leader.
     pub(crate) fn check_variants<'p>(
         &self,
         proposals: impl Iterator<Item = &'p mut Proposal>,
@@ -57,8 +60,14 @@ impl<L> GroupView<L> {
             return VariantCheck::Done;
         };
         let Some(name) = Name::of(command).filter(|_| command.len() <= max_bytes) else {
+            // A later program might take a number for one of its variants.
+            if Name::is_number(command) && !(variants.decodes)(prefix::strip(command)) {
+                *command = invalid(command, max_bytes);
+            }
             return VariantCheck::Done;
         };
+        let progress = &self.serving.progress;
+        let is_switch_pending = progress.supported.machine > progress.versions.machine;
         match variants
             .find(name.text())
             .map(|known| self.member_without(known))
@@ -67,7 +76,7 @@ impl<L> GroupView<L> {
                 *command = invalid(command, max_bytes);
                 return VariantCheck::LackedBy(member);
             }
-            Some(None) if !name.is_marked() => {
+            Some(None) if !name.is_marked() && !is_switch_pending => {
                 let marked = name.marked_command();
                 if marked.len() <= max_bytes {
                     *command = marked;

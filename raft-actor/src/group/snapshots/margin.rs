@@ -25,6 +25,14 @@ const MIN_MARGIN_BYTES: u64 = 64 * MIB;
 const MAX_MARGIN_FACTOR: u64 = 16;
 const DEFAULT_KEEP_LOG: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 
+impl Config {
+    /// Describes the settings that decide the size of the margin.
+    pub(crate) fn margin_settings(&self) -> String {
+        let settings = (self.snapshots, self.snapshot_margin_bytes, self.keep_log);
+        format!("{settings:?}\n")
+    }
+}
+
 fn has_own_margin_entries(config: &Config) -> bool {
     config.is_margin_given
         || config.snapshots.margin_entries != SnapshotPolicy::default().margin_entries

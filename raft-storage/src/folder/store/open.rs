@@ -95,7 +95,6 @@ fn open_locked(
     let record = mark.record();
     check_store_owner(folder.path(), record.owner, node)?;
     has_database(&folder, record)?;
-    space::release_reserve(folder.path());
     crash_point::crash_if_requested(CrashPoint::MarkFileCreated)?;
     let mut purpose = OpenMode::WriteExisting;
     if record.is_fresh() {

@@ -58,6 +58,7 @@ impl<P: Ports> Group<P> {
     fn append_proposals(&mut self, proposals: Vec<Proposal>) {
         let (max_bytes, _) = self.cluster_max_command_bytes();
         let mut proposals = self.refuse_too_large(proposals);
+        let max_bytes = max_bytes + crate::machine::variants::MARK_BYTES;
         self.view.check_variants(proposals.iter_mut(), max_bytes);
         if proposals.is_empty() {
             return;
