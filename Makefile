@@ -18,7 +18,7 @@ PROFILE_FOLDER = $(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 PROGRAMS = $(TARGET)/$(PROFILE_FOLDER)
 
 export CARGO_TARGET_DIR := $(TARGET)
-# Programs that measure write their figures here, and print them as `FIGURE area.name value unit floor ok|missed`.
+# Programs that measure write their figures here, and print them as `FIGURE area.name value unit limit ok|unmet|missed`.
 export FIGURES_DIR := $(TARGET)/figures
 # The recipes pass these as arguments, so they are kept out of the environment.
 unexport PROFILE SEED

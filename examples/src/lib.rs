@@ -1,4 +1,4 @@
-//! `rocks` turns RocksDB into a state machine, and can be copied into other programs. The rest finds free ports and
+//! `rocks` is a state machine with RocksDB's own transactions, for copying. The rest finds free ports and
 //! starts processes, for the tests and for `counter`, which kills its own nodes.
 
 mod deprecated;

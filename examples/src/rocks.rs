@@ -1,6 +1,7 @@
-//! RocksDB as a state machine. Copy this file unchanged, and implement [`Application`]; `bin/documents.rs` shows how.
+//! RocksDB as a state machine, for programs that need RocksDB's own transactions or options. All others should use
+//! [`raft_actor::rocks`], which has the same folders, snapshots and fingerprints.
 //!
-//! It needs the crates `raft-actor`, `rocksdb`, `self_cell`, `serde` and `tempfile`.
+//! A copy of this file needs the crates `raft-actor`, `rocksdb`, `self_cell`, `serde` and `tempfile`.
 //!
 //! - The database is the folder `db` in the node's state folder. The default column family belongs to the application,
 //!   and `raft_records` to the library.
@@ -47,7 +48,8 @@ pub trait Application: 'static {
     /// The response to a command.
     type Response: Serialize + DeserializeOwned;
 
-    /// Returns options such as caches and compression. The options for recovery and flushing are overwritten.
+    /// Returns options such as caches and compression. The options for recovery, flushing, the places of
+    /// files and prefixes are overwritten.
     ///
     /// Do not set a compaction filter or FIFO compaction: each node would remove keys at another time, and the replicas
     /// would differ. A comparator must not treat different bytes as the same key.
@@ -432,6 +434,7 @@ pub fn write_first_state(database: &rocksdb::DB, file: &Path) -> Result<(), Fata
 }
 
 fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal> {
+    options = without_local_options(options)?;
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // After a power cut, recovery must stop at the first transaction that is missing from the write-ahead log.
@@ -476,6 +479,15 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     )?)
 }
 
+/// Removes the options with which replicas would differ, or with which a snapshot would lack files.
+fn without_local_options(mut options: Options) -> Result<Options, rocksdb::Error> {
+    options.set_wal_dir("");
+    options.set_db_paths(&[]);
+    options.set_max_open_files(256);
+    // With a prefix extractor, the keys that an iterator skips depend on each node's files.
+    options.get_options_from_string("prefix_extractor=nullptr")
+}
+
 /// Returns the files of the write-ahead log.
 fn log_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let files = fs::read_dir(folder)?.map(|file| Ok(file?.path()));
@@ -502,6 +514,7 @@ fn read_error(error: rocksdb::Error) -> io::Error {
 
 /// Reads the whole database in `folder`, which makes RocksDB verify the checksum of each block.
 fn verify(folder: &Path, options: &Options) -> Result<(), rocksdb::Error> {
+    let options = &without_local_options(options.clone())?;
     let families = [
         (DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
         (RECORDS, Options::default()),

@@ -517,3 +517,82 @@ fn recovery_stops_at_the_first_lost_transaction() {
     assert_eq!(recovered.records(0).unwrap(), [[1]]);
     assert_eq!(value(&recovered), [1]);
 }
+
+impl raft_actor::rocks::Application for Append {
+    type Command = u8;
+    type Response = ();
+
+    fn apply(
+        tx: &raft_actor::rocks::Transaction<'_>,
+        _: EntryContext,
+        byte: u8,
+    ) -> Result<(), ApplyError> {
+        tx.put("k", [tx.get("k")?.unwrap_or_default(), vec![byte]].concat());
+        Ok(())
+    }
+}
+
+#[test]
+fn the_module_and_the_file_share_folders_snapshots_and_fingerprints() {
+    type Module = raft_actor::rocks::Rocks<Append>;
+    fn fingerprint(machine: &impl DiskStateMachine) -> String {
+        let parts = Fingerprint::compute(machine.fingerprint().unwrap().unwrap(), None, None);
+        format!("{:?}", parts.unwrap())
+    }
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [first, second, third] = folders.each_ref().map(|it| it.path());
+    let (mut file, mut snapshots) = (Machine::open(first).unwrap(), [Vec::new(), Vec::new()]);
+    append(&mut file, 1, &[1]);
+    file.snapshot().unwrap()(&mut snapshots[0]).unwrap();
+    append(&mut file, 2, &[2]);
+    let expected = fingerprint(&file);
+    drop(file);
+
+    let module = Module::open(first).unwrap();
+    assert_eq!(fingerprint(&module), expected);
+    assert_eq!(module.records(0).unwrap(), [[1], [2]]);
+    module.snapshot().unwrap()(&mut snapshots[1]).unwrap();
+    drop(module);
+    Module::restore(second, 0, &mut &snapshots[0][..]).unwrap();
+    assert_eq!(
+        Module::open(second).unwrap().view().get("k").unwrap(),
+        Some(vec![1])
+    );
+    Machine::restore(third, 0, &mut &snapshots[1][..]).unwrap();
+    for folder in [first, third] {
+        assert_eq!(fingerprint(&Machine::open(folder).unwrap()), expected);
+    }
+}
+
+#[test]
+fn options_for_other_folders_and_prefixes_are_ignored() {
+    struct Local;
+
+    impl Application for Local {
+        type Command = ();
+        type Response = ();
+
+        fn options() -> rocksdb::Options {
+            let (mut options, elsewhere) = (rocksdb::Options::default(), "/dev/null/elsewhere");
+            options.set_prefix_extractor(rocksdb::SliceTransform::create_fixed_prefix(1));
+            options.set_memtable_prefix_bloom_ratio(0.1);
+            options.set_wal_dir(elsewhere);
+            options.set_db_paths(&[rocksdb::DBPath::new(elsewhere, 1 << 30).unwrap()]);
+            options
+        }
+
+        fn apply(
+            _: &Transaction<'_>,
+            _: EntryContext,
+            (): (),
+        ) -> Result<Result<(), ApplyError>, Fatal> {
+            Ok(Ok(()))
+        }
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let machine = Rocks::<Local>::open(folder.path()).unwrap();
+    machine.database().put("b", "").unwrap();
+    let start = rocksdb::IteratorMode::From(b"a", rocksdb::Direction::Forward);
+    assert_eq!(machine.database().iterator(start).count(), 1);
+    machine.snapshot().unwrap()(&mut Vec::new()).unwrap();
+}

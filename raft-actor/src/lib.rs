@@ -86,6 +86,8 @@ mod message;
 pub mod metrics;
 mod node;
 mod platform;
+#[cfg(feature = "rocksdb")]
+pub mod rocks;
 mod serialized;
 #[cfg(feature = "cli")]
 pub mod service;

@@ -1,6 +1,7 @@
 //! `Db`: the handle through which a program writes and reads.
 
 mod migrate;
+mod read_queue;
 
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -9,16 +10,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use raft_actor::{
-    CodecError, CommandError, Committed, Config, LogIndex, MemberRole, OnDisk, Propose,
-    ProposeError, Raft, ReadError, TypedRaft,
+    CodecError, CommandError, Committed, Config, Consistency, LogIndex, MemberRole, OnDisk,
+    Propose, ProposeError, Raft, ReadError, TypedRaft,
 };
 use rusqlite::{Connection, Row};
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
 
+use self::read_queue::ReadQueue;
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
-use crate::pool::MAX_READS;
+use crate::pool::Pool;
 use crate::{
     Application, Error, Executed, Options, Params, SqlOnly, Sqlite, Statement, copy, damage,
 };
@@ -38,8 +39,7 @@ pub struct Db<A = SqlOnly> {
 }
 
 struct Shared {
-    /// Limits the number of running reads. A read waits for its permit without occupying a thread.
-    reads: Arc<Semaphore>,
+    reads: Arc<ReadQueue>,
     /// Whether a stamped command was applied. Then all nodes run this crate, and the cluster has its secret.
     has_stamped: AtomicBool,
 }
@@ -81,7 +81,7 @@ impl<A: Application> Db<A> {
     #[must_use]
     pub fn new(raft: Raft) -> Self {
         let shared = Arc::new(Shared {
-            reads: Arc::new(Semaphore::new(MAX_READS)),
+            reads: Arc::default(),
             has_stamped: AtomicBool::new(false),
         });
         Self {
@@ -264,22 +264,15 @@ impl<A: Application> Db<A> {
         mut read: impl FnOnce(&Connection) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         for _ in 0..READ_ATTEMPTS {
-            // The database contains only committed entries, so any later state is linearizable too.
-            let pool = self
-                .with_machine(|machine| Arc::clone(&machine.pool))
-                .await?;
-            let permit = Arc::clone(&self.shared.reads).acquire_owned().await;
+            let pool = self.pool().await?;
             let caller = Arc::new(());
             let weak = Arc::downgrade(&caller);
-            let attempt = blocking::unblock(move || {
-                let _permit = permit;
-                match pool.lease() {
-                    Ok(mut lease) => Ok(lease.run(move || weak.strong_count() == 0, read)),
-                    Err(_) if pool.is_closed() => Err(read),
-                    Err(error) => Ok(Err(error)),
-                }
+            let attempt = self.shared.reads.run(move || match pool.lease() {
+                Ok(mut lease) => Ok(lease.run(move || weak.strong_count() == 0, read)),
+                Err(_) if pool.is_closed() => Err(read),
+                Err(error) => Ok(Err(error)),
             });
-            match attempt.await {
+            match attempt.await.ok_or(Error::Read(ReadError::NodeEnded))? {
                 Ok(Err(error)) if damage::of_read(&error).is_some() => {
                     self.report_damage().await;
                     return Err(error);
@@ -302,7 +295,7 @@ impl<A: Application> Db<A> {
     /// or a journal exists for it, or the database is damaged and another node can make the backup.
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<(), Error> {
         let file = file.as_ref().to_owned();
-        let pool = self.with_machine(|it| Arc::clone(&it.pool)).await?;
+        let pool = self.pool().await?;
         let write = move |tolerates_damage| {
             let (pool, file) = (Arc::clone(&pool), file.clone());
             self.read(move |db| Ok(copy::write_backup(db, &pool, &file, tolerates_damage)))
@@ -341,6 +334,23 @@ impl<A: Application> Db<A> {
     /// [`Error::Read`] if this node cannot reach a majority in time.
     pub async fn file(&self) -> Result<PathBuf, Error> {
         self.with_machine(Sqlite::file).await
+    }
+
+    /// Returns the connections to a database that is recent enough. Any later state of it is recent enough too.
+    async fn pool(&self) -> Result<Arc<Pool>, Error> {
+        let consistency = match self.is_stale {
+            true => Consistency::Stale,
+            false => Consistency::Linearizable,
+        };
+        match self
+            .raft
+            .read_handle(consistency)
+            .await
+            .map_err(Error::Read)?
+        {
+            Some(pool) => Ok(pool),
+            None => self.with_machine(|it| Arc::clone(&it.pool)).await,
+        }
     }
 
     async fn with_machine<T: Send + 'static>(

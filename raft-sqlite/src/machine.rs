@@ -407,6 +407,10 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         Some(Arc::new(console::hook::<A>()))
     }
 
+    fn read_handle(&self) -> Option<Arc<dyn std::any::Any + Send + Sync>> {
+        Some(self.pool.clone())
+    }
+
     fn content_bytes(&self) -> Option<u64> {
         let pragma = |name| {
             self.writer

@@ -37,6 +37,8 @@ struct State {
     running: usize,
     /// How many of the running reads are [pinned](Pool::pin). They do not count towards [`MAX_READS`].
     pinned: usize,
+    /// The number of reads that wait for a connection.
+    waiting: usize,
     is_closed: bool,
     /// New reads wait until this time, so that the [WAL](crate::wal) can restart.
     paused_until: Option<Instant>,
@@ -61,6 +63,7 @@ impl Pool {
             idle: Vec::new(),
             running: 0,
             pinned: 0,
+            waiting: 0,
             is_closed: false,
             paused_until: None,
         };
@@ -116,8 +119,10 @@ impl Pool {
         let mut state = self.lock();
         while state.pause().is_some() || state.running - state.pinned >= MAX_READS {
             let timeout = state.pause().unwrap_or(Duration::MAX);
+            state.waiting += 1;
             let waited = self.changed.wait_timeout(state, timeout);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state.waiting -= 1;
         }
         self.watch(self.begin(state, false).map_err(Error::from))
     }
@@ -159,6 +164,7 @@ impl Pool {
 
     fn open(&self) -> rusqlite::Result<Connection> {
         let mut db = ffi::open(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        db.set_prepared_statement_cache_capacity(128);
         (self.setup)(&db)?;
         math::install(&db, math::ONLY_IN_READS)?;
         db.execute_batch("PRAGMA query_only = ON")?;
@@ -228,7 +234,8 @@ impl Drop for Lease {
         // A connection that cannot end its transaction is closed.
         let db = self.db.take().and_then(|(mut db, version)| {
             db.progress_handler(0, None::<fn() -> bool>).ok()?;
-            (db.execute_batch("ROLLBACK").is_ok() && !db.is_busy()).then_some((db, version))
+            db.prepare_cached("ROLLBACK").ok()?.raw_execute().ok()?;
+            (!db.is_busy()).then_some((db, version))
         });
         let mut state = self.pool.lock();
         state.running -= 1;
@@ -238,6 +245,8 @@ impl Drop for Lease {
         }
         match state.paused_until {
             Some(_) => self.pool.changed.notify_all(),
+            // Each notification is a system call.
+            None if state.waiting == 0 => {}
             None => self.pool.changed.notify_one(),
         }
     }

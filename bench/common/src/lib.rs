@@ -28,7 +28,7 @@ use anyhow::{Context as _, Result};
 
 pub use machine::Machine;
 pub use plot::{LatencyAtRate, plot_latency_svg, plot_svg};
-pub use puts::{KEY_BYTES, Puts, SQL_PUT, SQL_SCHEMA};
+pub use puts::{KEY_BYTES, Puts, SQL_GET, SQL_PUT, SQL_SCHEMA, WrittenValues};
 pub use repeat::RetryPolicy;
 pub use report::{Medians, Series, format_tables};
 pub use responses::{MeasurementWindow, Responses};

@@ -15,6 +15,8 @@ pub enum Operation {
     Propose,
     /// A linearizable read.
     Read,
+    /// Reads that need no other node.
+    StaleRead,
 }
 
 /// The process in which the clients run.

@@ -1,7 +1,8 @@
 //! Databases without replication (`--bare`): the rate that a cluster on the same processors is compared with.
 //!
 //! Each database has its own thread, and writes batches without syncing them. As in a cluster, a command counts once
-//! for all databases: the rate is that of one database, and the CPU time is that of all.
+//! for all databases: the rate is that of one database, and the CPU time is that of all. With `--db`, a
+//! thread instead makes single calls as a program without replication would: a synced write, or a point read.
 
 use std::path::Path;
 use std::thread;
@@ -9,15 +10,15 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use bench_common::{
-    ClientLocation, MeasurementWindow, Puts, Responses, Row, SQL_PUT, SQL_SCHEMA, UsageSample,
-    Workload,
+    ClientLocation, MeasurementWindow, Operation, Puts, Responses, Row, SQL_GET, SQL_PUT,
+    SQL_SCHEMA, UsageSample, Workload, WrittenValues,
 };
-use examples::rocks::Application as _;
 use raft_sqlite::Connection;
 use tempfile::TempDir;
 
 use crate::cluster::Setup;
-use crate::key_value::{State, Table};
+use crate::commands::PAYLOAD_BYTES;
+use crate::key_value::State;
 
 const BATCH_SIZE: u64 = 1_000;
 /// The settings with which `raft-sqlite` applies commands. Here the writer itself copies the WAL, at about the same size.
@@ -39,7 +40,7 @@ impl Database {
     fn create(state: State, path: &Path) -> Result<Self> {
         match state {
             State::Rocksdb => {
-                let mut options = Table::options();
+                let mut options = rocksdb::Options::default();
                 options.create_if_missing(true);
                 Ok(Self::Rocksdb(rocksdb::DB::open(&options, path)?))
             }
@@ -83,13 +84,54 @@ impl Database {
         }
         Ok(responses)
     }
+
+    fn call_until_end(
+        self,
+        puts: &Puts,
+        window: MeasurementWindow,
+        operation: Operation,
+    ) -> Result<Responses> {
+        let Self::Sqlite(db) = self else {
+            bail!("--db needs --state sqlite");
+        };
+        db.pragma_update(None, "synchronous", "FULL")?;
+        let get = |key: &str| {
+            db.prepare_cached(SQL_GET)?
+                .query_row([key], |row| row.get::<_, String>(0))
+        };
+        let (mut responses, written) = (Responses::new()?, WrittenValues::default());
+        let mut start = Instant::now();
+        while start < window.end {
+            let (key, value) = puts.next();
+            if operation == Operation::Propose {
+                written.record(&key, value);
+                db.prepare_cached(SQL_PUT)?.execute([&*key, value])?;
+            } else {
+                get(&key)?;
+            }
+            let now = Instant::now();
+            responses.record(Ok(1), now - start, window.contains(now));
+            responses.record_arrival(now, window);
+            start = now;
+        }
+        written
+            .keys()
+            .iter()
+            .try_for_each(|key| written.check(key, &get(key)?))?;
+        Ok(responses)
+    }
 }
 
 /// Fills one database for each node of `setup`, and then measures all databases at the same time.
 pub(crate) fn measure(setup: &Setup, workload: Workload, data: &Path) -> Result<Row> {
     let folder = TempDir::with_prefix_in("bench-", data)?;
     let keys = setup.keys.context("--bare needs a database")?;
-    let puts = &Puts::new(keys, workload.payload, workload.compressible);
+    let payload = if workload.operation == Operation::Propose {
+        workload.payload
+    } else {
+        PAYLOAD_BYTES
+    };
+    let puts = &Puts::new(keys, payload, workload.compressible);
     let fill = |node: usize| {
         let database = Database::create(setup.state, &folder.path().join(node.to_string()))?;
         for first in (0..keys).step_by(BATCH_SIZE as usize) {
@@ -101,7 +143,12 @@ pub(crate) fn measure(setup: &Setup, workload: Workload, data: &Path) -> Result<
         let filling = (0..setup.nodes).map(|node| scope.spawn(move || fill(node)));
         let databases = join_all(filling.collect())?.into_iter();
         let window = MeasurementWindow::after_warm_up(workload);
-        let writers = databases.map(|db| scope.spawn(move || db.write_until_end(puts, window)));
+        let writers = databases.map(|db| {
+            scope.spawn(move || match setup.db {
+                Some(_) => db.call_until_end(puts, window, workload.operation),
+                None => db.write_until_end(puts, window),
+            })
+        });
         let writers = writers.collect();
         let [start, end] = [window.start, window.end].map(|boundary| {
             thread::sleep(boundary.saturating_duration_since(Instant::now()));

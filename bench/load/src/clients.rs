@@ -4,11 +4,13 @@
 //! - [`http`] a client of raft-http
 //! - [`library`] callers of `raft_http::Client`
 //! - [`open`] open loop: proposals are due at a fixed rate, whether or not earlier ones have completed
+//! - [`sql`] callers of `Db` inside a node
 
 mod closed;
 mod http;
 mod library;
 mod open;
+mod sql;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -23,6 +25,7 @@ use raft_actor::{RaftActor, ReadIndex};
 
 use crate::commands::Commands;
 pub(crate) use library::run_with_library;
+pub(crate) use sql::run_with_db;
 
 /// Runs `workload` on new threads, and blocks until all requests have completed.
 pub(crate) fn run_on_threads(
@@ -117,7 +120,7 @@ fn send_request(
             let sent = commands.next_proposal().map(|proposal| raft.send(proposal));
             Either::Left(async { flatten(sent.map_err(|error| error.to_string())?.await) })
         }
-        Operation::Read => Either::Right(raft.send(ReadIndex::new()).map(flatten)),
+        _ => Either::Right(raft.send(ReadIndex::new()).map(flatten)),
     }
 }
 

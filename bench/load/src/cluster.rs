@@ -80,6 +80,8 @@ pub(crate) struct Setup {
     pub(crate) outside: bool,
     /// If set, the clients run in an additional process, and use HTTP.
     pub(crate) http: Option<HttpClients>,
+    /// If set, the clients run plain SQL.
+    pub(crate) db: Option<crate::protocol::DbClients>,
     /// The key-value state machine of the nodes.
     pub(crate) state: State,
     /// The number of keys in the state, or `None` for a plain log.
@@ -297,7 +299,17 @@ impl Cluster {
                     keys,
                 },
             ),
-            None => (child, Request::Measure { node, load, keys }),
+            None => match self.setup.db.zip(keys) {
+                Some((clients, keys)) => (
+                    child,
+                    Request::MeasureDb {
+                        clients,
+                        load,
+                        keys,
+                    },
+                ),
+                None => (child, Request::Measure { node, load, keys }),
+            },
         };
         self.children[child].send(request)?;
         let (start, counts_at_start) = self.sample_at_window_boundary(child, timeout)?;

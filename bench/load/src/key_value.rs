@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use actix::Addr;
 use anyhow::Result;
-use bench_common::{SQL_PUT, SQL_SCHEMA};
-use examples::rocks::{self, Rocks};
+use bench_common::{SQL_GET, SQL_PUT, SQL_SCHEMA};
+use raft_actor::rocks::{self, Rocks};
 use raft_actor::{
     ApplyError, BytesStateMachine, Config, EntryContext, Fatal, OnDisk, RaftActor,
     SimpleStateMachine,
@@ -75,7 +75,7 @@ impl State {
             Self::Sqlite => api.blocking_queries(|db: &Sqlite<Table>| Ok(db.reader()), select),
             // The clients count a missing value as an error.
             Self::Rocksdb => api.queries(|db: &Rocks<Table>, key: String| {
-                String::from_utf8(db.database().get(key).ok()??).ok()
+                String::from_utf8(db.view().get(key).ok()??).ok()
             }),
         }
     }
@@ -83,7 +83,7 @@ impl State {
 
 fn select(reader: Reader, key: String, _now_ms: u64) -> Result<Option<String>, Fatal> {
     Ok(reader.read(|db| {
-        let mut select = db.prepare_cached("SELECT value FROM items WHERE key = ?1")?;
+        let mut select = db.prepare_cached(SQL_GET)?;
         Ok(select.query_row([key], |row| row.get(0)).optional()?)
     })?)
 }
@@ -131,6 +131,9 @@ impl SimpleStateMachine for PersistentMap {
     }
 }
 
+/// In SQLite, a command for this key keeps a processor busy for a second.
+pub(crate) const SLOW_KEY: &str = "slow";
+
 /// The application of both databases.
 pub(crate) struct Table;
 
@@ -143,6 +146,10 @@ impl raft_sqlite::Application for Table {
         _: Context,
         (key, value): &Self::Command,
     ) -> Result<Self::Response, Error> {
+        if key == SLOW_KEY {
+            let began = std::time::Instant::now();
+            while began.elapsed().as_secs() == 0 {}
+        }
         db.prepare_cached(SQL_PUT)?.execute([key, value])?;
         Ok(())
     }
@@ -156,8 +163,8 @@ impl rocks::Application for Table {
         tx: &rocks::Transaction<'_>,
         _: EntryContext,
         (key, value): Self::Command,
-    ) -> Result<Result<Self::Response, ApplyError>, Fatal> {
-        tx.put(key, value)?;
-        Ok(Ok(()))
+    ) -> Result<Self::Response, ApplyError> {
+        tx.put(key, value);
+        Ok(())
     }
 }

@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result, anyhow, ensure};
-use bench_common::{Measurement, MeasurementWindow, Responses, Workload};
+use bench_common::{Measurement, MeasurementWindow, Puts, Responses, Workload};
 use futures_util::future::try_join_all;
 use raft_actor::{
-    Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, Phase, RaftActor,
-    Role, Shutdown, SnapshotError, TakeSnapshot, TransferLeadership,
+    Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, Phase, Raft,
+    RaftActor, Role, Shutdown, SnapshotError, TakeSnapshot, TransferLeadership,
 };
+use raft_sqlite::Db;
 use raft_storage::StoreKind;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -258,6 +259,20 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                     HttpClients::Library => {
                         clients::run_with_library(server, load, &commands, window)
                     }
+                });
+                let measured = wait_for_clients(&members, clients, window, None).await;
+                measured.map(Response::Measured)
+            }
+            Request::MeasureDb {
+                clients,
+                load,
+                keys,
+            } => {
+                let db = Db::new(Raft::from_addr(raft(0).context("no such node")?).await?);
+                let puts = Puts::new(keys, load.payload, load.compressible);
+                let window = MeasurementWindow::after_warm_up(load);
+                let clients = actix_rt::task::spawn_blocking(move || {
+                    clients::run_with_db(&db, load, &puts, window, clients.has_slow_commands)
                 });
                 let measured = wait_for_clients(&members, clients, window, None).await;
                 measured.map(Response::Measured)

@@ -18,6 +18,13 @@ pub(crate) enum HttpClients {
     Library,
 }
 
+/// How clients use `Db` inside a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DbClients {
+    /// Whether commands that each run for a second accompany the clients.
+    pub(crate) has_slow_commands: bool,
+}
+
 /// A message from the parent to a child.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -39,6 +46,12 @@ pub(crate) enum Request {
         clients: HttpClients,
         load: Workload,
         keys: Option<u64>,
+    },
+    /// Like `Measure`, but the clients run plain SQL.
+    MeasureDb {
+        clients: DbClients,
+        load: Workload,
+        keys: u64,
     },
     /// Sets each key once. The child responds with [`Response::Done`].
     Fill { keys: u64 },

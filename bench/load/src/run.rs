@@ -15,7 +15,7 @@ use crate::cluster::scenarios::SlowDisk;
 use crate::cluster::{SecondThreadNodes, Setup};
 use crate::clusters::ClusterCache;
 use crate::key_value::State;
-use crate::protocol::HttpClients;
+use crate::protocol::{DbClients, HttpClients};
 use crate::report::Report;
 
 /// The default limit on requests in flight for a fixed-rate (open-loop) workload. The node would reject additional
@@ -64,6 +64,16 @@ pub(crate) struct Options {
     /// each client queries random keys of `--state`.
     #[arg(long, conflicts_with_all = ["http", "rate", "memory"])]
     http_client: bool,
+    /// Run plain SQL through `Db` inside the node, and read the written values back. With `--bare`, make the same calls
+    /// on a SQLite file, and sync each write. This needs `--state sqlite`.
+    #[arg(long, conflicts_with_all = ["http", "http_client", "rate", "memory"])]
+    db: bool,
+    /// Make the reads of `--db` stale.
+    #[arg(long, requires_all = ["db", "reads"])]
+    stale: bool,
+    /// Beside the clients of `--db`, send commands that each run for a second.
+    #[arg(long, requires = "db")]
+    slow_commands: bool,
     /// The state machine. Each command sets a random key.
     #[arg(long, value_enum, default_value_t, conflicts_with = "memory")]
     state: State,
@@ -71,7 +81,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
     /// Start no cluster, but write batches of 1,000 commands directly to one database of `--state` for each node.
-    #[arg(long, requires = "state", conflicts_with_all = ["rate", "reads", "http", "http_client", "compare", "returning_follower"])]
+    #[arg(long, requires = "state", conflicts_with_all = ["rate", "http", "http_client", "compare", "returning_follower"])]
     bare: bool,
     /// Add this many milliseconds to each round trip between two nodes, with a proxy in each node's process.
     #[arg(long, value_name = "MS", num_args = 0..=1, default_missing_value = "4", conflicts_with = "memory")]
@@ -133,6 +143,9 @@ impl Options {
             nodes: self.nodes,
             outside: self.reads.unwrap_or(self.at) == ClientLocation::Outside,
             http: self.http.map(HttpClients::BatchSize).or(library),
+            db: self.db.then_some(DbClients {
+                has_slow_commands: self.slow_commands,
+            }),
             state: self.state,
             keys: has_state.then_some(self.keys),
             round_trip_ms: self.round_trip,
@@ -150,6 +163,7 @@ impl Options {
     fn workloads(&self) -> Vec<Workload> {
         let (operation, payloads) = match self.reads {
             None => (Operation::Propose, &self.payload[..]),
+            Some(_) if self.stale => (Operation::StaleRead, &[0][..]),
             Some(_) => (Operation::Read, &[0][..]),
         };
         let mut workloads = Vec::new();
@@ -192,6 +206,14 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
     ensure!(
         !options.http_client || options.reads.is_none() || options.state != State::None,
         "--reads with --http-client needs a state machine"
+    );
+    ensure!(
+        !options.db || options.state == State::Sqlite,
+        "--db needs --state sqlite"
+    );
+    ensure!(
+        !options.bare || options.reads.is_none() || options.db,
+        "--reads with --bare needs --db"
     );
     let data = &create_data_folder(options.data.as_deref())?;
     let mut report = Report {

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use Group::{Log, Million, Reads, Writes};
+use bench_common::Operation;
+
+use Group::{Execute, Log, Million, Query, Reads, Stale, Writes};
 
 /// A kind of work. All systems of a group receive the same requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -15,6 +17,22 @@ pub(crate) enum Group {
     Million,
     /// A log without a state machine.
     Log,
+    /// Plain SQL from inside a node's process: writes.
+    Execute,
+    /// The same with linearizable point reads.
+    Query,
+    /// The same with point reads that need no other node.
+    Stale,
+}
+
+impl Group {
+    pub(crate) fn operation(self) -> Operation {
+        match self {
+            Reads | Query => Operation::Read,
+            Stale => Operation::StaleRead,
+            _ => Operation::Propose,
+        }
+    }
 }
 
 impl fmt::Display for Group {
@@ -49,10 +67,10 @@ pub(crate) struct Comparison {
 #[rustfmt::skip]
 pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Writes, "ours_rocksdb", "etcd_transactions", &[]),
-    compare(Writes, "ours_rocksdb", "etcd", &[(1, 1.2), (64, 2.5), (1_024, 3.5)]),
+    compare(Writes, "ours_rocksdb", "etcd", &[(1, 1.2), (64, 2.5), (1_024, 5.0)]),
     compare(Writes, "ours_rocksdb_unmerged", "etcd", &[(1, 1.2), (64, 1.2), (1_024, 1.0)]),
     compare(Writes, "ours_sqlite", "etcd", &[(1, 1.0), (64, 1.5), (1_024, 2.0)]),
-    compare(Writes, "ours_sqlite", "etcd_transactions", &[]),
+    compare(Writes, "ours_sqlite", "etcd_transactions", &[(1_024, 1.0)]),
     compare(Writes, "ours_sqlite", "hiqlite", &[(1, 1.0), (64, 1.0), (1_024, 1.0)]),
     compare(Writes, "ours_rocksdb", "nats_key_value", &[]),
     compare(Reads, "ours_rocksdb", "etcd", &[]),
@@ -61,6 +79,11 @@ pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Million, "ours_rocksdb", "etcd", &[]),
     compare(Million, "ours_sqlite", "etcd", &[]),
     compare(Million, "ours_sqlite", "bare_sqlite", &[(1_024, 0.7)]),
+    compare(Execute, "ours_db", "hiqlite_embedded", &[(64, 1.0)]),
+    compare(Execute, "ours_db", "plain_sqlite", &[]),
+    compare(Query, "ours_db", "hiqlite_embedded", &[(64, 3.0)]),
+    compare(Stale, "ours_db", "hiqlite_embedded", &[(64, 1.0)]),
+    compare(Stale, "ours_db", "plain_sqlite", &[]),
     compare(Log, "ours_log", "etcd", &[]),
     compare(Log, "ours_log", "nats_stream", &[]),
     compare(Log, "ours_http_client", "nats_stream", &[]),

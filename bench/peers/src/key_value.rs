@@ -2,9 +2,10 @@
 //! measurement, and then each request overwrites or reads a random key.
 
 use std::future::Future;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
-use bench_common::{Operation, Puts, Row};
+use bench_common::{Operation, Puts, Row, WrittenValues};
 use tokio::task::JoinSet;
 
 use crate::load::{Client, Job, run_closed_loop};
@@ -30,6 +31,16 @@ pub(crate) trait Store: Clone + Send + 'static {
         }
     }
 
+    /// Reads a value back, or returns `None` if the store's values are not checked.
+    fn read_back(&mut self, _key: String) -> impl Future<Output = Result<Option<String>>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Reads without contacting another node. A missing key is an error.
+    fn read_stale(&mut self, _key: String) -> impl Future<Output = Result<()>> + Send {
+        async { bail!("the stale reads of this store are not compared") }
+    }
+
     /// Makes a linearizable read. A missing key is an error.
     fn read(&mut self, _key: String) -> impl Future<Output = Result<()>> + Send {
         async { bail!("the reads of this store are not compared") }
@@ -43,8 +54,9 @@ pub(crate) fn batch_size(job: &Job) -> usize {
 
 /// Fills `store` unless an earlier job has done so, and measures it.
 pub(crate) async fn measure(store: impl Store, job: &Job) -> Result<Row> {
-    let client = StoreClient {
+    let mut client = StoreClient {
         store,
+        written: Arc::default(),
         puts: Puts::new(job.keys as u64, job.load.payload, false),
         operation: job.load.operation,
     };
@@ -54,12 +66,19 @@ pub(crate) async fn measure(store: impl Store, job: &Job) -> Result<Row> {
             .await
             .context("cannot fill the store")?;
     }
-    run_closed_loop(vec![client; job.load.clients], job).await
+    let row = run_closed_loop(vec![client.clone(); job.load.clients], job).await?;
+    for key in client.written.keys() {
+        if let Some(value) = client.store.read_back(key.clone()).await? {
+            client.written.check(&key, &value)?;
+        }
+    }
+    Ok(row)
 }
 
 #[derive(Clone)]
 struct StoreClient<S> {
     store: S,
+    written: Arc<WrittenValues>,
     puts: Puts,
     operation: Operation,
 }
@@ -89,7 +108,11 @@ impl<S: Store> Client for StoreClient<S> {
     async fn commit(&mut self) -> Result<()> {
         let (key, value) = self.puts.next();
         match self.operation {
-            Operation::Propose => self.store.write((key, value.to_owned())).await,
+            Operation::Propose => {
+                self.written.record(&key, value);
+                self.store.write((key, value.to_owned())).await
+            }
+            Operation::StaleRead => self.store.read_stale(key).await,
             Operation::Read => self.store.read(key).await,
         }
     }

@@ -5,11 +5,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use bench_common::{Machine, Row};
+use bench_common::{Machine, Operation, Row};
 use processes::command;
 use serde::Deserialize;
 
-use crate::comparisons::{Group, Subject};
+use crate::comparisons::Subject;
 use crate::process::{InterruptFlag, Process};
 use crate::run::RunPlan;
 
@@ -66,6 +66,17 @@ const MODES: &[RunMode] = &[
         description: "like `bare_rocksdb`, with SQLite in WAL mode and `synchronous = NORMAL`",
     },
     RunMode {
+        name: "ours_db",
+        arguments: "--state sqlite --db",
+        description: "raft-actor, three processes, plain SQL through `Db`; the clients are in the leader's process",
+    },
+    RunMode {
+        name: "plain_sqlite",
+        arguments: "--state sqlite --db --bare --nodes 1",
+        description: "one SQLite file in WAL mode, without replication; one thread makes the calls of all clients, and \
+                      syncs each write",
+    },
+    RunMode {
         name: "ours_log",
         arguments: "",
         description: "raft-actor, three processes, no state machine; the clients are in the leader's process",
@@ -100,9 +111,10 @@ pub(crate) fn run_bench(
     let clients: Vec<_> = client_counts.iter().map(usize::to_string).collect();
     let mut command = command(&plan.bench_path);
     command.args(["--store", plan.store.name()]);
-    match subject.group {
-        Group::Reads => command.args(["--reads", "leader"]),
-        _ => command.args(["--payload", &plan.payload_bytes.to_string()]),
+    match subject.group.operation() {
+        Operation::Read => command.args(["--reads", "leader"]),
+        Operation::StaleRead => command.args(["--reads", "leader", "--stale"]),
+        Operation::Propose => command.args(["--payload", &plan.payload_bytes.to_string()]),
     };
     command
         .args(mode.arguments.split_whitespace())

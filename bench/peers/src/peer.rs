@@ -57,7 +57,9 @@ pub(crate) fn all() -> Vec<&'static dyn System> {
         #[cfg(feature = "etcd")]
         &etcd::Etcd::Transactions,
         #[cfg(feature = "hiqlite")]
-        &hiqlite::Hiqlite,
+        &hiqlite::Hiqlite::Remote,
+        #[cfg(feature = "hiqlite")]
+        &hiqlite::Hiqlite::Embedded,
         #[cfg(feature = "nats")]
         &nats::Nats::KeyValue,
         #[cfg(feature = "nats")]

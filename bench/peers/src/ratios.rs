@@ -23,6 +23,8 @@ pub(crate) struct Ratio {
     pub(crate) target: Option<f64>,
     /// The median ratio of the longest pauses.
     pub(crate) pause: Option<f64>,
+    /// The median ratio of the CPU times per request.
+    pub(crate) cpu: Option<f64>,
 }
 
 /// Computes the ratios to all systems that were run.
@@ -56,6 +58,7 @@ pub(crate) fn compute_ratios(rounds: &Rounds, plan: &RunPlan) -> Vec<Ratio> {
                 of_rounds,
                 target: targets.find_map(|&(count, target)| (count == clients).then_some(target)),
                 pause: median(divide(|row| row.measured.longest_pause_us)),
+                cpu: median(divide(|row| (row.cpu_us_per_commit * 1e3) as u64)),
             });
         }
     }

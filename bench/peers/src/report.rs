@@ -87,12 +87,20 @@ impl Report {
                 |ratio: Option<f64>| ratio.map_or(f64::NAN, |it| (it * 1e3).round() / 1e3);
             let (rate, pause) = (rounded(ratio.median), rounded(ratio.pause));
             match ratio.target {
-                Some(target) => figures.add_with_target(&name, rate, "ratio", None, target),
+                Some(target) => figures.add_target_only(&name, rate, "ratio", target, true),
                 None => figures.add_without_limit(&name, rate, "ratio"),
             }
             if ratio.peer == "etcd" && ratio.pause.is_some() {
-                // For pauses, the target is a maximum.
-                figures.add_with_target(&format!("{name}_pause"), pause, "ratio", None, 1.0);
+                figures.add_target_only(&format!("{name}_pause"), pause, "ratio", 1.0, false);
+            }
+            if (&*ratio.ours, ratio.peer) == ("stale.ours_db", "plain_sqlite") {
+                figures.add_target_only(
+                    &format!("{name}_cpu"),
+                    rounded(ratio.cpu),
+                    "ratio",
+                    3.0,
+                    false,
+                );
             }
         }
         let missing = self

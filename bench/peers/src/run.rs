@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bench_common::{
-    KEY_BYTES, Machine, Operation, RetryPolicy, Rounds, Row, Trial, Workload, create_data_folder,
+    KEY_BYTES, Machine, RetryPolicy, Rounds, Row, Trial, Workload, create_data_folder,
     current_executable, target_folder,
 };
 use processes::{command, free_ports};
@@ -28,7 +28,7 @@ pub(crate) struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "writes,reads,million,log"
+        default_value = "writes,reads,million,execute,query,stale,log"
     )]
     only: Vec<Group>,
     /// The limit on attempts for a measurement that other processes disturb.
@@ -40,7 +40,7 @@ pub(crate) struct Options {
     /// Seconds per measurement, after a warm-up of at most 2 s [default: 20, with --quick 1].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: Option<u64>,
-    /// The numbers of concurrent clients [default: 1,64,1024; 64 for `reads`; 1024 for `million`].
+    /// The numbers of concurrent clients [default: 1,64,1024; 1024 for `million`; 64 for the reads and for SQL].
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
     /// The size of each command in bytes. In a key-value store, this includes the key.
@@ -124,7 +124,7 @@ impl RunPlan {
     pub(crate) fn client_counts(&self, subject: Subject) -> Vec<usize> {
         let mut counts = match subject.group {
             _ if !self.client_counts.is_empty() => self.client_counts.clone(),
-            Group::Reads => vec![64],
+            Group::Reads | Group::Execute | Group::Query | Group::Stale => vec![64],
             Group::Million => vec![1_024],
             _ => vec![1, 64, 1_024],
         };
@@ -272,9 +272,7 @@ impl SystemRunner<'_> {
             self.interrupted.fail_if_set()?;
             job.load =
                 Workload::proposals(clients, self.plan.payload_bytes, self.plan.secs * 1_000);
-            if subject.group == Group::Reads {
-                job.load.operation = Operation::Read;
-            }
+            job.load.operation = subject.group.operation();
             job.filled = !rows.is_empty();
             match self.run_job(&job, self.plan.timeout(subject.group)) {
                 Ok(row) => rows.push(row),

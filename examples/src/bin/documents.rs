@@ -1,13 +1,10 @@
 //! JSON documents in RocksDB, with an HTTP server on every node.
-//!
-//! This file is the application. What every user of RocksDB needs is in `../rocks.rs`.
 
 use std::process::ExitCode;
 
-use examples::rocks::{Application, Pinned, Rocks, Transaction};
+use raft_actor::rocks::{Application, Rocks, Transaction, View};
 use raft_actor::{ApplyError, EntryContext, Fatal, OnDisk};
 use raft_http::{Api, Service};
-use rocksdb::{Direction, IteratorMode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -58,11 +55,7 @@ impl Application for Documents {
     /// The new revision of the document, which is 0 if it was deleted.
     type Response = u64;
 
-    fn apply(
-        tx: &Transaction<'_>,
-        at: EntryContext,
-        command: Command,
-    ) -> Result<Result<u64, ApplyError>, Fatal> {
+    fn apply(tx: &Transaction<'_>, at: EntryContext, command: Command) -> Result<u64, ApplyError> {
         match command {
             Command::Put {
                 id,
@@ -70,30 +63,34 @@ impl Application for Documents {
                 if_revision,
             } => {
                 let revision = match tx.get(&id)? {
-                    Some(bytes) => rmp_serde::from_slice::<Stored>(&bytes)?.revision,
+                    Some(bytes) => {
+                        rmp_serde::from_slice::<Stored>(&bytes)
+                            .map_err(ApplyError::fatal)?
+                            .revision
+                    }
                     None => 0,
                 };
                 if if_revision.is_some_and(|expected| expected != revision) {
-                    return Ok(Err(ApplyError::new(format!("the revision is {revision}"))));
+                    return Err(ApplyError::new(format!("the revision is {revision}")));
                 }
                 let stored = Stored {
                     revision: revision + 1,
                     changed_ms: at.log_time_ms,
                     json: document.to_string(),
                 };
-                tx.put(&id, rmp_serde::to_vec(&stored)?)?;
-                Ok(Ok(stored.revision))
+                tx.put(&id, rmp_serde::to_vec(&stored)?);
+                Ok(stored.revision)
             }
             Command::Delete { id } => {
-                tx.delete(id)?;
-                Ok(Ok(0))
+                tx.delete(id);
+                Ok(0)
             }
         }
     }
 }
 
 /// Answers a query on a thread of the server, while the node applies further commands. An error becomes the status 500.
-fn answer(pinned: Pinned, query: Query, now_ms: u64) -> Result<Value, Fatal> {
+fn answer(view: View, query: Query, now_ms: u64) -> Result<Value, Fatal> {
     let describe = |id: &str, bytes: &[u8]| -> Result<Value, Fatal> {
         let stored: Stored = rmp_serde::from_slice(bytes)?;
         let document: Value = serde_json::from_str(&stored.json)?;
@@ -101,7 +98,7 @@ fn answer(pinned: Pinned, query: Query, now_ms: u64) -> Result<Value, Fatal> {
         Ok(json!({ "id": id, "revision": stored.revision, "age_ms": age_ms, "document": document }))
     };
     match query {
-        Query::Get { id } => match pinned.view().get(&id)? {
+        Query::Get { id } => match view.get(&id)? {
             Some(bytes) => describe(&id, &bytes),
             None => Ok(Value::Null),
         },
@@ -112,9 +109,8 @@ fn answer(pinned: Pinned, query: Query, now_ms: u64) -> Result<Value, Fatal> {
         } => {
             // The id followed by a zero byte is the lowest possible key after that id.
             let first = after.map(|id| id + "\0").unwrap_or_default();
-            let start = IteratorMode::From(first.as_bytes(), Direction::Forward);
             let mut found = Vec::new();
-            for item in pinned.view().iterator(start) {
+            for item in view.range(first..) {
                 let (id, bytes) = item?;
                 let described = describe(str::from_utf8(&id)?, &bytes)?;
                 if described["document"].get(&field) == Some(&equals) {
@@ -134,7 +130,7 @@ fn main() -> ExitCode {
         .on_serving(|_, server| println!("serving {}/v1/", server.url()))
         .run(OnDisk::<Rocks<Documents>>::new(), |_| {
             Api::of::<OnDisk<Rocks<Documents>>>()
-                .blocking_queries(|db: &Rocks<Documents>| Ok(db.pin()), answer)
+                .blocking_queries(|db: &Rocks<Documents>| Ok(db.view()), answer)
         });
     // Scripts for earlier versions expect 1 for every failure. Your own program should return `code`.
     u8::from(code != ExitCode::SUCCESS).into()
@@ -160,9 +156,9 @@ mod tests {
 
     fn all_documents(db: &OnDisk<Rocks<Documents>>) -> Vec<(String, Stored)> {
         let mut documents = Vec::new();
-        for item in db.database().iterator(IteratorMode::Start) {
+        for item in db.view().range(""..) {
             let (id, bytes) = item.unwrap();
-            let id = String::from_utf8(id.into_vec()).unwrap();
+            let id = String::from_utf8(id).unwrap();
             documents.push((id, rmp_serde::from_slice(&bytes).unwrap()));
         }
         documents

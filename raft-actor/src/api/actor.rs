@@ -57,6 +57,7 @@ pub struct RaftActor {
     pub(crate) tls_ca: Option<std::path::PathBuf>,
     pub(crate) has_own_thread: bool,
     pub(crate) has_database: bool,
+    pub(crate) backlog: std::sync::Arc<crate::shared::backlog::BacklogCounters>,
     pub(crate) sql_hook: Option<super::sql::SqlHook>,
 }
 
@@ -107,7 +108,7 @@ fn notify_node_of_proposal<R>(actor: &mut RaftActor, (reply, must_notify): (R, b
 }
 
 /// Passes the read `job`, if there is one, to the node, and returns `reply` unchanged.
-fn queue_read<R>(actor: &mut RaftActor, (reply, job): (R, Option<ReadJob>)) -> R {
+pub(super) fn queue_read<R>(actor: &mut RaftActor, (reply, job): (R, Option<ReadJob>)) -> R {
     if let Some(job) = job {
         actor.node.do_send(QueueRead(job));
     }

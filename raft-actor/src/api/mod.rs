@@ -4,6 +4,7 @@ pub(crate) mod actor;
 pub(crate) mod backup;
 pub(crate) mod blocking;
 mod compare;
+mod direct_read;
 pub(crate) mod dry_run;
 #[cfg(feature = "cli")]
 pub(crate) mod extraction;

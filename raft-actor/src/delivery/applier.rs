@@ -99,6 +99,7 @@ pub(crate) trait ApplierPorts {
 impl<P: ApplierPorts> Drop for Applier<P> {
     fn drop(&mut self) {
         self.backlog.proposals.lock().take(|_| true);
+        self.backlog.direct_reads.end();
     }
 }
 
@@ -156,7 +157,7 @@ impl<P: ApplierPorts> Applier<P> {
     ) -> Self {
         let published_progress = replica.borrow().progress();
         let is_on_disk = replica.borrow().journal.is_some();
-        Self {
+        let applier = Self {
             digest_announced_at: ports.now(),
             idle_since: (published_progress.index, ports.now()),
             is_at_marker: false,
@@ -183,7 +184,9 @@ impl<P: ApplierPorts> Applier<P> {
             published_progress,
             has_ended: false,
             shares_caller_thread,
-        }
+        };
+        applier.publish_database();
+        applier
     }
 
     #[cfg(feature = "simulation")]
@@ -291,6 +294,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         self.send_answers(answers);
         self.waiting_reads = WaitingReads::default();
+        self.backlog.direct_reads.end();
         self.replica.borrow_mut().close();
     }
 
@@ -315,6 +319,20 @@ impl<P: ApplierPorts> Applier<P> {
         if self.published_progress != progress {
             self.published_progress = progress;
             self.ports.publish(progress);
+            self.publish_database();
+        }
+    }
+
+    /// Tells the direct reads what the database contains, and whether they may read it.
+    pub(super) fn publish_database(&self) {
+        if self.is_on_disk {
+            let mut replica = self.replica.borrow_mut();
+            let applied = replica
+                .has_current_state()
+                .then(|| replica.last_applied().index);
+            self.backlog
+                .direct_reads
+                .publish(applied, replica.read_handle());
         }
     }
 
@@ -390,6 +408,7 @@ impl<P: ApplierPorts> Applier<P> {
         if self.has_ended {
             return;
         }
+        self.report_damage();
         if self.ports.log().is_snapshot_wanted.take() {
             self.ports.send_to_node(FromDelivery::SnapshotWanted);
         }
@@ -429,6 +448,7 @@ impl<P: ApplierPorts> Applier<P> {
     /// Stops applying, and ends the node.
     pub(super) fn fail(&mut self, failure: NodeFailure) {
         self.has_ended = true;
+        self.backlog.direct_reads.end();
         self.ports.fail(failure);
     }
 }

@@ -41,7 +41,7 @@ impl WaitingReads {
                 if ready.until.is_some_and(|until| now >= until) {
                     again.push(job);
                 } else {
-                    (job.callback)(Ok(replica.read_state()));
+                    (job.callback)(Ok(Some(replica.read_state())));
                     now = time_since_boot();
                 }
             }
@@ -93,6 +93,7 @@ mod tests {
             requested_at: now,
             deadline: now,
             timeout_reason: ReadTimeoutReason::Behind,
+            is_direct: false,
             callback: Box::new(|_| panic!("the state was not restored")),
             _permit: Budget::new(1, 0).try_reserve(0).unwrap(),
         };

@@ -287,6 +287,12 @@ impl Replica {
         Some(self.machine.as_mut()?.disk_hook()?.snapshot_space())
     }
 
+    pub(crate) fn read_handle(
+        &mut self,
+    ) -> Option<std::sync::Weak<crate::shared::direct_reads::ReadHandle>> {
+        self.machine.as_mut()?.disk_hook()?.read_handle()
+    }
+
     pub(crate) fn sql_hook(&mut self) -> Option<crate::machine::disk::hook::AnySqlHook> {
         self.machine.as_mut()?.disk_hook()?.sql_hook()
     }

@@ -390,6 +390,7 @@ fn slow_reads(
             requested_at: now,
             deadline: now + LONG_TIMEOUT,
             timeout_reason: crate::error::ReadTimeoutReason::NoLeader,
+            is_direct: false,
             callback: Box::new(move |replica| {
                 replica.unwrap();
                 std::thread::sleep(Duration::from_millis(1));

@@ -1,7 +1,8 @@
 //! Reads that wait to be confirmed. They are linearizable on every node, and need no log entry (thesis §6.4).
 //!
 //! A read is passed to Raft repeatedly until it is confirmed or times out. A confirmed read then waits in the
-//! [`Applier`](crate::delivery::Applier) until this node has applied the log up to the read index.
+//! [`Applier`](crate::delivery::Applier), or among the [direct reads](crate::shared::direct_reads), until this node has
+//! applied the log up to the read index.
 //!
 //! Limit: each node holds at most [`MAX_READS`] pending reads. Further reads fail with `Busy`.
 
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::{Input, LogIndex, ReadId, ReadReady, Rejection};
+use raft_net::{Answer as PeerAnswer, ForwardOutcome, NotApplied};
 
 use crate::config::TICK;
 use crate::error::ReadTimeoutReason;
@@ -29,6 +31,9 @@ use crate::{Committed, ProposeError, ReadError, UnknownCause};
 
 /// The maximum number of pending reads on one node.
 const MAX_READS: usize = 10_000;
+/// How long a direct stale read waits for the entries that a leader has acknowledged to this node. There is a limit,
+/// because such a read must also work on a node that has lost the leader since then.
+const MAX_WAIT_FOR_OWN_WRITES: Duration = Duration::from_secs(1);
 
 /// The reply for the caller of a read, and the job to pass to the node. There is no job if the read was refused.
 type AcceptedRead<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJob>);
@@ -54,7 +59,7 @@ impl ReadLimiter {
         timeout: Option<Duration>,
         requested_at: Instant,
         on_drop: fn() -> Result<T, E>,
-        run: impl FnOnce(Result<ReadState<'_>, ReadError>) -> Result<T, E> + Send + 'static,
+        run: impl FnOnce(Result<Option<ReadState<'_>>, ReadError>) -> Result<T, E> + Send + 'static,
     ) -> AcceptedRead<T, E> {
         let Some(permit) = self.budget.try_reserve(0) else {
             return (DeferredReply::ready(run(Err(ReadError::Busy))), None);
@@ -63,6 +68,7 @@ impl ReadLimiter {
         let job = ReadJob {
             timeout_starts_after_formation: timeout.is_none(),
             consistency,
+            is_direct: false,
             requested_at,
             deadline: requested_at + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT),
             timeout_reason: ReadTimeoutReason::NoLeader,
@@ -84,7 +90,7 @@ impl ReadLimiter {
             now,
             ended,
             |replica| {
-                let replica = replica?;
+                let replica = replica?.ok_or(ReadError::NoSuchMachine)?;
                 let machine = replica.machine::<S>().ok_or(ReadError::NoSuchMachine)?;
                 let value = call_catching_panic(|| read(machine, replica.time_ms))
                     .map_err(ReadError::Panicked)?;
@@ -97,8 +103,25 @@ impl ReadLimiter {
     pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> AcceptedRead<LogIndex> {
         let ended = || Err(ReadError::NodeEnded);
         self.new_job(read.consistency, read.timeout, now, ended, |replica| {
-            Ok(replica?.ledger.last_applied().index)
+            Ok(replica?
+                .ok_or(ReadError::NoSuchMachine)?
+                .ledger
+                .last_applied()
+                .index)
         })
+    }
+
+    pub(crate) fn direct(&self, consistency: Consistency, now: Instant) -> AcceptedRead<()> {
+        let timeout = (consistency == Consistency::Stale).then_some(MAX_WAIT_FOR_OWN_WRITES);
+        let ended = || Err(ReadError::NodeEnded);
+        let (reply, job) = self.new_job(consistency, timeout, now, ended, |it| it.map(drop));
+        (
+            reply,
+            job.map(|job| ReadJob {
+                is_direct: true,
+                ..job
+            }),
+        )
     }
 
     pub(crate) fn resolve(
@@ -109,8 +132,8 @@ impl ReadLimiter {
         if id.sequence == 0 {
             return (DeferredReply::ready(Err(ProposeError::SequenceZero)), None);
         }
-        let look_up = move |replica: Result<ReadState<'_>, ReadError>| match replica {
-            Ok(replica) => match replica.ledger.lookup(id) {
+        let look_up = move |replica: Result<Option<ReadState<'_>>, ReadError>| match replica {
+            Ok(Some(replica)) => match replica.ledger.lookup(id) {
                 Lookup::NoOutcomeYet => Ok(None),
                 Lookup::Expired => Err(ProposeError::SessionExpired(id.session)),
                 Lookup::Found(outcome) => {
@@ -120,7 +143,7 @@ impl ReadLimiter {
             },
             Err(ReadError::Busy) => Err(ProposeError::Busy),
             Err(ReadError::Failed(failure)) => Err(ProposeError::Failed(failure)),
-            Err(_) => Err(ProposeError::Unknown {
+            _ => Err(ProposeError::Unknown {
                 cause: UnknownCause::TimedOut,
                 id: Some(id),
             }),
@@ -229,9 +252,14 @@ impl<P: Ports> Group<P> {
         if self.queue.is_open() {
             let is_stale = |job: &mut ReadJob| job.consistency == Consistency::Stale;
             let stale: Vec<_> = jobs.extract_if(.., is_stale).collect();
-            if !stale.is_empty() {
-                self.deliver_reads(ConfirmedReads::new(LogIndex::ZERO, None, stale));
-            }
+            let can_catch_up =
+                self.view.leader().is_some() && !self.view.serving.progress.is_waiting_for_upgrade;
+            let direct_index = match can_catch_up && !stale.is_empty() {
+                true => self.backlog.direct_reads().acknowledge(LogIndex::ZERO),
+                false => LogIndex::ZERO,
+            };
+            let stale = self.deliver_direct_reads(direct_index, stale);
+            self.deliver_reads(LogIndex::ZERO, None, stale);
         }
         if jobs.is_empty() {
             return;
@@ -253,21 +281,56 @@ impl<P: Ports> Group<P> {
 
     /// Passes reads that Raft has confirmed to the actor that applies commands.
     pub(crate) fn on_read_ready(&mut self, ready: ReadReady) {
-        let jobs = self.pending_reads.take_confirmed(ready.reads);
-        if jobs.is_empty() {
-            return; // Their time was up.
-        }
+        let mut jobs = self.pending_reads.take_confirmed(ready.reads);
         let lease = |ticks| self.clock.began().saturating_add(ticks_to_duration(ticks));
         let until = ready.lease_until_ticks.map(lease);
-        self.deliver_reads(ConfirmedReads::new(ready.index, until, jobs));
+        // The clock was read after these reads had arrived, so this check covers a pause of the process.
+        if until.is_none_or(|until| self.view.now.since_boot < until) {
+            jobs = self.deliver_direct_reads(ready.index, jobs);
+        } else {
+            let direct = jobs.extract_if(.., |job| job.is_direct);
+            self.pending_reads.awaiting_retry.extend(direct);
+        }
+        self.deliver_reads(ready.index, until, jobs);
     }
 
-    fn deliver_reads(&mut self, mut ready: ConfirmedReads) {
+    /// Lets the direct reads among `jobs` wait for `index`, and returns the others.
+    fn deliver_direct_reads(&mut self, index: LogIndex, mut jobs: Vec<ReadJob>) -> Vec<ReadJob> {
+        let direct = Vec::from_iter(jobs.extract_if(.., |job| job.is_direct));
+        if !direct.is_empty() {
+            let ready = ConfirmedReads::new(index, None, direct);
+            self.pending_reads
+                .awaiting_apply
+                .push(ready.timeout_handle());
+            self.backlog.direct_reads().wait(ready);
+        }
+        jobs
+    }
+
+    fn deliver_reads(&mut self, index: LogIndex, until: Option<Duration>, jobs: Vec<ReadJob>) {
+        if jobs.is_empty() {
+            return;
+        }
+        let mut ready = ConfirmedReads::new(index, until, jobs);
         ready.log_time_ms = self.view.log_clock.read(self.view.now.instant).ms;
         self.pending_reads
             .awaiting_apply
             .push(ready.timeout_handle());
         self.ports.deliver(ToDelivery::Reads(ready));
+    }
+
+    /// Notes the entries that the leader acknowledges with `answers`, before their callers can read.
+    pub(crate) fn note_acknowledged(&self, answers: &[PeerAnswer]) {
+        for answer in answers {
+            if let ForwardOutcome::Committed { index, .. }
+            | ForwardOutcome::Refused { index, .. }
+            | ForwardOutcome::NotApplied {
+                why: NotApplied::AnswerForgotten { index, .. },
+            } = answer.outcome
+            {
+                self.backlog.direct_reads().acknowledge(index);
+            }
+        }
     }
 
     /// Confirms reads again, because the lease that they relied on has expired.
@@ -303,7 +366,8 @@ mod tests {
     /// Creates one read, and the channel that receives its error.
     fn new_read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
         let (sender, caller) = channel();
-        let run = move |replica: Result<ReadState<'_>, ReadError>| sender.send(replica.err());
+        let run =
+            move |replica: Result<Option<ReadState<'_>>, ReadError>| sender.send(replica.err());
         let reading = ReadLimiter::new(TIMEOUT);
         let (_, job) = reading.new_job(Consistency::Linearizable, None, now, || Ok(()), run);
         (vec![job.unwrap()], caller)

@@ -185,6 +185,12 @@ pub trait DiskStateMachine: Sized + Send + 'static {
         None
     }
 
+    /// Returns a part of the database through which other threads see all committed transactions, and nothing else.
+    #[doc(hidden)]
+    fn read_handle(&self) -> Option<std::sync::Arc<dyn std::any::Any + Send + Sync>> {
+        None
+    }
+
     /// Returns the size of the data, without files whose size differs between equal nodes.
     #[doc(hidden)]
     fn content_bytes(&self) -> Option<u64> {

@@ -83,7 +83,10 @@ impl<'c> Name<'c> {
 
     /// Whether `command` may give its variant as a number, which serde accepts too.
     pub(crate) fn is_number(command: &[u8]) -> bool {
-        matches!(prefix::strip(command), [0..0x80] | [MAP_OF_ONE, 0..0x80, ..])
+        matches!(
+            prefix::strip(command),
+            [0..0x80] | [MAP_OF_ONE, 0..0x80, ..]
+        )
     }
 
     pub(crate) fn text(&self) -> &'c [u8] {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use raft_core::{Commit, Entry, LogIndex};
 
+use super::direct_reads::DirectReads;
 use super::waiting::SharedProposals;
 use crate::shared::log_sizes::{LogSizes, MIB};
 use crate::shared::proposal::local_outcome::Watches;
@@ -14,6 +15,7 @@ use crate::shared::proposal::local_outcome::Watches;
 pub(crate) struct BacklogCounters {
     pub(crate) proposals: SharedProposals,
     pub(crate) watches: Watches,
+    pub(crate) direct_reads: DirectReads,
     unapplied_bytes: AtomicUsize,
     max_unapplied_bytes: usize,
     /// The total size of the entries applied since the node started, in bytes.
@@ -39,6 +41,7 @@ impl BacklogCounters {
         Self {
             proposals: SharedProposals::default(),
             watches: Watches::default(),
+            direct_reads: DirectReads::default(),
             unapplied_bytes: AtomicUsize::new(0),
             max_unapplied_bytes: max_bytes,
             applied_bytes: AtomicU64::new(0),
@@ -116,6 +119,10 @@ impl Backlog {
 
     pub(crate) fn watches(&self) -> &Watches {
         &self.counters.watches
+    }
+
+    pub(crate) fn direct_reads(&self) -> &DirectReads {
+        &self.counters.direct_reads
     }
 
     /// Whether too many committed entries wait to be applied.

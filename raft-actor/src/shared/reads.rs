@@ -34,14 +34,17 @@ impl<'a> ReadState<'a> {
     }
 }
 
-/// A closure that runs a read against the replica, or handles the read's error, and answers the caller.
-pub(crate) type ReadCallback = Box<dyn FnOnce(Result<ReadState<'_>, ReadError>) + Send>;
+/// A closure that runs a read against the replica, or handles the read's error, and answers the caller. A
+/// direct read receives no state.
+pub(crate) type ReadCallback = Box<dyn FnOnce(Result<Option<ReadState<'_>>, ReadError>) + Send>;
 
 /// A pending read request. If it is dropped, its caller receives `ReadError::NodeEnded`.
 pub(crate) struct ReadJob {
     /// Whether the timeout starts only once a new cluster has formed. True if the caller has not set a timeout.
     pub(crate) timeout_starts_after_formation: bool,
     pub(crate) consistency: Consistency,
+    /// Whether this is a [direct read](super::direct_reads).
+    pub(crate) is_direct: bool,
     pub(crate) requested_at: Instant,
     pub(crate) deadline: Instant,
     /// What the read is currently waiting for, reported in the timeout error.

@@ -159,7 +159,9 @@ async fn a_command_that_was_refused_before_the_switch_does_not_prevent_a_rollbac
     let cluster = TestCluster::new(1).unwrap();
     let config = || cluster.config(NodeId(1)).automatic_upgrade(false);
     let raft = Raft::start_with(config(), Versioned).await.unwrap();
-    raft.apply::<Versioned>(&New::Set { n: 7 }).await.unwrap_err();
+    raft.apply::<Versioned>(&New::Set { n: 7 })
+        .await
+        .unwrap_err();
     raft.shutdown().await.unwrap();
 
     let raft = Raft::start_with(config(), new::<Old>()).await.unwrap();

@@ -9,6 +9,7 @@ mod fingerprints;
 mod generated;
 mod http;
 mod migrations;
+mod reads;
 mod releases;
 mod replica;
 mod scenarios;

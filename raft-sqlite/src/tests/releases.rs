@@ -183,9 +183,12 @@ async fn a_migration_that_needs_the_switch_gets_it() {
     assert_eq!(db.raft().versions().await.unwrap().library, 2);
     let db: Db<Old> = replace(db, cluster.config(NodeId(1)).hold_upgrade()).await;
     assert_eq!(
-        db.migrate(&[Migration::new("math", "UPDATE t SET n = CAST(floor(7.5) AS INTEGER)")])
-            .await
-            .unwrap(),
+        db.migrate(&[Migration::new(
+            "math",
+            "UPDATE t SET n = CAST(floor(7.5) AS INTEGER)"
+        )])
+        .await
+        .unwrap(),
         1
     );
     assert_eq!(value(&db).await, 7);

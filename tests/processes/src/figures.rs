@@ -1,6 +1,6 @@
 //! Reports the measurements that decide whether a run passes. Each measurement is printed on one line, as `FIGURE
-//! area.name value unit limit ok|missed`. The target value follows, if there is one. A measurement without a limit
-//! ends after its unit.
+//! area.name value unit limit ok|unmet|missed`. The target value follows, if there is one. A measurement without a
+//! limit or a target ends after its unit.
 
 use std::fmt::{self, Display, Write as _};
 use std::path::{Path, PathBuf};
@@ -88,22 +88,39 @@ impl Measurements {
         self.push_line(name, value, unit, ceiling, ok);
     }
 
-    /// Adds a measurement that must not be worse than the limit `floor`, if there is one, and that should reach
-    /// `target`. Higher values are better if the target is at or above the limit. NaN always fails.
-    pub fn add_with_target(
+    /// Adds a measurement that must not be worse than `limit`, and that should reach `target`. Higher values are better
+    /// if the target is at or above the limit. NaN always fails.
+    pub fn add_with_target(&mut self, name: &str, value: f64, unit: &str, limit: f64, target: f64) {
+        match target >= limit {
+            true => self.add_at_least(name, value, unit, limit),
+            false => self.add_at_most(name, value, unit, limit),
+        }
+        self.append_target(value, target, target >= limit);
+    }
+
+    /// Adds a measurement that has no limit, but should reach `target`. Only NaN fails.
+    pub fn add_target_only(
         &mut self,
         name: &str,
         value: f64,
         unit: &str,
-        floor: impl Into<Option<f64>>,
         target: f64,
+        is_higher_better: bool,
     ) {
-        match floor.into() {
-            Some(floor) if target >= floor => self.add_at_least(name, value, unit, floor),
-            Some(floor) => self.add_at_most(name, value, unit, floor),
-            None => self.push_line(name, value, unit, "-", !value.is_nan()),
-        }
+        self.push_line(name, value, unit, "-", !value.is_nan());
+        self.append_target(value, target, is_higher_better);
+    }
+
+    fn append_target(&mut self, value: f64, target: f64, is_higher_better: bool) {
         self.report_text.pop();
+        let is_off = if is_higher_better {
+            value < target
+        } else {
+            value > target
+        };
+        if let Some(line) = self.report_text.strip_suffix("ok").filter(|_| is_off) {
+            self.report_text = format!("{line}unmet");
+        }
         // Writing to a string cannot fail.
         let _ = writeln!(self.report_text, " target {target}");
     }
@@ -187,6 +204,7 @@ mod tests {
         figures.add_with_target("more", 0.7, "ratio", 0.6, 0.8);
         figures.add_with_target("less", 1.2, "ratio", 1.35, 1.1);
         figures.add_with_target("well", 1.0, "ratio", 1.35, 1.1);
+        figures.add_target_only("pause", 2.0, "ratio", 1.0, false);
         assert_eq!(figures.overall_result(), Outcome::Ok);
         figures.add_without_limit("plain", 7, "count");
         figures.add_with_target("bad", 1.4, "ratio", 1.35, 1.1);
@@ -194,9 +212,10 @@ mod tests {
         assert_eq!(
             figures.text().lines().collect::<Vec<_>>(),
             [
-                "FIGURE area.more 0.700 ratio 0.6 ok target 0.8",
-                "FIGURE area.less 1.200 ratio 1.35 ok target 1.1",
+                "FIGURE area.more 0.700 ratio 0.6 unmet target 0.8",
+                "FIGURE area.less 1.200 ratio 1.35 unmet target 1.1",
                 "FIGURE area.well 1 ratio 1.35 ok target 1.1",
+                "FIGURE area.pause 2 ratio - unmet target 1",
                 "FIGURE area.plain 7 count",
                 "FIGURE area.bad 1.400 ratio 1.35 missed target 1.1",
             ]

@@ -47,7 +47,7 @@ async fn send(client: &Client, operation: Operation, commands: &Commands) -> Res
         (Commands::Puts(puts), Operation::Propose) => {
             client.propose(Command::of(&puts.next())?).await?;
         }
-        (Commands::Puts(puts), Operation::Read) => {
+        (Commands::Puts(puts), _) => {
             client
                 .query(&puts.next().0)
                 .await?

@@ -123,7 +123,7 @@ impl WorkloadSpec {
     /// Returns the text that follows the group's name in tables. It is empty for ordinary proposals at the leader.
     pub(super) fn label(&self) -> String {
         match (self.operation, self.client_location, self.payload_bytes) {
-            (Operation::Read, at, _) => format!(", reads, {}", at.name()),
+            (Operation::Read | Operation::StaleRead, at, _) => format!(", reads, {}", at.name()),
             (_, ClientLocation::Leader, PAYLOAD_BYTES) => String::new(),
             (_, at, payload) => format!(", {payload} bytes, {}", at.name()),
         }

@@ -1,4 +1,4 @@
-//! hiqlite: three processes of this program, and the remote client.
+//! hiqlite: three processes of this program, with the remote client or with the clients inside the first node.
 //!
 //! By default, hiqlite acknowledges a write before its log is synced. `LogSync::Immediate` gives it the durability of the
 //! other systems. All other settings that affect speed have their defaults.
@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Result, ensure};
-use bench_common::{SQL_PUT, SQL_SCHEMA, current_executable};
-use hiqlite::{Client, LogSync, Node, NodeConfig, Params};
+use anyhow::{Context as _, Result, ensure};
+use bench_common::{SQL_GET, SQL_PUT, SQL_SCHEMA, current_executable};
+use hiqlite::{Client, LogSync, Node, NodeConfig, Params, Row};
 use processes::command;
 
 use super::{MeasurementFuture, System, locked_version, retry};
@@ -20,18 +20,31 @@ const HOST: &str = "127.0.0.1";
 /// hiqlite requires a secret of at least 16 characters.
 const SECRET: &str = "only-for-this-benchmark";
 
-pub(super) struct Hiqlite;
+#[derive(PartialEq, Eq)]
+pub(super) enum Hiqlite {
+    Remote,
+    /// The clients' process runs the first node, which founds and leads the cluster.
+    Embedded,
+}
 
 impl System for Hiqlite {
     fn name(&self) -> &'static str {
-        "hiqlite"
+        match self {
+            Self::Remote => "hiqlite",
+            Self::Embedded => "hiqlite_embedded",
+        }
     }
 
     fn description(&self) -> String {
         let version = locked_version("hiqlite");
+        let clients = match self {
+            Self::Remote => {
+                "a separate process, and share one remote client, which sends each statement by itself"
+            }
+            Self::Embedded => "the leader's process",
+        };
         format!(
-            "hiqlite {version}, three processes, `LogSync::Immediate`, which is not its default; the clients are in a \
-             separate process, and share one remote client, which sends each statement by itself"
+            "hiqlite {version}, three processes, `LogSync::Immediate`, which is not its default; the clients are in {clients}"
         )
     }
 
@@ -48,23 +61,28 @@ impl System for Hiqlite {
                 .args(ports.iter().map(u16::to_string));
             Ok(command)
         };
-        (1..=NODES).map(server).collect()
+        let first = if *self == Self::Embedded { 2 } else { 1 };
+        (first..=NODES).rev().map(server).collect()
     }
 
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
-            let nodes = job.ports[..NODES]
-                .iter()
-                .map(|port| format!("{HOST}:{port}"));
-            let client = Client::remote(
-                nodes.collect(),
-                false,
-                false,
-                SECRET.to_owned(),
-                false,
-                None,
-            )
-            .await?;
+            let client = match self {
+                Self::Remote => {
+                    let nodes = job.ports[..NODES]
+                        .iter()
+                        .map(|port| format!("{HOST}:{port}"));
+                    let secret = SECRET.to_owned();
+                    Client::remote(nodes.collect(), false, false, secret, false, None).await?
+                }
+                Self::Embedded => {
+                    ensure!(
+                        !job.filled,
+                        "this system is measured with only one number of clients"
+                    );
+                    start_node(1, &job.folder.join("hiqlite1"), &job.ports).await?
+                }
+            };
             retry("hiqlite's voters", || check_voters(&client)).await?;
             if !job.filled {
                 client.execute(SQL_SCHEMA, Params::new()).await?;
@@ -86,7 +104,33 @@ async fn check_voters(client: &Client) -> Result<()> {
     Ok(())
 }
 
+struct Value(String);
+
+impl From<&mut Row<'_>> for Value {
+    fn from(row: &mut Row<'_>) -> Self {
+        Self(row.get("value"))
+    }
+}
+
 impl Store for Client {
+    async fn read_back(&mut self, key: String) -> Result<Option<String>> {
+        let mut rows = self
+            .query_consistent_map::<Value, _>(SQL_GET, vec![key.into()])
+            .await?;
+        Ok(Some(rows.pop().context("the key is missing")?.0))
+    }
+
+    async fn read(&mut self, key: String) -> Result<()> {
+        self.read_back(key).await.map(drop)
+    }
+
+    async fn read_stale(&mut self, key: String) -> Result<()> {
+        Ok(self
+            .query_map_one::<Value, _>(SQL_GET, vec![key.into()])
+            .await
+            .map(drop)?)
+    }
+
     async fn write(&mut self, put: Put) -> Result<()> {
         let rows = self.execute(SQL_PUT, params(put)).await?;
         ensure!(rows == 1, "{rows} rows have changed");
@@ -118,22 +162,27 @@ pub(crate) struct NodeOptions {
 /// Runs a node until the process is killed.
 #[tokio::main]
 pub(crate) async fn run_node(options: &NodeOptions) -> Result<()> {
+    let _node = start_node(options.id, &options.folder, &options.ports).await?;
+    std::future::pending().await
+}
+
+async fn start_node(id: u64, folder: &Path, ports: &[u16]) -> Result<Client> {
+    // The first node has the last client port, because the runner does not always start it.
     let node = |index: usize| Node {
         id: index as u64 + 1,
-        addr_api: format!("{HOST}:{}", options.ports[index]),
-        addr_raft: format!("{HOST}:{}", options.ports[NODES + index]),
+        addr_api: format!("{HOST}:{}", ports[NODES - 1 - index]),
+        addr_raft: format!("{HOST}:{}", ports[NODES + index]),
     };
     let config = NodeConfig {
-        node_id: options.id,
+        node_id: id,
         nodes: (0..NODES).map(node).collect(),
         listen_addr_api: HOST.into(),
         listen_addr_raft: HOST.into(),
-        data_dir: options.folder.display().to_string().into(),
+        data_dir: folder.display().to_string().into(),
         wal_sync: LogSync::Immediate,
         secret_raft: SECRET.to_owned(),
         secret_api: SECRET.to_owned(),
         ..NodeConfig::default()
     };
-    let _node = hiqlite::start_node(config).await?;
-    std::future::pending().await
+    Ok(hiqlite::start_node(config).await?)
 }

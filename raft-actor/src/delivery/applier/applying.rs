@@ -249,6 +249,7 @@ impl<P: ApplierPorts> Applier<P> {
             self.backlog.record_applied(&run);
         }
         let began = self.ports.now();
+        self.backlog.direct_reads.publish(None, None);
         let restored = self
             .replica
             .borrow_mut()
@@ -259,6 +260,7 @@ impl<P: ApplierPorts> Applier<P> {
             return self.fail(NodeFailure::StateMachine { index, message });
         }
         self.replica.borrow_mut().is_halted = false;
+        self.publish_database();
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");
         self.digests.forget_reports();

@@ -169,7 +169,10 @@ impl<P: Ports> Group<P> {
                 self.step(Input::Received(envelope));
             }
             Frame::Forward(proposals) => self.receive_forwarded(from, proposals),
-            Frame::Answers(answers) => self.router.on_leader_answers(from, answers, &self.view),
+            Frame::Answers(answers) => {
+                self.note_acknowledged(&answers);
+                self.router.on_leader_answers(from, answers, &self.view);
+            }
             Frame::Digest {
                 index,
                 digest,

@@ -5,7 +5,7 @@
 use std::any::Any;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use raft_storage::StateFolders;
@@ -64,6 +64,10 @@ pub trait DiskHook {
     }
     /// See [`DiskStateMachine::sql_hook`].
     fn sql_hook(&self) -> Option<AnySqlHook> {
+        None
+    }
+    /// See [`DiskStateMachine::read_handle`].
+    fn read_handle(&self) -> Option<Weak<dyn Any + Send + Sync>> {
         None
     }
     /// See [`DiskStateMachine::content_bytes`].
@@ -194,6 +198,10 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
 
     fn sql_hook(&self) -> Option<AnySqlHook> {
         D::sql_hook()
+    }
+
+    fn read_handle(&self) -> Option<Weak<dyn Any + Send + Sync>> {
+        Some(Arc::downgrade(&self.database.as_ref()?.read_handle()?))
     }
 
     fn content_bytes(&self) -> Option<u64> {

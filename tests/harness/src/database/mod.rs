@@ -1,4 +1,4 @@
-//! Tests clusters whose state is in SQLite or RocksDB, through raft-actor-sqlite and the example `rocks.rs`.
+//! Tests clusters whose state is in SQLite or RocksDB, through raft-actor-sqlite and `raft_actor::rocks`.
 //!
 //! - [`faults`]: nodes are killed and lose power, also while they restore a snapshot.
 //! - [`migrations`]: the migrations and plain SQL that these faults interrupt, with SQLite.

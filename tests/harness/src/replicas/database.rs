@@ -11,8 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use actix::Addr;
-use anyhow::{Result, anyhow};
-use examples::rocks::{self, Rocks};
+use anyhow::Result;
+use raft_actor::rocks::{self, Rocks, View};
 use raft_actor::{
     ApplyError, Consistency, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex,
     OnDisk, Raft, RaftActor, Read, Record, SnapshotWriter,
@@ -113,10 +113,7 @@ async fn answer_read(
     };
     let rows = match arguments.database? {
         Database::Sqlite => read_sqlite(raft, arguments, consistency, sqlite_rows).await,
-        Database::Rocksdb => {
-            let rows = read_machine(raft, arguments, consistency, rocks_rows).await;
-            rows.and_then(|rows| rows.map_err(|error| anyhow!(error)))
-        }
+        Database::Rocksdb => read_rocks(raft, arguments, consistency).await,
     };
     Some(rows.map(|rows| match request {
         Request::Counter { .. } => Reply::Value(decode_counter(rows.get(COUNTER_KEY))),
@@ -138,20 +135,14 @@ async fn answer_read(
     }))
 }
 
-async fn read_machine<M: DiskStateMachine, T: Send + 'static>(
+/// Reads a state machine inside [`NeverSyncs`].
+async fn read_wrapped<M: DiskStateMachine, T: Send + 'static>(
     raft: &Addr<RaftActor>,
-    arguments: &ReplicaArgs,
     consistency: Consistency,
     read: fn(&M) -> T,
 ) -> Result<T> {
-    if arguments.ignore_sync {
-        let read = Read::new(move |machine: &NeverSyncs<M>| read(&machine.inner));
-        return Ok(raft.send(read.consistency(consistency)).await??.value);
-    }
-    Ok(raft
-        .send(Read::new(read).consistency(consistency))
-        .await??
-        .value)
+    let read = Read::new(move |machine: &NeverSyncs<M>| read(&machine.inner));
+    Ok(raft.send(read.consistency(consistency)).await??.value)
 }
 
 async fn read_sqlite<T: Send + 'static>(
@@ -160,8 +151,16 @@ async fn read_sqlite<T: Send + 'static>(
     consistency: Consistency,
     read: impl FnOnce(&Connection) -> Result<T, Error> + Send + 'static,
 ) -> Result<T> {
-    let reader: Reader =
-        read_machine(raft, arguments, consistency, Sqlite::<Items>::reader).await?;
+    if !arguments.ignore_sync {
+        let db = Db::<Items>::new(Raft::from_addr(raft.clone()).await?);
+        let db = if consistency == Consistency::Stale {
+            db.stale()
+        } else {
+            db
+        };
+        return Ok(db.read(read).await?);
+    }
+    let reader: Reader = read_wrapped(raft, consistency, Sqlite::<Items>::reader).await?;
     Ok(tokio::task::spawn_blocking(move || reader.read(read)).await??)
 }
 
@@ -253,19 +252,30 @@ impl rocks::Application for Items {
     type Command = Command;
     type Response = Response;
 
-    fn apply(tx: &rocks::Transaction<'_>, at: EntryContext, command: Command) -> Outcome<Fatal> {
-        let put = |key: &str, value: &[u8]| Ok(tx.put(key, value)?);
-        apply(|key| Ok(tx.get(key)?), put, at.index, &command)
+    fn apply(
+        tx: &rocks::Transaction<'_>,
+        at: EntryContext,
+        command: Command,
+    ) -> Result<Response, ApplyError> {
+        let put = |key: &str, value: &[u8]| {
+            tx.put(key, value);
+            Ok(())
+        };
+        apply(|key| tx.get(key), put, at.index, &command)?
     }
 }
 
-fn rocks_rows(machine: &Rocks<Items>) -> Result<Rows, Fatal> {
-    let mut rows = Rows::new();
-    for row in machine.database().iterator(rocksdb::IteratorMode::Start) {
-        let (key, value) = row?;
-        rows.insert(String::from_utf8(key.into())?, value.into());
-    }
-    Ok(rows)
+async fn read_rocks(
+    raft: &Addr<RaftActor>,
+    arguments: &ReplicaArgs,
+    consistency: Consistency,
+) -> Result<Rows> {
+    let view: View = match arguments.ignore_sync {
+        true => read_wrapped(raft, consistency, Rocks::<Items>::view).await?,
+        false => Rocks::<Items>::read(&Raft::from_addr(raft.clone()).await?, consistency).await?,
+    };
+    let row = |(key, value)| Ok((String::from_utf8(key)?, value));
+    view.range(""..).map(|it| row(it?)).collect()
 }
 
 /// A state machine that ignores `sync`, to show that the power losses detect this fault.

@@ -132,7 +132,7 @@ pub struct ReplicaArgs {
 pub enum Database {
     /// SQLite, through raft-actor-sqlite.
     Sqlite,
-    /// RocksDB, through `examples::rocks`.
+    /// RocksDB, through `raft_actor::rocks`.
     Rocksdb,
 }
 

@@ -1,0 +1,295 @@
+//! RocksDB as the state machine: an ordered map of bytes that can be much larger than memory.
+//!
+//! Implement [`Application`], and start each node with `OnDisk::<Rocks<YourApplication>>::new()`.
+//!
+//! ```no_run
+//! use raft_actor::rocks::{Application, Rocks, Transaction};
+//! use raft_actor::{ApplyError, Config, Consistency, EntryContext, OnDisk, Raft};
+//!
+//! struct Names;
+//!
+//! impl Application for Names {
+//!     type Command = String;
+//!     type Response = ();
+//!
+//!     fn apply(tx: &Transaction<'_>, _: EntryContext, name: String) -> Result<(), ApplyError> {
+//!         if tx.get(&name)?.is_some() {
+//!             return Err(ApplyError::new("the name is taken"));
+//!         }
+//!         Ok(tx.put(name, []))
+//!     }
+//! }
+//!
+//! # async fn example(config: Config) -> Result<(), Box<dyn std::error::Error>> {
+//! let raft = Raft::start_with(config, OnDisk::<Rocks<Names>>::new()).await?;
+//! raft.apply::<OnDisk<Rocks<Names>>>(&"ann".into()).await?;
+//! let view = Rocks::<Names>::read(&raft, Consistency::Linearizable).await?;
+//! assert!(view.get("ann")?.is_some());
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The database is the folder `db` in the node's state folder. Its default column family belongs to the application, and
+//! `raft_records` to the library.
+
+mod database;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod transaction;
+
+use std::any::Any;
+use std::io::{self, Read};
+use std::marker::PhantomData;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::database::Database;
+pub use self::transaction::{Range, Transaction, View};
+use crate::{
+    ApplyError, Consistency, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter,
+    Raft, ReadError, Record, SnapshotWriter,
+};
+
+/// The commands of an application. Its methods must be deterministic.
+///
+/// If RocksDB fails in one of these methods, the node stops or reports damage, whatever the method does with the error.
+pub trait Application: 'static {
+    /// The commands that clients propose.
+    type Command: Serialize + DeserializeOwned;
+    /// The response to a command.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Applies a command.
+    ///
+    /// # Errors
+    /// An error refuses the command, and undoes its changes.
+    fn apply(
+        tx: &Transaction<'_>,
+        at: EntryContext,
+        command: Self::Command,
+    ) -> Result<Self::Response, ApplyError>;
+
+    /// Returns this node's options. They can differ between nodes and between starts.
+    #[must_use]
+    fn options() -> Options {
+        Options::new()
+    }
+
+    /// Returns the log time of the next timer. It is called after each command, and its writes are discarded.
+    ///
+    /// # Errors
+    /// An error stops this node.
+    fn next_deadline(tx: &Transaction<'_>) -> Result<Option<u64>, Fatal> {
+        let _ = tx;
+        Ok(None)
+    }
+
+    /// Handles the timers that are due at `at.log_time_ms`.
+    ///
+    /// # Errors
+    /// An error stops this node.
+    fn on_deadline(tx: &Transaction<'_>, at: EntryContext) -> Result<(), Fatal> {
+        let _ = (tx, at);
+        Ok(())
+    }
+
+    /// Returns the highest version that this program supports.
+    #[must_use]
+    fn supported_version() -> u32 {
+        0
+    }
+
+    /// Called when the cluster switches versions, but not at a restart. Store the version if you need it.
+    ///
+    /// # Errors
+    /// An error stops this node.
+    fn version_changed(tx: &Transaction<'_>, from: u32, to: u32) -> Result<(), Fatal> {
+        let _ = (tx, from, to);
+        Ok(())
+    }
+}
+
+/// The resources that the database of one node may use.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    cache_bytes: usize,
+    write_buffer_bytes: usize,
+    max_open_files: u16,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            cache_bytes: 32 << 20,
+            write_buffer_bytes: 64 << 20,
+            max_open_files: 256,
+        }
+    }
+}
+
+impl Options {
+    /// Returns the defaults.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the memory for recently read data. The default is 32 MiB.
+    #[must_use]
+    pub fn cache_bytes(mut self, bytes: usize) -> Self {
+        self.cache_bytes = bytes;
+        self
+    }
+
+    /// Sets how much data is collected in memory before it is written to a table file. Two such buffers can exist at a
+    /// time. The default is 64 MiB.
+    #[must_use]
+    pub fn write_buffer_bytes(mut self, bytes: usize) -> Self {
+        self.write_buffer_bytes = bytes;
+        self
+    }
+
+    /// Sets how many table files stay open, each with about 64 MiB of data. The default is 256, and the minimum is 20.
+    #[must_use]
+    pub fn max_open_files(mut self, count: u16) -> Self {
+        self.max_open_files = count;
+        self
+    }
+}
+
+/// The state machine of the application `A`. Start a node with `OnDisk::<Rocks<A>>::new()`.
+///
+/// [`Config::first_state`](crate::Config::first_state) takes the folder of an existing RocksDB database that no program
+/// is using. That database must have only the default column family, the default comparator and no merge operator.
+pub struct Rocks<A> {
+    database: Arc<Database>,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A: Application> Rocks<A> {
+    /// Returns a view of the node's database. Unlike [`Raft::read`], this does not wait for a command that the view need
+    /// not include.
+    ///
+    /// # Errors
+    /// The same errors as [`Raft::read`].
+    pub async fn read(raft: &Raft, consistency: Consistency) -> Result<View, ReadError> {
+        Ok(match (raft.read_handle(consistency).await?, consistency) {
+            (Some(database), _) => View::pin(database),
+            (None, Consistency::Stale) => raft.read_stale(Self::view).await?.value,
+            (None, _) => raft.read(Self::view).await?.value,
+        })
+    }
+
+    /// Returns a view of the current state, for example in a query over HTTP.
+    #[must_use]
+    pub fn view(&self) -> View {
+        View::pin(Arc::clone(&self.database))
+    }
+}
+
+impl<A> std::fmt::Debug for Rocks<A> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Rocks").field(&self.database.folder).finish()
+    }
+}
+
+impl<A: Application> DiskStateMachine for Rocks<A> {
+    type Command = A::Command;
+    type Response = A::Response;
+    type Transaction<'a> = Transaction<'a>;
+
+    fn open(folder: &Path) -> Result<Self, Fatal> {
+        Ok(Self {
+            database: Arc::new(Database::open(folder, &A::options())?),
+            application: PhantomData,
+        })
+    }
+
+    fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
+        self.database.records(from)
+    }
+
+    fn begin(&mut self, sync: bool) -> Result<Transaction<'_>, Fatal> {
+        Ok(Transaction::new(&self.database, sync))
+    }
+
+    fn apply(
+        tx: &mut Transaction<'_>,
+        at: EntryContext,
+        command: A::Command,
+    ) -> Result<Result<A::Response, ApplyError>, Fatal> {
+        let outcome = A::apply(tx, at, command);
+        tx.end_call(outcome.is_ok())?;
+        Ok(outcome)
+    }
+
+    fn commit(tx: Transaction<'_>, record: &Record) -> Result<(), Fatal> {
+        tx.commit(record)
+    }
+
+    fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
+        snapshot::take(&self.database)
+    }
+
+    fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
+        snapshot::restore(empty, from)
+    }
+
+    fn first_state(&self, path: &Path) -> Result<SnapshotWriter, Fatal> {
+        snapshot::first_state(&self.database, path)
+    }
+
+    fn snapshot_space(database_bytes: u64) -> u64 {
+        // The hard links need no space, except that they keep the files that a compaction replaces meanwhile.
+        database_bytes + database_bytes / 10
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        let view = self.view();
+        Ok(Some(Box::new(move |to| {
+            for row in view.scan() {
+                let (key, value) = row?;
+                let part = format!("keys {}*", key[..key.len().min(1)].escape_ascii());
+                let length = (key.len() as u64).to_be_bytes();
+                to.add(&part, &[&length[..], &key, &value].concat())?;
+            }
+            Ok(())
+        })))
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        self.database.check_files()
+    }
+
+    fn take_damage(&self) -> Option<Damage> {
+        self.database.take_damage()
+    }
+
+    fn read_handle(&self) -> Option<Arc<dyn Any + Send + Sync>> {
+        Some(self.database.clone())
+    }
+
+    fn next_deadline(tx: &mut Transaction<'_>) -> Result<Option<u64>, Fatal> {
+        let deadline = A::next_deadline(tx);
+        tx.end_call(false).and(deadline)
+    }
+
+    fn on_deadline(tx: &mut Transaction<'_>, at: EntryContext) -> Result<(), Fatal> {
+        let handled = A::on_deadline(tx, at);
+        tx.end_call(true).and(handled)
+    }
+
+    fn supported_version() -> u32 {
+        A::supported_version()
+    }
+
+    fn version_changed(tx: &mut Transaction<'_>, from: u32, to: u32) -> Result<(), Fatal> {
+        let changed = A::version_changed(tx, from, to);
+        tx.end_call(true).and(changed)
+    }
+}

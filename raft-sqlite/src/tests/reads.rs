@@ -1,0 +1,85 @@
+//! Reads do not wait for commands, and still see what they must.
+
+use std::sync::{Arc, Barrier, LazyLock};
+use std::time::Duration;
+
+use raft_actor::NodeId;
+use raft_actor::testing::TestCluster;
+
+use crate::pool::MAX_READS;
+use crate::{Application, Connection, Context, Db, Error, Options};
+
+async fn start<A: Application>(cluster: &TestCluster, id: u64) -> Db<A> {
+    let options = Options::new().initial_schema("CREATE TABLE t (n); INSERT INTO t VALUES (0)");
+    let config = cluster.config(NodeId(id));
+    Db::start_with(config.propose_timeout(Duration::from_secs(60)), options).await.unwrap()
+}
+
+async fn value<A: Application>(db: &Db<A>) -> Result<i64, Error> {
+    db.query_row("SELECT n FROM t", [], |row| row.get(0)).await
+}
+
+#[tokio::test]
+async fn only_a_read_that_must_see_a_running_command_waits_for_it() {
+    static TURN: LazyLock<Barrier> = LazyLock::new(|| Barrier::new(2));
+    struct Blocking;
+    impl Application for Blocking {
+        type Command = ();
+        type Response = ();
+
+        fn apply(db: &Connection, _: Context, (): &()) -> Result<(), Error> {
+            db.execute("UPDATE t SET n = 1", [])?;
+            TURN.wait();
+            TURN.wait();
+            Ok(())
+        }
+    }
+    let cluster = TestCluster::new(1).unwrap();
+    let db = start::<Blocking>(&cluster, 1).await;
+    let next_turn = || blocking::unblock(|| drop(TURN.wait()));
+    let (applied, ()) = tokio::join!(db.apply(&()), async {
+        next_turn().await;
+        let stale = tokio::time::timeout(Duration::from_secs(30), value(&db.stale())).await;
+        let (current, ()) = tokio::join!(value(&db), async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            next_turn().await
+        });
+        assert_eq!((stale.unwrap().unwrap(), current.unwrap()), (0, 1));
+    });
+    applied.unwrap();
+    db.raft().shutdown().await.unwrap();
+    value(&db.stale()).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_stale_read_sees_the_writes_of_its_own_node() {
+    let cluster = TestCluster::new(3).unwrap();
+    let dbs: (Db, Db, Db) = tokio::join!(start(&cluster, 1), start(&cluster, 2), start(&cluster, 3));
+    let dbs = [dbs.0, dbs.1, dbs.2];
+    for (n, db) in (1..=90).zip(dbs.iter().cycle()) {
+        db.execute("UPDATE t SET n = ?1", [n]).await.unwrap();
+        assert_eq!(value(&db.stale()).await.unwrap(), n);
+    }
+    for db in dbs {
+        db.raft().shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn long_and_panicking_reads_do_not_hold_up_others() {
+    let cluster = TestCluster::new(1).unwrap();
+    let db: Db = start(&cluster, 1).await;
+    for _ in 0..2 * MAX_READS {
+        let db = db.stale();
+        let read = tokio::spawn(async move { db.read::<()>(|_| panic!("as the test wants it")).await });
+        assert!(read.await.unwrap_err().is_panic());
+    }
+    // These reads end only if all of them run at the same time.
+    let (mut reads, barrier) = (tokio::task::JoinSet::new(), Arc::new(Barrier::new(MAX_READS)));
+    for _ in 0..MAX_READS {
+        let (db, barrier) = (db.stale(), Arc::clone(&barrier));
+        reads.spawn(async move { db.read(move |_| Ok(barrier.wait())).await.unwrap() });
+    }
+    tokio::time::timeout(Duration::from_secs(60), reads.join_all()).await.unwrap();
+    db.raft().shutdown().await.unwrap();
+}
