@@ -10,7 +10,8 @@
 #       static_configs:
 #         - targets: [a.example:8001, b.example:8001, c.example:8001]
 #
-# Only RaftNodeDown names the job. The thresholds suit the default settings of a node.
+# Only RaftNodeDown names the job. The thresholds suit the default settings of a node. `runbook` names the part of
+# the manual that says what to do.
 groups:
   - name: raft
     rules:
@@ -21,6 +22,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No metrics from {{ or $labels.instance "any node" }}. Check the process, the network and the token.
+          runbook: docs/alerts.md#nodes-and-the-leader
 
       # Unlike the sum of raft_is_leader, this stays quiet if only the leader cannot be scraped.
       - alert: RaftNoLeader
@@ -29,6 +31,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }} has no leader. Check that a majority of the voters run and reach each other."
+          runbook: docs/alerts.md#nodes-and-the-leader
 
       # Only the leader knows the tolerance. The others report NaN, which `max` ignores. Without the label of the
       # node, the alert outlasts a change of the leader.
@@ -38,6 +41,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: One more failure stops {{ $labels.job }}. Bring back the node that `raftctl status` names. Replace it only while the others are a healthy majority.
+          runbook: docs/alerts.md#nodes-and-the-leader
 
       # This also covers learners, and a voter whose loss a larger cluster still tolerates.
       - alert: RaftMemberUnhealthy
@@ -46,12 +50,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.peer }} is silent or behind. Check its disk and its network.
+          runbook: docs/alerts.md#nodes-and-the-leader
 
       - alert: RaftReplicasDiffer
         expr: raft_replicas_differ == 1
         labels: { severity: critical }
         annotations:
           summary: The replicas of {{ $labels.job }} differ. Replace no node, and follow docs/compare.md.
+          runbook: docs/alerts.md#data
 
       # A small state is rebuilt within seconds, but someone must still find the cause. So the alert lasts an hour.
       - alert: RaftOutvoted
@@ -59,6 +65,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Node {{ $labels.node }} was outvoted, but may be right. Keep its data folder, and follow docs/compare.md.
+          runbook: docs/alerts.md#data
 
       # The metric is 0 after a start, which makes the expression true at once. So most of the waiting time is in `for`.
       # The metric is -1 if no comparison is scheduled.
@@ -68,12 +75,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: No comparison has found the replicas of {{ $labels.job }} equal for two days. Run `raftctl compare`.
+          runbook: docs/alerts.md#data
 
       - alert: RaftDamageFound
         expr: increase(raft_damage_found_total[1h]) > 0
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} has found damaged data. Check its disk.
+          runbook: docs/alerts.md#data
 
       # A node repairs most damage by itself. Until the repair is complete, the node would reject its folder at the next
       # start.
@@ -83,6 +92,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Node {{ $labels.node }} has not repaired its damaged data. Keep it running, and see `raftctl status`.
+          runbook: docs/alerts.md#data
 
       # If this alert follows each restart, the data folder is not on the volume, and a restart of all nodes loses
       # everything. The second condition covers a node that is new itself, and has counted a replacement before its
@@ -94,6 +104,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A node of {{ $labels.job }} has lost its data folder. Check that the folder is on a lasting volume.
+          runbook: docs/alerts.md#nodes-and-the-leader
 
       # A rolling restart of three nodes causes up to three changes.
       - alert: RaftFrequentElections
@@ -101,6 +112,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The leader of {{ $labels.job }} changes often. `raftctl status` shows the causes.
+          runbook: docs/alerts.md#nodes-and-the-leader
 
       # Half of election_timeout_min. A leader steps down if its disk stalls for the whole timeout.
       - alert: RaftSlowDisk
@@ -109,6 +121,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} syncs slowly. Use a faster disk, or raise the election timeouts.
+          runbook: docs/alerts.md#speed-and-clients
 
       # Half of max_unapplied_bytes, at which the leader refuses proposals.
       - alert: RaftSlowStateMachine
@@ -117,6 +130,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} applies commands too slowly. Reduce the load, or speed up the state machine.
+          runbook: docs/alerts.md#speed-and-clients
 
       # Without the outcomes that the client or the state machine causes.
       - alert: RaftProposalsFail
@@ -127,12 +141,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: More than 1% of the proposals to {{ $labels.job }} fail. The label `outcome` says why.
+          runbook: docs/alerts.md#speed-and-clients
 
       - alert: RaftSnapshotFailed
         expr: increase(raft_snapshots_total{event="not_taken"}[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} cannot take a snapshot, so its log grows. Check the free space on its disk.
+          runbook: docs/alerts.md#disk-space
 
       # If the free space falls below raft_snapshot_space_bytes, backups and the replacement of a node fail.
       - alert: RaftLowDiskSpace
@@ -141,6 +157,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} is running out of disk space for snapshots. Free some space, or enlarge its disk.
+          runbook: docs/alerts.md#disk-space
 
       # A cluster has at most 10,000 sessions.
       - alert: RaftManySessions
@@ -149,12 +166,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} is running out of sessions. Close them, or lower session_timeout."
+          runbook: docs/alerts.md#speed-and-clients
 
       - alert: RaftTimerFails
         expr: max by (job) (raft_timer_failing) == 1
         labels: { severity: warning }
         annotations:
           summary: The timer of {{ $labels.job }} does not handle its deadlines. raftctl status names the error.
+          runbook: docs/alerts.md#data
 
       - alert: RaftInputRefused
         expr: rate(raft_refused_total[5m]) > 0
@@ -162,6 +181,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} keeps refusing input ({{ $labels.reason }}). Its log names the address.
+          runbook: docs/alerts.md#nodes-and-the-leader
 
       # Without TLS between the nodes, this metric is absent.
       - alert: RaftCertificateExpires
@@ -169,6 +189,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The certificate of node {{ $labels.node }} is valid for less than 14 days. Renew it.
+          runbook: docs/alerts.md#nodes-and-the-leader
 
       # Health checks answer 503 on purpose: a follower always does so for /leader.
       - alert: RaftHttpErrors
@@ -179,6 +200,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: More than 5% of the HTTP requests to node {{ $labels.node }} fail. The labels `route` and `status` say which.
+          runbook: docs/alerts.md#speed-and-clients
 
       # Other routes, such as /v1/log, wait on purpose. Replace /kv/.* with the routes on which your program writes.
       - alert: RaftHttpSlowCommands
@@ -189,6 +211,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} answers commands slowly. Check the disks, the network and the state machine.
+          runbook: docs/alerts.md#speed-and-clients
 
       # At the limit, a new connection replaces an idle one. Streams and running requests keep their connections.
       - alert: RaftHttpManyConnections
@@ -197,6 +220,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Node {{ $labels.node }} is near its limit of HTTP connections. Make the clients' pools smaller, or use more nodes.
+          runbook: docs/alerts.md#speed-and-clients
 
       # Without https, this metric is absent.
       - alert: RaftHttpCertificateExpires
@@ -204,3 +228,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The HTTP certificate of node {{ $labels.node }} is valid for less than 14 days. Renew it.
+          runbook: docs/alerts.md#nodes-and-the-leader

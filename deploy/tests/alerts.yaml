@@ -65,6 +65,7 @@ tests:
           - exp_labels: { job: kv, instance: "a:8001", severity: critical }
             exp_annotations:
               summary: No metrics from a:8001. Check the process, the network and the token.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: the job has no targets
     interval: 1m
@@ -76,6 +77,7 @@ tests:
           - exp_labels: { job: kv, severity: critical }
             exp_annotations:
               summary: No metrics from any node. Check the process, the network and the token.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: no node knows a leader
     interval: 1m
@@ -89,6 +91,7 @@ tests:
           - exp_labels: { job: kv, severity: critical }
             exp_annotations:
               summary: kv has no leader. Check that a majority of the voters run and reach each other.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: a voter is missing, and the leader changes
     interval: 1m
@@ -104,6 +107,7 @@ tests:
           - exp_labels: { job: kv, severity: critical }
             exp_annotations:
               summary: One more failure stops kv. Bring back the node that `raftctl status` names. Replace it only while the others are a healthy majority.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: a member is behind
     interval: 1m
@@ -117,6 +121,7 @@ tests:
           - exp_labels: { job: kv, peer: "3", severity: warning }
             exp_annotations:
               summary: Node 3 is silent or behind. Check its disk and its network.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: the replicas differ
     interval: 1m
@@ -129,6 +134,7 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: critical }
             exp_annotations:
               summary: The replicas of kv differ. Replace no node, and follow docs/compare.md.
+              runbook: docs/alerts.md#data
 
   - name: the leader changes every minute
     interval: 1m
@@ -141,6 +147,7 @@ tests:
           - exp_labels: { job: kv, severity: warning }
             exp_annotations:
               summary: The leader of kv changes often. `raftctl status` shows the causes.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: one sync in ten is slow
     interval: 1m
@@ -155,6 +162,7 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: Node 1 syncs slowly. Use a faster disk, or raise the election timeouts.
+              runbook: docs/alerts.md#speed-and-clients
 
   - name: 40 MB wait to be applied
     interval: 1m
@@ -167,6 +175,7 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: Node 1 applies commands too slowly. Reduce the load, or speed up the state machine.
+              runbook: docs/alerts.md#speed-and-clients
 
   - name: one proposal in twenty fails
     interval: 1m
@@ -180,6 +189,7 @@ tests:
           - exp_labels: { job: kv, severity: warning }
             exp_annotations:
               summary: More than 1% of the proposals to kv fail. The label `outcome` says why.
+              runbook: docs/alerts.md#speed-and-clients
 
   - name: a snapshot fails
     interval: 1m
@@ -192,6 +202,7 @@ tests:
           - exp_labels: { job: kv, node: "1", event: not_taken, severity: warning }
             exp_annotations:
               summary: Node 1 cannot take a snapshot, so its log grows. Check the free space on its disk.
+              runbook: docs/alerts.md#disk-space
 
   - name: the disk fills, but a snapshot still fits
     interval: 1m
@@ -205,6 +216,7 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: Node 1 is running out of disk space for snapshots. Free some space, or enlarge its disk.
+              runbook: docs/alerts.md#disk-space
 
   - name: the timer fails
     interval: 1m
@@ -217,6 +229,7 @@ tests:
           - exp_labels: { job: kv, severity: warning }
             exp_annotations:
               summary: The timer of kv does not handle its deadlines. raftctl status names the error.
+              runbook: docs/alerts.md#data
 
   - name: clients do not close their sessions
     interval: 1m
@@ -229,6 +242,7 @@ tests:
           - exp_labels: { job: kv, severity: warning }
             exp_annotations:
               summary: kv is running out of sessions. Close them, or lower session_timeout.
+              runbook: docs/alerts.md#speed-and-clients
 
   - name: a node of another cluster keeps connecting
     interval: 1m
@@ -241,6 +255,7 @@ tests:
           - exp_labels: { job: kv, node: "1", reason: wrong_cluster, severity: warning }
             exp_annotations:
               summary: Node 1 keeps refusing input (wrong_cluster). Its log names the address.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: a certificate expires in 13 days
     interval: 1m
@@ -253,6 +268,7 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: The certificate of node 1 is valid for less than 14 days. Renew it.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: a node cannot repair its damage
     interval: 1m
@@ -268,12 +284,14 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: Node 1 has found damaged data. Check its disk.
+              runbook: docs/alerts.md#data
       - alertname: RaftDamaged
         eval_time: 20m
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: critical }
             exp_annotations:
               summary: Node 1 has not repaired its damaged data. Keep it running, and see `raftctl status`.
+              runbook: docs/alerts.md#data
 
   - name: a node returns with an empty folder, which an old node or a new one counts
     interval: 1m
@@ -287,9 +305,11 @@ tests:
           - exp_labels: { job: new, severity: warning }
             exp_annotations:
               summary: A node of new has lost its data folder. Check that the folder is on a lasting volume.
+              runbook: docs/alerts.md#nodes-and-the-leader
           - exp_labels: { job: kv, severity: warning }
             exp_annotations:
               summary: A node of kv has lost its data folder. Check that the folder is on a lasting volume.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: an HTTP server fails, is slow and almost full, and its certificate expires, while its health checks succeed
     interval: 1m
@@ -311,24 +331,28 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: More than 5% of the HTTP requests to node 1 fail. The labels `route` and `status` say which.
+              runbook: docs/alerts.md#speed-and-clients
       - alertname: RaftHttpSlowCommands
         eval_time: 20m
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: Node 1 answers commands slowly. Check the disks, the network and the state machine.
+              runbook: docs/alerts.md#speed-and-clients
       - alertname: RaftHttpManyConnections
         eval_time: 20m
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: Node 1 is near its limit of HTTP connections. Make the clients' pools smaller, or use more nodes.
+              runbook: docs/alerts.md#speed-and-clients
       - alertname: RaftHttpCertificateExpires
         eval_time: 20m
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: The HTTP certificate of node 1 is valid for less than 14 days. Renew it.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: a node is outvoted, and rebuilds its state within a minute
     interval: 1m
@@ -341,6 +365,7 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: critical }
             exp_annotations:
               summary: Node 1 was outvoted, but may be right. Keep its data folder, and follow docs/compare.md.
+              runbook: docs/alerts.md#data
       - { alertname: RaftOutvoted, eval_time: 80m, exp_alerts: [] }
 
   - name: two days without an agreement cause an alert, but restarts and disabled comparisons do not
@@ -358,6 +383,8 @@ tests:
           - exp_labels: { job: never, severity: warning }
             exp_annotations:
               summary: No comparison has found the replicas of never equal for two days. Run `raftctl compare`.
+              runbook: docs/alerts.md#data
           - exp_labels: { job: once, severity: warning }
             exp_annotations:
               summary: No comparison has found the replicas of once equal for two days. Run `raftctl compare`.
+              runbook: docs/alerts.md#data

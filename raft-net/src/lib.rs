@@ -28,7 +28,7 @@
 //! With [`Tls`], all connections use mutual TLS. Without it, everyone in the network must be trusted. Nodes in the same
 //! process can communicate without a network ([`Listener::bind`]).
 //!
-//! `docs/wire.md` describes the format of the frames.
+//! `WIRE.md` describes the format of the frames.
 //!
 //! The modules, in the order in which to read them:
 //!

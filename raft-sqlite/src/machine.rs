@@ -66,6 +66,9 @@ impl Options {
     ///
     /// The start then reads the database several times, and needs free disk space of twice the new size. If the database
     /// cannot be shrunk, the node logs a warning and starts with the database unchanged. Nodes can differ in this option.
+    ///
+    /// The node changes the file in one transaction, and keeps the rowids and the order of the schema. If another program
+    /// has an open transaction, the file shrinks later.
     #[must_use]
     pub fn shrink_at_start(mut self, shrinks: bool) -> Self {
         self.shrinks = shrinks;
@@ -76,6 +79,8 @@ impl Options {
 /// The state machine of the application `A`. [`Db::with`](crate::Db::with) creates it inside an `OnDisk`.
 ///
 /// Name `OnDisk<Sqlite<A>>` where raft-actor asks for the type of a state machine, as in `Api::of` and `Raft::of`.
+///
+#[doc = include_str!("machine.md")]
 pub struct Sqlite<A = SqlOnly> {
     pub(crate) pool: Arc<Pool>,
     writer: Writer,

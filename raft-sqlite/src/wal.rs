@@ -223,7 +223,7 @@ impl Worker {
             state.max_bytes = None;
             state.error = result
                 .err()
-                .map(|why| format!("cannot copy the WAL into the database: {why}"));
+                .map(|why| format!("cannot move the WAL's pages into the database: {why}"));
             self.shared.changed.notify_all();
         }
     }
@@ -299,7 +299,7 @@ fn postpone(error: rusqlite::Error) -> rusqlite::Result<()> {
     match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseBusy) => {}
         Some(ErrorCode::DiskFull | ErrorCode::OutOfMemory) => tracing::warn!(
-            "cannot copy the WAL into the database, so the WAL keeps growing: {error}"
+            "cannot move the WAL's pages into the database, so the WAL keeps growing: {error}"
         ),
         _ => return Err(error),
     }

@@ -19,7 +19,7 @@
 //! - **Lost data at the end of the log is noticed.** A small mark file next to the database records how much the
 //!   database must contain. A folder that contains less is refused with a specific error, and is not changed.
 //!
-//! `docs/durability.md` describes the guarantees, what disks must guarantee, and which losses cannot be noticed. A
+//! `docs/durability.md` describes the guarantees, and `DURABILITY.md` in this crate which losses cannot be noticed. A
 //! store contains a single Raft group. (Each key has a group number, which is always 0.)
 
 mod actors;

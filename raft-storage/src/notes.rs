@@ -19,3 +19,5 @@ pub const OUTVOTED: &str = "\0raft outvoted";
 pub const REBUILD: &str = "\0raft rebuild";
 /// The commit of a transaction that ended at this index has failed.
 pub const FAILED_BATCH: &str = "\0raft failed batch";
+/// The database had damage when this entry was applied, and has not passed a check since.
+pub const DAMAGED: &str = "\0raft damaged";

@@ -22,6 +22,14 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
     // Print the consequences before the folder is changed.
     let head = headline(args, &recovery);
     out.line(&head)?;
+    if !recovery.done {
+        // One number is easier to compare between machines than a term and an index.
+        let rank =
+            u128::from(recovery.last.term.0) * 10_u128.pow(12) + u128::from(recovery.last.index.0);
+        out.line(format!(
+            "Its log has the rank {rank}. The node with the highest rank has the newest log."
+        ))?;
+    }
     for cost in &costs {
         out.line(format!("- {cost}"))?;
     }

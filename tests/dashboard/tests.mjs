@@ -333,7 +333,7 @@ test("the page shows a tie, an outvoted member, and the name, version, labels an
   const page = await open(t, leader.url);
   // The chat has no database that could be edited, so a real report is changed.
   const report = await call(`${leader.url}/v1/cluster`);
-  const summary = "At entry 9, the replicas differ in `<b class=x>accounts</b>`: nodes 1, 2 (a copy) against node 3.";
+  const summary = "At entry 9, the replicas differ in `<b class=x>accounts</b>`: nodes 1, 2 (unconfirmed) against node 3.";
   report.comparison = { verdict: "tie", summary };
   Object.assign(report.node, { replicas_differ: true, cluster_name: "shop", database_bytes: 5 << 20 });
   report.node.versions.machine = 3;

@@ -9,7 +9,8 @@ use crate::{ClusterLabels, LabelError, NodeEnded, Raft, RaftActor, SetLabel, Wat
 impl Raft {
     /// Publishes a label of this node, such as the address of your own service. An empty value removes the label.
     /// Connected members receive the change within about 100 ms. Labels are not stored, so set them after each start,
-    /// or with [`Config::label`](crate::Config::label).
+    /// or with [`Config::label`](crate::Config::label). The other nodes keep the labels of an offline member until they
+    /// restart. The HTTP server sets the label `url`, so do not use that name.
     ///
     /// # Errors
     /// All names and values of the node would have more than 1,024 bytes, or the node was shut down.

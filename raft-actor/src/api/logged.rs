@@ -8,7 +8,7 @@ use crate::{ProposalId, SessionId};
 /// The content of a log entry of kind [`EntryKind::Command`](raft_core::EntryKind::Command), for tools that read a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogEntryData {
-    /// A command. The log can contain several copies of the same proposal. Nodes apply the first one and skip the
+    /// A command. The log can contain several attempts of the same proposal. Nodes apply the first one and skip the
     /// others.
     Command {
         /// The id of the proposal, if it has one.

@@ -371,8 +371,8 @@ settings! {
 
     snapshot_margin_bytes: Option<u64> = None => {
         flag: "SIZE", text::parse_byte_size;
-        help: "The maximum size of the entries that --keep-log and --snapshot-margin-entries keep. The default is a \
-               quarter of --snapshot-every-bytes or 64MiB, whichever is more, and 16 times that with a database";
+        help: "The maximum size of the entries that --keep-log and --snapshot-margin-entries keep. The default is \
+               64MiB, or 1GiB with a database, and grows with --snapshot-every-bytes";
         range: Bytes(1 << 20, MAX_BYTES_SETTING), "the size of the log is measured in steps of 1 MiB";
         /// Limits the size of the *margin*: the entries that stay in the log after a snapshot, because of
         /// [`keep_log`](Self::keep_log) or [`margin_entries`](SnapshotPolicy::margin_entries). A longer log slows down

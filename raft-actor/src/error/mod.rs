@@ -273,7 +273,7 @@ pub enum UnknownCause {
     /// This node stopped before the outcome was known.
     #[error("the node ended before the outcome was known")]
     NodeEnded,
-    /// The command was sent more than once. The last copy was refused, but an earlier one may have been applied.
+    /// The command was sent more than once. The last attempt was refused, but an earlier one may have been applied.
     #[error("the last attempt was refused, but an earlier one may still succeed")]
     OtherCopy,
     /// This node received a snapshot instead of the log entries that would contain the command.

@@ -31,13 +31,15 @@ pub type Fatal = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// The node applies each batch of commands in one transaction, and adds a [`Record`] to it. The records tell the node
 /// which log entries the database contains. So the state can be larger than memory, a restart applies no command again,
-/// and the database is copied only when another node or a backup needs it. `docs/database.md` has an example.
+/// and the database is copied only when another node or a backup needs it. For RocksDB, see the module `rocks`.
 ///
 /// The database must give two guarantees:
 ///
 /// - Each transaction is atomic.
 /// - A power failure loses only the newest transactions. It never loses a committed transaction that was
 ///   [begun](Self::begin) with `sync`, or any earlier transaction.
+///
+#[doc = include_str!("disk/guide.md")]
 pub trait DiskStateMachine: Sized + Send + 'static {
     /// The commands that clients propose; see [`StateMachine::Command`](crate::StateMachine::Command).
     type Command: Serialize + DeserializeOwned;

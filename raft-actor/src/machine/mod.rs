@@ -42,7 +42,7 @@ pub use simple::SimpleStateMachine;
 pub(crate) use stack::call_catching_panic;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
-/// commands in the same order, each to its own copy of the state. If the state can be cloned and serialized, implement
+/// commands in the same order, each to its own state. If the state can be cloned and serialized, implement
 /// [`SimpleStateMachine`] instead, which needs only `apply`. If it is in a database, implement
 /// [`DiskStateMachine`](crate::DiskStateMachine).
 ///
@@ -178,6 +178,8 @@ pub trait StateMachine: Send + 'static {
     /// When every member supports a newer version than the current one, the leader switches the cluster to it, unless
     /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off. Propose commands of a new version only
     /// when [`GetVersions`](crate::GetVersions) returns it as the current one.
+    ///
+    #[doc = include_str!("versions.md")]
     fn supported_version(&self) -> u32 {
         0
     }

@@ -33,7 +33,7 @@ impl EntryContext {
     }
 
     /// Runs `call`, during which [`unix_time_ms`](Self::unix_time_ms) returns the given time. Use it when you call a
-    /// state machine yourself: in a test, or to apply an [`Update`](crate::Update) to a copy.
+    /// state machine yourself: in a test, or to apply an [`Update`](crate::Update) to a second one.
     ///
     /// ```
     /// use raft_actor::{EntryContext, LogIndex, Term};

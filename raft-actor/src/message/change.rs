@@ -125,6 +125,21 @@ pub struct MembershipChanged {
 /// take over within an election timeout, the old leader continues, and the response is
 /// [`MembershipError::NotTransferred`]. A voter with a higher [priority](ChangeMembership::priority) takes the leadership
 /// back; [`DryRun::preferred_over`](crate::DryRun::preferred_over) names it.
+///
+/// A leader transfers the leadership by itself in these cases:
+///
+/// | reason | successor |
+/// |---|---|
+/// | The leader shuts down, or stops being a voter. | any healthy voter |
+/// | The leader's state machine is blocked or far behind. | a voter that has applied more entries |
+/// | A follower needs a snapshot that the leader cannot take. | a voter whose own snapshot has not failed. If there is no such voter, the leader stays. |
+/// | A follower needs entries that are damaged on the leader. | a healthy voter that can send these entries or a snapshot |
+/// | The leader's disk is much slower than the disks of most voters. | a voter with a fast disk, and with the same or a higher priority |
+/// | Another voter has a higher priority. | that voter |
+///
+/// The reasons in the last two rows are not urgent. So such a transfer waits while a follower receives a snapshot, and its
+/// successor must have no damaged data and no recently failed snapshot. A node that is shutting down or leaving is never
+/// the successor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "Result<NodeId, MembershipError>")]
 pub struct TransferLeadership {

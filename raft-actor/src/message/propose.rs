@@ -121,7 +121,7 @@ impl Propose {
 
     /// Sets the id of the proposal, in a session that the client has opened with [`OpenSession`].
     ///
-    /// You can send a proposal with the same id any number of times, on any node: only the first copy that reaches the
+    /// You can send a proposal with the same id any number of times, on any node: only the first attempt that reaches the
     /// log is applied, and the others return its response. So a client that saves the id before it proposes can find
     /// out the outcome even after a crash, as long as the session exists. An error such as [`ProposeError::NoLeader`]
     /// says nothing about earlier attempts, so keep the id when you retry.
@@ -243,7 +243,7 @@ impl OpenSession {
 pub struct CloseSession(pub SessionId);
 
 /// Prevents a proposal from being applied, unless it was applied already. The response says which is the case, and this
-/// does not change later, even if copies of the proposal still arrive.
+/// does not change later, even if attempts of the proposal still arrive.
 ///
 /// If the state machine has refused the proposal before, the response is the same [`ProposeError::Refused`].
 #[derive(Clone, Copy, Debug, Message)]
@@ -261,7 +261,7 @@ pub enum Cancellation {
 
 /// Asks the cluster for the outcome of a proposal with an id.
 ///
-/// The response is `None` if the proposal has not been applied. A copy of it may still be on its way and be applied
+/// The response is `None` if the proposal has not been applied. An attempt may still be on its way and be applied
 /// later; use [`Cancel`] to prevent that. If the proposal ended with an error, the response is that error. If the
 /// cluster does not answer within [`Config::propose_timeout`](crate::Config::propose_timeout), the response is
 /// [`ProposeError::Unknown`].

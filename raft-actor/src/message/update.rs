@@ -17,8 +17,8 @@ use crate::{CodecError, Compacted, EntryContext, SnapshotReader, VersionSwitch};
 /// Something that has happened to the replicated state. [`Updates`](crate::Updates) and [`UpdateBatch`] return these
 /// events in log order. `C` is the type of the commands.
 ///
-/// Each `at` is the value that the state machine has received, so you can pass it to a copy of the state machine. If
-/// that copy reads the time of day, call it inside [`EntryContext::with_unix_time`]. For `replay`,
+/// Each `at` is the value that the state machine has received, so you can pass it to a second state machine. If
+/// that one reads the time of day, call it inside [`EntryContext::with_unix_time`]. For `replay`,
 /// see [`Delivered::replay`](crate::Delivered::replay).
 #[derive(Debug)]
 #[non_exhaustive]
@@ -56,7 +56,7 @@ pub enum Update<C = Bytes> {
     /// The node has called [`on_deadline`](crate::StateMachine::on_deadline). Several calls at one entry are a single
     /// update. If the entry has a command, that command is the next update, and is in the same batch.
     ///
-    /// To update a copy of the state machine, call its `on_deadline(at)` as long as its next deadline is due and
+    /// To update a second state machine, call its `on_deadline(at)` as long as its next deadline is due and
     /// advances.
     #[non_exhaustive]
     Timer {

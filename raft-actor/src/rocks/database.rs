@@ -105,7 +105,7 @@ impl Database {
     }
 
     pub(super) fn check_files(&self) -> io::Result<()> {
-        if self.has_all_files().unwrap_or(false) {
+        if (0..3).any(|_| self.has_all_files().unwrap_or(false)) {
             return Ok(());
         }
         // A RocksDB checkpoint flushes the write-ahead log, and then needs every other file except `CURRENT`.
@@ -121,23 +121,32 @@ impl Database {
         })
     }
 
-    /// Checks without a flush that all files exist. While RocksDB flushes or compacts, the answer can be a false "no".
+    /// Checks without a flush that all files exist. If RocksDB replaces a file meanwhile, the answer is a false "no".
     fn has_all_files(&self) -> Result<bool, Fatal> {
         let folder = self.folder.join(DATABASE);
         let log_bytes = || -> io::Result<u64> {
             let files = log_files(&folder)?.into_iter();
             files.map(|file| Ok(file.metadata()?.len())).sum()
         };
-        // The current file of the write-ahead log exists if a write makes it grow. Only a flush needs older files.
+        // The current file of the write-ahead log exists if a write makes it grow. Each running flush needs one
+        // older file.
         let before = log_bytes()?;
         self.db.write(WriteBatch::default())?;
-        for property in ["rocksdb.num-immutable-mem-table", "rocksdb.num-blob-files"] {
+        let count = |property| -> Result<u64, Fatal> {
             let records = self
                 .db
                 .property_int_value_cf(self.record_family()?, property)?;
-            if (self.db.property_int_value(property)?, records) != (Some(0), Some(0)) {
-                return Ok(false);
-            }
+            Ok(self
+                .db
+                .property_int_value(property)?
+                .max(records)
+                .ok_or(property)?)
+        };
+        let running_flushes = count("rocksdb.num-immutable-mem-table")?;
+        if log_files(&folder)?.len() as u64 <= running_flushes
+            || count("rocksdb.num-blob-files")? > 0
+        {
+            return Ok(false);
         }
         let mut names = vec![fs::read_to_string(folder.join("CURRENT"))?];
         names.extend(self.db.live_files()?.into_iter().map(|table| table.name));

@@ -68,8 +68,16 @@ const MAX_SHORTENING_STEPS: usize = 20_000;
 ///
 /// - A missing sync.
 /// - A dependence on the host, or on global variables that do not change.
-/// - A dependence on units of the system time that are longer than a second, such as the date. To find it, advance the
-///   clock with a tool such as `faketime`.
+/// - A long timeout that uses `Instant`.
+/// - A mistake that needs one exact value. Draw that value more often, or try more seeds.
+/// - A mistake that needs more than about 250 commands. If your state machine has a limit such as 1,000 items in a
+///   queue, lower that limit in the test.
+/// - A dependence on units of the system time that are longer than a second, such as the date. To find it on Linux,
+///   install `faketime`, and run the test with a clock that advances by 25 hours at each reading:
+///
+/// ```text
+/// cargo test --config 'target."cfg(unix)".runner = ["faketime", "--exclude-monotonic", "-f", "+0 i25h"]' NAME_OF_THE_TEST
+/// ```
 ///
 /// The check advances the log time by about one deadline at a time. So if a timer fires every second, the check does
 /// not reach deadlines that are much later.

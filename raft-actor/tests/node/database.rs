@@ -366,6 +366,18 @@ async fn a_node_whose_snapshot_has_found_damage_keeps_its_log_and_says_how_to_re
 }
 
 #[tokio::test]
+async fn a_restart_does_not_hide_damage() {
+    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let raft = start(&cluster, 1, &probe).await;
+    add_ones(&raft, 1).await;
+    probe.calls().damaged_in = "snapshot";
+    raft.take_snapshot().await.unwrap_err();
+    add_ones(&raft, 1).await;
+    raft.shutdown().await.unwrap();
+    wait_for_database_damage(&start(&cluster, 1, &probe).await, async || ()).await;
+}
+
+#[tokio::test]
 async fn the_library_notices_by_itself_that_all_files_are_gone() {
     let cluster = TestCluster::new(1).unwrap();
     let start = async || {

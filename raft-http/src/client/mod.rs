@@ -60,6 +60,24 @@ use crate::wire::{Answer, Effect, Json};
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Batches
+///
+/// A `Client` sends one batch at a time, of up to about 1 MB. A single call of `propose` is sent at once. Calls that start
+/// while a batch is in flight go into the next batch. Each call has its own outcome and timeout, and dropping a call does
+/// not affect the other calls.
+///
+/// The server answers a batch as a whole. So a call waits for the earlier batches and for the slowest command of its own
+/// batch, and **its timeout runs meanwhile**. Send slow or large commands with `propose_batch`, or with a separate
+/// `Client`.
+///
+/// Commands are applied in the order in which the calls started, but later calls can overtake a call that is retried.
+/// `propose_batch` and `ClientSession` send their own requests, which are not part of this order.
+///
+/// The cluster stores at most 64 MiB of responses, so the client sends smaller batches when recent responses were large. If
+/// the responses suddenly become much larger, a call can end with `response_forgotten`.
+///
+/// The client does not send a command, batch or query above 6 MiB. The call fails with `too_large`.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,

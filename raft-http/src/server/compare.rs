@@ -121,8 +121,13 @@ fn differences(found: &Comparison) -> String {
         let more = parts.split_off(MAX_NAMED_PARTS - 1).len();
         parts.push(format!("and {more} more parts"));
     }
-    let name =
-        |it: &&ComparedMember| format!("{}{}", it.id, if it.is_copy { " (a copy)" } else { "" });
+    let name = |it: &&ComparedMember| {
+        format!(
+            "{}{}",
+            it.id,
+            if it.is_copy { " (unconfirmed)" } else { "" }
+        )
+    };
     let groups = groups.iter().map(|group| {
         let plural = if group.len() == 1 { "" } else { "s" };
         format!(

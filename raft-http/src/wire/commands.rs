@@ -118,7 +118,7 @@ pub enum ProposalState {
     Refused,
     /// The command was cancelled, and will never be applied.
     Cancelled,
-    /// The command has not been applied, but a copy of it can still arrive.
+    /// The command has not been applied, but an attempt can still arrive.
     #[default]
     NotYet,
 }

@@ -1,4 +1,4 @@
-//! The header of every frame. `docs/wire.md` has a table of its fields.
+//! The header of every frame. `WIRE.md` has a table of its fields.
 //!
 //! Invariants:
 //! - The header is checked before memory is reserved for the body.

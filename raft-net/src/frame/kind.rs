@@ -1,6 +1,6 @@
 //! Every kind of frame, and the fields of the messages that they carry.
 //!
-//! To add a message between peers, add a kind to [`FrameKind`], its fields to `frames!`, and a row to `docs/wire.md`.
+//! To add a message between peers, add a kind to [`FrameKind`], its fields to `frames!`, and a row to `WIRE.md`.
 //! If the message is defined in `raft-core`, no other file in this crate needs to change.
 //!
 //! Invariants:

@@ -1,4 +1,4 @@
-//! Compares the tables in `docs/wire.md` with the code.
+//! Compares the tables in `WIRE.md` with the code.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{
     SNAPSHOT_CHUNK_LEN_MAX,
 };
 
-const WIRE_DOC: &str = include_str!("../../fixtures/wire.md");
+const WIRE_DOC: &str = include_str!("../../WIRE.md");
 
 /// Returns the body cells of the Markdown table whose header row begins with `head`.
 fn table_rows(head: &str) -> Vec<Vec<&'static str>> {

@@ -12,7 +12,9 @@ use crate::{Application, Connection, Context, Db, Error, Options};
 async fn start<A: Application>(cluster: &TestCluster, id: u64) -> Db<A> {
     let options = Options::new().initial_schema("CREATE TABLE t (n); INSERT INTO t VALUES (0)");
     let config = cluster.config(NodeId(id));
-    Db::start_with(config.propose_timeout(Duration::from_secs(60)), options).await.unwrap()
+    Db::start_with(config.propose_timeout(Duration::from_secs(60)), options)
+        .await
+        .unwrap()
 }
 
 async fn value<A: Application>(db: &Db<A>) -> Result<i64, Error> {
@@ -54,7 +56,8 @@ async fn only_a_read_that_must_see_a_running_command_waits_for_it() {
 #[tokio::test]
 async fn a_stale_read_sees_the_writes_of_its_own_node() {
     let cluster = TestCluster::new(3).unwrap();
-    let dbs: (Db, Db, Db) = tokio::join!(start(&cluster, 1), start(&cluster, 2), start(&cluster, 3));
+    let dbs: (Db, Db, Db) =
+        tokio::join!(start(&cluster, 1), start(&cluster, 2), start(&cluster, 3));
     let dbs = [dbs.0, dbs.1, dbs.2];
     for (n, db) in (1..=90).zip(dbs.iter().cycle()) {
         db.execute("UPDATE t SET n = ?1", [n]).await.unwrap();
@@ -71,15 +74,21 @@ async fn long_and_panicking_reads_do_not_hold_up_others() {
     let db: Db = start(&cluster, 1).await;
     for _ in 0..2 * MAX_READS {
         let db = db.stale();
-        let read = tokio::spawn(async move { db.read::<()>(|_| panic!("as the test wants it")).await });
+        let read =
+            tokio::spawn(async move { db.read::<()>(|_| panic!("as the test wants it")).await });
         assert!(read.await.unwrap_err().is_panic());
     }
     // These reads end only if all of them run at the same time.
-    let (mut reads, barrier) = (tokio::task::JoinSet::new(), Arc::new(Barrier::new(MAX_READS)));
+    let (mut reads, barrier) = (
+        tokio::task::JoinSet::new(),
+        Arc::new(Barrier::new(MAX_READS)),
+    );
     for _ in 0..MAX_READS {
         let (db, barrier) = (db.stale(), Arc::clone(&barrier));
         reads.spawn(async move { db.read(move |_| Ok(barrier.wait())).await.unwrap() });
     }
-    tokio::time::timeout(Duration::from_secs(60), reads.join_all()).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(60), reads.join_all())
+        .await
+        .unwrap();
     db.raft().shutdown().await.unwrap();
 }

@@ -59,7 +59,10 @@ fn assert_failure_keeps_the_wal(mut db: Database, worker: Worker, bytes: u64) {
     // The thread must not try again, because a second sync can succeed without the data.
     wait_until(|| copier.thread.as_ref().unwrap().is_finished());
     let error = copier.before_transaction().unwrap_err();
-    assert!(error.to_string().contains("cannot copy the WAL"), "{error}");
+    assert!(
+        error.to_string().contains("cannot move the WAL's pages"),
+        "{error}"
+    );
     copier.stop(&db.writer);
     db.writer = Connection::open_in_memory().unwrap();
     assert!(db.pool.wal_bytes() > bytes && db.file_bytes() < bytes);

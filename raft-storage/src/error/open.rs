@@ -14,7 +14,7 @@ use crate::platform;
 /// Why a data folder or a [`MemoryDisk`](crate::MemoryDisk) cannot be opened. The text says what to do.
 ///
 /// A data folder contains a database and a small mark file. The mark file records how much the database must contain,
-/// so that the node notices if the disk has lost data. See `docs/durability.md`.
+/// so that the node notices if the disk has lost data. See `DURABILITY.md`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {

@@ -188,7 +188,7 @@ fn print(found: &Comparison, out: &mut Out) -> anyhow::Result<()> {
             out.line(printable(&format!("Node {id} was not compared: {why}.")))?;
         } else if member.is_copy && found.verdict != "equal" {
             out.line(printable(&format!(
-                "Node {id} has no vote, because its state is a copy of another node's."
+                "Node {id} does not count, because it has received its state from another node."
             )))?;
         }
         for (name, part) in &member.parts {

@@ -56,10 +56,6 @@ mod documents {
     struct SqliteReadmeDoctests;
     #[doc = include_str!("../../../docs/guide.md")]
     struct GuideDoctests;
-    #[doc = include_str!("../../../docs/upgrade.md")]
-    struct VersionsDoctests;
-    #[doc = include_str!("../../../docs/durability.md")]
-    struct DurabilityDoctests;
     #[doc = include_str!("../../../docs/migrating.md")]
     struct MigratingDoctests;
     #[doc = include_str!("../../../docs/http.md")]

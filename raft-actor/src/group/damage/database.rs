@@ -9,6 +9,7 @@
 //! - Unless only an index is damaged, the node keeps the log and the snapshot from which it could rebuild its database.
 
 use raft_core::LogIndex;
+use raft_storage::notes::DAMAGED;
 
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
@@ -38,6 +39,11 @@ impl<P: Ports> Group<P> {
         self.healing.database.known.is_some()
     }
 
+    /// Whether this process or an earlier one has found damage, and the database has not passed a check since.
+    pub(crate) fn needs_database_check(&self) -> bool {
+        self.snapshots.is_on_disk && self.notes.get(DAMAGED).is_some()
+    }
+
     /// Handles damage that the applier has reported.
     pub(crate) fn on_database_damaged(&mut self, damage: Damage) {
         // A wrong index can look like a malformed page to a query, so the result of a whole check is more exact.
@@ -54,6 +60,7 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn on_database_restored(&mut self) {
+        self.set_note(DAMAGED, None);
         self.healing.database = DatabaseDamage {
             restored_through: self.snapshots.snapshot_index,
             ..DatabaseDamage::default()
@@ -67,6 +74,11 @@ impl<P: Ports> Group<P> {
             _ => {}
         }
         self.healing.database.known = damage;
+        let since = self
+            .notes
+            .get(DAMAGED)
+            .unwrap_or(self.ports.applied().index);
+        self.set_note(DAMAGED, damage.map(|_| since));
     }
 
     /// Records what a fingerprint has found. Returns the fingerprint, unless the database is damaged.

@@ -267,7 +267,7 @@ impl<P: Ports> Group<P> {
             self.healing.is_follower_waiting(now) && schedule.may_try(SnapshotKind::Full, now);
         // A full snapshot checks a damaged database again.
         let must_check = self.healing.database.stops_checkpoints()
-            || self.is_database_damaged() && schedule.may_try(SnapshotKind::Full, now);
+            || self.needs_database_check() && schedule.may_try(SnapshotKind::Full, now);
         let kind = match schedule.is_on_disk && !is_awaited && !must_check {
             true => SnapshotKind::Checkpoint,
             false => SnapshotKind::Full,

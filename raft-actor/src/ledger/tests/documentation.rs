@@ -1,4 +1,4 @@
-//! Compares the description of stored commands in `docs/wire.md` with the encoders.
+//! Compares the description of stored commands in `WIRE.md` of raft-net with the encoders.
 
 use std::fmt::Write;
 

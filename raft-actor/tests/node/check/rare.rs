@@ -133,7 +133,7 @@ fn finds_a_mistake_in_a_rare_command() {
 }
 
 #[test]
-#[ignore = "needs faketime, as in the guide"]
+#[ignore = "needs faketime, as the reference of `check` shows"]
 fn finds_a_clock_in_days() {
     assert_eq!(
         run::<COMPARES_DAYS>().unwrap_err().rule,

@@ -137,7 +137,7 @@ fn end_difference(report: &Report, replicas: &Replicas, right: &Slot, copy: &Slo
         replicas,
         "compare",
         3,
-        &format!("{copy_id} (a copy)"),
+        &format!("{copy_id} (unconfirmed)"),
     )?);
     let trust = format!("compare --trust {}", right.status()?.id);
     report.print_progress(&raftctl(replicas, &trust, 2, "Nothing was changed")?);

@@ -66,7 +66,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
         let started = Instant::now();
         let text = fs::read_to_string(repository.root.join(&name))
             .with_context(|| format!("cannot read {name}"))?;
-        let document = match Document::parse(&text) {
+        let document = match parse(&repository.root, &text) {
             Ok(document) => document,
             Err(error) => {
                 report.record_fault(&format!("{name}: {error:#}"));
@@ -125,6 +125,39 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
     Ok(())
 }
 
+fn parse(root: &Path, text: &str) -> Result<Document> {
+    const PRACTICE: &str = "<!-- practice cluster -->";
+    let mut document = Document::parse(&text.replace(PRACTICE, ""))?;
+    if text.contains(PRACTICE) {
+        let mut practice = Document::parse(&fs::read_to_string(root.join("docs/backups.md"))?)?;
+        document.steps.splice(..0, practice.steps.drain(..1));
+    }
+    Ok(document)
+}
+
+/// Whether `link` leads from the document `from` to a file, and to a heading in that file if it names one.
+fn is_valid_link(from: &Path, link: &str) -> bool {
+    let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+    let file = if file.is_empty() {
+        from.to_owned()
+    } else {
+        from.with_file_name(file)
+    };
+    let anchor = |line: &str| {
+        let words = line
+            .trim_start_matches('#')
+            .trim()
+            .to_lowercase()
+            .replace(' ', "-");
+        words.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
+    };
+    let has_heading = |text: String| {
+        text.lines()
+            .any(|it| it.starts_with('#') && anchor(it) == heading)
+    };
+    file.exists() && (heading.is_empty() || fs::read_to_string(file).is_ok_and(has_heading))
+}
+
 /// Lists the documents to check, with the README first.
 fn list_documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
     if !only.is_empty() {
@@ -148,10 +181,9 @@ fn list_documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
             .map(|name| format!("docs/{name}")),
     );
     for name in in_folder(".")? {
-        if root.join(&name).join("Cargo.toml").is_file()
-            && root.join(&name).join("README.md").is_file()
-        {
-            names.push(format!("{name}/README.md"));
+        if root.join(&name).join("Cargo.toml").is_file() || name == "deploy" {
+            let documents = in_folder(&name)?.into_iter().filter(is_document);
+            names.extend(documents.map(|document| format!("{name}/{document}")));
         } else if is_document(&name) && name != "README.md" {
             names.push(name);
         }
@@ -168,10 +200,7 @@ fn check_references<'a>(
     document: &Document,
     targets: &mut BTreeSet<&'a str>,
 ) {
-    let folder = PathBuf::from(name);
-    let folder = repository
-        .root
-        .join(folder.parent().unwrap_or(Path::new("")));
+    let path = repository.root.join(name);
     for mention in &document.references {
         let wrong = match &mention.target {
             Reference::MakeTarget(target) => match repository.make_targets().get(target.as_str()) {
@@ -183,7 +212,7 @@ fn check_references<'a>(
             },
             Reference::RustBlock if repository.is_doctested(name) => continue,
             Reference::RustBlock => "no doctest includes this document".to_owned(),
-            Reference::FileLink(file) if folder.join(file).exists() => continue,
+            Reference::FileLink(file) if is_valid_link(&path, file) => continue,
             Reference::FileLink(file) => format!("{file} does not exist"),
         };
         report.record_fault(&format!("{name}:{}: {wrong}", mention.line_number));

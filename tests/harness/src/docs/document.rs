@@ -15,7 +15,8 @@
 //! | `<!-- file: PATH -->` | write the block to this file: see [`project`](super::project) |
 //! | `<!-- below: TEXT -->` | with `file`: insert the block after the line that contains this text |
 //!
-//! `<!-- ctrl-c in terminal 2 -->` and `<!-- ctrl-\ in terminal 2 -->` need no code block.
+//! `<!-- ctrl-c in terminal 2 -->` and `<!-- ctrl-\ in terminal 2 -->` need no code block. Nor does
+//! `<!-- practice cluster -->`, with which a document first runs the first block of `docs/backups.md`.
 //!
 //! Invariant: nothing is skipped silently. An unknown comment, a comment with no block after it, and a block without a
 //! language are errors, each reported with its line number.
@@ -78,7 +79,7 @@ pub(crate) struct Mention {
 pub(crate) enum Reference {
     /// A make target that appears in inline code as `make TARGET`.
     MakeTarget(String),
-    /// A Markdown link to a file, with the path as the document spells it.
+    /// A Markdown link to a file or a heading, as the document spells it.
     FileLink(String),
     /// A Rust code block, which a doctest must compile.
     RustBlock,
@@ -316,7 +317,7 @@ fn find_references(line_number: usize, text: &str) -> Vec<Mention> {
         }
     }
     for piece in text.split("](").skip(1) {
-        let link = piece.split([')', '#']).next().unwrap_or_default();
+        let link = piece.split(')').next().unwrap_or_default();
         if !link.is_empty() && !link.contains("://") {
             let what = Reference::FileLink(link.to_owned());
             mentions.push(Mention {
@@ -428,7 +429,7 @@ mod tests {
             [
                 Reference::MakeTarget("sim".into()),
                 Reference::MakeTarget("archive-env".into()),
-                Reference::FileLink("docs/a.md".into()),
+                Reference::FileLink("docs/a.md#b".into()),
                 Reference::RustBlock,
             ]
         );

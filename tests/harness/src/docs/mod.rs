@@ -5,6 +5,8 @@
 //! documents: see the end of this package's `src/lib.rs`.
 
 #[cfg(test)]
+mod alerts;
+#[cfg(test)]
 mod archive;
 mod check;
 mod document;
