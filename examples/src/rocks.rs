@@ -434,7 +434,7 @@ pub fn write_first_state(database: &rocksdb::DB, file: &Path) -> Result<(), Fata
 }
 
 fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal> {
-    options = without_local_options(options)?;
+    options = without_other_folders(options);
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // After a power cut, recovery must stop at the first transaction that is missing from the write-ahead log.
@@ -474,18 +474,18 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     if logs.is_empty() {
         open(&database)?;
     }
-    Ok(open(
-        &database.get_options_from_string("track_and_verify_wals=true")?,
-    )?)
+    let db = open(&database.get_options_from_string("track_and_verify_wals=true")?)?;
+    // With a prefix extractor, the keys that an iterator skips depend on each node's files.
+    db.set_options(&[("prefix_extractor", "nullptr")])?;
+    Ok(db)
 }
 
-/// Removes the options with which replicas would differ, or with which a snapshot would lack files.
-fn without_local_options(mut options: Options) -> Result<Options, rocksdb::Error> {
+/// Removes the options with which a snapshot would lack files, and limits the open files.
+fn without_other_folders(mut options: Options) -> Options {
     options.set_wal_dir("");
     options.set_db_paths(&[]);
     options.set_max_open_files(256);
-    // With a prefix extractor, the keys that an iterator skips depend on each node's files.
-    options.get_options_from_string("prefix_extractor=nullptr")
+    options
 }
 
 /// Returns the files of the write-ahead log.
@@ -514,7 +514,7 @@ fn read_error(error: rocksdb::Error) -> io::Error {
 
 /// Reads the whole database in `folder`, which makes RocksDB verify the checksum of each block.
 fn verify(folder: &Path, options: &Options) -> Result<(), rocksdb::Error> {
-    let options = &without_local_options(options.clone())?;
+    let options = &without_other_folders(options.clone());
     let families = [
         (DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
         (RECORDS, Options::default()),

@@ -576,6 +576,7 @@ fn options_for_other_folders_and_prefixes_are_ignored() {
             let (mut options, elsewhere) = (rocksdb::Options::default(), "/dev/null/elsewhere");
             options.set_prefix_extractor(rocksdb::SliceTransform::create_fixed_prefix(1));
             options.set_memtable_prefix_bloom_ratio(0.1);
+            options.set_comparator("own", Box::new(<[u8]>::cmp));
             options.set_wal_dir(elsewhere);
             options.set_db_paths(&[rocksdb::DBPath::new(elsewhere, 1 << 30).unwrap()]);
             options

@@ -34,7 +34,8 @@
 //!
 //! [`Config`] describes a node, and [`Raft`] runs it. Any node can propose a command. The command is committed when a
 //! majority of the voters has it on disk, and every node then applies it to its own [state machine](SimpleStateMachine),
-//! which can also be [in a database](DiskStateMachine). Without a state machine, a node is a plain log.
+//! which can also be [in a database](DiskStateMachine), such as RocksDB in the module `rocks`.
+//! Without a state machine, a node is a plain log.
 //!
 //! [`Raft`] has async methods, which work with any executor. In an actix application, you can instead send
 //! [`messages`] to [`RaftActor`], such as [`Propose`] and [`Subscribe`].

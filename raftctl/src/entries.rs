@@ -166,6 +166,18 @@ pub(crate) fn describe(entry: &Entry, whole: bool) -> anyhow::Result<String> {
         return Ok(words);
     }
     let (_, data) = unwrapped(entry);
+    // A node puts this byte before a command whose variant some member lacks.
+    if let Some(refused) = data.strip_prefix(&[0xc1]).and_then(Command::decode) {
+        let json = text::printable_json(&serde_json::to_string(&refused)?);
+        return Ok(format!(
+            "refused as unknown: {json:.*}",
+            if whole {
+                u16::MAX.into()
+            } else {
+                PREVIEW_CHARS
+            }
+        ));
+    }
     let decoded = Command::decode(&data).filter(|_| entry.kind == EntryKind::Command);
     let mut line = text::printable_json(&match (sql::describe(&data), decoded) {
         (Some(sql), _) => Vec::from_iter(sql.trim().lines().map(str::trim)).join(" "),

@@ -170,8 +170,8 @@ fn the_status_shows_the_name_the_labels_and_the_version() {
     for text in [
         " (shop), term ",
         "Labels of node 2: zone=north\n",
-        "machine 0, library 0\n",
-        "run `raftctl upgrade` now",
+        "machine 0, library 2\n",
+        "run `raftctl upgrade`",
     ] {
         cluster.until(&["status"], 0, text);
     }

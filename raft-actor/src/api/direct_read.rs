@@ -48,7 +48,7 @@ impl Raft {
         }
         let waited = self.addr().send(AwaitDatabase(consistency)).await;
         match waited.unwrap_or(Err(ReadError::NodeEnded)) {
-            Ok(()) => Ok(handle(false)),
+            Ok(()) => Ok(handle(is_stale)),
             Err(ReadError::TimedOut { .. }) if is_stale => Ok(None),
             Err(error) => Err(error),
         }

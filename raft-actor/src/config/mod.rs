@@ -143,6 +143,14 @@ impl Config {
         self
     }
 
+    /// Keeps a new cluster at library version 0 until an upgrade is allowed, to test the rules of that version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn as_first_release(mut self) -> Self {
+        self.starts_with_timers = false;
+        self.automatic_upgrade(false)
+    }
+
     /// Creates the configuration of a node that starts from a [list of addresses](Self::cluster), or with
     /// [`lead`](crate::RaftActor::lead) or [`join`](crate::RaftActor::join). The cluster assigns the node's id. If the
     /// data folder already belongs to a member of a cluster, the node continues as this member.

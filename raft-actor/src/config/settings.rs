@@ -135,6 +135,7 @@ settings! {
         /// Whether a flag, a variable or a file has set the margin, even if to its default value.
         is_margin_given: bool = false,
         holds_upgrade: bool = false,
+        starts_with_timers: bool = true,
         /// The addresses that were passed to `join`, or those of the other listed nodes.
         join_addresses: Vec<String> = Vec::new(),
         labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),

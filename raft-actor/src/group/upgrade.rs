@@ -32,6 +32,7 @@ pub(crate) struct UpgradeState {
     is_held: bool,
     /// Whether this process has led the cluster before its first command.
     has_founded: bool,
+    starts_with_timers: bool,
     /// The term and the versions of the last version-switch entry that this node has appended.
     last_switch: Option<(Term, Versions)>,
     /// The state machine and library versions that the cluster used when this node last checked.
@@ -44,6 +45,7 @@ impl UpgradeState {
             is_automatic: config.automatic_upgrade,
             is_held: config.holds_upgrade,
             has_founded: false,
+            starts_with_timers: config.starts_with_timers,
             last_switch: None,
             used_versions: Versions::default(),
         }
@@ -87,10 +89,12 @@ impl UpgradeState {
         let limit = match (self.is_automatic, view.log_clock.is_unused()) {
             (true, is_unused) if is_unused || !self.is_held => progress.supported,
             // Timers need this version, and a new cluster has no earlier release to roll back to.
-            (false, is_unused) if is_unused || self.has_founded => Versions {
-                library: RECORDS_VERSION,
-                machine: 0,
-            },
+            (false, is_unused) if self.starts_with_timers && (is_unused || self.has_founded) => {
+                Versions {
+                    library: RECORDS_VERSION,
+                    machine: 0,
+                }
+            }
             _ => return None,
         };
         let members = raft.configuration().members().into_iter();
@@ -287,6 +291,7 @@ mod tests {
         set_connected(&mut leader, true);
         let progress = ApplyProgress {
             index: LogIndex(1),
+            log_time_ms: 1,
             term: leader.raft().unwrap().term(),
             supported: NEWER_VERSIONS,
             ..ApplyProgress::default()

@@ -432,6 +432,12 @@ fn apply_encoded<C: DeserializeOwned, R: Serialize>(
     // These error messages must not change: they are part of the digest of responses, which nodes of all versions
     // compare.
     let command = codec::decode(command).map_err(|error| {
+        let error = match command.first() {
+            Some(&variants::INVALID) => {
+                crate::CodecError::Decode("some member's program lacked its variant".to_owned())
+            }
+            _ => error,
+        };
         undecodable::log_undecodable_command(at, type_name::<C>(), &error);
         ApplyError::unknown_command()
     })?;

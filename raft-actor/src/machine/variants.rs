@@ -20,7 +20,7 @@ const STR_32: u8 = 0xdb;
 /// The most that the mark adds to a command.
 pub(crate) const MARK_BYTES: usize = 4;
 /// MessagePack never uses this byte.
-const INVALID: u8 = 0xc1;
+pub(super) const INVALID: u8 = 0xc1;
 
 /// What a program knows about the variants of its command.
 #[derive(Clone, Copy, Debug)]

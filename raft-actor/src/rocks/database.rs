@@ -100,7 +100,9 @@ impl Database {
     /// Creates a RocksDB checkpoint, which consists mostly of hard links, in the subfolder [`DATABASE`] of the result.
     pub(super) fn link_files(&self) -> Result<TempDir, Fatal> {
         let copy = self.temporary_folder()?;
-        Checkpoint::new(&self.db)?.create_checkpoint(copy.path().join(DATABASE))?;
+        Checkpoint::new(&self.db)?
+            .create_checkpoint(copy.path().join(DATABASE))
+            .map_err(read_error)?;
         Ok(copy)
     }
 

@@ -158,8 +158,10 @@ fn damage_is_reported_even_if_the_application_ignores_it() {
     assert_eq!(machine.take_damage(), None);
     machine.view().get([1]).unwrap_err();
     assert_eq!(machine.take_damage(), Some(Damage::File));
-    let error = machine.snapshot().unwrap()(&mut Vec::new()).unwrap_err();
-    assert_eq!(Damage::of(&error), Some(Damage::File), "{error}");
+    let written = machine
+        .snapshot()
+        .and_then(|write| Ok(write(&mut Vec::new())?));
+    assert_eq!(Damage::of(&*written.unwrap_err()), Some(Damage::File));
 }
 
 #[test]

@@ -113,7 +113,12 @@ impl<'a> Transaction<'a> {
         }
         let mut options = WriteOptions::default();
         options.set_sync(self.sync);
-        Ok(self.database.db.write_opt(batch, &options)?)
+        // After a compaction has met damage, RocksDB fails every write with that error.
+        Ok(self
+            .database
+            .db
+            .write_opt(batch, &options)
+            .map_err(read_error)?)
     }
 }
 
@@ -128,7 +133,8 @@ self_cell::self_cell!(
 /// The state of the database at one moment. It does not change while the node applies further commands.
 ///
 /// Its methods can wait for the disk, so run long queries with `spawn_blocking`. A view keeps the database open: drop it
-/// before you restart the node in the same process.
+/// before you restart the node in the same process. If the node replaces its database with a snapshot, the methods of
+/// an older view can fail. Take a new view then.
 pub struct View(Pinned);
 
 impl View {

@@ -72,7 +72,10 @@ impl StateMachine for Conjunction {
 
 /// Starts a node that uses the newest library version if `upgrade` is set, and version 0 otherwise.
 async fn start_node(upgrade: bool) -> (Raft, Config) {
-    let config = Cluster::new(1).config(1).automatic_upgrade(upgrade);
+    let config = Cluster::new(1)
+        .config(1)
+        .as_first_release()
+        .automatic_upgrade(upgrade);
     let config = config.propose_timeout(Duration::from_secs(300));
     let raft = Raft::start_with(config.clone(), Conjunction::default());
     let raft = raft.await.unwrap();

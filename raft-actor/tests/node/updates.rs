@@ -197,7 +197,7 @@ async fn refusals_and_timers_are_the_same_live_in_a_replay_and_after_restarts() 
 
 #[tokio::test]
 async fn only_outcomes_from_before_library_version_2_can_be_unknown() {
-    let config = config(1000).automatic_upgrade(false);
+    let config = config(1000).as_first_release();
     let mut raft = start(&config).await;
     propose(&raft, &[note("a"), Command::Refuse]).await;
     raft = restart(raft, &config).await;

@@ -80,7 +80,11 @@ impl StateMachine for VersionedMachine {
 
 fn new_cluster(size: u64, automatic_upgrade: bool) -> Cluster {
     let cluster = Cluster::new(size).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
-    cluster.configure(|config| config.automatic_upgrade(automatic_upgrade))
+    cluster.configure(|config| {
+        config
+            .as_first_release()
+            .automatic_upgrade(automatic_upgrade)
+    })
 }
 
 /// Starts node `id` with a program that supports the version `supported`.

@@ -107,17 +107,23 @@ impl<'a> Candidates<'a> {
             nodes.iter().map(Client::url).partition(|url| is_known(url));
         if !known.is_empty() && !unknown.is_empty() {
             eprintln!(
-                "raftctl: ignoring {}, whose cluster is unknown",
+                "raftctl: ignoring {}, which does not answer or is in no cluster",
                 unknown.join(",")
             );
         }
         Ok(Self(answers))
     }
 
-    /// Returns the first node that is ready. If no node is ready, prefers a cluster member, whose error gives the
-    /// reason.
+    /// Returns a node that is ready, if possible one without a warning, which could be about damage. If no node is ready,
+    /// prefers a cluster member, whose error gives the reason.
     pub(super) fn ready(&self) -> &'a Client {
-        self.best_by(|state| (state.is_ready, state.cluster().is_some()))
+        let is_sound = |state: &State| {
+            state
+                .report
+                .as_ref()
+                .is_some_and(|it| it.warnings.is_empty())
+        };
+        self.best_by(|state| (state.is_ready, state.cluster().is_some(), is_sound(state)))
             .0
     }
 

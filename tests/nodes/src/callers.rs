@@ -189,7 +189,8 @@ impl World {
             .hosts
             .iter()
             .any(|it| it.highest_version > Some(self.old_version));
-        let is_new = id.is_multiple_of(4) && has_new_program && !self.are_faults_healed;
+        let is_new =
+            self.adds_variant && id.is_multiple_of(4) && has_new_program && !self.are_faults_healed;
         (
             id,
             Propose::new(
@@ -240,7 +241,7 @@ impl World {
     }
 
     /// Checks the outcome of a command that is proposed only once.
-    fn check_outcome(&mut self, at: usize, command: CommandId, result: &ProposeResult) {
+    pub(crate) fn check_outcome(&mut self, at: usize, command: CommandId, result: &ProposeResult) {
         match result {
             Ok(committed) => self.check_committed(command, committed),
             Err(ProposeError::Refused { index, .. }) => {

@@ -142,10 +142,14 @@ impl World {
             self.history.clone(),
             Arc::clone(&host.apply_delay),
             Arc::clone(&host.edit),
-            host.supported_version,
+            if self.adds_variant {
+                self.old_version
+            } else {
+                host.supported_version
+            },
             host.on_disk.as_ref().map(|it| it.database.clone()),
         );
-        machine.has_new_variant = host.supported_version > self.old_version;
+        machine.has_new_variant = self.adds_variant && host.supported_version > self.old_version;
         let count_restores = || self.history.lock().counts.of(Event::DatabaseRestored);
         let restores = count_restores();
         let times = (self.start_instant, self.queue.now());

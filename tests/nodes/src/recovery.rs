@@ -118,7 +118,10 @@ impl World {
         } else if status.applied < self.commit || status.last.index > self.commit {
             format!("has applied {} of {}", status.applied, self.commit)
         } else if (versions.machine, versions.library)
-            != (self.old_version + 1, versions.supported_library)
+            != (
+                self.old_version + u32::from(!self.adds_variant),
+                versions.supported_library,
+            )
         {
             format!("has not switched: {versions:?}")
         } else if let Some(member) = status.members.iter().find(|member| {

@@ -143,6 +143,10 @@ impl World {
     }
 
     fn on_attempt_failed(&mut self, attempt: ClientCommand, error: &ProposeError) {
+        if let ProposeError::Refused { .. } = error {
+            self.check_outcome(0, attempt.command, &Err(error.clone()));
+            return self.schedule_next_command(attempt.id, attempt.session_used_at);
+        }
         match error {
             ProposeError::Cancelled => {
                 self.history.lock().record_not_applied(attempt.command);

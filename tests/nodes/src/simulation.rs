@@ -100,6 +100,8 @@ pub(crate) struct World {
     pub(crate) removes_voters: bool,
     /// The state machine version that the application supports before the upgrade. The upgrade adds 1 to it.
     pub(crate) old_version: u32,
+    /// Whether the newer program has a new variant of the command, instead of a new version.
+    pub(crate) adds_variant: bool,
     pub(crate) is_upgrade_automatic: bool,
     pub(crate) bug: Option<Bug>,
     pub(crate) prints_trace: bool,
@@ -209,6 +211,7 @@ impl World {
             // An operator who removed all listed nodes would allow them to found a second cluster.
             removes_voters: !starts_from_list && random.permille(750),
             old_version: random.pick(&[0, 1]),
+            adds_variant: seed % 4 == 1,
             callers_stop_at: Duration::from_millis(FAULT_PHASE_MS + random.below(1_000)),
             is_upgrade_automatic,
             is_upgrade_allowed: is_upgrade_automatic,

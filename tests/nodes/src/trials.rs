@@ -85,6 +85,12 @@ impl World {
             self.random.pick(&PERSISTENT_FAULTS),
             self.pick_fault_target(),
         );
+        // Without a new version, a rollback is no fault for most commands.
+        let trial = if self.adds_variant && trial == Event::TrialOutdated {
+            Event::TrialBlocked
+        } else {
+            trial
+        };
         if trial == Event::TrialLostEntries {
             faulty = self
                 .used_hosts()

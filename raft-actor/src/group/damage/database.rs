@@ -61,6 +61,7 @@ impl<P: Ports> Group<P> {
 
     pub(crate) fn on_database_restored(&mut self) {
         self.set_note(DAMAGED, None);
+        self.snapshots.forget_failures_from_damage();
         self.healing.database = DatabaseDamage {
             restored_through: self.snapshots.snapshot_index,
             ..DatabaseDamage::default()

@@ -102,6 +102,7 @@ impl<P: Ports> Group<P> {
         };
         self.fail_pending_proposals(&ProposeError::Failed(why.clone()));
         self.pending_reads.fail_all(&ReadError::Failed(why.clone()));
+        self.backlog.direct_reads().end();
         self.fail_all_requests(&MembershipError::Failed(why.clone()));
         self.leave_state
             .answer_callers(&Err(MembershipError::Failed(why)));

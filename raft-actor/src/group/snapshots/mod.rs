@@ -184,6 +184,13 @@ impl SnapshotSchedule {
         self.retries[kind as usize].0 <= Some(now)
     }
 
+    /// Ends the warning and the pause after a failure whose cause a new database has removed.
+    pub(crate) fn forget_failures_from_damage(&mut self) {
+        if self.failed_with.take().is_some() {
+            self.retries = Default::default();
+        }
+    }
+
     /// Returns a warning if the last attempt to take a snapshot has failed recently.
     pub(crate) fn warning(&self, now: Instant) -> Option<HealthWarning> {
         let recent = self

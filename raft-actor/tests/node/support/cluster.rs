@@ -41,7 +41,7 @@ impl Cluster {
 
     /// Describes nodes that append no version switch, so that the log contains only what the test requests.
     pub(crate) fn plain(size: u64) -> Self {
-        Self::new(size).configure(|config| config.automatic_upgrade(false))
+        Self::new(size).configure(|config| config.as_first_release())
     }
 
     /// Describes nodes that have an [`Adder`] each.

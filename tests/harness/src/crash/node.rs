@@ -52,7 +52,7 @@ pub fn run_node(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
             .heartbeat_interval(Duration::from_millis(20))
             .election_timeout(Duration::from_millis(100), Duration::from_millis(200))
             // With automatic upgrades, the leader would write entries of its own concurrently with the commands.
-            .automatic_upgrade(false);
+            .as_first_release();
         let dir = dir.to_owned();
         let config = match store.segment_bytes {
             Some(_) => config.custom_store(move |node| store.open(&dir, node)),
