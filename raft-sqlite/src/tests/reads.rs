@@ -38,13 +38,13 @@ async fn only_a_read_that_must_see_a_running_command_waits_for_it() {
     }
     let cluster = TestCluster::new(1).unwrap();
     let db = start::<Blocking>(&cluster, 1).await;
-    let next_turn = || blocking::unblock(|| drop(TURN.wait()));
+    let next_turn = || blocking::unblock(|| TURN.wait().is_leader());
     let (applied, ()) = tokio::join!(db.apply(&()), async {
         next_turn().await;
         let stale = tokio::time::timeout(Duration::from_secs(30), value(&db.stale())).await;
         let (current, ()) = tokio::join!(value(&db), async {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            next_turn().await
+            next_turn().await;
         });
         assert_eq!((stale.unwrap().unwrap(), current.unwrap()), (0, 1));
     });

@@ -67,7 +67,12 @@ impl<L> GroupView<L> {
             return VariantCheck::Done;
         };
         let progress = &self.serving.progress;
-        let is_switch_pending = progress.supported.machine > progress.versions.machine;
+        // A new leader may not have applied the switch yet, and no other node would mark the command.
+        let is_new_leader = self
+            .as_leader()
+            .is_some_and(|raft| progress.term < raft.term());
+        let is_switch_pending =
+            progress.supported.machine > progress.versions.machine && !is_new_leader;
         match variants
             .find(name.text())
             .map(|known| self.member_without(known))
