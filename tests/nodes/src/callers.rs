@@ -189,8 +189,11 @@ impl World {
             .hosts
             .iter()
             .any(|it| it.highest_version > Some(self.old_version));
-        let is_new =
-            self.adds_variant && self.history.lock().highest_version >= self.old_version && id.is_multiple_of(4) && has_new_program && !self.are_faults_healed;
+        let is_new = self.adds_variant
+            && self.history.lock().highest_version >= self.old_version
+            && id.is_multiple_of(4)
+            && has_new_program
+            && !self.are_faults_healed;
         (
             id,
             Propose::new(
