@@ -28,6 +28,8 @@ pub(crate) const MARGIN_FACTOR: u64 = 100;
 /// Checkpoints resume early when the log has grown by this many bytes or by the size of the full snapshot, whichever is
 /// more.
 const MAX_GROWTH_BYTES: u64 = 1 << 30;
+/// After failed transfers, Raft waits for up to this many heartbeats.
+const MAX_RETRY_HEARTBEATS: u32 = 128;
 /// The minimum time between two empty entries.
 const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -89,6 +91,9 @@ impl<P: Ports> Group<P> {
         let checkpoints = &mut self.snapshots.checkpoints;
         if checkpoints.newest != Some(last.index) {
             checkpoints.transfers.extend(is_connected.then_some(to));
+            checkpoints.last_used_at = checkpoints
+                .last_used_at
+                .map(|at| at.min(self.view.now.instant));
             return false;
         }
         checkpoints.waiting_peers.push(to);
@@ -136,6 +141,10 @@ impl<P: Ports> Group<P> {
             // Raft then asks again, for the new snapshot.
             for to in std::mem::take(&mut self.snapshots.checkpoints.waiting_peers) {
                 self.step(Input::SnapshotSent { to, arrived: false });
+                // The snapshot must outlast Raft's pause before that request.
+                let longest_pause = MAX_RETRY_HEARTBEATS * self.view.config.heartbeat_interval;
+                self.snapshots.checkpoints.last_used_at =
+                    Some(self.view.now.instant + longest_pause);
             }
         }
         let (schedule, now) = (&mut self.snapshots, self.view.now.instant);
