@@ -334,6 +334,7 @@ fn handshake_info(choices: &mut FuzzInput<'_>) -> Option<HandshakeInfo> {
                 max_command_bytes: run & 0xff_ffff,
                 library_version: flags.into(),
                 cluster_name_hash: listed.into(),
+                ..Abilities::default()
             },
         },
         address: Address(match flags & 128 {
