@@ -170,11 +170,13 @@ fn costs(recovery: &Recovery, status: &FolderStatus) -> Vec<String> {
             list(&lost)
         ),
     });
-    costs.push(format!(
-        "the folder of EACH remaining node ({}) must be recovered with the same list, while all of them are stopped: \
-         recovered nodes refuse the others as members of another cluster",
-        list(&recovery.voters)
-    ));
+    if recovery.voters.len() > 1 {
+        costs.push(format!(
+            "the folder of EACH remaining node ({}) must be recovered with the same list, while all of them are stopped: \
+             recovered nodes refuse the others as members of another cluster",
+            list(&recovery.voters)
+        ));
+    }
     let log = match recovery.last.index.0 {
         0 => "the log is empty".to_owned(),
         _ => format!("the log ends at {}", entry(recovery.last)),
@@ -184,7 +186,7 @@ fn costs(recovery: &Recovery, status: &FolderStatus) -> Vec<String> {
         _ => format!("the snapshot at {}", entry(recovery.covered)),
     };
     costs.push(format!(
-        "first compare the output of `raftctl log status` for all remaining nodes: here, {log}, and {snapshot}"
+        "later entries of other nodes are lost, so recover the node with the highest rank: here, {log}, and {snapshot}"
     ));
     if !recovery.changes.is_empty() {
         let changes: Vec<_> = recovery.changes.iter().map(ToString::to_string).collect();

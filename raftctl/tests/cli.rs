@@ -742,8 +742,8 @@ fn a_recovery_says_its_price_and_waits_for_a_yes() {
             "gone for good",
             "may become committed",
             "the lost nodes (1, 3) must never be started again",
-            "with the same list",
-            "raftctl log status",
+            "recover the node with the highest rank",
+            "Its log has the rank 3000000000120.",
             "the log ends at entry 120 of term 3, and there is no snapshot",
             "nothing was changed: to do it, add --yes",
         ] {

@@ -388,7 +388,7 @@ async fn trust_rebuilds_a_damaged_database_even_after_a_command_has_failed_on_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rebuild_waits_for_its_disk_and_continues_after_a_restart_has_forgotten_the_damage() {
+async fn a_rebuild_waits_for_its_disk_and_continues_after_a_restart() {
     let mut cluster = Cluster::start().await;
     let victim = cluster.nodes.remove(2);
     let (raft, folder) = (

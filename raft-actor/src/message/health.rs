@@ -292,8 +292,8 @@ pub enum HealthWarning {
     },
     /// The data folder contains a state that was set aside. Only [reports](crate::Raft::report) have this warning.
     #[error(
-        "this node's state has differed from the others, and was saved in `set-aside` in its data folder. Find the \
-         cause, and then move that folder away"
+        "this node's state was damaged or has differed from the others, and was saved in `set-aside` in its data folder. \
+         Find the cause, and then move that folder away"
     )]
     #[non_exhaustive]
     StateSetAside,

@@ -228,7 +228,7 @@ impl<P: Ports> Group<P> {
             self.comparer.rebuild.retry_now();
             self.set_note(REBUILD, self.notes.get(OUTVOTED).max(Some(index)));
         } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {
-            tracing::warn!(%index, "an operator has decided that this node's state is right");
+            tracing::warn!(%index, "an operator has trusted node {trusted}, and this node has the same state");
             self.end_outvoting();
         } else if !wrong.is_empty() {
             // This node may differ too, so as the leader it must not pass its state on before the next comparison.
