@@ -216,6 +216,8 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         .label("program", "replica")
         .learner(arguments.learner)
         .accept_joins(!arguments.no_joins)
+        // The first release must be able to replace this program until the upgrade is allowed.
+        .as_first_release()
         .automatic_upgrade(!arguments.no_automatic_upgrade)
         .at_step(kill_self_if_at_step)
         .data_dir(&arguments.data)
