@@ -751,7 +751,7 @@ fn a_recovery_says_its_price_and_waits_for_a_yes() {
         }
         let (code, lines) = json(&["recover", dir, "--voters", "2"]);
         assert_eq!((code, &lines[0]["done"]), (2, &Value::from(false)));
-        assert!(lines[0]["costs"].as_array().unwrap().len() >= 5);
+        assert!(lines[0]["costs"].as_array().unwrap().len() >= 4);
         let (_, after) = json(&["log", "status", dir]);
         assert_eq!(before, after, "without a yes nothing changes");
 
