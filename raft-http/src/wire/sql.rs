@@ -6,7 +6,7 @@ wire_types! {
     /// The body of `POST /v1/sql/query`.
     #[serde(deny_unknown_fields)]
     pub struct SqlQuery {
-        /// One statement.
+        /// The query. It must be a single statement that does not write.
         pub sql: String,
         /// Use this node's current state, which needs no leader but can lack recent writes.
         #[serde(default)]
