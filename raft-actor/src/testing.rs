@@ -19,6 +19,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
+use crate::group::event_loop::ports::StopMode;
 use crate::group::serving::LeaderState;
 use crate::node::Node;
 use crate::{
@@ -356,7 +357,7 @@ impl Handler<Kill> for Node {
 
     fn handle(&mut self, _: Kill, _: &mut Self::Context) {
         if !self.group.view.life.has_ended() {
-            self.group.close_node();
+            self.group.close_node(StopMode::Abrupt);
         }
     }
 }

@@ -11,15 +11,16 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
-use tokio::sync::watch;
 
+use crate::api::proposals::FailureLog;
 use crate::api::unconfirmed::UnconfirmedCommands;
+use crate::api::watchers::StatusWatchers;
 use crate::delivery::Delivery;
 use crate::group::StopResult;
+use crate::group::event_loop::ports::StopMode;
 use crate::group::observer::PublishedState;
-use crate::group::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
+use crate::group::proposals::queue::ProposalQueue;
 use crate::group::reads::ReadLimiter;
 use crate::message::StopNodeActors;
 use crate::message::reply::DeferredReply;
@@ -27,15 +28,14 @@ use crate::metrics::Registry;
 use crate::node::parts::{Components, actor_died_error};
 use crate::node::{LeaveWithChannel, Node, QueueRead};
 use crate::shared::reads::ReadJob;
+use crate::shared::warnings::LimitedWarning;
 use crate::{
-    AllowUpgrade, Cancel, CloseSession, Committed, ForgetCursor, GetHealth, GetHealthWarnings,
-    GetMissingLeader, GetStatus, GetVersions, Invite, Leave, MembershipError, NodeFailure,
-    NodeStatus, NodeView, OpenSession, Phase, Propose, ProposeBatch, ProposeError, Read, ReadIndex,
-    Resolve, Shutdown, SnapshotError, StatusChanged, Subscribe, SubscribeError, TakeSnapshot,
-    VersionStatus, WaitForEnd, Watch, WatchStatus,
+    AllowUpgrade, GetHealth, GetHealthWarnings, GetMissingLeader, GetStatus, GetVersions, Invite,
+    Leave, MembershipError, NodeFailure, NodeStatus, Phase, Read, ReadIndex, Resolve, Shutdown,
+    SnapshotError, TakeSnapshot, VersionStatus, WaitForEnd, Watch,
 };
 
-/// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, is still alive.
+/// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The actor of a node. Start it with [`spawn`](Self::spawn), [`lead`](Self::lead) or [`join`](Self::join), and send it
@@ -47,6 +47,9 @@ pub struct RaftActor {
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) read_limiter: ReadLimiter,
     pub(crate) unconfirmed: UnconfirmedCommands,
+    pub(crate) failure_log: Rc<FailureLog>,
+    pub(crate) subscribe_warning: Rc<LimitedWarning>,
+    pub(crate) status_watchers: StatusWatchers,
     pub(crate) components: Components,
     /// The status to report when the node's actor has died.
     pub(crate) last_status: NodeStatus,
@@ -74,7 +77,10 @@ impl Actor for RaftActor {
         // `ProposalQueue` has limits, so the mailbox needs none. A bounded mailbox would not refuse messages. It would
         // only make senders wait, at the cost of two allocations for every proposal.
         ctx.set_mailbox_capacity(0);
-        ctx.run_interval(LIVENESS_CHECK_INTERVAL, |actor, _| actor.check_node_alive());
+        ctx.run_interval(LIVENESS_CHECK_INTERVAL, |actor, _| {
+            actor.check_node_alive();
+            actor.status_watchers.remove_stopped();
+        });
     }
 }
 
@@ -92,19 +98,11 @@ impl RaftActor {
         drop(self.queue.take_all());
         let parts = self.components.clone();
         actix_rt::spawn(async move {
-            if let Err(error) = parts.stop_all().await {
+            if let Err(error) = parts.stop_all(StopMode::Abrupt).await {
                 tracing::error!("could not close all parts of the failed node: {error}");
             }
         });
     }
-}
-
-/// Returns `reply` unchanged. If `must_notify` is set, first tells the node that proposals are queued.
-fn notify_node_of_proposal<R>(actor: &mut RaftActor, (reply, must_notify): (R, bool)) -> R {
-    if must_notify {
-        actor.node.do_send(ProposalsQueued);
-    }
-    reply
 }
 
 /// Passes the read `job`, if there is one, to the node, and returns `reply` unchanged.
@@ -113,60 +111,6 @@ pub(super) fn queue_read<R>(actor: &mut RaftActor, (reply, job): (R, Option<Read
         actor.node.do_send(QueueRead(job));
     }
     reply
-}
-
-impl<A: Actor> MessageResponse<A, Propose> for QueuedReply {
-    fn handle(
-        self,
-        _: &mut A::Context,
-        caller: Option<OneshotSender<Result<Committed, ProposeError>>>,
-    ) {
-        self.enqueue(caller);
-    }
-}
-
-impl Handler<Propose> for RaftActor {
-    type Result = QueuedReply;
-
-    fn handle(&mut self, mut message: Propose, _: &mut Self::Context) -> Self::Result {
-        if self.has_database {
-            message.escape_prefix();
-        }
-        let reply = self.queue.propose(message, Instant::now);
-        notify_node_of_proposal(self, reply)
-    }
-}
-
-impl Handler<ProposeBatch> for RaftActor {
-    type Result = DeferredReply<<ProposeBatch as Message>::Result>;
-
-    fn handle(&mut self, mut batch: ProposeBatch, _: &mut Self::Context) -> Self::Result {
-        if self.has_database {
-            batch.0.iter_mut().for_each(Propose::escape_prefix);
-        }
-        let reply = self.queue.propose_batch(batch, Instant::now);
-        notify_node_of_proposal(self, reply)
-    }
-}
-
-/// Implements the handlers of messages that become proposals. Each row names a message and the queue method to call.
-macro_rules! proposals {
-    ($($message:ty => $method:ident;)*) => {$(
-        impl Handler<$message> for RaftActor {
-            type Result = DeferredReply<<$message as Message>::Result>;
-
-            fn handle(&mut self, message: $message, _: &mut Self::Context) -> Self::Result {
-                let reply = self.queue.$method(message, Instant::now);
-                notify_node_of_proposal(self, reply)
-            }
-        }
-    )*};
-}
-
-proposals! {
-    OpenSession => open_session;
-    CloseSession => close_session;
-    Cancel => cancel;
 }
 
 /// Implements the handlers of messages that another actor answers. Each row names a message, the field that holds
@@ -190,7 +134,6 @@ forward! {
     Invite => node, Err(MembershipError::NodeEnded);
     // If the node's actor has died, all versions in the response are 0.
     GetVersions => node, VersionStatus::default();
-    ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
 }
 
 /// While a request for warnings waits for the applier, it checks at this interval whether the database is locked.
@@ -211,19 +154,6 @@ impl Handler<GetHealthWarnings> for RaftActor {
                 }
             }
             own()
-        })
-    }
-}
-
-impl Handler<Subscribe> for RaftActor {
-    type Result = ResponseFuture<<Subscribe as Message>::Result>;
-
-    fn handle(&mut self, message: Subscribe, ctx: &mut Self::Context) -> Self::Result {
-        let (sent, node) = (self.delivery.send(message), ctx.address().downgrade());
-        Box::pin(async move {
-            let mut subscription = sent.await.unwrap_or(Err(SubscribeError::NodeEnded))?;
-            subscription.node = Some(node.recipient());
-            Ok(subscription)
         })
     }
 }
@@ -344,7 +274,10 @@ impl Handler<Shutdown> for RaftActor {
             let ending = match node.send(message).await {
                 Ok(ending) => ending.and_then(|()| unconfirmed.check_all_committed()),
                 // The node's actor has died, so stop any of its components that are still running.
-                Err(_) => parts.stop_all().await.and_then(|()| actor_died_error()),
+                Err(_) => parts
+                    .stop_all(StopMode::Abrupt)
+                    .await
+                    .and_then(|()| actor_died_error()),
             };
             actor.do_send(StopActors);
             ending
@@ -365,24 +298,6 @@ impl Handler<Watch> for RaftActor {
 
     fn handle(&mut self, _: Watch, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.published_state.subscribe())
-    }
-}
-
-impl Handler<WatchStatus> for RaftActor {
-    type Result = ();
-
-    fn handle(&mut self, WatchStatus(to): WatchStatus, _: &mut Self::Context) {
-        actix_rt::spawn(send_status_changes(self.published_state.subscribe(), to));
-    }
-}
-
-/// Sends each new `NodeView` to the recipient `to`, until the recipient or the node has stopped.
-async fn send_status_changes(mut views: watch::Receiver<NodeView>, to: Recipient<StatusChanged>) {
-    loop {
-        let view = views.borrow_and_update().clone();
-        if to.send(StatusChanged(view)).await.is_err() || views.changed().await.is_err() {
-            return;
-        }
     }
 }
 
@@ -456,7 +371,7 @@ mod tests {
         views.wait_for(|view| view.leader.is_some()).await.unwrap();
         assert!(raft.send(GetHealth).await.unwrap().ready);
         raft.do_send(PanicRequest);
-        let failed = |view: &NodeView| matches!(view.phase, Phase::Failed(_));
+        let failed = |view: &crate::NodeView| matches!(view.phase, Phase::Failed(_));
         let seen = tokio::time::timeout(std::time::Duration::from_secs(10), views.wait_for(failed));
         seen.await.expect("the failure was not shown").unwrap();
         let health = raft.send(GetHealth).await.unwrap();

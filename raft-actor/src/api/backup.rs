@@ -96,7 +96,7 @@ impl Handler<OpenBackup> for RaftActor {
                 applied.await.unwrap_or(Err(ReadError::NodeEnded))?
             };
             let (sender, prepared) = oneshot::channel();
-            let reply = Reply::for_caller(Some(sender), || Err(SnapshotError::NodeEnded));
+            let reply = Reply::for_caller(sender, || Err(SnapshotError::NodeEnded));
             node.do_send(Event::PrepareBackup(index, reply));
             // Even if the snapshot has failed or the node has ended, the folder may have the whole state.
             let prepared = prepared.await;

@@ -4,9 +4,12 @@ use actix::Addr;
 use raft_core::NodeId;
 
 use super::unconfirmed::UnconfirmedCommands;
+use crate::api::proposals::FailureLog;
+use crate::api::watchers::StatusWatchers;
 use crate::group::reads::ReadLimiter;
 use crate::node::join::{join_cluster, prepare_first_node};
 use crate::node::spawn::{PreparedNode, prepare_as_configured, prepare_with_id};
+use crate::shared::warnings::LimitedWarning;
 use crate::{BytesStateMachine, Config, RaftActor, StartError};
 
 impl RaftActor {
@@ -159,6 +162,9 @@ impl RaftActor {
             queue: started.handles.queue,
             read_limiter: ReadLimiter::new(config.propose_timeout),
             unconfirmed: UnconfirmedCommands::new(config.propose_timeout),
+            failure_log: FailureLog::new(id).into(),
+            subscribe_warning: LimitedWarning::new(id).into(),
+            status_watchers: StatusWatchers::default(),
             components: started.components,
             published_state: started.handles.published_state,
             metrics: started.handles.metrics,

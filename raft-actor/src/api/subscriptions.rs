@@ -1,7 +1,10 @@
-//! Requests about the applied log: reading it without a subscription, and waiting for a subscriber.
+//! Requests about the applied log: subscribing to it, reading it without a subscription, and waiting for a subscriber.
 //!
 //! Invariant: the wait for a subscriber runs on the node's thread. So the caller needs no timer, and the wait ends even
 //! if the subscriber or the state machine is blocked.
+
+use std::rc::Rc;
+use std::time::Instant;
 
 use actix::prelude::*;
 use raft_core::LogIndex;
@@ -9,8 +12,8 @@ use raft_core::LogIndex;
 use super::actor::forward;
 use crate::message::catch_up::CatchUp;
 use crate::{
-    AppliedLog, CatchUpError, GetAppliedLog, NodeEnded, Raft, RaftActor, ReadError, ReadIndex,
-    SubscriptionEnd,
+    AppliedLog, CatchUpError, ForgetCursor, GetAppliedLog, NodeEnded, Raft, RaftActor, ReadError,
+    ReadIndex, Subscribe, SubscribeError, SubscriptionEnd,
 };
 
 impl Raft {
@@ -26,6 +29,32 @@ impl Raft {
 
 forward! {
     GetAppliedLog => delivery, Err(NodeEnded);
+    ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
+}
+
+impl Handler<Subscribe> for RaftActor {
+    type Result = ResponseFuture<<Subscribe as Message>::Result>;
+
+    fn handle(&mut self, message: Subscribe, ctx: &mut Self::Context) -> Self::Result {
+        // A caller that asks for a stream cannot overlook the error.
+        let warning = message
+            .control
+            .has_actor()
+            .then(|| Rc::clone(&self.subscribe_warning));
+        let (sent, node) = (self.delivery.send(message), ctx.address().downgrade());
+        Box::pin(async move {
+            let answer = sent.await.unwrap_or(Err(SubscribeError::NodeEnded));
+            if let (Err(error), Some(warning)) = (&answer, warning) {
+                warning.log(
+                    Instant::now(),
+                    format_args!("an actor could not subscribe: {error}"),
+                );
+            }
+            let mut subscription = answer?;
+            subscription.node = Some(node.recipient());
+            Ok(subscription)
+        })
+    }
 }
 
 impl Handler<CatchUp> for RaftActor {

@@ -4,7 +4,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +14,6 @@ use raft_net::lock;
 use raft_storage::{LogStorage, MetadataUpdate};
 
 use crate::SubscribeError;
-use crate::delivery::subscription::Cursor;
 use crate::shared::backlog::BacklogCounters;
 
 /// How often cursors are saved. Each save needs a disk sync.
@@ -23,6 +21,8 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum length of a cursor's name, in bytes. The storage imposes this limit and [`MAX_CURSORS`].
 const MAX_NAME_BYTES: usize = 255;
 const MAX_CURSORS: usize = 1000;
+/// The minimum time between two subscriptions of a cursor that begin by sending the same entry.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The named subscriber positions that this node saves to disk. See the [module](self).
 pub(crate) struct Cursors {
@@ -32,8 +32,32 @@ pub(crate) struct Cursors {
     counters: Arc<BacklogCounters>,
 }
 
+/// The position of a named subscriber. While a subscription has a reference to it, no other one can use the name.
+#[derive(Default)]
+pub(crate) struct Cursor {
+    /// The last entry that the subscriber has handled.
+    pub(super) position: Cell<LogIndex>,
+    /// The position and the time at which the latest subscription sent its first batch.
+    last_attempt: Cell<Option<(LogIndex, tokio::time::Instant)>>,
+}
+
+impl Cursor {
+    /// If the latest subscription made no progress, returns when the next one may begin to send. Without this delay, a
+    /// supervised actor that always fails at one event would restart in a busy loop.
+    pub(super) fn next_attempt(&self) -> Option<tokio::time::Instant> {
+        let (position, at) = self.last_attempt.get()?;
+        (position == self.position.get()).then(|| at + REPEAT_INTERVAL)
+    }
+
+    pub(super) fn record_attempt(&self) {
+        self.last_attempt
+            .set(Some((self.position.get(), tokio::time::Instant::now())));
+    }
+}
+
+#[derive(Default)]
 struct CursorState {
-    position: Rc<Cell<LogIndex>>,
+    cursor: Rc<Cursor>,
     /// The position that is saved on disk, or `None` if the cursor has not been saved yet.
     saved_position: Option<LogIndex>,
 }
@@ -47,9 +71,10 @@ impl Cursors {
         *lock(&counters.cursors) = cursors.values().copied().collect();
         let state = |(name, at): (String, LogIndex)| {
             let state = CursorState {
-                position: Rc::new(Cell::new(at)),
+                cursor: Rc::default(),
                 saved_position: Some(at),
             };
+            state.cursor.position.set(at);
             (name, state)
         };
         Self {
@@ -61,7 +86,7 @@ impl Cursors {
     }
 
     /// Reserves the cursor with this name for one subscription.
-    pub(crate) fn reserve(&mut self, name: &str) -> Result<Cursor, SubscribeError> {
+    pub(crate) fn reserve(&mut self, name: &str) -> Result<Rc<Cursor>, SubscribeError> {
         let refused = |why: String| SubscribeError::Cursor {
             name: name.to_owned(),
             why,
@@ -80,29 +105,24 @@ impl Cursors {
                 "there are already {MAX_CURSORS} cursors, which is the limit"
             )));
         }
-        let state = self
-            .cursors
-            .entry(name.to_owned())
-            .or_insert_with(|| CursorState {
-                position: Rc::new(Cell::new(LogIndex::ZERO)),
-                saved_position: None,
-            });
-        if Rc::strong_count(&state.position) > 1 {
+        let state = self.cursors.entry(name.to_owned()).or_default();
+        if Rc::strong_count(&state.cursor) > 1 {
             return Err(SubscribeError::CursorInUse(name.to_owned()));
         }
-        Ok(Cursor(Rc::clone(&state.position)))
+        Ok(Rc::clone(&state.cursor))
     }
 
     /// Deletes the cursor with this name.
     pub(crate) fn delete(&mut self, name: String) -> ResponseFuture<Result<(), SubscribeError>> {
-        let in_use = |state: &CursorState| Rc::strong_count(&state.position) > 1;
+        let in_use = |state: &CursorState| Rc::strong_count(&state.cursor) > 1;
         if self.cursors.get(&name).is_some_and(in_use) {
             return Box::pin(std::future::ready(Err(SubscribeError::CursorInUse(name))));
         }
         if self.cursors.remove(&name).is_none() {
             return Box::pin(std::future::ready(Ok(())));
         }
-        let sent = self.storage.send(MetadataUpdate {
+        // A new address puts the message into the mailbox even if that is full, so no later save overtakes it.
+        let sent = self.storage.clone().send(MetadataUpdate {
             cursors: [(name.clone(), None)].into(),
             ..MetadataUpdate::default()
         });
@@ -122,7 +142,7 @@ impl Cursors {
     fn take_changes(&mut self) -> BTreeMap<String, Option<LogIndex>> {
         let mut take_changes = BTreeMap::new();
         for (name, state) in &mut self.cursors {
-            let at = state.position.get();
+            let at = state.cursor.position.get();
             if state
                 .saved_position
                 .map_or(at > LogIndex::ZERO, |on_disk| on_disk != at)
@@ -134,13 +154,16 @@ impl Cursors {
         take_changes
     }
 
-    fn write_changes(&mut self) -> Option<Request<LogStorage, MetadataUpdate>> {
+    /// Asks the storage to save the cursors that have moved. It does so before it handles a later request to close, and
+    /// reports a failed write to the node itself.
+    pub(crate) fn save(&mut self) {
         let cursors = self.take_changes();
-        let record = MetadataUpdate {
-            cursors,
-            ..MetadataUpdate::default()
-        };
-        (!record.cursors.is_empty()).then(|| self.storage.send(record))
+        if !cursors.is_empty() {
+            self.storage.do_send(MetadataUpdate {
+                cursors,
+                ..MetadataUpdate::default()
+            });
+        }
     }
 
     /// Saves the cursors that have moved, at most once per [`SAVE_INTERVAL`].
@@ -149,21 +172,11 @@ impl Cursors {
             return;
         }
         self.saved_at = now;
-        *lock(&self.counters.cursors) = self.cursors.values().map(|it| it.position.get()).collect();
-        if let Some(sent) = self.write_changes() {
-            // The result is ignored, because the storage reports a failed write to the node itself.
-            actix_rt::spawn(async move { drop(sent.await) });
-        }
-    }
-
-    /// Saves all cursors that have moved, before the node ends.
-    pub(crate) fn save_all(&mut self) -> impl Future<Output = ()> + use<> {
-        let sent = self.write_changes();
-        async move {
-            if let Some(sent) = sent {
-                // The result is ignored, because the storage reports a failed write to the node itself.
-                drop(sent.await);
-            }
-        }
+        *lock(&self.counters.cursors) = self
+            .cursors
+            .values()
+            .map(|it| it.cursor.position.get())
+            .collect();
+        self.save();
     }
 }

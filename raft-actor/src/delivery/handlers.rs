@@ -1,8 +1,8 @@
 //! The message handlers of [`Delivery`].
 
 use super::*;
-use crate::shared::message::GetSubscribers;
-use crate::{GetHealthWarnings, SubscriberReport};
+use crate::GetHealthWarnings;
+use crate::shared::message::{GetSubscribers, StopApplying};
 
 impl Actor for Delivery {
     type Context = Context<Self>;
@@ -17,9 +17,7 @@ impl Actor for Delivery {
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
-        for subscription in self.subscription_tasks.drain(..) {
-            subscription.abort();
-        }
+        self.subscriptions.end_all();
         if self.thread == Thread::Dedicated {
             Arbiter::current().stop();
         }
@@ -52,93 +50,26 @@ impl Handler<ResumeApplying> for Delivery {
     }
 }
 
-impl Handler<Subscribe> for Delivery {
-    type Result = Result<crate::Subscription, SubscribeError>;
+impl Handler<StopApplying> for Delivery {
+    type Result = MessageResult<StopApplying>;
 
-    fn handle(&mut self, message: Subscribe, ctx: &mut Self::Context) -> Self::Result {
-        if self.applier.has_ended {
-            return Err(SubscribeError::NodeEnded);
-        }
-        let name = match &message.start {
-            Position::Cursor(name) => Some(name.clone()),
-            _ => None,
-        };
-        let (next, cursor) = match message.start {
-            Position::Start => (LogIndex(1), None),
-            Position::Index(LogIndex::ZERO) => return Err(SubscribeError::IndexZero),
-            Position::Index(index) => (index, None),
-            Position::Now => (self.applier.applied_index().next(), None),
-            Position::Cursor(name) => {
-                let cursor = self.cursors.reserve(&name)?;
-                (cursor.next_index(), Some(cursor))
-            }
-        };
-        let (first, _) = self.log().log_start.get();
-        let wants_updates = matches!(message.subscriber, Destination::Updates(_));
-        if next < first && message.compacted.is_none() && !wants_updates {
-            return Err(SubscribeError::Compacted { first });
-        }
-        let progress = self.applier.ports.progress.subscribe();
-        let mut subscription = Subscription::new(
-            self.log(),
-            progress,
-            next,
-            message.subscriber,
-            message.compacted,
-        );
-        (subscription.cursor, subscription.first_request_signal) =
-            (cursor, message.first_poll_signal);
-        let ending = subscription.end_signal.clone();
-        self.positions
-            .push((name, Rc::downgrade(&subscription.position)));
-        let delivery = ctx.address();
-        self.subscription_tasks.retain(|task| !task.is_finished());
-        self.subscription_tasks.push(actix_rt::spawn(async move {
-            if let Err(error) = subscription.run().await {
-                // The failure ends the node. If `Delivery` has already stopped, the node is ending anyway.
-                delivery.do_send(LogReadFailed(error));
-            }
-        }));
-        Ok(crate::Subscription {
-            next,
-            ending,
-            node: None,
-        })
-    }
-}
-
-impl Handler<ForgetCursor> for Delivery {
-    type Result = ResponseFuture<Result<(), SubscribeError>>;
-
-    fn handle(&mut self, ForgetCursor(name): ForgetCursor, _: &mut Self::Context) -> Self::Result {
-        self.cursors.delete(name)
-    }
-}
-
-/// A message that reports that a subscription could not read the log.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct LogReadFailed(NodeFailure);
-
-impl Handler<LogReadFailed> for Delivery {
-    type Result = ();
-
-    fn handle(&mut self, LogReadFailed(failure): LogReadFailed, _: &mut Self::Context) {
-        self.applier.fail(failure);
+    fn handle(&mut self, _: StopApplying, ctx: &mut Self::Context) -> Self::Result {
+        self.applier.shut_down();
+        self.run_deferred(ctx);
+        // Save now too, because an actor that shares this thread can block it until the storage is closed.
+        self.cursors.save();
+        let last = self.applier.published_progress.deliverable();
+        MessageResult((last, self.subscriptions.of_actors()))
     }
 }
 
 impl Handler<StopDelivery> for Delivery {
-    type Result = ResponseActFuture<Self, ()>;
+    type Result = ();
 
-    fn handle(&mut self, _: StopDelivery, ctx: &mut Self::Context) -> Self::Result {
-        self.applier.shut_down();
-        self.run_deferred(ctx);
-        for task in self.subscription_tasks.drain(..) {
-            task.abort();
-        }
-        let kept = self.cursors.save_all().into_actor(self);
-        Box::pin(kept.map(|(), _, ctx| ctx.stop()))
+    fn handle(&mut self, _: StopDelivery, ctx: &mut Self::Context) {
+        self.subscriptions.end_all();
+        self.cursors.save();
+        ctx.stop();
     }
 }
 
@@ -155,15 +86,7 @@ impl Handler<GetSubscribers> for Delivery {
 
     fn handle(&mut self, _: GetSubscribers, _: &mut Self::Context) -> Self::Result {
         let applied = self.applier.applied_index();
-        let subscribers = self.positions.iter().filter_map(|(name, position)| {
-            let (name, position) = (name.clone(), position.upgrade()?.get());
-            let lag = applied.0.saturating_sub(position.0);
-            Some(SubscriberReport {
-                name,
-                position,
-                lag,
-            })
-        });
+        let subscribers = self.subscriptions.reports(applied);
         let warnings = self.applier.warnings();
         MessageResult((
             warnings,

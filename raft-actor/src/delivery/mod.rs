@@ -1,7 +1,7 @@
 //! `Delivery`: the actor that applies committed entries, answers callers, and serves the subscribers.
 //!
 //! If there is a state machine, the actor runs on its own thread, because application code can be slow. The [`Applier`]
-//! applies the log, and this module manages the subscribers and their cursors.
+//! applies the log, and [`registry`] manages the subscriptions.
 
 mod answers;
 pub(crate) mod applied_log;
@@ -13,13 +13,15 @@ mod handlers;
 pub(crate) mod reads;
 pub(crate) mod recent;
 mod records;
+mod registry;
 mod replica;
+pub(crate) mod subscriber;
 pub(crate) mod subscription;
 mod timer_watch;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,20 +32,21 @@ use raft_storage::{LogReads, LogStorage, ReadEntries, Snapshots};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::yield_now;
 
+use crate::NodeFailure;
 use crate::delivery::recent::RecentEntries;
-use crate::delivery::subscription::{Subscription, SubscriptionLog};
+use crate::delivery::subscription::SubscriptionLog;
 use crate::ledger::ApplyProgress;
-use crate::message::{Destination, StopNodeActors, Subscribe};
+use crate::message::StopNodeActors;
 use crate::metrics::Registry;
 use crate::platform::time_since_boot;
 use crate::shared::backlog::BacklogCounters;
 use crate::shared::link::send_frame;
 use crate::shared::link::{SendFailure, Urgency};
-use crate::{ForgetCursor, NodeFailure, Position, SubscribeError};
 
 use crate::shared::message::{ComponentFailed, FromDelivery, StopDelivery, ToDelivery};
 pub(crate) use applier::{Applier, ApplierPorts};
 use cursors::Cursors;
+use registry::Subscriptions;
 pub(crate) use replica::startup::recover_replica;
 pub(crate) use replica::{RecoverError, Replica};
 pub(crate) use timer_watch::TimerProblem;
@@ -52,7 +55,7 @@ pub(crate) use timer_watch::TimerProblem;
 const MAX_RECENT_BYTES: usize = 8 << 20;
 /// How many subscriptions may read the log at the same time. These reads use memory, and delay Raft's own reads.
 const MAX_LOG_READS: usize = 4;
-/// How often the `Delivery` actor checks whether cursors must be saved or a digest must be announced.
+/// How often the `Delivery` actor checks for stopped subscribers, cursors to save and digests to announce.
 const PERIODIC_TASK_INTERVAL: Duration = Duration::from_millis(50);
 /// `Delivery` stops itself when the node's actor has been gone for this long. An orderly shutdown takes less time.
 const NODE_GONE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -99,9 +102,7 @@ pub(crate) struct DeliveryArgs {
 pub(crate) struct Delivery {
     applier: Applier<ActorPorts>,
     cursors: Cursors,
-    subscription_tasks: Vec<tokio::task::JoinHandle<()>>,
-    /// For each active subscription, the name of its cursor and the last log index that its subscriber has handled.
-    positions: Vec<(Option<String>, Weak<Cell<LogIndex>>)>,
+    subscriptions: Subscriptions,
     thread: Thread,
     /// When this actor first noticed that the node's actor had disappeared without stopping it.
     node_gone_since: Option<Instant>,
@@ -206,8 +207,7 @@ impl Delivery {
                 shares_caller_thread,
                 actors,
             ),
-            subscription_tasks: Vec::new(),
-            positions: Vec::new(),
+            subscriptions: Subscriptions::new(parts.id),
             thread,
             node_gone_since: None,
         }
@@ -247,6 +247,7 @@ impl Delivery {
     fn run_periodic_tasks(&mut self, ctx: &mut Context<Self>) {
         self.applier.run_periodic_tasks();
         self.run_deferred(ctx);
+        self.subscriptions.remove_abandoned();
         if !self.applier.has_ended {
             self.cursors.save_if_due(Instant::now());
         }
@@ -266,12 +267,10 @@ impl Delivery {
 
     fn update_metrics(&mut self) {
         let applied = self.applier.applied_index();
-        self.positions.retain(|(_, at)| at.strong_count() > 0);
-        let lags = self.positions.iter().filter_map(|(_, at)| at.upgrade());
-        let lag = lags.map(|at| applied.0.saturating_sub(at.get().0)).max();
+        let lag = self.subscriptions.reports(applied).map(|it| it.lag).max();
         let sessions = self.applier.replica.borrow().ledger.session_count();
         let metrics = &self.applier.metrics;
-        metrics.update_gauges(sessions, self.positions.len(), lag.unwrap_or(0));
+        metrics.update_gauges(sessions, self.subscriptions.len(), lag.unwrap_or(0));
     }
 }
 

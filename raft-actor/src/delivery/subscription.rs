@@ -1,4 +1,4 @@
-//! One subscriber and its position.
+//! The task that reads the log for one subscriber.
 //!
 //! Each subscription is a task. The task waits until the next entry is applied, takes entries from memory or from the
 //! log, sends the subscriber one batch, and continues once the batch is handled. So each subscriber uses at most one
@@ -23,9 +23,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Addr, MailboxError, Recipient};
-use futures_util::FutureExt;
-use futures_util::future::{LocalBoxFuture, MaybeDone, maybe_done};
+use actix::{Addr, Recipient};
 use raft_core::{Entry, LogId, LogIndex};
 use raft_storage::{LogReads, ReadEntries, Snapshots, StorageError};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -35,13 +33,13 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
 use crate::delivery::recent::RecentEntries;
-use crate::delivery::records::{UpdateRecord, record_updates, to_delivered, to_update_batch};
+use crate::delivery::records::{UpdateRecord, record_updates, to_delivered};
+use crate::delivery::subscriber::SubscriberState;
 use crate::error::storage::{READ_RETRY_DELAY, is_damage, is_unreadable};
 use crate::ledger::ApplyProgress;
-use crate::message::ending::SubscriptionControl;
 use crate::message::{Compacted, Destination, Subscriber, SubscriptionEnd};
 use crate::shared::proposal::Permit;
-use crate::{Delivered, DeliveredBatch, NodeFailure};
+use crate::{Delivered, NodeFailure};
 
 /// The maximum number of unhandled events for a subscriber that receives events one by one.
 const MAX_UNBATCHED_EVENTS: usize = 64;
@@ -127,17 +125,13 @@ pub(crate) struct Batch {
 }
 
 pub(crate) struct Subscription {
-    subscriber: Destination,
+    subscriber: Rc<SubscriberState>,
     compaction_recipient: Option<Recipient<Compacted>>,
     next_index: LogIndex,
     /// Entries up to this index are marked as replays: they were applied or stored before the subscription began.
     replays_through: LogIndex,
-    pub(crate) cursor: Option<Cursor>,
     progress: watch::Receiver<ApplyProgress>,
     log: Rc<SubscriptionLog>,
-    pub(crate) end_signal: SubscriptionControl,
-    /// The batch that was sent last, and the index of its last entry.
-    in_flight_batch: Option<(BatchHandled, LogIndex)>,
     /// The memory permit of the batch in flight, if it needs one.
     memory_permit: Option<Rc<Permit>>,
     /// Whether the subscriber has handled a batch yet. Until it has, it receives only small batches.
@@ -145,19 +139,6 @@ pub(crate) struct Subscription {
     /// Signals that the subscriber has asked for its first event; see
     /// [`Subscribe::first_request_signal`](crate::Subscribe::first_request_signal).
     pub(crate) first_request_signal: Option<oneshot::Receiver<()>>,
-    /// The last index that the subscriber has handled, used for the subscriber lag metric.
-    pub(crate) position: Rc<Cell<LogIndex>>,
-}
-
-/// The position of a named subscriber. While this value exists, no other subscription can use the name.
-#[derive(Debug)]
-pub(crate) struct Cursor(pub(crate) Rc<Cell<LogIndex>>);
-
-impl Cursor {
-    /// The first entry that the subscriber has not handled.
-    pub(crate) fn next_index(&self) -> LogIndex {
-        self.0.get().next()
-    }
 }
 
 /// Dropping the task ends the subscription.
@@ -168,7 +149,7 @@ impl Drop for Subscription {
         if subscriptions.get() < 2 {
             self.log.shared_batch.take();
         }
-        self.end_signal.set_end_reason(SubscriptionEnd::NodeEnded);
+        self.subscriber.end(SubscriptionEnd::NodeEnded);
     }
 }
 
@@ -193,58 +174,50 @@ enum NextBatch {
 }
 
 impl Subscription {
-    /// Creates a subscription without a cursor that starts at index `next`.
+    /// Creates a subscription that starts after the position of `subscriber`.
     pub(crate) fn new(
         log: &Rc<SubscriptionLog>,
         progress: watch::Receiver<ApplyProgress>,
-        next: LogIndex,
-        subscriber: Destination,
+        subscriber: &Rc<SubscriberState>,
         compacted: Option<Recipient<Compacted>>,
     ) -> Self {
         log.subscription_count.update(|count| count + 1);
         Self {
-            subscriber,
+            subscriber: Rc::clone(subscriber),
             compaction_recipient: compacted,
-            next_index: next,
+            next_index: subscriber.position().next(),
             replays_through: log
                 .replica
                 .borrow()
                 .last_applied()
                 .index
                 .max(log.last_index_at_start),
-            cursor: None,
             progress,
             log: Rc::clone(log),
-            end_signal: SubscriptionControl::new(next.prev()),
-            in_flight_batch: None,
             memory_permit: None,
             has_handled_batch: false,
             first_request_signal: None,
-            position: Rc::new(Cell::new(next.prev())),
         }
     }
 
     fn wants_updates(&self) -> bool {
-        matches!(self.subscriber, Destination::Updates(_))
+        matches!(self.subscriber.destination, Destination::Updates(_))
     }
 
     /// Serves the subscriber until it stops or cancels the subscription, or until the node ends.
     ///
     /// # Errors
     /// The log cannot be read. The caller must then end the node.
-    pub(crate) async fn run(mut self) -> Result<(), NodeFailure> {
-        let cancelled = self.end_signal.cancellation.clone();
+    pub(crate) async fn run(mut self) -> Result<SubscriptionEnd, NodeFailure> {
+        let cancelled = self.subscriber.control.cancellation.clone();
         let stop = tokio::select! {
             stop = self.deliver_until_stopped() => stop,
             () = cancelled.cancelled() => StopReason::End(SubscriptionEnd::Cancelled),
         };
         match stop {
             StopReason::End(end) => {
-                if let SubscriptionEnd::Compacted { .. } = end {
-                    tracing::warn!("a subscription has ended: {end}");
-                }
-                self.end_signal.set_end_reason(end);
-                Ok(())
+                self.subscriber.end(end);
+                Ok(end)
             }
             StopReason::Failure(failure) => Err(failure),
         }
@@ -265,8 +238,8 @@ impl Subscription {
         mut idle_check: Pin<&mut Sleep>,
     ) -> Result<(), StopReason> {
         let next = self.next_index;
-        if let Some((mut in_flight, last)) = self.in_flight_batch.take() {
-            if self.cursor.is_none() {
+        if self.subscriber.has_unfinished() {
+            if !self.subscriber.has_cursor() {
                 if idle_check.is_elapsed() {
                     idle_check
                         .as_mut()
@@ -277,14 +250,10 @@ impl Subscription {
                     biased;
                     _ = self.progress.wait_for(|progress| progress.deliverable() >= next) => {}
                     () = &mut idle_check => {}
-                    () = self.end_signal.new_waiter.notified() => {}
+                    () = self.subscriber.control.new_waiter.notified() => {}
                 }
             }
-            (&mut in_flight).await;
-            if !matches!(Pin::new(&mut in_flight).take_output(), Some(Ok(()))) {
-                return Err(SubscriptionEnd::SubscriberGone.into());
-            }
-            self.mark_handled(last);
+            self.finish_batch().await?;
         }
         let more = self
             .progress
@@ -294,6 +263,9 @@ impl Subscription {
             && self.log.has_many_subscriptions()
         {
             let _ = request.await;
+        }
+        if !self.has_handled_batch {
+            self.subscriber.pace_first_batch().await;
         }
         // The callers of the applied proposals were just answered, and may propose again at once. The task yields
         // to give those proposals priority. But the runtime may run dozens of other tasks first, and each can apply
@@ -312,12 +284,11 @@ impl Subscription {
                 let batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;
                 let last = batch.last_index;
                 self.memory_permit = batch.memory_permit;
-                match self.send_batch(batch.events, batch.records) {
-                    Some(in_flight) => {
-                        self.in_flight_batch = Some((in_flight, last));
-                        self.next_index = last.next();
-                    }
-                    None => self.mark_handled(last),
+                self.next_index = last.next();
+                self.subscriber
+                    .send_batch(batch.events, batch.records, last);
+                if !self.subscriber.has_unfinished() {
+                    self.finish_batch().await?;
                 }
                 Ok(())
             }
@@ -325,23 +296,20 @@ impl Subscription {
         }
     }
 
-    fn mark_handled(&mut self, through: LogIndex) {
-        (self.next_index, self.memory_permit, self.has_handled_batch) =
-            (through.next(), None, true);
-        self.position.set(through);
-        self.end_signal.set_handled(through);
-        if let Some(cursor) = &self.cursor {
-            cursor.0.set(through);
-        }
+    /// Waits until the subscriber has handled everything that was sent to it.
+    async fn finish_batch(&mut self) -> Result<(), SubscriptionEnd> {
+        self.subscriber.wait_until_handled().await?;
+        (self.memory_permit, self.has_handled_batch) = (None, true);
+        Ok(())
     }
 
     /// Returns the maximum number of events and bytes for the next batch, and the batch's memory permit.
     fn batch_limits(&self) -> (usize, usize, Option<Permit>) {
-        let (max_count, bytes_max) = match self.subscriber {
+        let (max_count, bytes_max) = match self.subscriber.destination {
             Destination::Commands(Subscriber::Single(_)) => {
                 (MAX_UNBATCHED_EVENTS, MAX_SHORT_BATCH_BYTES)
             }
-            _ if self.cursor.is_some() => (MAX_CURSOR_BATCH_EVENTS, MAX_SHORT_BATCH_BYTES),
+            _ if self.subscriber.has_cursor() => (MAX_CURSOR_BATCH_EVENTS, MAX_SHORT_BATCH_BYTES),
             _ => (MAX_BATCH_EVENTS, MAX_BATCH_BYTES),
         };
         if !self.log.has_many_subscriptions() {
@@ -397,9 +365,9 @@ impl Subscription {
     /// Returns the next batch if its entries are still in memory.
     fn read_recent(&self, through: LogIndex) -> Option<Batch> {
         let shares = !matches!(
-            self.subscriber,
+            self.subscriber.destination,
             Destination::Commands(Subscriber::Single(_))
-        ) && self.cursor.is_none()
+        ) && !self.subscriber.has_cursor()
             && self.next_index > self.replays_through
             && self.log.subscription_count.get() > 1;
         let mut shared = self.log.shared_batch.borrow_mut();
@@ -471,37 +439,4 @@ impl Subscription {
             memory_permit,
         })
     }
-
-    /// Sends one batch to the subscriber. An empty batch is not sent.
-    fn send_batch(
-        &self,
-        events: Arc<Vec<Delivered>>,
-        records: Option<Arc<[UpdateRecord]>>,
-    ) -> Option<BatchHandled> {
-        let handled = match &self.subscriber {
-            Destination::Updates(to) => {
-                let records = records.filter(|records| !records.is_empty())?;
-                to.send(to_update_batch(records, events)).boxed_local()
-            }
-            Destination::Commands(_) if events.is_empty() => return None,
-            Destination::Commands(Subscriber::Batched(to)) => {
-                to.send(DeliveredBatch(events)).boxed_local()
-            }
-            // Messages are handled in order, so it is enough to wait for the last one. They are sent even if the
-            // mailbox is full: there are at most `MAX_UNBATCHED_EVENTS`, and no more are sent until they are handled.
-            Destination::Commands(Subscriber::Single(to)) => {
-                let mut events = Arc::unwrap_or_clone(events);
-                let last = events.pop()?;
-                events.into_iter().for_each(|event| to.do_send(event));
-                to.send(last).boxed_local()
-            }
-        };
-        let mut in_flight = maybe_done(handled);
-        // If the mailbox is full, the batch is sent when the future is polled again.
-        let _ = (&mut in_flight).now_or_never();
-        Some(in_flight)
-    }
 }
-
-/// Resolves when the subscriber has handled a batch. An error means that the subscriber is gone.
-type BatchHandled = MaybeDone<LocalBoxFuture<'static, Result<(), MailboxError>>>;

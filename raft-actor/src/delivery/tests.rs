@@ -246,7 +246,10 @@ async fn all_callers_are_answered_at_shutdown() {
     let (delivery, budget) = (start_delivery(), Budget::new(9, 99));
     let (proposal, answer) = pending_proposal(&budget, LONG_TIMEOUT);
     add_appended_proposals(1, 1, vec![proposal]);
-    delivery.send(StopDelivery).await.unwrap();
+    delivery
+        .send(crate::shared::message::StopApplying)
+        .await
+        .unwrap();
     assert_eq!(
         answer.await.unwrap(),
         unknown_outcome(UnknownCause::NodeEnded)

@@ -255,7 +255,7 @@ impl<P: Ports> Group<P> {
             let can_catch_up =
                 self.view.leader().is_some() && !self.view.serving.progress.is_waiting_for_upgrade;
             let direct_index = match can_catch_up && !stale.is_empty() {
-                true => self.backlog.direct_reads().acknowledge(LogIndex::ZERO),
+                true => self.backlog.direct_reads().acknowledged(),
                 false => LogIndex::ZERO,
             };
             let stale = self.deliver_direct_reads(direct_index, stale);

@@ -2,6 +2,7 @@
 //! subscription has ended.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::LogIndex;
 use tokio::sync::{Notify, watch};
@@ -21,15 +22,36 @@ pub(crate) struct SubscriptionControl {
     handled: watch::Sender<LogIndex>,
     /// Notified when a caller begins to wait for `handled`.
     pub(crate) new_waiter: Arc<Notify>,
+    has_actor: Arc<AtomicBool>,
 }
 
 impl SubscriptionControl {
-    pub(crate) fn new(handled: LogIndex) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             cancellation: CancellationToken::new(),
             end_reason: Arc::new(watch::Sender::new(None)),
-            handled: watch::Sender::new(handled),
+            handled: watch::Sender::new(LogIndex::ZERO),
             new_waiter: Arc::default(),
+            has_actor: Arc::new(AtomicBool::new(true)),
+        }
+    }
+
+    /// Whether an actor of the application receives the events, either as messages or from a stream.
+    pub(crate) fn has_actor(&self) -> bool {
+        self.has_actor.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_has_actor(&self, has_actor: bool) {
+        self.has_actor.store(has_actor, Ordering::Release);
+    }
+
+    /// Waits until the subscriber has handled the entry `last`, or the subscription has ended.
+    pub(crate) async fn wait_until_handled(&self, last: LogIndex) {
+        let mut handled = self.handled.subscribe();
+        self.new_waiter.notify_one();
+        tokio::select! {
+            _ = handled.wait_for(|handled| *handled >= last) => {}
+            _ = self.wait_for_end() => {}
         }
     }
 

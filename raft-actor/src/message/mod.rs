@@ -55,9 +55,13 @@ pub struct TakeSnapshot;
 /// If [channels](crate::Raft::channels) have accepted commands, the node first waits for these commands, for up to the
 /// proposal timeout or ten seconds, whichever is shorter. The response is an error if any may be missing from the log.
 ///
-/// The node refuses new proposals, and waits up to one second for those that are being committed. If it is the leader,
-/// it then transfers its leadership, which takes at most another second. Requests that are still waiting receive an
-/// error. Finally, the node saves the positions of named cursors and closes its log.
+/// The node refuses new proposals, and waits up to one second until it has applied the earlier ones. If it is the
+/// leader, it then transfers its leadership, which takes at most another second. Requests that are still waiting
+/// receive an error.
+///
+/// Subscribed actors then get up to 500 ms in total to handle the commands that the node has applied. This includes
+/// subscriptions that are polled as a `Stream` in an actix system, as with `ctx.add_stream`. A slower actor causes a
+/// warning, but no error. Finally, the node saves the positions of named cursors and closes its log.
 ///
 /// The response comes when the data folder and the address can be used again. It is an error if the node had failed, if
 /// its state machine did not finish a command within two seconds, or if the log could not be closed.

@@ -17,7 +17,8 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 ///
 /// The response is [`Committed`] once the command is committed, and the leader or this node has applied it.
 /// Otherwise, a [`ProposeError`] says whether the command certainly has no effect, or whether that is
-/// [unknown](ProposeError::Unknown).
+/// [unknown](ProposeError::Unknown). With `do_send`, no caller receives that error, so the node logs it as a warning, at
+/// a limited rate.
 ///
 /// Until the timeout, the proposal waits for a leader if there is none, and is sent again if the leader changes or does
 /// not respond. It is applied only once, because it gets an id from the node's own session. If you want to repeat
@@ -97,7 +98,8 @@ impl Propose {
         }
     }
 
-    /// Creates a proposal for a command of a [`StateMachine`](crate::StateMachine), which is encoded as MessagePack.
+    /// Creates a proposal for a typed command, which is encoded as MessagePack. A
+    /// [`StateMachine`](crate::StateMachine) or [`Delivered::command_as`](crate::Delivered::command_as) decodes it.
     ///
     /// # Errors
     /// [`CodecError::Encode`] if the command cannot be encoded.

@@ -10,9 +10,47 @@ use std::sync::{Arc, Mutex};
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::{Actor, Message};
 
+/// The receiver of a response.
+pub(crate) enum Caller<R> {
+    Channel(OneshotSender<R>),
+    Observer(Arc<Observer<R>>),
+}
+
+/// A function that receives the responses to messages that were sent with `do_send`. It is boxed to keep a [`Reply`]
+/// small.
+pub(crate) struct Observer<R>(Box<dyn Fn(R) + Send + Sync>);
+
+impl<R> Observer<R> {
+    pub(crate) fn new(observe: impl Fn(R) + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self(Box::new(observe)))
+    }
+}
+
+impl<R> Caller<R> {
+    pub(crate) fn or_observer(
+        channel: Option<OneshotSender<R>>,
+        observer: &Arc<Observer<R>>,
+    ) -> Self {
+        channel.map_or_else(|| Self::Observer(Arc::clone(observer)), Self::Channel)
+    }
+
+    pub(crate) fn send(self, answer: R) {
+        match self {
+            Self::Channel(channel) => drop(channel.send(answer)),
+            Self::Observer(observer) => (observer.0)(answer),
+        }
+    }
+}
+
+impl<R> From<OneshotSender<R>> for Caller<R> {
+    fn from(channel: OneshotSender<R>) -> Self {
+        Self::Channel(channel)
+    }
+}
+
 enum ReplyState<R> {
     Empty,
-    CallerWaiting(OneshotSender<R>),
+    CallerWaiting(Caller<R>),
     Answered(R),
     ResponseSent,
 }
@@ -30,8 +68,8 @@ enum Destination<R> {
     /// State that is shared with the [`DeferredReply`], because actix provides the caller's channel only after the
     /// handler has returned.
     Shared(Arc<Mutex<ReplyState<R>>>),
-    Caller(OneshotSender<R>),
-    /// There is no caller, or the caller has already been answered.
+    Caller(Caller<R>),
+    /// The caller has already been answered.
     None,
 }
 
@@ -56,13 +94,10 @@ impl<R> DeferredReply<R> {
 }
 
 impl<R> Reply<R> {
-    /// Creates a reply for a caller whose channel is already known. If `caller` is `None`, the answer is discarded.
-    pub(crate) fn for_caller(
-        caller: Option<OneshotSender<R>>,
-        fallback_response: fn() -> R,
-    ) -> Self {
+    /// Creates a reply for a caller whose channel is already known.
+    pub(crate) fn for_caller(caller: impl Into<Caller<R>>, fallback_response: fn() -> R) -> Self {
         Self {
-            destination: caller.map_or(Destination::None, Destination::Caller),
+            destination: Destination::Caller(caller.into()),
             fallback_response,
         }
     }
@@ -75,12 +110,12 @@ impl<R> Reply<R> {
     fn send_once(&mut self, answer: R) {
         let slot = match std::mem::replace(&mut self.destination, Destination::None) {
             Destination::Shared(slot) => slot,
-            Destination::Caller(caller) => return drop(caller.send(answer)),
+            Destination::Caller(caller) => return caller.send(answer),
             Destination::None => return,
         };
         let mut slot = raft_net::lock(&slot);
         match std::mem::replace(&mut *slot, ReplyState::ResponseSent) {
-            ReplyState::CallerWaiting(caller) => drop(caller.send(answer)),
+            ReplyState::CallerWaiting(caller) => caller.send(answer),
             ReplyState::Empty => *slot = ReplyState::Answered(answer),
             ReplyState::Answered(_) | ReplyState::ResponseSent => {}
         }
@@ -110,11 +145,12 @@ where
 
 impl<R> DeferredReply<R> {
     /// Sends the response to `caller`, either at once or as soon as the response is known.
-    pub(crate) fn attach_caller(self, caller: OneshotSender<R>) {
+    pub(crate) fn attach_caller(self, caller: impl Into<Caller<R>>) {
+        let caller = caller.into();
         let mut slot = raft_net::lock(&self.0);
         match std::mem::replace(&mut *slot, ReplyState::ResponseSent) {
             ReplyState::Empty => *slot = ReplyState::CallerWaiting(caller),
-            ReplyState::Answered(answer) => drop(caller.send(answer)),
+            ReplyState::Answered(answer) => caller.send(answer),
             ReplyState::CallerWaiting(_) | ReplyState::ResponseSent => {}
         }
     }

@@ -101,18 +101,22 @@ impl std::fmt::Debug for SnapshotReader {
 
 /// Subscribes an actor to committed commands, or to [updates](Self::updates). The response is a [`Subscription`].
 ///
-/// A subscriber has at most 64 unhandled events, or one unhandled batch. Further commands wait in the log, so a slow
+/// The subscription takes effect before any [`Propose`](crate::Propose) that you send to this node afterwards.
+///
+/// The node sends up to 64 events or one batch, and waits until they are handled. Further commands wait in the log, so a slow
 /// subscriber does not delay the node or other subscribers. If a node has more than 16 subscriptions, their batches
 /// share 32 MiB. Beyond that, a batch has about 48 KiB, or one longer command. A command of more than
 /// 128 KiB stays in memory while it waits in a subscriber's mailbox, but all subscribers share one copy.
 ///
-/// An event or a batch is handled when its handler returns. If the handler of a batch returns a future,
-/// the node also waits for that future. For a handler of [`Delivered`], this is not guaranteed: a
-/// [cursor](Self::from_cursor) can move past an event whose future is still running, and that event is not delivered
-/// again after a crash. So use batches if you combine a cursor with an asynchronous handler.
+/// An event or a batch is handled when the result of its handler is ready, so the node waits for a future that the
+/// handler returns. It cannot see work in `ctx.spawn` or `ctx.wait`. The futures of several [`Delivered`] events run at
+/// the same time, unless the handler returns [`AtomicResponse`](actix::AtomicResponse). With a
+/// [cursor](Self::from_cursor), the node waits for each of these futures. Without a cursor, it waits only for the last
+/// event that it has sent.
 ///
 /// The subscription ends when the subscriber stops, when the node stops, or when it is
-/// [cancelled](Subscription::cancel).
+/// [cancelled](Subscription::cancel). It also ends if a future that the node waits for panics, or is dropped by a
+/// supervisor's restart. The node then logs a warning, as it does when it refuses a `Subscribe`.
 ///
 /// If the next commands were removed from the log, a subscriber that has called [`or_compacted`](Self::or_compacted)
 /// receives [`Compacted`] in their place. Otherwise the subscription does not start ([`SubscribeError::Compacted`]), or
@@ -126,12 +130,35 @@ pub struct Subscribe {
     /// Signals that the application has asked for the first event, by dropping the sender. Set only if the subscriber
     /// is a stream.
     pub(crate) first_poll_signal: Option<oneshot::Receiver<()>>,
+    pub(crate) control: SubscriptionControl,
 }
 
 /// The recipient of a subscription of either kind.
 pub(crate) enum Destination {
     Commands(Subscriber),
     Updates(Recipient<UpdateBatch>),
+}
+
+impl Destination {
+    /// Whether the actor is still running. A supervisor's restart does not change that.
+    pub(crate) fn is_connected(&self) -> bool {
+        match self {
+            Self::Commands(Subscriber::Single(to)) => to.connected(),
+            Self::Commands(Subscriber::Batched(to)) => to.connected(),
+            Self::Updates(to) => to.connected(),
+        }
+    }
+
+    /// Whether both recipients are the same handler of the same actor.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        use Subscriber::{Batched, Single};
+        match (self, other) {
+            (Self::Commands(Single(a)), Self::Commands(Single(b))) => a == b,
+            (Self::Commands(Batched(a)), Self::Commands(Batched(b))) => a == b,
+            (Self::Updates(a), Self::Updates(b)) => a == b,
+            _ => false,
+        }
+    }
 }
 
 impl<S: Into<Subscriber>> From<S> for Destination {
@@ -168,6 +195,7 @@ impl Subscribe {
             subscriber: to.into(),
             compacted: None,
             first_poll_signal: None,
+            control: SubscriptionControl::new(),
         }
     }
 
@@ -211,8 +239,11 @@ impl Subscribe {
     /// skips the commands that had built it. Use [`from_start`](Self::from_start) instead.
     ///
     /// A name must be 1 to 255 bytes long, and a node stores up to 1,000 names; otherwise, the response is
-    /// [`SubscribeError::Cursor`]. Only one subscription at a time can use a name ([`SubscribeError::CursorInUse`]). To
-    /// delete a name, use [`ForgetCursor`].
+    /// [`SubscribeError::Cursor`]. To delete a name, use [`ForgetCursor`].
+    ///
+    /// Only one subscription at a time can use a name. If the same recipient subscribes again, as a supervised actor
+    /// does after a restart, its earlier subscription is cancelled. Any other recipient gets
+    /// [`SubscribeError::CursorInUse`], unless the actor that uses the name has stopped, or stops within 100 ms.
     #[must_use]
     pub fn from_cursor(name: impl Into<String>, to: impl Into<Subscriber>) -> Self {
         Self::starting_at(Position::Cursor(name.into()), to)
@@ -239,7 +270,8 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Ends the subscription. Events that were already sent still arrive.
+    /// Ends the subscription. Some of the events in the actor's mailbox may still be handled. A cursor stays before
+    /// the events that are not handled yet.
     pub fn cancel(&self) {
         self.ending.cancel();
     }
@@ -253,10 +285,10 @@ impl Subscription {
 /// Why a subscription ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscriptionEnd {
-    /// The subscribing actor has stopped.
+    /// The subscribing actor has stopped, or its handler did not finish because of a panic or a supervisor's restart.
     #[error("the subscriber is gone")]
     SubscriberGone,
-    /// The subscription was [cancelled](Subscription::cancel).
+    /// The subscription was [cancelled](Subscription::cancel), or its actor has subscribed to the same cursor again.
     #[error("the subscription was cancelled")]
     Cancelled,
     /// The next commands were removed from the log, and the subscriber has not requested [`Compacted`].
@@ -273,7 +305,7 @@ pub enum SubscriptionEnd {
     NodeEnded,
 }
 
-/// Deletes the cursor with this name; see [`Subscribe::from_cursor`]. If a subscription uses it, the response is
+/// Deletes the cursor with this name; see [`Subscribe::from_cursor`]. If a running subscriber uses it, the response is
 /// [`SubscribeError::CursorInUse`]. It is not an error if there is no such cursor.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Result<(), SubscribeError>")]

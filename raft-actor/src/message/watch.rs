@@ -70,7 +70,8 @@ pub struct Watch;
 /// Sends [`StatusChanged`] to an actor: once at the beginning, and then after each change of the node's [`NodeView`].
 ///
 /// The next message is sent when the actor has handled the previous one, and always contains the latest view. So a slow
-/// actor misses the views in between. The messages end when the actor stops or the node is shut down.
+/// actor misses the views in between. The messages end when the actor stops or the node is shut down. A second
+/// request for the same actor replaces the first, so a supervised actor can send it in `started`.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct WatchStatus(pub Recipient<StatusChanged>);

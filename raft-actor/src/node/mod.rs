@@ -206,7 +206,7 @@ impl Handler<LeaveWithChannel> for Node {
     type Result = ();
 
     fn handle(&mut self, LeaveWithChannel(caller): LeaveWithChannel, ctx: &mut Self::Context) {
-        let answer = Reply::for_caller(Some(caller), node_ended);
+        let answer = Reply::for_caller(caller, node_ended);
         self.handle_event(Event::Leave(Leave::default(), answer), ctx);
     }
 }

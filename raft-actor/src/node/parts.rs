@@ -12,11 +12,14 @@ use tokio::time::timeout;
 
 use crate::NodeFailure;
 use crate::delivery::Delivery;
-use crate::shared::message::StopDelivery;
+use crate::group::event_loop::ports::StopMode;
+use crate::shared::message::{StopApplying, StopDelivery};
 
 /// How long to wait for connections to close. They close immediately unless their thread is busy.
 const CONNECTION_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for [`Delivery`] to stop. It may have to finish applying a command, and must save its cursors.
+/// How long a clean stop waits in total until the subscribed actors have handled the applied commands.
+const SUBSCRIBER_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for each step in stopping [`Delivery`]. It may have to finish applying a command.
 const DELIVERY_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the storage to close. It may be in the middle of a sync.
 const STORAGE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,16 +63,14 @@ impl Components {
     ///
     /// # Errors
     /// Fails if the storage could not be closed cleanly, or did not close in time.
-    pub(crate) async fn stop_all(self) -> Result<(), NodeFailure> {
-        let finish = self.delivery.send(StopDelivery);
+    pub(crate) async fn stop_all(self, mode: StopMode) -> Result<(), NodeFailure> {
         self.snapshot_sender.stop();
         let senders: Vec<_> = self.peer_senders.lock().values().cloned().collect();
         for sender in &senders {
             sender.stop();
         }
         let storage = async {
-            // An error means that the `Delivery` actor has already stopped, in which case it has nothing to save.
-            let finished = timeout(DELIVERY_STOP_TIMEOUT, finish).await;
+            let finished = self.stop_delivery(mode).await;
             let closed = timeout(STORAGE_CLOSE_TIMEOUT, self.storage.send(Close)).await;
             (finished, closed)
         };
@@ -88,13 +89,34 @@ impl Components {
         }
         match closed {
             // If the storage actor has already stopped, the data folder is no longer in use.
-            Ok(Ok(Ok(()) | Err(StorageError::Closed)) | Err(_)) => match finished {
-                Ok(_) => Ok(()),
-                Err(_) => Err(NodeFailure::StateMachineBusy(DELIVERY_STOP_TIMEOUT)),
-            },
+            Ok(Ok(Ok(()) | Err(StorageError::Closed)) | Err(_)) => finished,
             Ok(Ok(Err(error))) => Err(error.into()),
             Err(_) => Err(NodeFailure::CloseTimedOut(STORAGE_CLOSE_TIMEOUT)),
         }
+    }
+
+    /// Stops [`Delivery`]. Only a blocked state machine is an error, and a slow subscriber is not.
+    async fn stop_delivery(&self, mode: StopMode) -> Result<(), NodeFailure> {
+        let stopped = timeout(DELIVERY_STOP_TIMEOUT, self.delivery.send(StopApplying)).await;
+        let stopped = stopped.map_err(|_| NodeFailure::StateMachineBusy(DELIVERY_STOP_TIMEOUT))?;
+        // A mailbox error means that the actor has already stopped.
+        if let (Ok((last, subscriptions)), StopMode::Clean) = (stopped, mode) {
+            let handled = async {
+                for subscription in subscriptions {
+                    subscription.wait_until_handled(last).await;
+                }
+            };
+            if timeout(SUBSCRIBER_TIMEOUT, handled).await.is_err() {
+                tracing::warn!(
+                    "stopping although a subscribed actor has not handled the log up to entry {last} within \
+                     {SUBSCRIBER_TIMEOUT:?}: to wait longer, await `Subscription::caught_up` before `Shutdown`"
+                );
+            }
+        }
+        // The task keeps the request after a timeout, because actix would otherwise skip the message.
+        let stopped = actix_rt::spawn(self.delivery.send(StopDelivery));
+        let _ = timeout(DELIVERY_STOP_TIMEOUT, stopped).await;
+        Ok(())
     }
 }
 

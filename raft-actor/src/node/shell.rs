@@ -200,11 +200,11 @@ impl Ports for Shell {
                 first,
                 log_time_ms,
             } => self.measure_resources(folder, snapshot, first, log_time_ms),
-            Task::CloseComponents(delay) => {
+            Task::CloseComponents(delay, mode) => {
                 self.write_report.mute();
                 self.components.snapshot_sender.stop();
                 let fingerprints = self.fingerprints.clone();
-                let (closing, node) = (self.components.clone().stop_all(), self.node.clone());
+                let (closing, node) = (self.components.clone().stop_all(mode), self.node.clone());
                 actix_rt::spawn(async move {
                     if !delay.is_zero() {
                         tokio::time::sleep(delay).await;

@@ -368,17 +368,7 @@ fn create_actors(
         last_index: start.last_index,
         cursors,
     };
-    // Run a state machine on a separate thread, because application code may be slow and must not delay Raft.
-    let delivery = match &config.delivery_arbiter {
-        Some(thread) => {
-            Delivery::start_in_arbiter(thread, |_| Delivery::new(making, Thread::Configured))
-        }
-        None if has_machine => {
-            let arbiter = Arbiter::new().handle();
-            Delivery::start_in_arbiter(&arbiter, |_| Delivery::new(making, Thread::Dedicated))
-        }
-        None => Delivery::new(making, Thread::SharedWithNode).start(),
-    };
+    let delivery = start_delivery(making, &config);
     let components = Components {
         storage,
         delivery,
@@ -411,4 +401,18 @@ fn create_actors(
         has_database,
         sql_hook,
     }
+}
+
+fn start_delivery(args: DeliveryArgs, config: &Config) -> Addr<Delivery> {
+    // The mailbox is unbounded from the start. A full one would let committed entries overtake a `Subscribe`.
+    let (sender, receiver) = actix::dev::channel::channel(0);
+    let has_machine = args.replica.has_machine();
+    let run = move |thread| drop(Context::with_receiver(receiver).run(Delivery::new(args, thread)));
+    match &config.delivery_arbiter {
+        Some(arbiter) => _ = arbiter.spawn_fn(|| run(Thread::Configured)),
+        // A state machine gets its own thread, because application code may be slow and must not delay Raft.
+        None if has_machine => _ = Arbiter::new().spawn_fn(|| run(Thread::Dedicated)),
+        None => run(Thread::SharedWithNode),
+    }
+    Addr::new(sender)
 }

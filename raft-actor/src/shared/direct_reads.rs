@@ -42,11 +42,14 @@ impl DirectReads {
             .upgrade()
     }
 
-    /// Records that `index` is acknowledged, and returns the highest such index.
-    pub(crate) fn acknowledge(&self, index: LogIndex) -> LogIndex {
+    pub(crate) fn acknowledge(&self, index: LogIndex) {
         let mut state = lock(&self.0);
         state.acknowledged = state.acknowledged.max(index);
-        state.acknowledged
+    }
+
+    /// Returns the last entry that a leader has acknowledged to this node.
+    pub(crate) fn acknowledged(&self) -> LogIndex {
+        lock(&self.0).acknowledged
     }
 
     /// Answers `reads` as soon as their index is applied.

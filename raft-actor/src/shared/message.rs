@@ -13,6 +13,7 @@ use crate::machine::disk::damage::Damage;
 use crate::machine::disk::space::SnapshotSpaceFn;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
+use crate::message::ending::SubscriptionControl;
 use crate::shared::notes::Notes;
 use crate::shared::proposal::{Proposal, Settled};
 use crate::shared::reads::{ConfirmedReads, ReadJob};
@@ -79,7 +80,13 @@ pub(crate) struct PeerDigest {
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-/// A message that stops the `Delivery` actor. Before replying, the actor answers all callers and saves the cursors.
+/// The first step in stopping the `Delivery` actor: it answers all callers, and only serves its subscribers from then
+/// on. The response is the last entry that they will receive, and the subscriptions of actors.
+#[derive(Message)]
+#[rtype(result = "(LogIndex, Vec<SubscriptionControl>)")]
+pub(crate) struct StopApplying;
+
+/// The second step in stopping the `Delivery` actor: it ends the subscriptions, and sends the cursors to the storage.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct StopDelivery;

@@ -11,3 +11,4 @@ pub(crate) mod notes;
 pub(crate) mod proposal;
 pub(crate) mod reads;
 pub(crate) mod waiting;
+pub(crate) mod warnings;

@@ -440,7 +440,7 @@ impl Node {
             message,
         };
         let (caller, mut answer) = oneshot::channel();
-        let answers = Reply::for_caller(Some(caller), || false);
+        let answers = Reply::for_caller(caller, || false);
         self.handle_event(now, Event::SnapshotArrived(arrived, answers));
         answer.try_recv().unwrap_or(false)
     }
@@ -464,7 +464,7 @@ impl Node {
         let now = self.set_time(now).instant;
         let (caller, answer) = oneshot::channel();
         let (reply, must_notify) = self.queue.propose(message, || now);
-        reply.enqueue(Some(caller));
+        reply.enqueue(caller);
         if must_notify {
             self.group.ports.queues.push_event(Event::ProposalsQueued);
         }

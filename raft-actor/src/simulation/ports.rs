@@ -223,7 +223,7 @@ impl Ports for SimPorts {
                 self.pending_tasks.push_back(task);
             }
             task => {
-                self.is_muted |= matches!(task, Task::CloseComponents(_));
+                self.is_muted |= matches!(task, Task::CloseComponents(..));
                 self.pending_tasks.push_back(task);
             }
         }

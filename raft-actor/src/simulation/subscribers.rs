@@ -13,10 +13,12 @@ use super::Node;
 use super::thread::SimThread;
 use crate::delivery::Replica;
 use crate::delivery::recent::RecentEntries;
+use crate::delivery::subscriber::SubscriberState;
 use crate::delivery::subscription::{Subscription, SubscriptionLog};
 use crate::group::event_loop::start::RecoveredGroup;
 use crate::ledger::ApplyProgress;
 use crate::message::Destination;
+use crate::message::ending::SubscriptionControl;
 use crate::{Compacted, Delivered, DeliveredBatch, Update, UpdateBatch};
 
 /// How many bytes of applied entries stay in memory. The limit is small, so that subscribers often have to read the
@@ -149,7 +151,8 @@ impl Node {
                 SubscriberKind::Batched => to.recipient::<DeliveredBatch>().into(),
                 SubscriberKind::Single => to.recipient::<Delivered>().into(),
             };
-            let subscription = Subscription::new(log, progress, from, to, compacted);
+            let subscriber = SubscriberState::new(to, SubscriptionControl::new(), from, None);
+            let subscription = Subscription::new(log, progress, &subscriber, compacted);
             actix_rt::spawn(async move {
                 if let Err(failure) = subscription.run().await {
                     let _ = sender.send(Received::Failed(failure));

@@ -148,7 +148,7 @@ impl Node {
                 let _ = self.snapshots.remove(last);
                 return;
             }
-            Task::CloseComponents(_) => {
+            Task::CloseComponents(..) => {
                 self.applier.shut_down();
                 self.applier_ports_mut().end_busy_period();
                 let closed = self.disk.close().map_err(NodeFailure::from);

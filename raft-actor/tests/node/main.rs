@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod actors;
 mod backlog;
 mod bounds;
 mod changes;

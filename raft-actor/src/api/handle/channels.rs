@@ -124,9 +124,9 @@ impl Handler<OfferProposals> for RaftActor {
             if in_flight >= MAX_QUEUED_COMMANDS && self.queue.is_half_full() {
                 return None;
             }
-            let reply = Some(self.handle(propose, ctx)).filter(|reply| !reply.is_busy())?;
+            let reply = Some(self.handle(propose, ctx).0).filter(|reply| !reply.is_busy())?;
             let (caller, outcome) = oneshot::channel();
-            reply.enqueue(Some(caller));
+            reply.enqueue(caller);
             Some(outcome)
         };
         MessageResult(

@@ -18,6 +18,7 @@ use actix::prelude::*;
 use futures_util::Stream;
 use raft_core::LogIndex;
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::DropGuard;
 
 use super::Raft;
 use crate::message::Position;
@@ -63,6 +64,7 @@ pub struct Events(BatchReceiver<Event>);
 /// The application's end of a subscription whose events have the type `T`.
 pub(super) struct BatchReceiver<T> {
     pub(super) subscription: Subscription,
+    _cancel_on_drop: DropGuard,
     batches: mpsc::Receiver<Batch<T>>,
     current_batch: Option<Batch<T>>,
     /// This sender is dropped to signal that the application has asked for the first event. A node with many
@@ -135,9 +137,13 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
         let mut subscribe = subscribe(relay);
         let (first_request, requested) = oneshot::channel();
         subscribe.first_poll_signal = Some(requested);
+        subscribe.control.set_has_actor(false);
+        // The guard exists before the answer, because the caller may stop waiting after the subscription has started.
+        let cancel_on_drop = subscribe.control.cancellation.clone().drop_guard();
         let sent = raft.addr().send(subscribe).await;
         Ok(Self {
             subscription: sent.unwrap_or(Err(SubscribeError::NodeEnded))?,
+            _cancel_on_drop: cancel_on_drop,
             batches,
             current_batch: None,
             first_request_signal: Some(first_request),
@@ -167,6 +173,11 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
         if self.has_returned_end {
             return Poll::Ready(None);
         }
+        // An actor polls its streams until it stops, so a shutdown can wait for it. A caller of `recv` may never ask
+        // for another event.
+        self.subscription
+            .ending
+            .set_has_actor(System::is_registered());
         let next = ready!(self.poll_recv(cx));
         self.has_returned_end = next.is_err();
         Poll::Ready(Some(next))
@@ -230,12 +241,6 @@ impl Stream for Events {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Polling<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_next(cx)
-    }
-}
-
-impl<T> Drop for BatchReceiver<T> {
-    fn drop(&mut self) {
-        self.subscription.cancel();
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use actix::MailboxError;
+use raft_core::LogIndex;
 use tokio::time::sleep;
 
 use super::{MAX_READ_ATTEMPTS, StopReason, Subscription};
@@ -22,8 +22,7 @@ impl Subscription {
         }
         let from = self.next_index;
         if !self.log.replica.borrow().has_machine() {
-            self.send_compacted(Compacted::Gap { from, first }).await?;
-            self.mark_handled(first.prev());
+            self.send_compacted(Compacted::Gap { from, first }, first.prev());
             return Ok(());
         }
         if last.index.next() < first || last.index < from {
@@ -67,19 +66,22 @@ impl Subscription {
             machine_version,
             reading,
         };
-        self.send_compacted(Compacted::Snapshot(snapshot)).await?;
-        self.mark_handled(last.index);
+        self.send_compacted(Compacted::Snapshot(snapshot), last.index);
         Ok(())
     }
 
-    async fn send_compacted(&self, compacted: Compacted) -> Result<(), SubscriptionEnd> {
-        let sent = match (&self.compaction_recipient, &self.subscriber) {
-            (Some(to), _) => to.send(compacted).await,
+    /// Sends `compacted` in place of the entries up to `last`.
+    fn send_compacted(&mut self, compacted: Compacted, last: LogIndex) {
+        self.next_index = last.next();
+        let subscriber = &self.subscriber;
+        match (&self.compaction_recipient, &subscriber.destination) {
+            (Some(to), _) => subscriber.send(to, compacted, last),
             (None, Destination::Updates(to)) => {
-                to.send(UpdateBatch::from_compacted(compacted)).await
+                subscriber.send(to, UpdateBatch::from_compacted(compacted), last)
             }
-            (None, Destination::Commands(_)) => Err(MailboxError::Closed),
-        };
-        sent.map_err(|_| SubscriptionEnd::SubscriberGone)
+            (None, Destination::Commands(_)) => {
+                unreachable!("`skip_compacted` ends such a subscription")
+            }
+        }
     }
 }

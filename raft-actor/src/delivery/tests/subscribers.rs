@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::shared::message::NewLogStart;
+use crate::{Position, Subscribe, SubscribeError};
 
 /// A subscriber actor that records the log indexes of the events that it receives.
 struct EventCollector(Arc<Mutex<Vec<u64>>>);

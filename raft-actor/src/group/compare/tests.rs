@@ -79,7 +79,9 @@ fn follow(node: &mut Node, index: LogIndex, trusted: NodeId, wrong: &[NodeId]) -
 
 /// Asks to trust a node, and lets `meanwhile` happen. Returns the nodes that are declared wrong, if there is a decision.
 fn trust(node: &mut Node, id: NodeId, meanwhile: impl FnOnce(&mut Node)) -> Option<Vec<NodeId>> {
-    let reply = Reply::for_caller(None, || Err(CompareError::NodeEnded));
+    let reply = Reply::for_caller(tokio::sync::oneshot::channel().0, || {
+        Err(CompareError::NodeEnded)
+    });
     node.group().start_comparison(Compare::trusting(id), reply);
     meanwhile(node);
     node.group().answer_compare_requests();
@@ -243,7 +245,7 @@ async fn trust_rebuilds_a_damaged_database_and_needs_a_voter() {
     let compared = |node: &mut Node| _ = differs_after(node, ids, MARKER, [1, 1, 0]);
     assert_eq!(trust(&mut node, ids[0], compared), Some(vec![ids[2]]));
     let (sender, mut answer) = oneshot::channel();
-    let reply = Reply::for_caller(Some(sender), || Err(CompareError::NodeEnded));
+    let reply = Reply::for_caller(sender, || Err(CompareError::NodeEnded));
     node.group()
         .start_comparison(Compare::trusting(NodeId(9)), reply);
     assert!(
@@ -342,7 +344,7 @@ async fn a_snapshot_is_kept_during_its_trial_and_a_failed_trial_causes_a_pause()
         starts: 1,
         message,
     };
-    group.prepare_for_snapshot(arrived, Reply::for_caller(Some(sender), || true));
+    group.prepare_for_snapshot(arrived, Reply::for_caller(sender, || true));
     assert!(group.is_preparing_for(last) && group.snapshot_refusal().is_some());
 
     group.on_state_set_aside(Err(SetAsideError::RestoreDatabase("disk full".into())));

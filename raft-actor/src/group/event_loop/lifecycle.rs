@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use raft_core::Input;
 
-use crate::group::event_loop::ports::{Ports, Task};
+use crate::group::event_loop::ports::{Ports, StopMode, Task};
 use crate::group::view::Lifecycle;
 use crate::group::{Group, StopResult as NodeEnding};
 use crate::message::reply::Reply;
 use crate::{MembershipError, NodeFailure, ProposeError, ReadError};
 
-/// How long a shutdown waits for earlier proposals to be committed.
+/// How long a shutdown waits for earlier proposals to be applied.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for another node to take over the leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Advances a shutdown that is in progress: first waits for earlier proposals to be committed, and then transfers
+    /// Advances a shutdown that is in progress: first waits for earlier proposals to be applied, and then transfers
     /// the leadership.
     fn advance_shutdown(&mut self) {
         let Lifecycle::Draining {
@@ -66,11 +66,11 @@ impl<P: Ports> Group<P> {
         let (late, is_handing_over) = (self.view.now.instant >= *deadline, *is_handing_over);
         if is_handing_over {
             if late || self.has_transferred_leadership() {
-                self.close_node();
+                self.close_node(StopMode::Clean);
             }
-        } else if late || self.queue.waiting_count() == 0 {
+        } else if late || self.has_applied_own_proposals() {
             if !self.transfer_before_shutdown() {
-                return self.close_node();
+                return self.close_node(StopMode::Clean);
             }
             if let Lifecycle::Draining {
                 deadline,
@@ -81,6 +81,13 @@ impl<P: Ports> Group<P> {
                 (*deadline, *is_handing_over) = (self.view.now.instant + HANDOVER_TIMEOUT, true);
             }
         }
+    }
+
+    /// Whether all proposals are answered, and can reach this node's subscribers. The leader's answer can arrive before
+    /// a follower has applied the command.
+    fn has_applied_own_proposals(&self) -> bool {
+        self.queue.waiting_count() == 0
+            && self.ports.applied().index >= self.backlog.direct_reads().acknowledged()
     }
 
     /// Fails the node: answers all callers and stops all components. The actor keeps running, so that it can report the
@@ -106,7 +113,7 @@ impl<P: Ports> Group<P> {
         self.fail_all_requests(&MembershipError::Failed(why.clone()));
         self.leave_state
             .answer_callers(&Err(MembershipError::Failed(why)));
-        self.close_components();
+        self.close_components(StopMode::Abrupt);
         self.publish_status();
     }
 
@@ -154,13 +161,13 @@ impl<P: Ports> Group<P> {
         self.check_components();
     }
 
-    pub(crate) fn close_node(&mut self) {
+    pub(crate) fn close_node(&mut self, mode: StopMode) {
         tracing::info!("shutting down");
         self.view.life = Lifecycle::Closing;
         self.fail_pending_proposals(&ProposeError::ShuttingDown);
         self.pending_reads.fail_all(&ReadError::NodeEnded);
         self.fail_all_requests(&MembershipError::NodeEnded);
-        self.close_components();
+        self.close_components(mode);
     }
 
     /// Finishes stopping the node once all its components have stopped and its address and data folder are free.
@@ -189,7 +196,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Stops all components of the node.
-    fn close_components(&mut self) {
+    fn close_components(&mut self, mode: StopMode) {
         self.outbox.clear();
         self.snapshots.on_shutdown();
         self.changes.discard_all();
@@ -205,7 +212,7 @@ impl<P: Ports> Group<P> {
             } => std::time::Duration::from_millis(200),
             _ => std::time::Duration::ZERO,
         };
-        self.ports.start(Task::CloseComponents(delay));
+        self.ports.start(Task::CloseComponents(delay, mode));
     }
 
     /// Begins a leadership transfer before the node stops. Returns `false` if this node is not the leader, or if no

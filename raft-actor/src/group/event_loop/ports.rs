@@ -154,7 +154,7 @@ pub(crate) enum Task {
         log_time_ms: u64,
     },
     /// Stops all components of the node after this delay.
-    CloseComponents(std::time::Duration),
+    CloseComponents(std::time::Duration, StopMode),
     /// Stops the node's own actor.
     StopActor,
 }
@@ -167,4 +167,13 @@ pub(crate) enum AfterMetadataWrite {
     /// The node stops, because it is no longer a member.
     StopAsRemoved,
     DoNothing,
+}
+
+/// Whether a node that stops waits for its subscribers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StopMode {
+    /// Subscribed actors get some time to handle the applied commands.
+    Clean,
+    /// The subscriptions end at once, because the node has failed, or a test has killed it.
+    Abrupt,
 }

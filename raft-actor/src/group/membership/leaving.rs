@@ -24,6 +24,7 @@ use raft_storage::MetadataUpdate;
 
 use crate::config::step::Step;
 use crate::group::Group;
+use crate::group::event_loop::ports::StopMode;
 use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::membership::requests::{Op, Requester, Response};
 use crate::group::proposals::queue::MAX_TIMEOUT;
@@ -191,7 +192,7 @@ impl<P: Ports> Group<P> {
             return; // The node has failed in the meantime.
         }
         if self.leave_state.is_requested() {
-            self.close_node();
+            self.close_node(StopMode::Clean);
         } else {
             let cluster = self.view.cluster;
             self.fail(NodeFailure::Removed { cluster });

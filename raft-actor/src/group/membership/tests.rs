@@ -152,7 +152,7 @@ fn only_a_healthy_voter_is_chosen_as_successor() {
 fn an_invitation_of_a_node_that_never_joins_times_out() {
     let (mut view, mut invitations) = (follower_view(NodeId(1)), Invitations::default());
     let (caller, mut answer) = oneshot::channel();
-    let reply = Reply::for_caller(Some(caller), || Err(MembershipError::NodeEnded));
+    let reply = Reply::for_caller(caller, || Err(MembershipError::NodeEnded));
     let invitation = Invitation::new(QUEUE_TIMEOUT, reply, view.now.instant);
     let here = Ok(InquiryAnswer::confirm(Incarnation(9)));
     invitations.on_answer("new:7001".to_owned(), here, invitation);

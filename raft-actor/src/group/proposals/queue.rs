@@ -13,12 +13,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::Message;
-use actix::dev::OneshotSender;
 
 use crate::ledger::Request;
 use crate::message::IdSource;
 use crate::message::OnBusy;
-use crate::message::reply::{DeferredReply, Reply, deferred_reply};
+use crate::message::reply::{Caller, DeferredReply, Reply, deferred_reply};
 use crate::shared::proposal::batch::replies;
 use crate::shared::proposal::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::{
@@ -82,13 +81,13 @@ impl QueuedReply {
     }
 
     /// Queues the proposal. Its outcome will be sent to `caller`.
-    pub(crate) fn enqueue(self, caller: Option<OneshotSender<Result<Committed, ProposeError>>>) {
+    pub(crate) fn enqueue(self, caller: impl Into<Caller<Result<Committed, ProposeError>>>) {
         match self.0 {
             Ok((queue, message, permit)) => {
                 let answer = Reply::for_caller(caller, node_ended);
                 queue.push(queue.new_proposal(message, ReplyTo::Propose(answer), permit));
             }
-            Err(error) => Reply::for_caller(caller, node_ended).send(Err(error)),
+            Err(error) => caller.into().send(Err(error)),
         }
     }
 }

@@ -22,7 +22,7 @@ fn node_with_an_old_peer() -> Node {
 /// Requests a report after `ms` milliseconds. Returns the peers that were asked, and the receiver of the report.
 fn ask(node: &mut Node, ms: u64) -> (Vec<NodeId>, Receiver<Result<ClusterReport, NodeEnded>>) {
     let (caller, report) = oneshot::channel();
-    let reply = Reply::for_caller(Some(caller), || Err(NodeEnded));
+    let reply = Reply::for_caller(caller, || Err(NodeEnded));
     let group = node.group();
     group.view.now.instant += Duration::from_millis(ms);
     let time = SystemTime::UNIX_EPOCH;

@@ -528,9 +528,7 @@ mod tests {
         let (caller, mut answer) = oneshot::channel();
         schedule
             .waiting_callers
-            .push(Reply::for_caller(Some(caller), || {
-                Err(SnapshotError::NodeEnded)
-            }));
+            .push(Reply::for_caller(caller, || Err(SnapshotError::NodeEnded)));
         schedule.stage = SnapshotStage::Capturing;
         schedule.on_capture_unsupported();
         let expected = Err(SnapshotError::Write(STALLED.into()));

@@ -121,7 +121,7 @@ async fn the_leadership_is_not_transferred_to_a_node_that_is_not_ready() {
 fn leave_with_answer(voters: &[NodeId]) -> (Node, Receiver<Result<(), MembershipError>>) {
     let mut node = Node::from_view(&mut follower_view(NodeId(1)));
     let (caller, result) = oneshot::channel();
-    let reply = Reply::for_caller(Some(caller), || Err(MembershipError::NodeEnded));
+    let reply = Reply::for_caller(caller, || Err(MembershipError::NodeEnded));
     let changed = MembershipChanged {
         index: None,
         configuration: Configuration::of(voters.iter().copied()),

@@ -45,7 +45,7 @@ fn new_test_node() -> (View, ProposalRouter, Rc<ProposalQueue>) {
 fn propose(view: &View, queue: &Rc<ProposalQueue>, message: Propose) -> ResultReceiver {
     let (sender, caller) = oneshot::channel();
     let (reply, _) = queue.propose(message, || view.now.instant);
-    reply.enqueue(Some(sender));
+    reply.enqueue(sender);
     caller
 }
 

@@ -1,0 +1,125 @@
+//! The handlers of messages that become proposals.
+//!
+//! Invariant: if a command was sent with `do_send`, its failure is logged, because no caller receives the error.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use actix::dev::{MessageResponse, OneshotSender};
+use actix::prelude::*;
+use raft_core::NodeId;
+
+use crate::group::proposals::queue::{ProposalsQueued, QueuedReply};
+use crate::message::reply::{Caller, DeferredReply, Observer};
+use crate::shared::warnings::LimitedWarning;
+use crate::{
+    Cancel, CloseSession, Committed, OpenSession, Propose, ProposeBatch, ProposeError, RaftActor,
+};
+
+type Outcome = Result<Committed, ProposeError>;
+
+/// Receives the outcomes of the proposals that have no caller, and logs the failures.
+pub(crate) struct FailureLog {
+    single: Arc<Observer<Outcome>>,
+    batch: Arc<Observer<Vec<Outcome>>>,
+}
+
+impl FailureLog {
+    pub(crate) fn new(node: NodeId) -> Self {
+        // Refusals by the state machine can be routine. They have their own limit, so that they hide no lost command.
+        let (refused, failed) = (LimitedWarning::new(node), LimitedWarning::new(node));
+        let log = Arc::new(move |outcome: Outcome| {
+            let (warning, error) = match outcome {
+                Ok(_) | Err(ProposeError::ResponseForgotten { .. }) => return,
+                Err(error @ ProposeError::Refused { .. }) => (&refused, error),
+                Err(error) => (&failed, error),
+            };
+            // The text is quoted, because the reason of a refusal can contain a user's input.
+            let error = error.to_string();
+            warning.log(
+                Instant::now(),
+                format_args!("a proposal that was sent with `do_send` has failed, and is not retried: {error:?}"),
+            );
+        });
+        let log_each = Arc::clone(&log);
+        Self {
+            single: Observer::new(move |outcome| log(outcome)),
+            batch: Observer::new(move |all: Vec<_>| all.into_iter().for_each(&*log_each)),
+        }
+    }
+}
+
+/// A reply that goes to the [`FailureLog`] if its message has no caller.
+pub struct LoggedReply<R>(pub(super) R, Rc<FailureLog>);
+
+impl<A: Actor> MessageResponse<A, Propose> for LoggedReply<QueuedReply> {
+    fn handle(self, _: &mut A::Context, caller: Option<OneshotSender<Outcome>>) {
+        self.0.enqueue(Caller::or_observer(caller, &self.1.single));
+    }
+}
+
+impl<A: Actor> MessageResponse<A, ProposeBatch> for LoggedReply<DeferredReply<Vec<Outcome>>> {
+    fn handle(self, _: &mut A::Context, caller: Option<OneshotSender<Vec<Outcome>>>) {
+        self.0
+            .attach_caller(Caller::or_observer(caller, &self.1.batch));
+    }
+}
+
+/// Returns `reply` unchanged. If `must_notify` is set, first tells the node that proposals are queued.
+fn notify_node_of_proposal<R>(actor: &mut RaftActor, (reply, must_notify): (R, bool)) -> R {
+    if must_notify {
+        actor.node.do_send(ProposalsQueued);
+    }
+    reply
+}
+
+impl Handler<Propose> for RaftActor {
+    type Result = LoggedReply<QueuedReply>;
+
+    fn handle(&mut self, mut message: Propose, _: &mut Self::Context) -> Self::Result {
+        if self.has_database {
+            message.escape_prefix();
+        }
+        let reply = self.queue.propose(message, Instant::now);
+        LoggedReply(
+            notify_node_of_proposal(self, reply),
+            Rc::clone(&self.failure_log),
+        )
+    }
+}
+
+impl Handler<ProposeBatch> for RaftActor {
+    type Result = LoggedReply<DeferredReply<Vec<Outcome>>>;
+
+    fn handle(&mut self, mut batch: ProposeBatch, _: &mut Self::Context) -> Self::Result {
+        if self.has_database {
+            batch.0.iter_mut().for_each(Propose::escape_prefix);
+        }
+        let reply = self.queue.propose_batch(batch, Instant::now);
+        LoggedReply(
+            notify_node_of_proposal(self, reply),
+            Rc::clone(&self.failure_log),
+        )
+    }
+}
+
+/// Implements the handlers of the messages about sessions. Each row names a message and the queue method to call.
+macro_rules! proposals {
+    ($($message:ty => $method:ident;)*) => {$(
+        impl Handler<$message> for RaftActor {
+            type Result = DeferredReply<<$message as Message>::Result>;
+
+            fn handle(&mut self, message: $message, _: &mut Self::Context) -> Self::Result {
+                let reply = self.queue.$method(message, Instant::now);
+                notify_node_of_proposal(self, reply)
+            }
+        }
+    )*};
+}
+
+proposals! {
+    OpenSession => open_session;
+    CloseSession => close_session;
+    Cancel => cancel;
+}

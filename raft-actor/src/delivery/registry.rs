@@ -1,0 +1,255 @@
+//! The subscriptions of a node: how they start, pass on their cursors, and end.
+//!
+//! Invariants:
+//! - The subscription of a stopped actor ends even if the log is idle.
+//! - A running actor never loses its cursor to another actor.
+//! - If the subscription of a running actor ends by a failure, the node logs a warning.
+
+use std::rc::{Rc, Weak};
+use std::time::{Duration, Instant};
+
+use actix::prelude::*;
+use raft_core::{LogIndex, NodeId};
+use tokio::task::JoinHandle;
+
+use super::Delivery;
+use super::subscriber::SubscriberState;
+use super::subscription::Subscription;
+use crate::message::Destination;
+use crate::message::ending::SubscriptionControl;
+use crate::shared::warnings::LimitedWarning;
+use crate::{
+    ForgetCursor, NodeFailure, Position, Subscribe, SubscribeError, SubscriberReport,
+    SubscriptionEnd,
+};
+
+/// How long a request waits for a cursor that is in use. An actor that was told to stop, or that sends the request from
+/// `stopped`, closes its mailbox only a moment later.
+const CURSOR_RELEASE_DELAY: Duration = Duration::from_millis(100);
+
+/// The tasks that serve a node's subscribers.
+pub(super) struct Subscriptions {
+    tasks: Vec<Task>,
+    failure_warning: Rc<LimitedWarning>,
+}
+
+struct Task {
+    handle: JoinHandle<()>,
+    cursor_name: Option<String>,
+    /// The reference is weak, because an address keeps its actor running.
+    subscriber: Weak<SubscriberState>,
+}
+
+impl Task {
+    /// Ends the subscription if `reason` returns a reason for that. Returns whether the subscription continues.
+    fn end_if(&self, reason: impl FnOnce(&SubscriberState) -> Option<SubscriptionEnd>) -> bool {
+        let Some(subscriber) = self.subscriber.upgrade() else {
+            return false;
+        };
+        let Some(reason) = reason(&subscriber) else {
+            return true;
+        };
+        self.handle.abort();
+        subscriber.end(reason);
+        false
+    }
+}
+
+impl Subscriptions {
+    pub(super) fn new(node: NodeId) -> Self {
+        Self {
+            tasks: Vec::new(),
+            failure_warning: Rc::new(LimitedWarning::new(node)),
+        }
+    }
+
+    /// Removes the subscriptions that have ended, or whose actors have stopped.
+    pub(super) fn remove_abandoned(&mut self) {
+        self.tasks.retain(|task| task.end_if(abandonment));
+        self.tasks.shrink_to(2 * self.tasks.len());
+    }
+
+    pub(super) fn end_all(&mut self) {
+        for task in self.tasks.drain(..) {
+            task.end_if(|_| Some(SubscriptionEnd::NodeEnded));
+        }
+    }
+
+    /// Ends the subscription with the cursor `name` if it is abandoned, or if it belongs to `successor`, which is the
+    /// case after a supervisor's restart. Returns whether the cursor is free.
+    fn release_cursor(&mut self, name: &str, successor: Option<&Destination>) -> bool {
+        let has_cursor = |task: &Task| task.cursor_name.as_deref() == Some(name);
+        let reason = |holder: &SubscriberState| {
+            let is_replaced = successor.is_some_and(|to| to.is_same(&holder.destination));
+            abandonment(holder).or(is_replaced.then_some(SubscriptionEnd::Cancelled))
+        };
+        self.tasks
+            .retain(|task| !has_cursor(task) || task.end_if(reason));
+        !self.tasks.iter().any(has_cursor)
+    }
+
+    /// Returns the subscriptions that a clean shutdown waits for.
+    pub(super) fn of_actors(&self) -> Vec<SubscriptionControl> {
+        let subscribers = self.tasks.iter().filter_map(|it| it.subscriber.upgrade());
+        let actors = subscribers.filter(|it| it.control.has_actor());
+        actors.map(|it| it.control.clone()).collect()
+    }
+
+    pub(super) fn reports(&self, applied: LogIndex) -> impl Iterator<Item = SubscriberReport> {
+        self.tasks.iter().filter_map(move |task| {
+            let position = task.subscriber.upgrade()?.position();
+            Some(SubscriberReport {
+                name: task.cursor_name.clone(),
+                position,
+                lag: applied.0.saturating_sub(position.0),
+            })
+        })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.tasks.len()
+    }
+}
+
+/// Returns why the application no longer needs a subscription, or `None` if it still does.
+fn abandonment(subscriber: &SubscriberState) -> Option<SubscriptionEnd> {
+    if subscriber.control.cancellation.is_cancelled() {
+        return Some(SubscriptionEnd::Cancelled);
+    }
+    (!subscriber.destination.is_connected()).then_some(SubscriptionEnd::SubscriberGone)
+}
+
+/// Logs the end of a subscription that the application still needs.
+fn warn_of_end(
+    warning: &LimitedWarning,
+    subscriber: &SubscriberState,
+    cursor_name: Option<String>,
+    end: SubscriptionEnd,
+) {
+    let cursor = cursor_name.map_or(String::new(), |name| format!(" with the cursor {name:?}"));
+    let why = match end {
+        SubscriptionEnd::SubscriberGone => {
+            "a handler did not finish, because of a panic or because its actor was stopped or restarted".to_owned()
+        }
+        end => end.to_string(),
+    };
+    let position = subscriber.position();
+    warning.log(
+        Instant::now(),
+        format_args!(
+            "a subscription{cursor} has ended after entry {position}, and its actor must subscribe again: {why}"
+        ),
+    );
+}
+
+impl Handler<Subscribe> for Delivery {
+    type Result = ActorResponse<Self, Result<crate::Subscription, SubscribeError>>;
+
+    fn handle(&mut self, message: Subscribe, ctx: &mut Self::Context) -> Self::Result {
+        if self.release_cursor_for(&message) {
+            return ActorResponse::reply(self.subscribe(message, ctx));
+        }
+        let delay = tokio::time::sleep(CURSOR_RELEASE_DELAY).into_actor(self);
+        ActorResponse::r#async(delay.map(|(), delivery, ctx| {
+            delivery.release_cursor_for(&message);
+            delivery.subscribe(message, ctx)
+        }))
+    }
+}
+
+impl Handler<ForgetCursor> for Delivery {
+    type Result = ResponseActFuture<Self, Result<(), SubscribeError>>;
+
+    fn handle(&mut self, ForgetCursor(name): ForgetCursor, _: &mut Self::Context) -> Self::Result {
+        if self.subscriptions.release_cursor(&name, None) {
+            return Box::pin(self.cursors.delete(name).into_actor(self));
+        }
+        let delay = tokio::time::sleep(CURSOR_RELEASE_DELAY).into_actor(self);
+        Box::pin(delay.then(|(), delivery, _| {
+            delivery.subscriptions.release_cursor(&name, None);
+            delivery.cursors.delete(name).into_actor(delivery)
+        }))
+    }
+}
+
+impl Delivery {
+    /// Returns `false` if `message` needs a cursor that stays in use.
+    fn release_cursor_for(&mut self, message: &Subscribe) -> bool {
+        match &message.start {
+            // A node that is ending refuses the message, so the earlier subscription must continue.
+            Position::Cursor(name) if !self.applier.has_ended => self
+                .subscriptions
+                .release_cursor(name, Some(&message.subscriber)),
+            _ => true,
+        }
+    }
+
+    fn subscribe(
+        &mut self,
+        message: Subscribe,
+        ctx: &mut Context<Self>,
+    ) -> Result<crate::Subscription, SubscribeError> {
+        if self.applier.has_ended {
+            return Err(SubscribeError::NodeEnded);
+        }
+        let (next, cursor, cursor_name) = match message.start {
+            Position::Start => (LogIndex(1), None, None),
+            Position::Index(LogIndex::ZERO) => return Err(SubscribeError::IndexZero),
+            Position::Index(index) => (index, None, None),
+            Position::Now => (self.applier.applied_index().next(), None, None),
+            Position::Cursor(name) => {
+                let cursor = self.cursors.reserve(&name)?;
+                (cursor.position.get().next(), Some(cursor), Some(name))
+            }
+        };
+        let (first, _) = self.log().log_start.get();
+        let wants_updates = matches!(message.subscriber, Destination::Updates(_));
+        if next < first && message.compacted.is_none() && !wants_updates {
+            return Err(SubscribeError::Compacted { first });
+        }
+        let ending = message.control;
+        let state = SubscriberState::new(message.subscriber, ending.clone(), next, cursor);
+        let progress = self.applier.ports.progress.subscribe();
+        let mut subscription = Subscription::new(self.log(), progress, &state, message.compacted);
+        subscription.first_request_signal = message.first_poll_signal;
+
+        let (subscriber, name) = (Rc::downgrade(&state), cursor_name.clone());
+        let (delivery, warning) = (
+            ctx.address(),
+            Rc::clone(&self.subscriptions.failure_warning),
+        );
+        let handle = actix_rt::spawn(async move {
+            match subscription.run().await {
+                Ok(end) if abandonment(&state).is_none() => {
+                    warn_of_end(&warning, &state, name, end)
+                }
+                Ok(_) => {}
+                // The failure ends the node. If `Delivery` has already stopped, the node is ending anyway.
+                Err(failure) => delivery.do_send(LogReadFailed(failure)),
+            }
+        });
+        self.subscriptions.tasks.push(Task {
+            handle,
+            cursor_name,
+            subscriber,
+        });
+        Ok(crate::Subscription {
+            next,
+            ending,
+            node: None,
+        })
+    }
+}
+
+/// A message that reports that a subscription could not read the log.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct LogReadFailed(NodeFailure);
+
+impl Handler<LogReadFailed> for Delivery {
+    type Result = ();
+
+    fn handle(&mut self, LogReadFailed(failure): LogReadFailed, _: &mut Self::Context) {
+        self.applier.fail(failure);
+    }
+}

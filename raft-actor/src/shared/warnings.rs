@@ -1,0 +1,28 @@
+//! Warnings that the application can cause at any rate.
+
+use std::fmt;
+use std::sync::Mutex;
+use std::time::Instant;
+
+use raft_core::NodeId;
+use raft_net::{LogRateLimiter, lock};
+
+/// Logs one kind of warning at a limited rate. Each line says how many lines were suppressed before it.
+pub(crate) struct LimitedWarning {
+    node: NodeId,
+    limiter: Mutex<LogRateLimiter>,
+}
+
+impl LimitedWarning {
+    pub(crate) fn new(node: NodeId) -> Self {
+        let limiter = Mutex::default();
+        Self { node, limiter }
+    }
+
+    pub(crate) fn log(&self, now: Instant, text: fmt::Arguments<'_>) {
+        let allowed = lock(&self.limiter).allow(now);
+        if let Some(suppressed) = allowed {
+            tracing::warn!(node = %self.node, suppressed, "{text}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Proposing and subscribing from actors: asynchronous handlers, `do_send`, supervisors, and actors that stop.
+
+mod cursors;
+mod lifetimes;
+mod random;
+mod shutdown;
+mod warnings;
+mod worker;
+
+use std::ops::Range;
+use std::time::Duration;
+
+use actix::prelude::*;
+use raft_actor::*;
+use tokio::time::sleep;
+
+use crate::support::{CapturedLogs, Cluster, NEVER, Requests, in_time, wait_for, wait_until};
+use worker::{CURSOR, Fault, Kind, Record, Stop, StreamWorker, Worker};
+
+/// A state machine for numbered commands. It takes this many milliseconds for each.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Delay(u64);
+
+impl SimpleStateMachine for Delay {
+    type Command = u64;
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, _: u64) -> Result<(), ApplyError> {
+        std::thread::sleep(Duration::from_millis(self.0));
+        Ok(())
+    }
+}
+
+/// Starts a node that runs, and logs, on the test's thread.
+fn local_node() -> Cluster {
+    Cluster::without_sockets(1)
+        .configure(Config::current_thread)
+        .start()
+}
+
+/// Commits one command for each number, and returns their indexes.
+async fn commit(node: &Addr<RaftActor>, numbers: Range<u64>) -> Vec<LogIndex> {
+    let batch = ProposeBatch(numbers.map(|n| Propose::of(&n).unwrap()).collect());
+    let outcomes = node.ask(batch).await.into_iter();
+    outcomes.map(|outcome| outcome.unwrap().index).collect()
+}
+
+fn with_cursor(worker: &Addr<Worker>) -> Subscribe {
+    Subscribe::from_cursor(CURSOR, worker.clone().recipient::<Delivered>())
+}
+
+fn from_start(worker: &Addr<Worker>) -> Subscribe {
+    Subscribe::from_start(worker.clone().recipient::<Delivered>())
+}
+
+/// Returns the index at which a new actor continues with the cursor.
+async fn cursor_start(node: &Addr<RaftActor>) -> LogIndex {
+    let worker = Record::default().worker(Kind::Sync).start();
+    node.ask_ok(with_cursor(&worker)).await.next
+}
+
+fn count_lines(logs: &CapturedLogs, text: &str) -> usize {
+    logs.lines()
+        .iter()
+        .filter(|line| line.contains(text))
+        .count()
+}

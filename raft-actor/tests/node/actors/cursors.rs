@@ -1,0 +1,79 @@
+//! Which events a subscription begins with, and when its cursor passes them.
+
+use super::*;
+use crate::support::Collector;
+
+#[actix::test]
+async fn a_cursor_stays_before_a_future_that_has_not_finished() {
+    for (kind, fault) in [
+        (Kind::Future, Fault::Hang),
+        (Kind::ActFuture, Fault::Hang),
+        (Kind::Future, Fault::Panic),
+    ] {
+        let mut cluster = local_node();
+        let indexes = commit(&cluster[1], 0..10).await;
+        let record = Record::with_faults([(4, fault)]);
+        cluster[1]
+            .ask_ok(with_cursor(&record.worker(kind).start()))
+            .await;
+        wait_until("the other futures", async || {
+            record.get().finished.len() == 9
+        })
+        .await;
+        cluster.restart(1).await;
+        assert_eq!(
+            cursor_start(&cluster[1]).await,
+            indexes[3],
+            "{kind:?}, {fault:?}"
+        );
+    }
+}
+
+#[actix::test]
+async fn a_cursor_stays_before_the_event_at_which_its_actor_stops() {
+    let cluster = local_node();
+    let indexes = commit(&cluster[1], 0..10).await;
+    let worker = Record::with_faults([(4, Fault::Stop)])
+        .worker(Kind::Sync)
+        .start();
+    let subscription = cluster[1].ask_ok(with_cursor(&worker)).await;
+    assert_eq!(
+        in_time(subscription.ended()).await,
+        SubscriptionEnd::SubscriberGone
+    );
+    assert_eq!(cursor_start(&cluster[1]).await, indexes[4]);
+}
+
+#[actix::test]
+async fn a_full_mailbox_keeps_the_order_of_events() {
+    let cluster = local_node();
+    commit(&cluster[1], 0..3000).await;
+    let record = Record::default();
+    let mut worker = record
+        .worker(Kind::Sync)
+        .subscribing(&cluster[1], with_cursor);
+    worker.mailbox = 1;
+    Worker::start_in_arbiter(&Arbiter::new().handle(), |_| worker);
+    wait_until("all events", async || record.get().received.len() == 3000).await;
+    assert!(record.get().received.iter().copied().eq(0..3000));
+}
+
+#[actix::test]
+async fn a_subscription_takes_effect_before_a_later_proposal() {
+    let cluster = local_node();
+    commit(&cluster[1], 0..1).await;
+    for _ in 0..5 {
+        let client = |_| {
+            let subscribe = Subscribe::from_now(Collector::default().recipient());
+            (
+                cluster[1].send(subscribe),
+                cluster[1].send(Propose::new("own")),
+            )
+        };
+        for (subscribed, committed) in Vec::from_iter((0..500).map(client)) {
+            let subscription = subscribed.await.unwrap().unwrap();
+            assert!(subscription.next <= committed.await.unwrap().unwrap().index);
+            subscription.cancel();
+        }
+    }
+}

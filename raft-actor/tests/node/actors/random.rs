@@ -1,0 +1,168 @@
+//! Random actors, faults and stops of the node. `SEED` repeats the choices of one run, and `SEEDS` sets the number of
+//! runs.
+
+use std::panic::AssertUnwindSafe;
+
+use fastrand::Rng;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+
+use super::worker::NewSubscribe;
+use super::*;
+
+/// The subscription of each client. Only the first has no cursor.
+const SUBSCRIPTIONS: [NewSubscribe; 5] = [
+    from_start,
+    with_cursor,
+    |to| Subscribe::from_cursor("single", to.clone().recipient::<Delivered>()),
+    |to| Subscribe::from_cursor("batches", to.clone().recipient::<DeliveredBatch>()),
+    |to| Subscribe::updates(Position::Cursor("updates".into()), to.clone().recipient()),
+];
+
+/// A series of workers that replace each other.
+struct Client {
+    subscribe: NewSubscribe,
+    has_cursor: bool,
+    record: Record,
+    worker: Option<Addr<Worker>>,
+    mailboxes: Vec<actix::WeakRecipient<Stop>>,
+}
+
+impl Client {
+    /// Starts a successor if the worker's subscription has ended.
+    async fn keep_running(
+        &mut self,
+        node: &Addr<RaftActor>,
+        arbiters: &[ArbiterHandle],
+        seed: u64,
+    ) {
+        let subscription = self.record.get().subscription.clone();
+        if subscription.is_some_and(|it| it.ended().now_or_never().is_none()) {
+            return;
+        }
+        self.retire().await;
+        let mut rng = Rng::with_seed(seed);
+        let mut worker = self
+            .record
+            .worker(rng.choice(Kind::ALL).unwrap())
+            .subscribing(node, self.subscribe);
+        worker.mailbox = rng.choice([1, 2, 16, 0]).unwrap();
+        let arbiter = rng.choice(arbiters).unwrap();
+        let worker = match self.has_cursor && rng.bool() {
+            true => Supervisor::start_in_arbiter(arbiter, |_| worker),
+            false => Worker::start_in_arbiter(arbiter, |_| worker),
+        };
+        self.mailboxes.push(worker.downgrade().recipient());
+        self.worker = Some(worker);
+        wait_for("a subscription", async || {
+            self.record.get().subscription.clone()
+        })
+        .await;
+    }
+
+    async fn retire(&mut self) {
+        if let Some(worker) = self.worker.take() {
+            worker.do_send(Panic);
+            wait_until("the worker's end", async || !worker.connected()).await;
+        }
+        self.record.get().subscription = None;
+    }
+}
+
+/// Ends a worker even if it has a supervisor.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Panic;
+
+impl Handler<Panic> for Worker {
+    type Result = ();
+
+    fn handle(&mut self, _: Panic, _: &mut Context<Self>) {
+        std::panic::resume_unwind(Box::new(()));
+    }
+}
+
+async fn run(seed: u64, arbiters: &[ArbiterHandle]) {
+    let mut rng = Rng::with_seed(seed);
+    let mut cluster = match rng.u8(..3) {
+        0 => local_node(),
+        1 => Cluster::without_sockets(1).start(),
+        _ => Cluster::without_sockets(1).machine(|_| Delay(0)).start(),
+    };
+    let mut clients = Vec::from_iter((0..).zip(SUBSCRIPTIONS).map(|(number, subscribe)| Client {
+        subscribe,
+        has_cursor: number > 0,
+        record: Record::default(),
+        worker: None,
+        mailboxes: Vec::new(),
+    }));
+    let mut count = 0;
+    for _ in 0..12 {
+        let numbers = count..count + rng.choice([1, 5, 30, 100]).unwrap();
+        count = numbers.end;
+        for client in &mut clients {
+            client
+                .keep_running(&cluster[1], arbiters, rng.u64(..))
+                .await;
+            let faults = [Fault::Panic, Fault::Stop, Fault::Slow(3), Fault::Slow(30)];
+            let fault = (rng.u64(numbers.clone()), rng.choice(faults).unwrap());
+            client.record.get().faults.extend([fault]);
+        }
+        commit(&cluster[1], numbers).await;
+        sleep(Duration::from_millis(rng.u64(..20))).await;
+        let client = rng.choice(&clients).unwrap();
+        match rng.u8(..8) {
+            0 => cluster.restart(1).await,
+            1 => {
+                cluster.crash(1).await;
+                cluster.spawn(1);
+            }
+            2 => client
+                .record
+                .get()
+                .subscription
+                .iter()
+                .for_each(Subscription::cancel),
+            3 | 4 => client.worker.iter().for_each(|worker| worker.do_send(Stop)),
+            _ => {}
+        }
+    }
+    for client in &mut clients {
+        wait_until("all events", async || {
+            client
+                .keep_running(&cluster[1], arbiters, rng.u64(..))
+                .await;
+            assert_eq!(client.record.get().violations, [""; 0]);
+            match client.has_cursor {
+                true => client.record.has_finished(count),
+                false => client.record.get().received.contains(&(count - 1)),
+            }
+        })
+        .await;
+        client.retire().await;
+        assert_eq!(client.record.get().violations, [""; 0]);
+    }
+    for mailbox in clients.iter().flat_map(|client| &client.mailboxes) {
+        wait_until("a mailbox to be freed", async || {
+            mailbox.upgrade().is_none()
+        })
+        .await;
+    }
+    cluster.shut_down().await;
+}
+
+#[actix::test]
+async fn random_actors_receive_events_in_order_and_skip_none() {
+    let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
+    let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(10), |seed| seed..seed + 1);
+    let arbiters = [
+        Arbiter::current(),
+        Arbiter::new().handle(),
+        Arbiter::new().handle(),
+    ];
+    // Several runs share the time in which a restarted node waits.
+    let runs = stream::iter(seeds).for_each_concurrent(10, async |seed| {
+        let result = AssertUnwindSafe(run(seed, &arbiters)).catch_unwind().await;
+        assert!(result.is_ok(), "failed with SEED={seed}");
+    });
+    runs.await;
+}

@@ -1,0 +1,77 @@
+//! The failures that no caller learns of are logged.
+
+use super::*;
+
+const LOST: &str = "sent with `do_send` has failed";
+
+#[actix::test]
+async fn proposals_without_a_caller_log_their_failures() {
+    let (logs, _guard) = CapturedLogs::capture("warn");
+    let mut cluster = Cluster::without_sockets(3).configure(Config::current_thread);
+    cluster.spawn(1);
+    let brief = || Propose::new("x").timeout(Duration::from_millis(20));
+    cluster[1].ask(brief()).await.unwrap_err();
+    assert_eq!(count_lines(&logs, LOST), 0);
+
+    cluster[1].do_send(brief());
+    cluster[1].do_send(ProposeBatch(vec![brief(); 2]));
+    cluster[1].do_send(Propose::new(vec![0; 2 << 20]));
+    wait_until("four warnings", async || count_lines(&logs, LOST) == 4).await;
+    assert_eq!(count_lines(&logs, "retried: \"no leader was found"), 3);
+
+    cluster[1].do_send(Propose::new("waits until the shutdown"));
+    let stopped = cluster[1].send(Shutdown);
+    cluster[1].do_send(ProposeBatch(vec![brief()]));
+    stopped.await.unwrap().unwrap();
+    assert_eq!(count_lines(&logs, LOST), 6);
+}
+
+#[actix::test]
+async fn many_refusals_neither_fill_the_log_nor_hide_a_lost_command() {
+    let (logs, _guard) = CapturedLogs::capture("warn");
+    let on_this_thread =
+        |config: Config| config.current_thread().delivery_arbiter(Arbiter::current());
+    let cluster = Cluster::without_sockets(1)
+        .configure(on_this_thread)
+        .machine(|_| Delay(0))
+        .start();
+    cluster[1].do_send(Propose::of(&1).unwrap());
+    commit(&cluster[1], 0..1).await;
+    assert_eq!(count_lines(&logs, LOST), 0);
+    cluster[1].do_send(ProposeBatch(vec![Propose::of(&"no number").unwrap(); 100]));
+    commit(&cluster[1], 0..1).await;
+    assert_eq!(count_lines(&logs, LOST), 10);
+    cluster[1].do_send(Propose::new(vec![0; 2 << 20]));
+    wait_until("a warning", async || count_lines(&logs, LOST) == 11).await;
+}
+
+#[actix::test]
+async fn a_refused_subscription_is_logged() {
+    let (logs, _guard) = CapturedLogs::capture("warn");
+    let cluster = local_node();
+    for _ in 0..2 {
+        cluster[1].do_send(with_cursor(&Record::default().worker(Kind::Sync).start()));
+    }
+    let text = "could not subscribe: cursor \"worker\" is already used";
+    wait_until("a warning", async || count_lines(&logs, text) == 1).await;
+}
+
+#[actix::test]
+async fn the_end_of_a_subscription_is_logged_only_if_its_actor_runs() {
+    let (logs, _guard) = CapturedLogs::capture("warn");
+    let cluster = local_node();
+    commit(&cluster[1], 0..1).await;
+    let worker = |fault, kind| Record::with_faults([(0, fault)]).worker(kind);
+    for (warnings, worker) in [
+        (0, worker(Fault::Stop, Kind::ActFuture).start()),
+        (1, worker(Fault::Stop, Kind::ActFuture).supervise()),
+        (2, worker(Fault::Panic, Kind::Future).start()),
+    ] {
+        let subscription = cluster[1].ask_ok(from_start(&worker)).await;
+        assert_eq!(
+            in_time(subscription.ended()).await,
+            SubscriptionEnd::SubscriberGone
+        );
+        assert_eq!(count_lines(&logs, "must subscribe again"), warnings);
+    }
+}
