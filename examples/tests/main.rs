@@ -6,6 +6,7 @@
 )]
 
 mod bank;
+mod board;
 mod documents;
 mod kv;
 mod small;
@@ -15,6 +16,9 @@ mod transactions;
 #[allow(dead_code)]
 #[path = "../src/bin/bank.rs"]
 mod bank_source;
+#[allow(dead_code)]
+#[path = "../src/bin/board.rs"]
+mod board_source;
 #[allow(dead_code)]
 #[path = "../src/bin/counter.rs"]
 mod counter_source;
