@@ -27,6 +27,7 @@ mod cluster;
 mod clusters;
 mod commands;
 mod delay;
+mod delivery;
 mod key_value;
 mod matrix;
 mod node;
@@ -55,6 +56,8 @@ struct Arguments {
 enum Command {
     /// Measures the start of a node whose log has the default limit in bytes.
     Restart,
+    /// Measures the way from `Propose` to `Delivered`, with and without a cursor.
+    Delivery,
     /// Starts a cluster and measures it (the default command).
     Run(run::Options),
     /// Runs all benchmarks in several rounds, and prints the medians and their ratios.
@@ -82,6 +85,7 @@ fn run_command(arguments: Arguments) -> anyhow::Result<bool> {
         Some(Command::Run(options)) => run::run_workloads(&options),
         Some(Command::Matrix(options)) => matrix::run_matrix(&options),
         Some(Command::Restart) => restart::run(),
+        Some(Command::Delivery) => delivery::run().map(|()| true),
         Some(Command::Node(options)) => node::run_node(&options).map(|()| true),
         Some(Command::Nodes(options)) => node::run_cluster(&options).map(|()| true),
         Some(Command::HttpClients) => node::run_http_clients().map(|()| true),

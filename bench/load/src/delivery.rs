@@ -1,0 +1,92 @@
+//! Measures the way from `Propose` to `Delivered`, with and without a cursor.
+//!
+//! Three nodes run in this process, and sync their logs. One actor at the leader proposes a new command for each
+//! command that it receives, so the number of commands on their way stays the same.
+
+use std::time::{Duration, Instant};
+
+use actix::prelude::*;
+use anyhow::{Context as _, Result};
+use processes::CommandGenerator;
+use raft_actor::testing::TestCluster;
+use raft_actor::{Delivered, Propose, RaftActor, Subscribe};
+use tokio::sync::oneshot;
+
+const COMMAND_BYTES: usize = 256;
+const ROUNDS: usize = 5;
+const ROUND_TIME: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Client {
+    raft: Addr<RaftActor>,
+    commands: CommandGenerator,
+    delivered: u32,
+    /// When the first command was delivered.
+    began: Option<Instant>,
+    rate: Option<oneshot::Sender<f64>>,
+}
+
+impl Actor for Client {
+    type Context = Context<Self>;
+}
+
+impl Handler<Delivered> for Client {
+    type Result = ();
+
+    fn handle(&mut self, _: Delivered, _: &mut Context<Self>) {
+        let elapsed = self.began.get_or_insert_with(Instant::now).elapsed();
+        if elapsed < ROUND_TIME {
+            self.delivered += 1;
+            self.raft.do_send(Propose::new(self.commands.next()));
+        } else if let Some(rate) = self.rate.take() {
+            let _ = rate.send(f64::from(self.delivered) / elapsed.as_secs_f64());
+        }
+    }
+}
+
+/// Prints the medians of alternating rounds.
+pub(crate) fn run() -> Result<()> {
+    let system = System::new();
+    for in_flight in [1, 64, 1024] {
+        let mut rates = [Vec::new(), Vec::new()];
+        for has_cursor in [false, true].repeat(ROUNDS) {
+            rates[usize::from(has_cursor)].push(system.block_on(measure(in_flight, has_cursor))?);
+        }
+        let [without, with] = rates.map(|mut rates| {
+            rates.sort_by(f64::total_cmp);
+            rates[ROUNDS / 2]
+        });
+        let ratio = with / without;
+        println!(
+            "{in_flight} in flight: {without:.0} commands/s, and {with:.0} with a cursor ({ratio:.2})"
+        );
+    }
+    Ok(())
+}
+
+/// Returns the commands per second that a new cluster delivers.
+async fn measure(in_flight: usize, has_cursor: bool) -> Result<f64> {
+    let cluster = TestCluster::new(3)?.start().await?;
+    let raft = cluster.node(cluster.leader().await?).addr().clone();
+    let commands = CommandGenerator::new(COMMAND_BYTES, false);
+    let first = Vec::from_iter((0..in_flight).map(|_| Propose::new(commands.next())));
+    let (sender, rate) = oneshot::channel();
+    let client = Client {
+        raft: raft.clone(),
+        commands,
+        delivered: 0,
+        began: None,
+        rate: Some(sender),
+    };
+    let to = client.start().recipient::<Delivered>();
+    let subscribe = match has_cursor {
+        true => Subscribe::from_cursor("client", to),
+        false => Subscribe::from_start(to),
+    };
+    raft.send(subscribe).await??;
+    first
+        .into_iter()
+        .for_each(|proposal| raft.do_send(proposal));
+    let rate = tokio::time::timeout(TIMEOUT, rate).await;
+    Ok(rate.context("the commands were not delivered")??)
+}
