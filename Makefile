@@ -210,7 +210,7 @@ database: programs
 api: programs
 	$(HARNESS) api $(PART) $(FORM)
 
-# Builds and runs the README's programs, without a C++ compiler.
+# Builds and runs the README's program, without a C++ compiler.
 .PHONY: first
 first: programs
 	$(HARNESS) api first $(FORM)

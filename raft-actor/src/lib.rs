@@ -1,44 +1,40 @@
-//! A Raft library. It replicates a durable log, and every node of a cluster applies the same commands in the same order.
+//! A replicated, durable log that runs as an actix actor. Every node of a cluster receives the same commands in the same
+//! order, by the Raft algorithm.
 //!
-//! This program is one node of a replicated counter. Start it three times, with the arguments 1, 2 and 3:
+//! This program is one node. Start it three times, with the arguments 1, 2 and 3:
 //!
 //! ```no_run
-//! use raft_actor::{ApplyError, Config, EntryContext, Raft, SimpleStateMachine};
+//! use actix::prelude::*;
+//! use raft_actor::{Config, Delivered, Propose, RaftActor, Shutdown, Subscribe};
 //!
-//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-//! struct Counter(u64);
+//! struct Printer;
+//! impl Actor for Printer { type Context = Context<Self>; }
 //!
-//! impl SimpleStateMachine for Counter {
-//!     type Command = u64;
-//!     type Response = u64;
-//!
-//!     fn apply(&mut self, _: EntryContext, amount: u64) -> Result<u64, ApplyError> {
-//!         self.0 += amount;
-//!         Ok(self.0)
-//!     }
+//! impl Handler<Delivered> for Printer {
+//!     type Result = ();
+//!     fn handle(&mut self, event: Delivered, _: &mut Context<Self>) { println!("{} {:?}", event.index, event.command) }
 //! }
 //!
-//! #[tokio::main]
+//! #[actix::main]
 //! async fn main() -> anyhow::Result<()> {
 //!     let id = std::env::args().nth(1).expect("pass 1, 2 or 3").parse()?;
 //!     let address = |n: u16| format!("127.0.0.1:{}", 7000 + n);
 //!     let config = Config::at(address(id)).cluster([1, 2, 3].map(address)).data_dir(format!("data/{id}"));
 //!     println!("waiting for the other nodes");
-//!     let counter = Raft::start_with(config, Counter(0)).await?.of::<Counter>();
-//!     loop {
-//!         println!("{:?}", counter.apply(&1).await);
-//!         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-//!     }
+//!     let raft = RaftActor::start(config).await?;
+//!     raft.send(Subscribe::from_start(Printer.start().recipient::<Delivered>())).await??;
+//!     println!("{:?}", raft.send(Propose::new(format!("hello from {id}"))).await?);
+//!     tokio::signal::ctrl_c().await?;
+//!     Ok(raft.send(Shutdown).await??)
 //! }
 //! ```
 //!
-//! [`Config`] describes a node, and [`Raft`] runs it. Any node can propose a command. The command is committed when a
-//! majority of the voters has it on disk, and every node then applies it to its own [state machine](SimpleStateMachine),
-//! which can also be [in a database](DiskStateMachine), such as RocksDB in the module `rocks`.
-//! Without a state machine, a node is a plain log.
+//! [`Config`] describes a node, and [`RaftActor`] runs it. Any node accepts [`Propose`] and the other [`messages`]. A
+//! command is committed when a majority of the voters has it on disk, and subscribers then receive it as [`Delivered`].
+//! Every node can also apply it to its own [state machine](SimpleStateMachine), which can be
+//! [in a database](DiskStateMachine), such as RocksDB in the module `rocks`.
 //!
-//! [`Raft`] has async methods, which work with any executor. In an actix application, you can instead send
-//! [`messages`] to [`RaftActor`], such as [`Propose`] and [`Subscribe`].
+//! The handle [`Raft`] offers the same requests as async methods, which work with any executor:
 //!
 //! | task | use |
 //! |---|---|

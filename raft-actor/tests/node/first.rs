@@ -121,6 +121,6 @@ fn the_reference_begins_with_the_example_of_the_readme() {
         Vec::from_iter(code.take_while(|line| line != "```"))
     };
     let example = first_block(read("../README.md"));
-    assert!(example.contains(&"struct Counter(u64);".to_owned()));
+    assert!(example.contains(&"struct Printer;".to_owned()));
     assert_eq!(first_block(read("src/lib.rs")), example);
 }

@@ -56,6 +56,8 @@ mod documents {
     struct SqliteReadmeDoctests;
     #[doc = include_str!("../../../docs/guide.md")]
     struct GuideDoctests;
+    #[doc = include_str!("../../../docs/actors.md")]
+    struct ActorsDoctests;
     #[doc = include_str!("../../../docs/migrating.md")]
     struct MigratingDoctests;
     #[doc = include_str!("../../../docs/http.md")]

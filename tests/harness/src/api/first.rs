@@ -1,9 +1,8 @@
-//! Builds the README's programs with its commands, in a new folder outside the checkout and without a C++ compiler or
-//! libclang. Their nodes then commit commands, are killed, and must restart with all their data.
+//! Builds the README's program with its commands, in a new folder outside the checkout and without a C++ compiler or
+//! libclang. Its nodes then commit commands, are killed, and must restart with all their data.
 //!
 //! The test changes the ports, which may be in use on this machine, and pins the dependencies to `Cargo.lock`.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -17,7 +16,7 @@ use crate::report::{Report, create_empty_folder};
 
 const MAX_BUILD_CPU_SECONDS: u64 = 150;
 const NODE_COUNT: usize = 3;
-/// The first port of the README's programs, and its replacement, which is taken from the second argument.
+/// The first port of the README's program, and its replacement, which is taken from the second argument.
 const PORT: [&str; 2] = [
     "7000",
     "std::env::args().nth(2).unwrap().parse::<u16>().unwrap()",
@@ -33,11 +32,7 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
         find_code_block(&readme, fence, word).with_context(|| format!("the README lacks {word}"))
     };
     let create = block("```sh", "cargo new")?;
-    let counter = block("```rust", "7000 + n")?.replace(PORT[0], PORT[1]);
-    let actor = block("```rust", "RaftActor::start")?.replace(
-        "\"127.0.0.1:7000\"",
-        &format!("&format!(\"127.0.0.1:{{}}\", {})", PORT[1]),
-    );
+    let program = block("```rust", "7000 + n")?.replace(PORT[0], PORT[1]);
 
     let folder = env::temp_dir().join(format!("raft-actor-first-{}", std::process::id()));
     let (tools, project) = (folder.join("bin"), folder.join("hello"));
@@ -58,7 +53,7 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
     );
     typed(&clone, &folder)?;
     typed(&create, &folder)?;
-    fs::write(project.join("src/main.rs"), counter)?;
+    fs::write(project.join("src/main.rs"), program)?;
     fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock"))?;
 
     let printed = typed("TIMEFORMAT='%0U %0S'; time cargo build", &project)?;
@@ -83,13 +78,7 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
         cargo.args(["run", "--"]);
         cargo
     };
-    count_and_restart(&project, cargo_run)?;
-    fs::write(project.join("src/main.rs"), actor)?;
-    typed("cargo build", &project)?;
-    let port = free_ports(1)?[0];
-    for round in 1..=2 {
-        start_node(&project, cargo_run(), 0, port)?.wait_for_lines("hello", round)?;
-    }
+    greet_and_restart(&project, cargo_run)?;
     report.print_progress("three nodes committed, were killed, and restarted with everything");
     fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))
 }
@@ -152,27 +141,18 @@ fn find_code_block(text: &str, fence: &str, word: &str) -> Option<String> {
 /// Tests a build of `raft-actor/examples/first.rs`, with new data folders in `folder`.
 pub(crate) fn test_example(program: &Path, folder: &Path) -> Result<()> {
     create_empty_folder(folder)?;
+    greet_and_restart(folder, || command(program))
+}
+
+/// Checks that all nodes print their greetings in the same order, also after all nodes were killed.
+fn greet_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> {
     let base = free_ports(NODE_COUNT)?[0] - 1;
     let mut before = Vec::new();
     for round in 1..=2 {
-        for node in &start_cluster(folder, || command(program), base)? {
+        for node in &start_cluster(folder, &program, base)? {
             let order = node.wait_for_lines("hello from", round * NODE_COUNT)?;
             ensure!(order.starts_with(&before), "{order:?}, not {before:?}");
             before = order;
-        }
-    }
-    Ok(())
-}
-
-/// Checks that the README's counter never prints a number twice, even after all nodes were killed.
-fn count_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> {
-    let base = free_ports(NODE_COUNT)?[0] - 1;
-    let mut printed = BTreeSet::new();
-    for _ in 0..2 {
-        for node in &start_cluster(folder, &program, base)? {
-            for line in node.wait_for_lines("Ok(", 2)? {
-                ensure!(printed.insert(line.clone()), "{line} was printed twice");
-            }
         }
     }
     Ok(())

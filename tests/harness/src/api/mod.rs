@@ -32,7 +32,7 @@ pub(crate) enum ApiScenario {
     Big,
     /// A replica that diverges reports it and stops serving.
     Diverge,
-    /// The README's programs build without a C++ compiler, and their nodes keep their data across a kill. This
+    /// The README's program builds without a C++ compiler, and its nodes keep their data across a kill. This
     /// runs only if it is named.
     First,
 }
