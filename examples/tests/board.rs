@@ -1,6 +1,5 @@
 //! Runs `board` as three processes.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::ops::Range;
@@ -80,20 +79,21 @@ impl Node {
             .ok()
     }
 
-    /// Waits until `count` posts are printed in order and archived, and returns them by their indexes.
-    fn posts(&self, count: usize) -> BTreeMap<u64, String> {
+    /// Waits until `count` posts are printed in order and archived, and returns them with their indexes.
+    fn posts(&self, count: usize) -> Vec<(u64, String)> {
         let last = format!("post {}\n", count - 1);
         self.wait_until("lacks the last post", || self.output.text().contains(&last));
         let text = self.output.text();
         let posts = text
             .lines()
             .filter_map(|line| line.strip_prefix('#')?.split_once(' '));
-        let posts = BTreeMap::from_iter(
+        let posts = Vec::from_iter(
             posts.map(|(index, post)| (index.parse().unwrap(), format!("{post}\n"))),
         );
         assert!(
             posts
-                .values()
+                .iter()
+                .map(|(_, post)| post)
                 .cloned()
                 .eq((0..count).map(|n| format!("ann: post {n}\n"))),
             "{text}"

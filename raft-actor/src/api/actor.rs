@@ -107,6 +107,7 @@ impl RaftActor {
 
 /// Passes the read `job`, if there is one, to the node, and returns `reply` unchanged.
 pub(super) fn queue_read<R>(actor: &mut RaftActor, (reply, job): (R, Option<ReadJob>)) -> R {
+    actor.components.note_request();
     if let Some(job) = job {
         actor.node.do_send(QueueRead(job));
     }

@@ -1,5 +1,7 @@
 //! The message handlers of [`Delivery`].
 
+use std::sync::atomic::Ordering;
+
 use super::*;
 use crate::GetHealthWarnings;
 use crate::shared::message::{GetSubscribers, StopApplying};
@@ -66,9 +68,11 @@ impl Handler<StopApplying> for Delivery {
 impl Handler<StopDelivery> for Delivery {
     type Result = ();
 
-    fn handle(&mut self, _: StopDelivery, ctx: &mut Self::Context) {
+    fn handle(&mut self, message: StopDelivery, ctx: &mut Self::Context) {
         self.subscriptions.end_all();
-        self.cursors.save();
+        if !message.has_new_request.load(Ordering::Acquire) {
+            self.cursors.save();
+        }
         ctx.stop();
     }
 }

@@ -133,11 +133,12 @@ fn warn_of_end(
         }
         end => end.to_string(),
     };
-    let position = subscriber.position();
+    let next = subscriber.position().next();
     warning.log(
         Instant::now(),
         format_args!(
-            "a subscription{cursor} has ended after entry {position}, and its actor must subscribe again: {why}"
+            "a subscription{cursor} has ended, so its actor receives nothing more unless it subscribes again from entry \
+             {next}: {why}"
         ),
     );
 }

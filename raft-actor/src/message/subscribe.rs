@@ -101,7 +101,7 @@ impl std::fmt::Debug for SnapshotReader {
 
 /// Subscribes an actor to committed commands, or to [updates](Self::updates). The response is a [`Subscription`].
 ///
-/// The subscription takes effect before any [`Propose`](crate::Propose) that you send to this node afterwards.
+/// The subscription starts before any [`Propose`](crate::Propose) that you send to this node afterwards.
 ///
 /// The node sends up to 64 events or one batch, and waits until they are handled. Further commands wait in the log, so a slow
 /// subscriber does not delay the node or other subscribers. If a node has more than 16 subscriptions, their batches

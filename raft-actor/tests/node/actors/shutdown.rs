@@ -1,5 +1,8 @@
 //! What subscribers receive while their node shuts down.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use super::*;
 
 #[actix::test]
@@ -58,21 +61,77 @@ async fn a_follower_delivers_its_own_commands_before_it_stops() {
 
 #[actix::test]
 async fn a_shutdown_saves_the_progress_of_a_slow_actor() {
-    let (logs, _guard) = CapturedLogs::capture("warn");
     let mut cluster = local_node();
     let indexes = commit(&cluster[1], 0..60).await;
     let record = Record::with_faults([(10, Fault::Slow(50)), (40, Fault::Hang)]);
     cluster[1]
         .ask_ok(with_cursor(&record.worker(Kind::Atomic).start()))
         .await;
+    cluster.restart(1).await;
+    assert_eq!(cursor_start(&cluster[1]).await, indexes[39]);
+}
+
+/// Proposes or reads for each event, and only counts the successes.
+struct Requester {
+    node: Addr<RaftActor>,
+    reads: bool,
+    successes: Rc<Cell<usize>>,
+}
+
+impl Actor for Requester {
+    type Context = Context<Self>;
+}
+
+impl Handler<Delivered> for Requester {
+    type Result = AtomicResponse<Self, ()>;
+
+    fn handle(&mut self, _: Delivered, _: &mut Context<Self>) -> Self::Result {
+        let (node, reads, successes) = (self.node.clone(), self.reads, Rc::clone(&self.successes));
+        AtomicResponse::new(Box::pin(fut::wrap_future(async move {
+            sleep(Duration::from_millis(5)).await;
+            let is_ok = match reads {
+                true => matches!(node.send(ReadIndex::new()).await, Ok(Ok(_))),
+                false => matches!(node.send(Propose::of(&0).unwrap()).await, Ok(Ok(_))),
+            };
+            successes.update(|count| count + usize::from(is_ok));
+        })))
+    }
+}
+
+#[actix::test]
+async fn a_cursor_does_not_pass_a_backlog_whose_requests_the_stopping_node_refuses() {
+    for reads in [false, true] {
+        let (mut cluster, successes) = (local_node(), Rc::<Cell<usize>>::default());
+        let indexes = commit(&cluster[1], 0..1000).await;
+        let requester = Requester {
+            node: cluster[1].clone(),
+            reads,
+            successes: Rc::clone(&successes),
+        };
+        cluster[1]
+            .ask_ok(Subscribe::from_cursor(
+                CURSOR,
+                requester.start().recipient(),
+            ))
+            .await;
+        wait_until("some successes", async || successes.get() >= 3).await;
+        cluster.restart(1).await;
+        assert!(cursor_start(&cluster[1]).await <= indexes[successes.get() + 10]);
+    }
+}
+
+#[actix::test]
+async fn stalled_actors_share_one_timeout_and_one_warning() {
+    let (logs, _guard) = CapturedLogs::capture("warn");
+    let cluster = local_node();
+    commit(&cluster[1], 0..1).await;
     // With a separate timeout for each of these actors, the shutdown would exceed the test's limit.
     for _ in 0..200 {
         let stalled = crate::support::StalledSubscriber.start();
         cluster[1].do_send(Subscribe::from_start(stalled.recipient::<Delivered>()));
     }
-    in_time(cluster.restart(1)).await;
-    assert_eq!(cursor_start(&cluster[1]).await, indexes[39]);
-    assert_eq!(count_lines(&logs, "a subscribed actor has not handled"), 1);
+    in_time(cluster.shut_down()).await;
+    assert_eq!(count_lines(&logs, "has not handled the log"), 1);
 }
 
 #[actix::test]

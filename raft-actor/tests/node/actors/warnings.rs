@@ -72,6 +72,6 @@ async fn the_end_of_a_subscription_is_logged_only_if_its_actor_runs() {
             in_time(subscription.ended()).await,
             SubscriptionEnd::SubscriberGone
         );
-        assert_eq!(count_lines(&logs, "must subscribe again"), warnings);
+        assert_eq!(count_lines(&logs, "unless it subscribes again"), warnings);
     }
 }
