@@ -163,6 +163,7 @@ pub(super) fn database_options(own: &Options) -> Result<rocksdb::Options, rocksd
     options.create_missing_column_families(true);
     options.set_max_open_files(own.max_open_files.into());
     options.set_keep_log_file_num(4);
+    options.set_max_log_file_size(1 << 20);
     // After a power cut, recovery must stop at the first transaction that is missing from the write-ahead log.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     // Both column families are flushed together, so that the small records keep no old files of that log.
@@ -188,11 +189,10 @@ pub(super) fn families(own: &Options) -> [(&'static str, rocksdb::Options); 2] {
         options.set_compression_type(compression);
         options
     };
+    let mut data = family(own.write_buffer_bytes, DBCompressionType::Lz4);
+    super::deletions::compact_early(&mut data);
     [
-        (
-            DEFAULT_COLUMN_FAMILY_NAME,
-            family(own.write_buffer_bytes, DBCompressionType::Lz4),
-        ),
+        (DEFAULT_COLUMN_FAMILY_NAME, data),
         (RECORDS, family(16 << 20, DBCompressionType::None)),
     ]
 }

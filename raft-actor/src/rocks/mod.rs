@@ -33,6 +33,7 @@
 //! `raft_records` to the library.
 
 mod database;
+mod deletions;
 mod snapshot;
 #[cfg(test)]
 mod tests;

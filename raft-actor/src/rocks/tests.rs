@@ -210,3 +210,42 @@ fn a_first_state_has_all_keys_whatever_the_options_of_its_database() {
     let error = machine.first_state(&path).err().unwrap().to_string();
     assert!(error.contains(r#"but has ["other"]"#), "{error}");
 }
+
+#[test]
+fn a_range_soon_stops_stepping_over_deleted_keys() {
+    use rocksdb::perf::{PerfContext, PerfMetric};
+    for (is_flushed, ends) in [(false, 0), (true, 0), (false, u16::MAX)] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut machine = Machine::open(folder.path()).unwrap();
+        let keys = || (0..20_000_u32).map(|n| n.to_be_bytes().to_vec());
+        commit(&mut machine, keys().map(|key| Step::Put(key, 0)).collect()).unwrap();
+        if is_flushed {
+            machine.database.db.flush().unwrap();
+        }
+        commit(&mut machine, keys().map(Step::Delete).collect()).unwrap();
+        let mut skipped_keys = || {
+            std::thread::sleep(std::time::Duration::from_millis(30));
+            let mut counters = PerfContext::default();
+            counters.reset();
+            commit(
+                &mut machine,
+                vec![Step::Scan(Bound::Unbounded, Bound::Unbounded, ends)],
+            )
+            .unwrap();
+            counters.metric(PerfMetric::InternalDeleteSkippedCount)
+        };
+        assert!(skipped_keys() >= 20_000);
+        assert!(
+            (0..1000).any(|_| skipped_keys() == 0),
+            "{is_flushed}, {ends}"
+        );
+    }
+}
+
+#[test]
+fn the_info_log_has_a_size_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    drop(Machine::open(folder.path()).unwrap());
+    let log = fs::read_to_string(folder.path().join("db/LOG")).unwrap();
+    assert!(log.contains("max_log_file_size: 1048576"));
+}

@@ -14,6 +14,7 @@ use rocksdb::{
 };
 
 use super::database::{Database, Db, read_error};
+use super::deletions;
 use crate::{Fatal, Record};
 
 /// The new value of a key, or `None` if it is deleted.
@@ -269,8 +270,12 @@ impl<'a> Range<'a> {
     }
 
     fn step(&mut self, is_backward: bool) -> Option<<Self as Iterator>::Item> {
+        let database = match self.source {
+            Source::Transaction(tx) => tx.database,
+            Source::View(view) => view.0.borrow_owner(),
+        };
         while self.end.as_ref().is_none_or(|end| self.start < *end) {
-            let stored = match self.peek_stored(is_backward) {
+            let stored = match deletions::watch(database, || self.peek_stored(is_backward)) {
                 Ok(stored) => stored,
                 Err(error) => {
                     self.end = Some(Vec::new());
