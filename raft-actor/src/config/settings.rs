@@ -201,6 +201,9 @@ settings! {
         /// Only a node that starts with [`lead`](Self::lead) and an empty data folder reads the file. Nodes that join
         /// receive the state from the cluster. A node that is already a member ignores this setting. Any other start
         /// with this setting fails with [`StartError::Restore`](crate::StartError::Restore).
+        ///
+        /// Rename the file after the first start, or a node that has lost its folder imports it again. The node warns
+        /// at each start while the file exists.
         pub fn first_state(file: impl Into<PathBuf>) => Some(file.into());
     }
 

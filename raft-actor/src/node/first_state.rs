@@ -19,6 +19,9 @@ use crate::machine::snapshot_file::{CapturedMachine, CapturedState, SnapshotKind
 use crate::machine::stack::DropOnLargeStack;
 use crate::{ClusterFormation, NodeFailure, SnapshotCheck, StartError};
 
+const RENAME_ADVICE: &str =
+    "rename the first state, or a start without the data folder imports its old data again";
+
 fn first_state_error(why: String) -> StartError {
     let last = FIRST_ENTRY;
     StartError::Restore { last, why }
@@ -38,6 +41,21 @@ impl PreparedNode {
             )));
         }
         Ok(())
+    }
+
+    /// Warns if a member still has the file of a first state. The folder may be left over from a trial, and the file
+    /// would silently replace a lost folder.
+    pub(super) fn warn_of_unused_first_state(&self) {
+        if let Some(path) = &self.config.first_state
+            && self.store.identity.known.is_some()
+            && path.exists()
+        {
+            tracing::warn!(
+                "ignoring the first state {}, because the data folder already belongs to a cluster. If that folder is only \
+                 left over from a trial, stop the node and move the folder away. Otherwise, {RENAME_ADVICE}",
+                path.display()
+            );
+        }
     }
 
     /// Stores and restores the first state, if there is one, and returns the id of its cluster.
@@ -110,7 +128,12 @@ impl PreparedNode {
         });
         batch.push(Some(recovered.hard_state), None, [].into());
         self.store.store.write(&batch).map_err(NodeFailure::from)?;
-        tracing::info!(%cluster, "formed a new cluster with the state in {}", path.display());
+        tracing::warn!(
+            %cluster,
+            "formed a new cluster with the state in {}. If this node has run before, its data folder is missing: stop it, \
+             and check the volume or restore a backup. Otherwise, {RENAME_ADVICE}",
+            path.display()
+        );
         Ok(Some(cluster))
     }
 }

@@ -141,7 +141,7 @@ impl PreparedNode {
         if tls.is_none() && !config.insecure && !address.ip().to_canonical().is_loopback() {
             return Err(StartError::Insecure { address });
         }
-        Ok(Self {
+        let prepared = Self {
             replica: recover_replica(machine, &store, &config)?,
             config,
             addresses,
@@ -151,7 +151,9 @@ impl PreparedNode {
             tls_names,
             store,
             listener: Some(bound),
-        })
+        };
+        prepared.warn_of_unused_first_state();
+        Ok(prepared)
     }
 
     /// Logs the settings that have no effect, because this node creates a cluster instead of joining one.
