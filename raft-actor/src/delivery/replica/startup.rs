@@ -17,6 +17,10 @@ use crate::shared::notes::Notes;
 use crate::{Config, NodeFailure, StartError};
 use raft_core::{Recovered, Term};
 
+/// The maximum number of entries in one transaction of a replay. If a refused command rolls back the whole transaction,
+/// as SQLite's `RAISE(ROLLBACK)` does, the database must repeat the earlier commands.
+const MAX_BATCH_ENTRIES: usize = 100;
+
 pub(super) fn has_whole_log(store: &OpenedStore) -> bool {
     store.recovered.log_start.index == LogIndex::ZERO
 }
@@ -135,10 +139,8 @@ impl Replica {
                 };
             }
             // The database must be durable through the checkpoint.
-            let sync = entries
-                .as_slice()
-                .last()
-                .is_some_and(|it| it.id.index == last);
+            let sync = last.0 - self.last_applied().index.0 <= MAX_BATCH_ENTRIES as u64;
+            let mut entries = entries.by_ref().take(MAX_BATCH_ENTRIES);
             let applied = self.apply_batch(sync, |replica, batch| {
                 stack::with_machine_stack(|| {
                     while !batch.is_full()
