@@ -174,6 +174,8 @@ pub(crate) enum LogCommand {
     /// MessagePack commands are shown as JSON, and all others as text. With --json, a MessagePack command is in the
     /// field `command`. SQL is shown as text, and is in the field `sql`.
     ///
+    /// The log does not contain the outcomes, so a refused command looks like an applied one.
+    ///
     /// The age of an entry is counted back from the last entry, not from now. Time without a leader does not count.
     Entries(EntriesArgs),
     /// Read and check every entry, every record and the snapshot, and list all problems.
@@ -190,10 +192,10 @@ pub(crate) struct EntriesArgs {
     /// The data folder.
     pub(crate) dir: PathBuf,
     /// The first entry to print [default: the first one in the log].
-    #[arg(long, value_name = "INDEX")]
+    #[arg(long, value_name = "INDEX", value_parser = raft_actor::times::parse_index)]
     pub(crate) from: Option<u64>,
     /// The last entry to print [default: the last one in the log].
-    #[arg(long, value_name = "INDEX")]
+    #[arg(long, value_name = "INDEX", value_parser = raft_actor::times::parse_index)]
     pub(crate) through: Option<u64>,
     /// Print only the entries up to this age, such as 15m or 2h.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]

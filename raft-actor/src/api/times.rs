@@ -32,16 +32,38 @@ impl std::str::FromStr for Before {
     }
 }
 
+/// Parses an index, also with commas between the thousands, as the dashboard prints it.
+///
+/// # Errors
+/// The text is not such a number.
+pub fn parse_index(text: &str) -> Result<u64, std::num::ParseIntError> {
+    let text = text.trim();
+    match text.split(',').skip(1).all(|group| group.len() == 3) && !text.starts_with(',') {
+        true => text.replace(',', "").parse(),
+        false => text.parse(),
+    }
+}
+
 fn parse_before(text: &str) -> Result<Before, String> {
-    if let Ok(index) = text.parse() {
+    if let Ok(index) = parse_index(text) {
         return Ok(Before::Index(LogIndex(index)));
     }
-    let joined = text
-        .trim()
-        .replace(" UTC", "Z")
-        .replace(" Z", "Z")
-        .replace(" +", "+")
-        .replace(" -", "-");
+    let text = text.trim().to_ascii_uppercase();
+    let (date, time) = text.split_once([' ', 'T']).unwrap_or_default();
+    let mut time = time.trim_start().to_owned();
+    for (written, standard) in [
+        ("GMT", "Z"),
+        ("UTC", "Z"),
+        (" Z", "Z"),
+        (" +", "+"),
+        (" -", "-"),
+        ("Z+", "+"),
+        ("Z-", "-"),
+    ] {
+        time = time.replace(written, standard);
+    }
+    let padding = if time.find(':') == Some(1) { "0" } else { "" };
+    let joined = format!("{date}T{padding}{time}");
     let time = joined.parse::<Timestamp>().ok();
     let time = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
     time.map(|ms| Before::Time(SystemTime::UNIX_EPOCH + Duration::from_millis(ms))).ok_or_else(|| {
@@ -211,16 +233,23 @@ mod tests {
             "2026-12-28 14:05:00 +0100",
             "2026-12-28 08:05 -05",
             "2026-12-28 13:05 UTC",
+            "2026-12-28 13:05 utc",
+            "2026-12-28 13:05 GMT",
+            "2026-12-28 14:05 GMT+0100",
+            "2026-12-28  8:05 -05",
             "2026-12-28T13:05:00.000Z",
         ] {
             assert_eq!(parse_before(text), Ok(expected), "{text}");
         }
         assert_eq!(format(1_798_463_100_000), "2026-12-28T13:05:00.000Z");
         assert_eq!(parse_before("12"), Ok(Before::Index(LogIndex(12))));
+        assert_eq!(parse_before("20,313"), Ok(Before::Index(LogIndex(20_313))));
         for text in [
             "2026-12-28 14:05",
             "14:05 +01:00",
             "2026-12-28",
+            "2026-12-28 1:05 pm UTC",
+            "14,05",
             "1960-01-01 00:00Z",
         ] {
             assert!(parse_before(text).is_err(), "{text}");
