@@ -93,6 +93,8 @@ pub struct MemberReport {
     /// Whether the member's log, snapshot or database has damage that is not repaired. A damaged member can still be
     /// healthy.
     pub is_damaged: bool,
+    /// Whether that damage is in the member's database, so that an operator cannot trust its state.
+    pub has_damaged_database: bool,
     /// Whether the member's program is too old for the versions that the cluster uses, so that it does not serve.
     pub is_too_old: bool,
     /// Whether the member is [outvoted](crate::HealthWarning::Outvoted), so that it applies nothing.

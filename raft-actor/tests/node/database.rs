@@ -405,7 +405,10 @@ async fn damage_that_a_snapshot_finds_is_reported_to_all_nodes() {
     wait_for_database_damage(&nodes[0], async || ()).await;
     let reports = async |expected: [bool; 3]| {
         let members = nodes[1].report().await.unwrap().members;
-        members.iter().map(|it| it.is_damaged).eq(expected)
+        let found = members
+            .iter()
+            .map(|it| [it.is_damaged, it.has_damaged_database]);
+        found.eq(expected.map(|it| [it; 2]))
     };
     wait_until("the report", async || reports([true, false, false]).await).await;
     probes[0].calls().damaged_in = "";

@@ -236,12 +236,17 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         },
         reason: member.unhealthy.as_ref().map(|reason| match reason {
             UnhealthyReason::Behind(_) if member.is_outvoted => {
-                "outvoted: it serves again after a decision with `raftctl compare --trust`"
-                    .to_owned()
+                let cause = if member.has_damaged_database {
+                    "damaged"
+                } else {
+                    "outvoted"
+                };
+                format!("{cause}: it serves again after a decision with `raftctl compare --trust`")
             }
             reason => reason.to_string(),
         }),
         damaged: Some(member.is_damaged),
+        database_damaged: Some(member.has_damaged_database),
         too_old: Some(member.is_too_old),
         outvoted: Some(member.is_outvoted),
         in_minority: Some(member.is_in_minority),

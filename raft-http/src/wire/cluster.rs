@@ -159,6 +159,8 @@ wire_types! {
         /// Whether the member's log, snapshot or database has damage that is not repaired. The member's `warnings`
         /// say what to do.
         pub damaged: Option<bool>,
+        /// Whether that damage is in the member's database, so that an operator cannot trust its state.
+        pub database_damaged: Option<bool>,
         /// Whether the member's program is too old for the cluster's version, so that it applies nothing.
         pub too_old: Option<bool>,
         /// Whether the member does not serve, because its state differs from the others' or is being rebuilt.

@@ -100,6 +100,11 @@ fn preview(report: &ClusterReport, trusted: &str, out: &mut Out) -> anyhow::Resu
         report.members.iter().any(can_be_trusted),
         "cannot trust node {trusted}, because it is not a running voter"
     );
+    let is_damaged = |it: &MemberReport| it.id == trusted && it.database_damaged == Some(true);
+    anyhow::ensure!(
+        !report.members.iter().any(is_damaged),
+        "cannot trust node {trusted}, because its database is damaged"
+    );
     let last = report.comparison.as_ref();
     let wrong = members_to_rebuild(report, last, trusted);
     out.json(

@@ -174,6 +174,7 @@ impl<P: Ports> Group<P> {
                     Some(peer) => peer.report().is_some_and(|it| it.is_damaged),
                     None => id == status.id && self.is_damaged(),
                 },
+                has_damaged_database: self.has_damaged_database(id),
                 is_outvoted: self.is_outvoted(id),
                 is_in_minority: self.is_in_minority(id),
                 is_too_old: versions.is_some_and(|it| {
