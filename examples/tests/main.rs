@@ -9,6 +9,7 @@ mod bank;
 mod board;
 mod documents;
 mod kv;
+mod orders;
 mod small;
 mod transactions;
 

@@ -101,6 +101,8 @@ pub use api::handle::{CommandError, Raft, TypedRaft, Updates};
 #[doc(hidden)]
 pub use api::log_times::LogTimes;
 #[doc(hidden)]
+pub use api::printable::printable;
+#[doc(hidden)]
 pub use api::sql;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
@@ -142,6 +144,8 @@ pub use raft_core::{LogId, LogIndex, NodeId, Term};
 pub use raft_net::LogRateLimiter;
 #[doc(hidden)]
 pub use raft_storage::offline::SqliteLeftover;
+#[doc(hidden)]
+pub use raft_storage::platform::free_bytes;
 /// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of `rocksdb` in a binary, so
 /// use this re-export if your application also stores data in RocksDB.
 #[cfg(feature = "rocksdb")]

@@ -41,7 +41,7 @@ pub(crate) fn time_since_boot() -> Duration {
 /// Returns a future that waits for ctrl-c, or for SIGTERM, which `kill`, systemd and container runtimes send. Further
 /// signals are ignored, so they cannot interrupt the shutdown.
 #[cfg(all(unix, feature = "cli"))]
-pub(crate) fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
+pub fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
 
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -56,7 +56,7 @@ pub(crate) fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
 
 /// Returns a future that waits for ctrl-c or ctrl-break, or until the console is closed or Windows shuts down.
 #[cfg(all(windows, feature = "cli"))]
-pub(crate) fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
+pub fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
     use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
 
     let mut signals = (ctrl_c()?, ctrl_break()?, ctrl_close()?, ctrl_shutdown()?);

@@ -49,4 +49,4 @@ pub use client::*;
 #[cfg(feature = "server")]
 pub use server::*;
 #[doc(hidden)]
-pub use text_file::read_text_file;
+pub use text_file::{decode_text, read_text_file};

@@ -9,7 +9,14 @@ use std::path::Path;
 /// # Errors
 /// The file cannot be read, or has another encoding.
 pub fn read_text_file(path: impl AsRef<Path>) -> io::Result<String> {
-    let bytes = std::fs::read(path)?;
+    decode_text(std::fs::read(path)?)
+}
+
+/// Decodes the content of a file, as [`read_text_file`] does.
+///
+/// # Errors
+/// The bytes have another encoding.
+pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
     let text = match bytes.as_chunks() {
         (units @ [[0xff, 0xfe], ..], []) => decode_utf16(units, u16::from_le_bytes),
         (units @ [[0xfe, 0xff], ..], []) => decode_utf16(units, u16::from_be_bytes),

@@ -3,6 +3,7 @@
 //! A command must not end the transaction, change the connection, or see anything that differs between nodes: the
 //! layout of the file, and the crate's own tables.
 
+use rusqlite::ffi::{SQLITE_ATTACH, SQLITE_DETACH};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 
 use crate::Error;
@@ -233,9 +234,17 @@ impl Authorizer {
         {
             // FTS5 asks for `data_version` to notice other writers, and there are none.
             Ok(Authorization::Ignore)
+        } else if is_one_of(
+            name,
+            &["foreign_keys", "defer_foreign_keys", "legacy_alter_table"],
+        ) {
+            Err(format!(
+                "PRAGMA {name} works only in a migration. Elsewhere, foreign keys and their actions are always on"
+            ))
         } else {
             Err(format!(
-                "PRAGMA {name} concerns one node's connection or file. Remove it, or run it in a read if it only reports"
+                "PRAGMA {name} concerns one node's connection or file. Leave it out only if no statement depends on it, or \
+                 run it in a read if it only reports"
             ))
         }
     }
@@ -244,7 +253,13 @@ impl Authorizer {
 /// The authorizer of the read-only connections. A read must leave nothing behind for the next read.
 pub(crate) fn authorize_read(request: AuthContext<'_>) -> Authorization {
     match request.action {
-        AuthAction::Attach { .. } => Authorization::Deny,
+        // rusqlite reports `Unknown` if the name is an expression.
+        AuthAction::Attach { .. }
+        | AuthAction::Detach { .. }
+        | AuthAction::Unknown {
+            code: SQLITE_ATTACH | SQLITE_DETACH,
+            ..
+        } => Authorization::Deny,
         AuthAction::Pragma {
             pragma_name,
             pragma_value: Some(_),

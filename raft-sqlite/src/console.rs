@@ -2,17 +2,22 @@
 //!
 //! Invariant: a script becomes an ordinary transaction, so nodes of every release apply it.
 
-use raft_actor::sql::{SqlError, SqlHook, Table, Value};
+mod foreign_keys;
+mod script;
+
+use raft_actor::sql::{EncodeRow, SqlError, SqlHook, Table, Value, Written};
 use raft_actor::{Consistency, ProposeError, Raft};
 use rusqlite::Connection;
 use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use serde_bytes::ByteBuf;
 
+use self::script::Script;
+use crate::machine::setup_for_reads;
 use crate::statement::check_text;
-use crate::tokens::{is_one_of, parts};
+use crate::tokens::{check_line_ends, tokens};
 use crate::writer::MAX_VALUE_BYTES;
-use crate::{Application, Db, Error, Executed, Statement, ffi};
+use crate::{Application, Db, Error, Executed, Statement};
 
 /// The size limit for the result of a query. Each value counts as its content plus [`BYTES_PER_VALUE`].
 const MAX_RESULT_BYTES: usize = 16 << 20;
@@ -20,7 +25,9 @@ const BYTES_PER_VALUE: usize = 8;
 
 pub(crate) fn hook<A: Application>() -> SqlHook {
     SqlHook {
-        query: |raft, sql, consistency| Box::pin(query::<A>(raft, sql, consistency)),
+        query: |raft, sql, consistency, encode| {
+            Box::pin(query::<A>(raft, sql, consistency, encode))
+        },
         write: |raft, script, expected| Box::pin(write::<A>(raft, script, expected)),
     }
 }
@@ -29,6 +36,7 @@ async fn query<A: Application>(
     raft: Raft,
     sql: String,
     consistency: Consistency,
+    encode: EncodeRow,
 ) -> Result<Table, SqlError> {
     let db = match consistency {
         Consistency::Linearizable => Db::<A>::new(raft),
@@ -36,7 +44,7 @@ async fn query<A: Application>(
     };
     let read = db.read(move |db| {
         let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
-        let table = read_table(db, &sql);
+        let table = read_table(db, &sql, encode);
         db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;
         table
     });
@@ -48,9 +56,10 @@ async fn query<A: Application>(
     })
 }
 
-fn read_table(db: &Connection, sql: &str) -> Result<Table, Error> {
+fn read_table(db: &Connection, sql: &str, encode: EncodeRow) -> Result<Table, Error> {
     check_text(sql)?;
-    if parts(sql).is_empty() {
+    if tokens(sql).all(|(_, token)| token == ";") {
+        check_line_ends(sql).map_err(Error::refuse)?;
         return Err(Error::refuse("the text contains no statement"));
     }
     let mut statement = db.prepare(sql)?;
@@ -76,7 +85,7 @@ fn read_table(db: &Connection, sql: &str) -> Result<Table, Error> {
                 value => crate::params::value_of(value),
             });
         }
-        rows.push(values);
+        encode(&values, &mut rows);
     }
     Ok(Table { columns, rows })
 }
@@ -85,25 +94,52 @@ async fn write<A: Application>(
     raft: Raft,
     script: String,
     expected: Option<u64>,
-) -> Result<u64, SqlError> {
-    check_text(&script).map_err(convert)?;
-    let (db, mut statements) = (
-        Db::<A>::new(raft),
-        Vec::from_iter(
-            split(&script)
-                .into_iter()
-                .map(|sql| Statement::new(sql, [])),
-        ),
+) -> Result<Written, SqlError> {
+    let db = Db::<A>::new(raft);
+    let script = check(&db, &script).await.map_err(convert)?;
+    let statements = script
+        .statements
+        .into_iter()
+        .map(|sql| Statement::new(sql, []));
+    run(&db, statements.collect(), expected)
+        .await
+        .map_err(|error| match error {
+            SqlError::Rejected(why) if script.turns_keys_off && why.contains("FOREIGN KEY") => {
+                SqlError::Rejected(format!("{why}. {}", foreign_keys::ADVICE))
+            }
+            error => error,
+        })
+}
+
+/// Refuses a script that would not do in a command what it says.
+async fn check<A: Application>(db: &Db<A>, text: &str) -> Result<Script, Error> {
+    check_text(text)?;
+    check_line_ends(text).map_err(Error::refuse)?;
+    let mut script = Script::parse(text);
+    let (len, max) = (
+        script.statements.iter().map(String::len).sum(),
+        db.raft().max_command_bytes(),
     );
-    if statements.is_empty() {
-        return Err(SqlError::Rejected(
-            "the text contains no statement".to_owned(),
-        ));
+    if len > max {
+        return Err(Error::Propose(ProposeError::TooLarge { len, max }));
     }
+    if foreign_keys::needs_check(&script) {
+        let check =
+            move |db: &_| foreign_keys::check(db, setup_for_reads::<A>, &script).map(|()| script);
+        script = db.read(check).await?;
+    }
+    script.check_transaction().map(|()| script)
+}
+
+async fn run<A: Application>(
+    db: &Db<A>,
+    mut statements: Vec<Statement>,
+    expected: Option<u64>,
+) -> Result<Written, SqlError> {
     if let Some(expected) = expected {
         let counts = match statements.len() {
             1 => vec![expected],
-            _ => count_changes(&db, &statements).await?,
+            _ => count_changes(db, &statements).await?,
         };
         let total: u64 = counts.iter().sum();
         if total != expected {
@@ -115,7 +151,10 @@ async fn write<A: Application>(
         statements = each.map(|(it, count)| it.expect_changes(count)).collect();
     }
     let results = db.transaction(statements).await.map_err(convert)?;
-    Ok(results.iter().map(|it| it.changes).sum())
+    Ok(Written {
+        changes: results.iter().map(|it| it.changes).sum(),
+        discarded_rows: results.iter().map(|it| it.row_count() as u64).sum(),
+    })
 }
 
 /// Runs the statements and undoes them, and returns how many rows each has changed. The log can only state an
@@ -155,47 +194,10 @@ fn renumber(why: &str) -> Option<String> {
     ))
 }
 
-/// Returns the statements of a script, without the enclosing transaction that `.dump` of sqlite3 writes.
-fn split(script: &str) -> Vec<&str> {
-    let (mut statements, mut start) = (Vec::new(), None);
-    let script = script.trim_start_matches('\u{feff}');
-    for (range, tokens) in parts(script) {
-        let (offset, first_tokens) = start.take().unwrap_or((range.start, tokens));
-        let sql = &script[offset..range.end];
-        match ffi::is_complete(&format!("{sql};")) {
-            true => statements.push((sql, first_tokens)),
-            false => start = Some((offset, first_tokens)),
-        }
-    }
-    // SQLite says what is wrong with an incomplete statement.
-    statements.extend(start.map(|(offset, tokens)| (&script[offset..], tokens)));
-    let begins = |(_, tokens): &(&str, Vec<&str>), words: &[&str]| {
-        tokens.len() >= words.len()
-            && tokens
-                .iter()
-                .zip(words)
-                .all(|(token, word)| is_one_of(token, &[word]))
-    };
-    let inner = match &statements[..] {
-        [pragma, begin, inner @ .., commit]
-            if begins(pragma, &["PRAGMA", "foreign_keys"])
-                && begins(begin, &["BEGIN"])
-                && begins(commit, &["COMMIT"]) =>
-        {
-            inner
-        }
-        [begin, inner @ .., commit] if begins(begin, &["BEGIN"]) && begins(commit, &["COMMIT"]) => {
-            inner
-        }
-        all => all,
-    };
-    inner.iter().map(|(sql, _)| *sql).collect()
-}
-
 fn convert(error: Error) -> SqlError {
     match error {
         Error::Propose(ProposeError::TooLarge { .. }) => SqlError::Rejected(format!(
-            "{error}. Divide the statements into several transactions"
+            "{error}. Divide the statements into several scripts, and repeat any PRAGMA in each"
         )),
         Error::Propose(error) => SqlError::Propose(error),
         Error::Read(error) => SqlError::Read(error),
@@ -204,22 +206,5 @@ fn convert(error: Error) -> SqlError {
         }
         Error::Refused { reason, detail } => SqlError::Rejected(detail.unwrap_or(reason)),
         error => SqlError::Rejected(error.to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::split;
-
-    #[test]
-    fn a_script_is_split_as_sqlite_splits_it() {
-        let trigger = "CREATE TRIGGER t AFTER INSERT ON a BEGIN SELECT 1; SELECT ';'; END";
-        let script = format!("\u{feff}-- a;\nSELECT 'x;''y' /* ; */;;\r\n{trigger};SELECT 'open;");
-        assert_eq!(split(&script), ["SELECT 'x;''y'", trigger, "SELECT 'open;"]);
-        assert_eq!(
-            split("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nSELECT 1;\nCOMMIT;\n"),
-            ["SELECT 1"]
-        );
-        assert_eq!(split("BEGIN; SELECT 1; ROLLBACK").len(), 3);
     }
 }

@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use crate::pool::Pool;
 use crate::{Error, Migration, damage, ffi, guard, migration, schema};
 
-type Setup = fn(&Connection) -> rusqlite::Result<()>;
+pub(crate) type Setup = fn(&Connection) -> rusqlite::Result<()>;
 
 const FILE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 /// A copy is synced after this many pages. Otherwise, the kernel would write a large copy at once, and the syncs of the

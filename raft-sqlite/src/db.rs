@@ -150,7 +150,9 @@ impl<A: Application> Db<A> {
     /// kinds of rows, and can name their columns.
     ///
     /// # Errors
-    /// The errors of [`read`](Self::read), and those of `convert`. The write has taken effect in any case.
+    /// [`Error::Sqlite`] if a value cannot be converted, and otherwise [`Error::Codec`], for example if this node cannot
+    /// read the names of the columns now. The write has taken effect in any case, so
+    /// [`is_certainly_not_applied`](Error::is_certainly_not_applied) is false. Repeat this call, and not the write.
     pub fn returned_rows<T, F>(
         &self,
         executed: &Executed,
@@ -161,7 +163,15 @@ impl<A: Application> Db<A> {
         F: FnMut(&Row<'_>) -> rusqlite::Result<T> + Send + 'static,
     {
         let (db, executed) = (self.current(), executed.clone());
-        async move { db.read(move |db| executed.map_rows(db, convert)).await }
+        async move {
+            let rows = db.read(move |db| executed.map_rows(db, convert)).await;
+            rows.map_err(|error| match error.is_certainly_not_applied() {
+                true => Error::Codec(CodecError::Decode(format!(
+                    "the write has taken effect, but its rows are not available: {error}"
+                ))),
+                false => error,
+            })
+        }
     }
 
     /// Returns a handle whose reads see all acknowledged writes.
@@ -258,7 +268,8 @@ impl<A: Application> Db<A> {
     /// query.
     ///
     /// # Errors
-    /// [`Error::Read`] if this node cannot reach a majority in time, and the error of `read`.
+    /// [`Error::Read`] if this node cannot reach a majority in time, and the error of `read`. A query fails with
+    /// `SQLITE_FULL` if its temporary files would leave less than 64 MiB free on the disk.
     pub async fn read<T: Send + 'static>(
         &self,
         mut read: impl FnOnce(&Connection) -> Result<T, Error> + Send + 'static,

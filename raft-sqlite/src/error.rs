@@ -95,13 +95,17 @@ impl Error {
         ))
     }
 
-    /// Says what to call instead if a read has tried to write.
+    /// Says what to do instead if a read has tried to write, or needs too much disk space.
     pub(crate) fn in_read(self) -> Self {
+        let text = match self.sqlite_code() {
+            Some(ffi::SQLITE_READONLY) => {
+                "attempt to write a readonly database: use `execute` or `transaction`, and `returned_rows` for the rows of RETURNING"
+            }
+            Some(ffi::SQLITE_FULL) => crate::read_space::TOO_LITTLE_SPACE,
+            _ => return self,
+        };
         match self {
-            Self::Sqlite(rusqlite::Error::SqliteFailure(error, _))
-                if self.sqlite_code() == Some(ffi::SQLITE_READONLY) =>
-            {
-                let text = "attempt to write a readonly database: use `execute` or `transaction`, and `returned_rows` for the rows of RETURNING";
+            Self::Sqlite(rusqlite::Error::SqliteFailure(error, _)) => {
                 rusqlite::Error::SqliteFailure(error, Some(text.to_owned())).into()
             }
             other => other,
@@ -109,12 +113,22 @@ impl Error {
     }
 
     /// Whether the write that has returned this error is certainly without effect. If this returns `false`, the write
-    /// may have taken effect once, so do not repeat it unless it is idempotent.
+    /// may have taken effect once, so do not repeat it unless it is idempotent. That includes an error in converting a
+    /// row, which can come from the result of a write.
     #[must_use]
     pub fn is_certainly_not_applied(&self) -> bool {
+        use rusqlite::Error::*;
         match self {
             Self::Propose(error) => error.is_certainly_not_applied(),
             Self::Codec(CodecError::Decode(_)) => false,
+            Self::Sqlite(
+                QueryReturnedNoRows
+                | InvalidColumnIndex(_)
+                | InvalidColumnName(_)
+                | InvalidColumnType(..)
+                | IntegralValueOutOfRange(..)
+                | FromSqlConversionFailure(..),
+            ) => false,
             _ => true,
         }
     }

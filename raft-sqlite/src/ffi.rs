@@ -1,7 +1,8 @@
 //! The parts of SQLite's C interface that rusqlite does not offer. This is the only module with unsafe code.
 //!
 //! It provides a VFS that differs from the default one in four ways: a command sees the replicated clock, writes are
-//! counted, a thread can sync its writes in parts, and temporary files are in the database's folder.
+//! counted, a thread can sync its writes in parts, and temporary files are in the database's folder, where those
+//! of reads [leave some space](read_space).
 //!
 //! Invariant: SQLite's error log and its conversion to local time are global. The callbacks here change their behaviour
 //! only on a thread that runs a command, so other users of SQLite in the process are not affected.
@@ -18,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 use rusqlite::{Connection, OpenFlags};
 
-use crate::{guard, wal};
+use crate::{guard, read_space, wal};
 
 const VFS_NAME: &CStr = c"raft-actor-sqlite";
 /// The Unix epoch as a Julian day, in milliseconds.
@@ -47,6 +48,8 @@ struct FileData {
     base: *const sqlite3_io_methods,
     /// The name of a temporary file, which must stay valid until the file is closed.
     name: [u8; 1024],
+    /// Whether this is a temporary file of a read.
+    is_limited: bool,
 }
 
 /// Sets the folder in which connections create their temporary files while this thread uses them.
@@ -122,6 +125,7 @@ unsafe extern "C" fn open_file(
         let base = (*vfs.cast::<Vfs>()).base;
         let data = file.byte_add(data_offset(&*base)).cast::<FileData>();
         data.write_bytes(0, 1);
+        (*data).is_limited = name.is_null() && read_space::is_limited();
         if let Some(path) = name.is_null().then(temporary_path).flatten()
             && path.len() + 2 * NAME_PADDING <= (*data).name.len()
         {
@@ -139,6 +143,10 @@ unsafe extern "C" fn open_file(
                 xWrite: Some(write_file),
                 ..*methods
             };
+            if (*data).is_limited {
+                // From version 3 on, a sort allocates its files in advance, without `xWrite`, to map them into memory.
+                (*data).methods.iVersion = methods.iVersion.min(2);
+            }
             (*file).pMethods = data.cast();
         }
         code
@@ -156,7 +164,13 @@ unsafe extern "C" fn write_file(
     // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points. The arguments are
     // passed on unchanged.
     let code = unsafe {
-        let base = &*(*(*file).pMethods.cast::<FileData>()).base;
+        let data = &*(*file).pMethods.cast::<FileData>();
+        if data.is_limited
+            && !TEMPORARY_FOLDER.with_borrow(|it| read_space::may_write(it, len as u64))
+        {
+            return ffi::SQLITE_FULL;
+        }
+        let base = &*data.base;
         let code = (base.xWrite).map_or(ffi::SQLITE_IOERR, |write| write(file, bytes, len, offset));
         match base.xSync {
             Some(sync) if code == ffi::SQLITE_OK && unsynced >= Some(wal::SYNC_BYTES) => {

@@ -46,6 +46,7 @@ mod math;
 mod migration;
 mod params;
 mod pool;
+mod read_space;
 mod reader;
 mod schema;
 mod schema_check;

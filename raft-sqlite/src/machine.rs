@@ -90,8 +90,8 @@ pub struct Sqlite<A = SqlOnly> {
     version: u32,
     /// This node's explanations for the last refusals, in the order of the log.
     details: VecDeque<(LogIndex, String)>,
-    /// The error of `next_deadline` that was logged, if no call has succeeded since.
-    deadline_error: Option<ApplyError>,
+    /// The error of `next_deadline` if no call has succeeded since, and whether it was logged.
+    deadline_error: Option<(ApplyError, bool)>,
     application: PhantomData<fn() -> A>,
 }
 
@@ -167,7 +167,7 @@ impl<A: Application> Sqlite<A> {
 }
 
 /// Prepares a connection that applies no commands. It needs the math functions at any version, to check indexes.
-fn setup_for_reads<A: Application>(db: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn setup_for_reads<A: Application>(db: &Connection) -> rusqlite::Result<()> {
     A::setup(db)?;
     math::install(db, math::EXACT)
 }
@@ -196,6 +196,16 @@ enum Work<A: Application> {
     Sql(Sql),
     Timer,
     VersionSwitch { from: u32 },
+}
+
+impl<A: Application> Work<A> {
+    /// Whether a program causes this work at its start, before it proposes its new migrations.
+    fn precedes_migrations(&self) -> bool {
+        match self {
+            Self::Sql(Sql::Migrations(list)) => list.is_empty(),
+            work => matches!(work, Self::VersionSwitch { .. }),
+        }
+    }
 }
 
 /// What a [`Work`] returns.
@@ -466,20 +476,28 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
             .map_err(classify)?;
         let outcome = batch.machine.writer.query(A::next_deadline)?;
         let deadline = batch.settle(outcome)?;
-        match &deadline {
-            Ok(_) => batch.machine.deadline_error = None,
-            // Before the first migration, an error is normal.
-            Err(_) if batch.applied.is_empty() || batch.machine.deadline_error.is_some() => {}
-            Err(error) => {
-                tracing::warn!("no timer fires, because `next_deadline` was {error}");
-                batch.machine.deadline_error = Some(ApplyError::new(error.to_string()));
+        match (
+            &deadline,
+            batch.applied.last(),
+            &batch.machine.deadline_error,
+        ) {
+            (Ok(_), ..) => batch.machine.deadline_error = None,
+            (_, None, _) | (.., Some((_, true))) => {}
+            (Err(error), Some(job), _) => {
+                // Before the migrations, an error is normal. If it lasts, it becomes a health warning.
+                let is_unexpected = !job.work.precedes_migrations();
+                if is_unexpected {
+                    tracing::warn!("no timer fires, because `next_deadline` was {error}");
+                }
+                batch.machine.deadline_error =
+                    Some((ApplyError::new(error.to_string()), is_unexpected));
             }
         }
         Ok(deadline.unwrap_or(None))
     }
 
     fn deadline_error(&self) -> Option<ApplyError> {
-        self.deadline_error.clone()
+        self.deadline_error.clone().map(|(error, _)| error)
     }
 
     fn on_deadline(batch: &mut Batch<'_, A>, at: EntryContext) -> Result<(), Fatal> {

@@ -50,7 +50,8 @@ pub(crate) fn as_ref(value: &Value) -> ValueRef<'_> {
 /// |---|---|
 /// | none | `[]` or `()` |
 /// | of one type | an array, a slice or a `Vec`: `["ann", "bob"]` |
-/// | of different types | a tuple of up to 16: `("ann", 7)`, or `rusqlite::params!["ann", 7]` |
+/// | of different types | a tuple of up to 16: `("ann", 7)` |
+/// | any number, of different types | a `Vec<rusqlite::types::Value>` |
 /// | with names | this crate's [`named_params!`](crate::named_params): `named_params! {":name": "ann", ":age": 7}` |
 ///
 /// For SQLite, `$1` is a name and not a number. So `$2` receives the first value if it comes before `$1`, and the crate

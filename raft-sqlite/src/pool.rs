@@ -10,7 +10,7 @@ use raft_actor::Damage;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::authorize_read;
-use crate::{Error, damage, ffi, math};
+use crate::{Error, damage, ffi, math, read_space};
 
 /// The number of reads that can run at the same time. Further reads wait.
 pub(crate) const MAX_READS: usize = 8;
@@ -223,7 +223,7 @@ impl Lease {
                 db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?;
                 *known = self.schema_version;
             }
-            read(db).map_err(Error::in_read)
+            read_space::limit(|| read(db)).map_err(Error::in_read)
         };
         self.pool.watch(run())
     }

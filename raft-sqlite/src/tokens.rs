@@ -8,11 +8,19 @@ fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii()
 }
 
+const BYTE_ORDER_MARK: &str = "\u{feff}";
+
 /// Returns each token with its offset, without white space and comments. A doubled quote divides a string into two
 /// tokens.
 pub(crate) fn tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
+    let is_space = |token: &str| token.trim_ascii().is_empty() || token == BYTE_ORDER_MARK;
+    all_tokens(sql)
+        .filter(move |(_, it)| !(is_space(it) || it.starts_with("--") || it.starts_with("/*")))
+}
+
+fn all_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut offset = 0;
-    let all = std::iter::from_fn(move || {
+    std::iter::from_fn(move || {
         let rest = &sql[offset..];
         let first = rest.chars().next()?;
         let through = |skip: usize, end: &str| {
@@ -30,15 +38,28 @@ pub(crate) fn tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
             '[' => through(1, "]"),
             '?' => run(1, |c| c.is_ascii_digit()),
             ':' | '@' => run(1, is_word_char),
+            _ if rest.starts_with(BYTE_ORDER_MARK) => BYTE_ORDER_MARK.len(),
             _ if is_word_char(first) => run(0, is_word_char),
             _ => 1,
         };
         offset += len;
         Some((offset - len, &rest[..len]))
-    });
-    all.filter(|(_, token)| {
-        !(token.trim_ascii().is_empty() || token.starts_with("--") || token.starts_with("/*"))
     })
+}
+
+/// Fails if a comment hides the following lines, because SQLite ends a comment only at a line feed.
+pub(crate) fn check_line_ends(sql: &str) -> Result<(), &'static str> {
+    match all_tokens(sql).any(|(_, it)| it.starts_with("--") && it.trim_end().contains('\r')) {
+        true => Err(
+            "a line ends with only a carriage return, so its `--` comment includes the next lines. Convert the \
+                     line endings to LF or CRLF",
+        ),
+        false => Ok(()),
+    }
+}
+
+pub(crate) fn unquoted(token: &str) -> &str {
+    token.trim_matches(['\'', '"', '`', '[', ']'])
 }
 
 /// Returns the text between semicolons, as its range and its tokens. A trigger has several such parts.

@@ -32,7 +32,7 @@ const SINCE: Duration = Duration::from_secs(60 * 60);
 /// An output file already exists, and `--force` was not given.
 #[derive(Debug, thiserror::Error)]
 #[error("{} already exists, and nothing was changed: to replace it, use --force", .0.display())]
-pub(crate) struct Exists(PathBuf);
+pub(crate) struct Exists(pub(crate) PathBuf);
 
 pub(crate) fn ca(args: &CertCaArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let key = KeyPair::generate()?;

@@ -19,11 +19,6 @@ use crate::{entries, text};
 const NO_MACHINE: &str = "its data is the log: print it with `raftctl log entries DIR --data`. To get such a folder from \
                           a backup file, run `raftctl backup FILE DIR`";
 
-/// The file to write already exists.
-#[derive(Debug, thiserror::Error)]
-#[error("{0} already exists: use another file name")]
-pub(crate) struct Exists(String);
-
 /// What was written.
 struct Extracted {
     last: LogId,
@@ -35,7 +30,9 @@ struct Extracted {
 pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let (source, file) = (args.source.display(), args.file.display());
     if args.file.symlink_metadata().is_ok() {
-        bail!(Exists(file.to_string()));
+        bail!(OfflineError::Exists {
+            path: args.file.clone()
+        });
     }
     SqliteLeftover::check(&args.file)?;
     let mut later_commands = 0_u64;
@@ -134,7 +131,6 @@ fn copy_state(
 fn explain(error: anyhow::Error, args: &ExtractArgs) -> anyhow::Error {
     let source = args.source.display();
     match error.downcast_ref() {
-        Some(OfflineError::Exists { .. }) => Exists(args.file.display().to_string()).into(),
         Some(OfflineError::Checkpoint { .. }) => only_checkpoint(&args.source),
         Some(OfflineError::NoSnapshot { .. }) => anyhow!(
             "{source} has no snapshot. To get one, {}. If the program has no state machine, {NO_MACHINE}",

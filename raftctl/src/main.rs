@@ -19,12 +19,10 @@ mod command;
 mod convert;
 mod entries;
 mod extract;
-mod interrupt;
 mod log;
 mod member_arg;
 mod members;
 mod out;
-mod platform;
 mod recover;
 mod remote;
 mod repair;
@@ -34,11 +32,11 @@ mod text;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _};
+use raft_actor::service::with_cleanup;
 use raft_net::TlsNameError;
 use raft_storage::offline::OfflineError;
 
 use crate::args::{Args, BackupArgs, CertCommand, Command, LogCommand, SnapshotCommand};
-use crate::interrupt::with_cleanup;
 use crate::out::{Exit, Out};
 use crate::remote::{Failure, NodeArgs, Task};
 
@@ -136,7 +134,6 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     }
     if error.is::<cert::Exists>()
         || error.is::<member_arg::UnknownAddress>()
-        || error.is::<extract::Exists>()
         || error.is::<raft_storage::offline::SqliteLeftover>()
         || error.is::<TlsNameError>()
         || error.is::<entries::EmptyRange>()

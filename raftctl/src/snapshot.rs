@@ -30,7 +30,10 @@ pub(crate) fn export(args: &ExportArgs, out: &mut Out) -> anyhow::Result<Exit> {
         path: &args.to,
         replace: args.force,
     };
-    let exported = offline::export(&args.dir, form, to)?;
+    let exported = offline::export(&args.dir, form, to).map_err(|error| match error {
+        offline::OfflineError::Exists { path } => crate::cert::Exists(path).into(),
+        error => anyhow::Error::from(error),
+    })?;
     out.json(|| {
         let mut value = info_json(&exported.info);
         value["file"] = args.to.display().to_string().into();

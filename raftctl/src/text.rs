@@ -41,13 +41,7 @@ pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
     let shown = &data[..max.unwrap_or(data.len()).min(data.len())];
     let mut text = String::new();
     for chunk in shown.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '"' | '\'' => text.push(character),
-                // Escape characters that could move the cursor or change the text direction.
-                _ => text.extend(character.escape_debug()),
-            }
-        }
+        text += &raft_actor::printable(chunk.valid());
         // The data is not UTF-8, or `max` has split a character.
         for byte in chunk.invalid() {
             let _ = write!(text, "\\x{byte:02x}");

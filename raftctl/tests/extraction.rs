@@ -1,6 +1,7 @@
 //! A program extracts an earlier state by itself.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
 use raft_actor::service::{Before, Extraction};
@@ -121,9 +122,102 @@ async fn an_extracted_state_equals_a_backup_at_that_entry() {
         ),
     ] {
         let error = failed.unwrap_err().to_string();
-        assert!(error.contains(text), "{error}");
+        assert!(
+            error.contains(text) && !error.contains("--force"),
+            "{error}"
+        );
     }
     // The two sources, and the six files.
     assert_eq!(temp.path().read_dir().unwrap().count(), 8);
+    db.raft().shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_refusal_repeats_only_a_few_commands_of_an_extraction() {
+    static CALLS: AtomicU32 = AtomicU32::new(0);
+    struct Counted;
+    impl Application for Counted {
+        type Command = (u32, String);
+        type Response = ();
+
+        fn apply(db: &Connection, _: Context, (n, _): &Self::Command) -> Result<(), Error> {
+            CALLS.fetch_add(1, Ordering::Relaxed);
+            Ok(db.execute("INSERT INTO t VALUES (?1)", [n]).map(drop)?)
+        }
+    }
+    let options = Options::new().initial_schema(
+        "CREATE TABLE t (n); CREATE TRIGGER r BEFORE INSERT ON t WHEN new.n % 100 = 0 BEGIN SELECT RAISE(ROLLBACK, 'no'); END",
+    );
+    let temp = tempfile::tempdir().unwrap();
+    let [data, file] = ["data", "old.db"].map(|name| temp.path().join(name));
+    let config = Config::at("memory/counted:1")
+        .lead()
+        .data_dir(&data)
+        .propose_timeout(Duration::from_secs(120));
+    let db = Db::<Counted>::start_with(config, options.clone())
+        .await
+        .unwrap();
+    let commands = Vec::from_iter((0..2000).map(|n| (n, "नमस्ते".to_owned())));
+    futures_util::future::join_all(commands.iter().map(|it| db.apply(it))).await;
+    db.apply(&commands[7]).await.unwrap();
+    let last = db.raft().read_index().await.unwrap();
+    db.raft().shutdown().await.unwrap();
+
+    CALLS.store(0, Ordering::Relaxed);
+    let extracted = Extraction::new(data)
+        .before(Before::Index(last))
+        .write(Db::<Counted>::with(options), &file)
+        .unwrap();
+    assert!(
+        (2000..=4000).contains(&CALLS.load(Ordering::Relaxed)),
+        "{CALLS:?}"
+    );
+    let count = Connection::open(file)
+        .unwrap()
+        .query_row("SELECT count(*) FROM t", [], |row| row.get(0));
+    assert_eq!(count, Ok(1980));
+    assert!(
+        extracted
+            .to_string()
+            .ends_with(&format!("entry {last}: [7, \"नमस्ते\"]")),
+        "{extracted}"
+    );
+}
+
+#[actix::test]
+async fn a_timer_without_its_table_is_reported_only_after_the_migrations() {
+    let (temp, log) = (
+        tempfile::tempdir().unwrap(),
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    // With a single subscriber, `tracing` would let another test's thread disable the warning.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let _guard = tracing::subscriber::set_default(
+        tracing_subscriber::fmt()
+            .with_writer(log.reopen().unwrap())
+            .finish(),
+    );
+    let config = Config::at("memory/timer:1")
+        .lead()
+        .data_dir(temp.path().join("data"));
+    let config = config.delivery_arbiter(actix::Arbiter::current());
+    let db = Db::<Mails>::start_with(config, Options::new())
+        .await
+        .unwrap();
+    let warnings = || {
+        std::fs::read_to_string(&log)
+            .unwrap()
+            .matches("no timer fires")
+            .count()
+    };
+    db.migrate(&[raft_sqlite::Migration::new(
+        "outbox",
+        "CREATE TABLE outbox (expires)",
+    )])
+    .await
+    .unwrap();
+    assert_eq!(warnings(), 0);
+    db.execute("DROP TABLE outbox", []).await.unwrap();
+    assert_eq!(warnings(), 1);
     db.raft().shutdown().await.unwrap();
 }

@@ -351,6 +351,29 @@ fn the_status_shows_a_damaged_member_and_the_last_check() {
 }
 
 #[test]
+fn a_node_with_a_damaged_database_is_neither_outvoted_nor_trusted() {
+    let mut report = ClusterReport::default();
+    (report.node.id, report.node.leader) = ("1".to_owned(), Some("1".to_owned()));
+    // Node 1 has only a damaged log.
+    for (id, is_in_database) in [("1", Some(false)), ("2", Some(true))] {
+        let mut member = MemberReport::default();
+        (member.id, member.state, member.votes) = (id.to_owned(), MemberState::Healthy, true);
+        (member.damaged, member.database_damaged, member.outvoted) =
+            (Some(true), is_in_database, is_in_database);
+        report.members.push(member);
+    }
+    let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
+    assert!(!until(&url, &["status"], 3, " damaged ").contains("outvoted"));
+    until(&url, &["compare", "--trust", "1"], 2, "add --yes");
+    until(
+        &url,
+        &["compare", "--trust", "2"],
+        1,
+        "its database is damaged",
+    );
+}
+
+#[test]
 fn a_waiting_node_is_added() {
     let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(2).unwrap());
     let config = |id| Config::at(places.address(NodeId(id))).data_dir(places.data_dir(NodeId(id)));

@@ -10,10 +10,12 @@ use tokio::runtime::Runtime;
 
 use crate::common::run;
 
-struct Node {
-    runtime: Runtime,
-    raft: Raft,
-    server: Server,
+pub(crate) const SCHEMA: &str = "CREATE TABLE t (v UNIQUE)";
+
+pub(crate) struct Node {
+    pub(crate) runtime: Runtime,
+    pub(crate) raft: Raft,
+    pub(crate) server: Server,
     _places: TestCluster,
 }
 
@@ -24,9 +26,7 @@ impl Node {
             let config = places.config(NodeId(1));
             let raft = if has_sqlite {
                 let db = Db::start(config).await.unwrap();
-                db.migrate(&[Migration::new("t", "CREATE TABLE t (v UNIQUE)")])
-                    .await
-                    .unwrap();
+                db.migrate(&[Migration::new("t", SCHEMA)]).await.unwrap();
                 db.raft().clone()
             } else {
                 Raft::start(config).await.unwrap()
@@ -43,7 +43,7 @@ impl Node {
         }
     }
 
-    fn open() -> Self {
+    pub(crate) fn open() -> Self {
         Self::start(true, Access::new().allow_sql(true), Api::new())
     }
 
@@ -268,4 +268,51 @@ fn the_log_shows_sql_but_not_the_secret() {
                 .any(|it| it == secret)
         }));
     }
+}
+
+#[test]
+fn output_is_readable_and_no_larger_than_its_values() {
+    let node = Node::open();
+    node.expect(
+        &["SELECT 'नमस्ते', 'می\u{200c}شود'"],
+        0,
+        "\nनमस्ते    می\u{200c}شود\n",
+    );
+    assert_eq!(
+        node.sql_after("", &["--csv", "SELECT NULL AS a"], 0),
+        "\"a\"\n\"\"\n"
+    );
+    let one_wide_value = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT 2000)
+        SELECT iif(i = 7, hex(zeroblob(25000)), 'x') AS a, i FROM n";
+    let table = node.sql_after("", &[one_wide_value], 0);
+    assert!(
+        table.len() < 100_000 && table.contains(&format!("x  6\n{}  7\nx  8", "0".repeat(50_000)))
+    );
+}
+
+#[test]
+fn a_write_says_that_it_does_not_show_rows() {
+    let script = "INSERT INTO t VALUES (1), (2) RETURNING v; SELECT 1";
+    Node::open().expect(
+        &["--write", script],
+        0,
+        "changed 2 rows\nthe statements have returned 3 rows",
+    );
+}
+
+#[test]
+fn a_large_script_is_refused_with_the_limit_that_applies() {
+    let (node, file) = (Node::open(), tempfile::NamedTempFile::new().unwrap());
+    let args = ["--write", "--file", file.path().to_str().unwrap()];
+    for (mib, limit) in [(2, "1048576"), (7, "1 MiB")] {
+        std::fs::write(&file, format!("SELECT '{}'", "x".repeat(mib << 20))).unwrap();
+        node.expect(&args, 1, limit);
+    }
+    // The file is larger than the memory that the process may use.
+    file.as_file().set_len(4 << 30).unwrap();
+    let output = node.sql_after("ulimit -d 200000", &args, 1);
+    assert!(
+        output.contains("1 MiB") && output.contains("Nothing was changed"),
+        "{output}"
+    );
 }

@@ -12,13 +12,16 @@ use std::path::{Path, PathBuf};
 use raft_core::{Entry, LogId, LogIndex};
 use raft_storage::offline::{self, LogSource};
 use raft_storage::{StoreKind, open_folder};
+use rmpv::ValueRef;
 
 use super::times::{self, Before};
 use crate::delivery::recover_replica;
 use crate::{BytesStateMachine, Config, Fatal, SqliteLeftover};
 
-/// How many characters of a statement [`Extracted`] shows.
+/// How many characters of a command [`Extracted`] shows.
 const MAX_SHOWN_CHARS: usize = 200;
+/// Decoding is recursive, so a command that is nested more deeply is shown as text.
+const MAX_SHOWN_DEPTH: usize = 64;
 
 /// Writes the state from just before a command or a time to a file, without starting a node. `raft_http::Service` offers
 /// this as `--extract`.
@@ -160,20 +163,42 @@ fn end_of(sources: &[&Path], scratch: &Path) -> Result<Before, Fatal> {
 }
 
 fn describe_left_out(entry: &Entry) -> String {
-    let sql = times::command_of(entry).and_then(|command| super::sql::describe(&command));
-    let sql = sql.map(|sql| {
-        let shown = sql.chars().take(MAX_SHOWN_CHARS).map(|c| match c {
-            '\'' | '"' => c.to_string(),
-            _ if c.is_whitespace() => " ".to_owned(),
-            _ => c.escape_debug().to_string(),
-        });
-        format!(": {}", String::from_iter(shown))
+    let text = times::command_of(entry).map(|command| {
+        let text = super::sql::describe(&command).unwrap_or_else(|| describe_typed(&command));
+        let shown = format!("{text:.MAX_SHOWN_CHARS$}").replace(char::is_whitespace, " ");
+        format!(": {}", crate::printable(&shown))
     });
     format!(
         "the first command that is left out is entry {}{}",
         entry.id.index,
-        sql.unwrap_or_default()
+        text.unwrap_or_default()
     )
+}
+
+/// Formats MessagePack in a form like JSON, and any other command as text.
+fn describe_typed(command: &[u8]) -> String {
+    let command = crate::machine::disk::prefix::strip(command);
+    let mut rest = command;
+    match rmpv::decode::read_value_ref_with_max_depth(&mut rest, MAX_SHOWN_DEPTH) {
+        Ok(value) if rest.is_empty() => format_value(&value),
+        _ => String::from_utf8_lossy(command).into_owned(),
+    }
+}
+
+/// Unlike `Display`, this escapes nothing, so texts in any script stay readable.
+fn format_value(value: &ValueRef<'_>) -> String {
+    let pair = |(key, value): &(_, _)| format!("{}: {}", format_value(key), format_value(value));
+    match value {
+        ValueRef::String(text) => format!("\"{}\"", String::from_utf8_lossy(text.as_bytes())),
+        ValueRef::Array(items) => format!(
+            "[{}]",
+            Vec::from_iter(items.iter().map(format_value)).join(", ")
+        ),
+        ValueRef::Map(pairs) => {
+            format!("{{{}}}", Vec::from_iter(pairs.iter().map(pair)).join(", "))
+        }
+        other => other.to_string(),
+    }
 }
 
 impl fmt::Display for Extracted {

@@ -17,9 +17,21 @@ pub type SqlFuture<T> = Pin<Box<dyn Future<Output = Result<T, SqlError>> + Send>
 #[derive(Clone, Copy, Debug)]
 pub struct SqlHook {
     /// Runs one query. Dropping the future interrupts it.
-    pub query: fn(Raft, String, Consistency) -> SqlFuture<Table>,
-    /// Runs a script as one transaction, and returns the number of changed rows. With a number, any other is refused.
-    pub write: fn(Raft, String, Option<u64>) -> SqlFuture<u64>,
+    pub query: fn(Raft, String, Consistency, EncodeRow) -> SqlFuture<Table>,
+    /// Runs a script as one transaction. With a number of changed rows, any other number is refused.
+    pub write: fn(Raft, String, Option<u64>) -> SqlFuture<Written>,
+}
+
+/// Appends a row to the earlier ones. As [`Value`]s, the rows of a large result would need many times as much memory.
+pub type EncodeRow = fn(&[Value], &mut Vec<u8>);
+
+/// The result of a script.
+#[derive(Debug)]
+pub struct Written {
+    /// How many rows the statements have changed.
+    pub changes: u64,
+    /// How many rows the statements have returned.
+    pub discarded_rows: u64,
 }
 
 /// The result of a query.
@@ -27,8 +39,8 @@ pub struct SqlHook {
 pub struct Table {
     /// The names of the columns.
     pub columns: Vec<String>,
-    /// The values of each row.
-    pub rows: Vec<Vec<Value>>,
+    /// The rows, as the caller has [encoded](EncodeRow) them.
+    pub rows: Vec<u8>,
 }
 
 /// A value of SQLite, as a command encodes it.
@@ -90,7 +102,7 @@ pub fn describe(command: &[u8]) -> Option<String> {
         Value::Null => "null".to_owned(),
         Value::Integer(number) => number.to_string(),
         Value::Real(number) => format!("{number:?}"),
-        Value::Text(text) => format!("{text:?}"),
+        Value::Text(text) => format!("\"{}\"", crate::printable(text).replace('"', "\\\"")),
         Value::Blob(bytes) => format!(
             "x'{}'",
             String::from_iter(bytes.iter().map(|it| format!("{it:02x}")))

@@ -25,14 +25,18 @@ pub(super) struct Reply<T>(pub(super) T);
 impl<T: Serialize> IntoResponse for Reply<T> {
     fn into_response(self) -> Response {
         // Wire types contain nothing that JSON cannot represent.
-        let mut body = serde_json::to_vec(&self.0).unwrap_or_default();
-        body.push(b'\n');
-        let mut response = Response::new(body.into());
-        response
-            .headers_mut()
-            .insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
-        response
+        json_response(serde_json::to_vec(&self.0).unwrap_or_default())
     }
+}
+
+/// Like [`Reply`], for JSON that is already encoded.
+pub(super) fn json_response(mut body: Vec<u8>) -> Response {
+    body.push(b'\n');
+    let mut response = Response::new(body.into());
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+    response
 }
 
 impl IntoResponse for Problem {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use raft_actor::service::{Extraction, Signals, exit_code, parse_args};
+use raft_actor::service::{Extraction, Signals, exit_code, parse_args, with_cleanup};
 use raft_actor::{BytesStateMachine, Config, ConfigArgs, ConfigArgsError, Fatal, NotReady, Raft};
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::JoinSet;
@@ -238,9 +238,9 @@ impl Service {
         let _ = log.with_env_filter(filter.from_env_lossy()).try_init();
 
         let result = match &self.extraction {
-            Some((extraction, file)) => (extraction.write(machine, file))
+            Some((extraction, file)) => with_cleanup(file, || Ok(extraction.write(machine, file)?))
                 .map(|extracted| drop(writeln!(io::stdout(), "{extracted}")))
-                .map_err(Failure::of),
+                .map_err(|error| Failure(ExitCode::FAILURE, error)),
             None => Runtime::new().map_err(Failure::of).and_then(|runtime| {
                 let result =
                     actix::System::new().block_on(self.serve(runtime.handle(), machine, api));

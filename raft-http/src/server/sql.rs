@@ -4,17 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
+use axum::response::Response;
 use raft_actor::Consistency;
 use raft_actor::sql::{SqlError, SqlHook, Value};
+use serde::Serializer as _;
 use serde_json::json;
 use tokio::time::timeout;
 use utoipa_axum::routes;
 
 use super::node::{Node, Shared};
 use super::request::{Body, Nothing, Query, invalid};
-use super::response::Reply;
+use super::response::{Reply, json_response};
 use super::routes::Routes;
-use crate::wire::{Base64, Code, Json, Problem, SqlQuery, SqlRows, SqlWrite, SqlWritten};
+use crate::wire::{Base64, Code, Problem, SqlQuery, SqlRows, SqlWrite, SqlWritten};
 
 const DEFAULT_TIMEOUT_MS: u32 = 30_000;
 const MAX_TIMEOUT_MS: u32 = 600_000;
@@ -57,7 +59,7 @@ async fn query_sql(
     State(shared): State<Arc<Shared>>,
     _: Query<Nothing>,
     body: Body,
-) -> Result<Reply<SqlRows>, Problem> {
+) -> Result<Response, Problem> {
     let (hook, request) = (hook(&node, &shared)?, body.json::<SqlQuery>()?);
     let limit = Duration::from_millis(request.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS).into());
     if request.timeout_ms > Some(MAX_TIMEOUT_MS) {
@@ -82,18 +84,17 @@ async fn query_sql(
     };
     let table = timeout(
         limit,
-        (hook.query)(node.raft.clone(), request.sql, consistency),
+        (hook.query)(node.raft.clone(), request.sql, consistency, append_row),
     )
     .await;
     let table = table.map_err(too_slow)?.map_err(problem)?;
-    let rows = table
-        .rows
-        .into_iter()
-        .map(|row| row.into_iter().map(to_json).collect());
-    Ok(Reply(SqlRows {
-        columns: table.columns,
-        rows: rows.collect(),
-    }))
+    let mut json = table.rows;
+    json.splice(
+        ..0,
+        format!(r#"{{"columns":{},"rows":["#, json!(table.columns)).into_bytes(),
+    );
+    json.extend(b"]}");
+    Ok(json_response(json))
 }
 
 /// Run SQL statements as one transaction
@@ -112,23 +113,33 @@ async fn write_sql(
     body: Body,
 ) -> Result<Reply<SqlWritten>, Problem> {
     let (hook, request) = (hook(&node, &shared)?, body.json::<SqlWrite>()?);
-    let changes = (hook.write)(node.raft.clone(), request.sql, request.expect).await;
+    let written = (hook.write)(node.raft.clone(), request.sql, request.expect).await;
+    let written = written.map_err(problem)?;
     Ok(Reply(SqlWritten {
-        changes: changes.map_err(problem)?,
+        changes: written.changes,
+        discarded_rows: written.discarded_rows,
     }))
 }
 
-fn to_json(value: Value) -> Json {
-    let json = match value {
+/// Appends a row to the items of the array `rows` in [`SqlRows`].
+fn append_row(row: &[Value], json: &mut Vec<u8>) {
+    if !json.is_empty() {
+        json.push(b',');
+    }
+    // Writing JSON values to memory cannot fail.
+    let _ = serde_json::Serializer::new(json).collect_seq(row.iter().map(to_json));
+}
+
+fn to_json(value: &Value) -> serde_json::Value {
+    match value {
         Value::Null => json!(null),
         Value::Integer(number) => json!(number),
         Value::Real(f64::INFINITY) => json!("Inf"),
         Value::Real(f64::NEG_INFINITY) => json!("-Inf"),
         Value::Real(number) => json!(number),
         Value::Text(text) => json!(text),
-        Value::Blob(bytes) => json!({ "base64": Base64(bytes.into_vec().into()) }),
-    };
-    Json::new(&json).unwrap_or_default()
+        Value::Blob(bytes) => json!({ "base64": Base64(bytes.to_vec().into()) }),
+    }
 }
 
 fn problem(error: SqlError) -> Problem {

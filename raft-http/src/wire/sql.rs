@@ -39,5 +39,8 @@ wire_types! {
     pub struct SqlWritten {
         /// How many rows the statements have changed. Rows that triggers and foreign keys have changed do not count.
         pub changes: u64,
+        /// How many rows `SELECT`, `RETURNING` and `PRAGMA` have returned. A write does not report their values.
+        #[serde(default)]
+        pub discarded_rows: u64,
     }
 }

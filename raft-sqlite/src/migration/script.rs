@@ -1,7 +1,7 @@
 //! Selects the statements of a migration that the nodes run.
 
 use super::{Migration, folder};
-use crate::tokens::{is_one_of, parts};
+use crate::tokens::{check_line_ends, is_one_of, parts, unquoted};
 
 /// The PRAGMAs that only maintain or tune one node's file or connection, so that the rows are the same without them.
 const LOCAL_PRAGMAS: [&str; 17] = [
@@ -29,6 +29,7 @@ pub(super) fn script(migration: &Migration) -> Result<String, &'static str> {
     if is_code(migration) {
         return Err("it is a program, and the nodes can only run SQL. Replace it with a SQL file");
     }
+    check_line_ends(&migration.sql)?;
     let mut sql = without_down_sections(migration.sql.trim_start_matches('\u{feff}'))?;
     let local = parts(&sql)
         .into_iter()
@@ -77,11 +78,12 @@ fn without_down_sections(sql: &str) -> Result<String, &'static str> {
 fn is_local(statement: &[&str]) -> bool {
     match statement {
         [first, _, ".", name, ..] | [first, name, ..] if is_one_of(first, &["PRAGMA"]) => {
-            let is_utf8 =
-                |token: &&str| is_one_of(token.trim_matches(['\'', '"']), &["UTF-8", "UTF8"]);
+            let is_utf8 = |token: &&str| is_one_of(unquoted(token), &["UTF-8", "UTF8"]);
             is_one_of(name, &LOCAL_PRAGMAS)
                 || is_one_of(name, &["encoding"]) && statement.iter().any(is_utf8)
         }
+        // `ANALYZE sqlite_schema` measures nothing. It creates `sqlite_stat1`, which a dump then fills.
+        [.., table] if is_one_of(unquoted(table), &["sqlite_schema", "sqlite_master"]) => false,
         [first, ..] => {
             is_one_of(first, &["ANALYZE", "VACUUM"])
                 && !statement.iter().any(|it| is_one_of(it, &["INTO"]))

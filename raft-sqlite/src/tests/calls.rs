@@ -231,3 +231,26 @@ async fn commands_have_the_exact_math_functions_from_the_switch_on() {
     assert_eq!(db.raft().health_warnings().await.unwrap(), []);
     db.raft().shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn an_error_after_a_write_does_not_invite_a_retry() {
+    let (_cluster, nodes) = start_with_users(1).await;
+    let db = &nodes[0];
+    let done = db
+        .execute("INSERT INTO users (name) VALUES ('ann') RETURNING name", [])
+        .await
+        .unwrap();
+    let mut errors = vec![db.returned_rows(&done, user).await.unwrap_err()];
+    errors.extend(
+        [(0, 0), (0, 1), (1, 0)]
+            .map(|(row, column)| done.get::<i64>(row, column).unwrap_err().into()),
+    );
+    db.execute("DROP TABLE users", []).await.unwrap();
+    errors.push(db.returned_rows(&done, |_| Ok(())).await.unwrap_err());
+    db.raft().shutdown().await.unwrap();
+    errors.push(db.returned_rows(&done, |_| Ok(())).await.unwrap_err());
+    assert!(
+        !errors.iter().any(Error::is_certainly_not_applied),
+        "{errors:#?}"
+    );
+}

@@ -409,3 +409,22 @@ fn the_check_of_an_adopted_schema_names_what_will_not_work() {
         CREATE TRIGGER i AFTER INSERT ON t BEGIN INSERT INTO f VALUES (new.zone); END; ANALYZE";
     assert_eq!(findings(harmless), [""; 0]);
 }
+
+#[tokio::test]
+async fn a_migration_can_contain_the_statistics_of_a_dump() {
+    let (_cluster, db) = single().await;
+    let dump = "CREATE TABLE t (v); ANALYZE sqlite_schema; INSERT INTO sqlite_stat1 VALUES ('t', NULL, '7')";
+    db.migrate(&[Migration::new("dump", dump)]).await.unwrap();
+    assert_eq!(select(&db, "SELECT stat FROM sqlite_stat1").await, "7");
+}
+
+#[tokio::test]
+async fn a_migration_that_a_comment_would_hide_is_refused() {
+    let (_cluster, db) = single().await;
+    assert_refused(
+        &db,
+        &[Migration::new("old", "-- a table\rCREATE TABLE t (v)\r")],
+        "line endings",
+    )
+    .await;
+}

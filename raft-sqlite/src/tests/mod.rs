@@ -3,6 +3,7 @@
 
 mod calls;
 mod cluster;
+mod console;
 mod faults;
 mod files;
 mod fingerprints;

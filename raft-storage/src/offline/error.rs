@@ -71,7 +71,7 @@ pub enum OfflineError {
         dir: PathBuf,
     },
     /// The target file already exists.
-    #[error("{} already exists: use another file name, or replace it with --force", path.display())]
+    #[error("{} already exists: use another file name", path.display())]
     Exists {
         /// The path that was given as the target.
         path: PathBuf,

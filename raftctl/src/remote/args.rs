@@ -205,7 +205,8 @@ pub(crate) struct SqlArgs {
     /// Change nothing unless the statements insert, update or delete exactly this many rows in total.
     #[arg(long, value_name = "ROWS", requires = "write")]
     pub(super) expect: Option<u64>,
-    /// Print CSV. A text that a spreadsheet would run as a formula gets a leading `'`. --json changes no value.
+    /// Print CSV. A text that a spreadsheet would run as a formula gets a leading `'`. NULL is an empty field, or `""` if
+    /// it is the only field of its row. --json changes no value.
     #[arg(long, conflicts_with = "write")]
     pub(super) csv: bool,
     /// Query a node's current state, which needs no leader but can lack recent writes.

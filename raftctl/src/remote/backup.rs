@@ -41,7 +41,7 @@ pub(super) async fn backup(
         .filter(|folder| !folder.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
     offline::create_parents(file).map_err(Failure::usage)?;
-    let signal = crate::platform::end_signal()?;
+    let signal = raft_actor::service::shutdown_signal()?;
     // Dropping this file deletes it. On Unix, only its owner can read it.
     let partial = tempfile::Builder::new()
         .prefix(".raftctl-")

@@ -2,9 +2,11 @@
 //!
 //! Invariant: no value can act as a control sequence in a terminal, or as a formula in a spreadsheet.
 
-use std::io::{read_to_string, stdin};
+use std::fs::File;
+use std::io::{Read, stdin};
+use std::path::Path;
 
-use raft_http::wire::{Base64, Code, Effect, Json, SqlWritten};
+use raft_http::wire::{Base64, Code, Effect, Json, MAX_BODY_BYTES, SqlWritten};
 use raft_http::{Client, Method};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -29,18 +31,26 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
         return Err(Failure::usage("choose either --csv or --json").into());
     }
     let sql = match &args.file {
-        None => Ok(args.sql.clone().unwrap_or_default()),
-        Some(file) if file.as_os_str() == "-" => read_to_string(stdin()),
-        Some(file) => raft_http::read_text_file(file),
+        None => args.sql.clone().unwrap_or_default(),
+        Some(file) => read_file(file)?,
     };
-    let sql = sql.map_err(|error| Failure::usage(format_args!("cannot read the SQL: {error}")))?;
     let sql = sql.trim_start_matches('\u{feff}');
     if args.write {
-        let changes = write(nodes, sql, args.expect)
+        let SqlWritten {
+            changes,
+            discarded_rows,
+            ..
+        } = write(nodes, sql, args.expect)
             .await
             .map_err(explain_write)?;
-        out.json(|| json!({ "changes": changes }))?;
+        out.json(|| json!({ "changes": changes, "discarded_rows": discarded_rows }))?;
         out.line(format!("changed {}", count_rows(changes)))?;
+        if discarded_rows > 0 {
+            let rows = count_rows(discarded_rows);
+            out.line(format!(
+                "the statements have returned {rows}, which --write does not show: use a query"
+            ))?;
+        }
         return Ok(Exit::Good);
     }
     let timeout_ms = u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX);
@@ -70,7 +80,37 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
     Ok(Exit::Good)
 }
 
-async fn write(nodes: &[Client], sql: &str, expect: Option<u64>) -> Result<u64, Failure> {
+/// Reads the SQL, but no more of it than a request could contain.
+fn read_file(file: &Path) -> Result<String, Failure> {
+    // UTF-16 needs up to twice as many bytes.
+    const MAX_BYTES: usize = 2 * MAX_BODY_BYTES;
+    let failed = |error| Failure::usage(format_args!("cannot read the SQL: {error}"));
+    let source: Box<dyn Read> = match file.as_os_str() == "-" {
+        true => Box::new(stdin()),
+        false => Box::new(File::open(file).map_err(failed)?),
+    };
+    let mut bytes = Vec::new();
+    if source
+        .take(MAX_BYTES as u64)
+        .read_to_end(&mut bytes)
+        .map_err(failed)?
+        == MAX_BYTES
+    {
+        return Err(too_large().of_change());
+    }
+    raft_http::decode_text(bytes).map_err(failed)
+}
+
+fn too_large() -> Failure {
+    let message = "the SQL is too large: the limit for a script is `max_command_bytes`, by default 1 MiB. Divide the \
+                   statements into several scripts, and repeat any PRAGMA in each";
+    Failure {
+        code: Some(Code::TooLarge),
+        ..Failure::new(Exit::Bad, message)
+    }
+}
+
+async fn write(nodes: &[Client], sql: &str, expect: Option<u64>) -> Result<SqlWritten, Failure> {
     let body = Json::new(&json!({ "sql": sql, "expect": expect })).map_err(Failure::usage)?;
     let node = Candidates::find(nodes)
         .await?
@@ -78,8 +118,7 @@ async fn write(nodes: &[Client], sql: &str, expect: Option<u64>) -> Result<u64, 
         .with_timeout(CHANGE_TIMEOUT);
     Ok(node
         .call::<SqlWritten>(Method::POST, "/v1/sql/write", Some(&body))
-        .await?
-        .changes)
+        .await?)
 }
 
 fn explain(failure: Failure) -> Failure {
@@ -87,6 +126,7 @@ fn explain(failure: Failure) -> Failure {
         Some(Code::NotFound) => {
             failure.with_outcome("This node has no SQL routes. It may run an older release.")
         }
+        Some(Code::TooLarge) => too_large(),
         _ => failure,
     }
 }
@@ -116,6 +156,8 @@ fn cell(value: &Value) -> String {
 fn print_csv(Rows { columns, rows }: &Rows, out: &mut Out) -> anyhow::Result<()> {
     out.line(Vec::from_iter(columns.iter().map(|name| csv_text(name))).join(","))?;
     let field = |value: &Value| match value {
+        // Readers skip an empty line.
+        Value::Null if columns.len() == 1 => csv_text(""),
         Value::Null => String::new(),
         Value::String(text) => csv_text(text),
         other => cell(other),

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, UNIX_EPOCH};
 
-use comfy_table::{Table, presets};
 use raft_http::Client;
 use raft_http::wire::{ClusterReport, MemberReport, MemberState};
 use serde_json::{Value, json};
+use unicode_width::UnicodeWidthStr as _;
 
 use super::nodes::{self, Cluster};
 use super::printable;
@@ -18,6 +18,8 @@ use crate::text;
 const SHOWN_EVENTS: usize = 8;
 /// Values at least this old are shown with their age. Nodes reuse a report for up to a second.
 const OLD_AFTER_MS: u64 = 2000;
+/// A wider cell of a table shifts the rest of its row, instead of widening all rows.
+const MAX_COLUMN_WIDTH: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
@@ -311,6 +313,9 @@ fn describe(cluster: &Cluster<'_>) -> String {
 }
 
 fn state(member: &MemberReport) -> String {
+    // `outvoted` is also set for a node that has stopped applying because of damage.
+    let is_damaged = member.database_damaged.or(member.damaged) == Some(true);
+    let cause = if is_damaged { "damaged" } else { "outvoted" };
     match (
         member.state,
         member.unreachable_ms,
@@ -319,9 +324,9 @@ fn state(member: &MemberReport) -> String {
             .zip(member.snapshot_total_bytes),
     ) {
         (MemberState::Unreachable, ..) if member.outvoted == Some(true) => {
-            "stopped, outvoted".to_owned()
+            format!("stopped, {cause}")
         }
-        _ if member.outvoted == Some(true) => "outvoted".to_owned(),
+        _ if member.outvoted == Some(true) => cause.to_owned(),
         (MemberState::Healthy, ..) if member.in_minority == Some(true) => "differs".to_owned(),
         (MemberState::Healthy, ..) if member.damaged == Some(true) => "damaged".to_owned(),
         (MemberState::Healthy, ..) => "healthy".to_owned(),
@@ -342,14 +347,28 @@ pub(super) fn table(
     header: impl IntoIterator<Item: AsRef<str>>,
     rows: impl Iterator<Item: IntoIterator<Item = String>>,
 ) -> String {
-    let mut table = Table::new();
-    let header = Vec::from_iter(header.into_iter().map(|name| printable(name.as_ref())));
-    table.load_preset(presets::NOTHING).set_header(header);
-    table.add_rows(rows.map(|row| Vec::from_iter(row.into_iter().map(|cell| printable(&cell)))));
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
-    }
-    table.trim_fmt()
+    let mut lines = vec![Vec::from_iter(
+        header.into_iter().map(|name| printable(name.as_ref())),
+    )];
+    lines.extend(rows.map(|row| Vec::from_iter(row.into_iter().map(|cell| printable(&cell)))));
+    let widths = Vec::from_iter((0..lines[0].len()).map(|column| {
+        let widths = lines
+            .iter()
+            .filter_map(|line| Some(line.get(column)?.width()));
+        widths
+            .filter(|width| *width <= MAX_COLUMN_WIDTH)
+            .max()
+            .unwrap_or(0)
+    }));
+    let pad = |(cell, width): (&String, &usize)| {
+        cell.clone() + &" ".repeat(width.saturating_sub(cell.width()) + 2)
+    };
+    let join = |line: Vec<_>| {
+        String::from_iter(line.iter().zip(&widths).map(pad))
+            .trim_end()
+            .to_owned()
+    };
+    Vec::from_iter(lines.into_iter().map(join)).join("\n")
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

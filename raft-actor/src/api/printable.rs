@@ -1,0 +1,18 @@
+//! Shows a user's text in a terminal.
+
+/// Escapes backslashes and the characters that could move the cursor or change the text direction. Combining marks and
+/// joiners stay, because many scripts need them.
+#[must_use]
+pub fn printable(text: &str) -> String {
+    // `str::escape_debug` escapes a combining mark only at the beginning.
+    let is_mark = |c: char| String::from_iter([' ', c]).escape_debug().nth(1) == Some(c);
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c.escape_debug() {
+            _ if matches!(c, '"' | '\'' | '\u{200c}' | '\u{200d}') => shown.push(c),
+            escaped if escaped.len() > 2 && is_mark(c) => shown.push(c),
+            escaped => shown.extend(escaped),
+        }
+    }
+    shown
+}

@@ -1,0 +1,226 @@
+//! An operator's script does what it does in plain SQLite, or is refused without effect.
+
+use fastrand::Rng;
+use raft_actor::sql::SqlError;
+
+use super::cluster::{select, start};
+use super::rows;
+use crate::{Connection, Db, SqlOnly, schema};
+
+const SCHEMA: &str = "
+    CREATE TABLE p (id INTEGER PRIMARY KEY, v UNIQUE);
+    CREATE TABLE c (id INTEGER PRIMARY KEY, v REFERENCES p ON DELETE CASCADE);
+    CREATE VIRTUAL TABLE search USING fts5(text);
+    INSERT INTO p VALUES (1, 1), (2, 2); INSERT INTO c VALUES (1, 1), (2, 2)";
+const REBUILD: &str = "CREATE TABLE n (id INTEGER PRIMARY KEY, v UNIQUE); INSERT INTO n SELECT * FROM p; DROP TABLE p;
+    ALTER TABLE n RENAME TO p";
+const RENAME_FIRST: &str = "ALTER TABLE p RENAME TO o; CREATE TABLE P (id INTEGER PRIMARY KEY, v);
+    INSERT INTO p SELECT * FROM o; DROP TABLE o";
+
+async fn write(db: &Db, script: &str) -> Result<(), String> {
+    match (db.raft().sql_hook().unwrap().write)(db.raft().clone(), script.to_owned(), None).await {
+        Ok(_) => Ok(()),
+        Err(SqlError::Rejected(why)) => Err(why),
+        Err(error) => panic!("{error:?}"),
+    }
+}
+
+/// Returns the schema and the rows.
+fn content(db: &Connection) -> Result<Vec<String>, crate::Error> {
+    let tables = schema::tables(db)?
+        .into_iter()
+        .filter(|it| !it.starts_with("raft_"));
+    let schema =
+        "SELECT sql FROM sqlite_schema WHERE name NOT GLOB 'raft_*' ORDER BY name".to_owned();
+    let queries = tables
+        .map(|it| format!("SELECT * FROM {it} ORDER BY 1"))
+        .chain([schema]);
+    queries.map(|sql| rows(db, &sql)).collect()
+}
+
+#[tokio::test]
+async fn a_script_that_would_act_differently_is_refused_with_its_cause() {
+    let (_cluster, nodes) = start::<SqlOnly>(1).await;
+    write(&nodes[0], SCHEMA).await.unwrap();
+    let before = nodes[0].read(content).await.unwrap();
+    let cascade = "rows of c through a foreign key. Foreign keys are always on here. Run the script as a migration";
+    for (script, cause) in [
+        (&*format!("PRAGMA foreign_keys=OFF; BEGIN; {REBUILD}; COMMIT;"), cascade),
+        (&format!("PRAGMA foreign_keys=OFF; BEGIN; {REBUILD}; COMMIT; PRAGMA foreign_keys=ON"), cascade),
+        (REBUILD, "rebuilds the table p"),
+        (RENAME_FIRST, "rebuilds the table p"),
+        ("BEGIN; pragma main.\"foreign_keys\"('no'); \u{feff}DELETE FROM p; END", cascade),
+        ("PRAGMA foreign_keys=0; SAVEPOINT s; DROP TABLE c; ROLLBACK TO s; REPLACE INTO p VALUES (3, 1)", cascade),
+        ("PRAGMA foreign_keys=0; CREATE TABLE e AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n;
+          DELETE FROM p", cascade),
+        ("PRAGMA foreign_keys=0; INSERT INTO c VALUES (3, 3); INSERT INTO p VALUES (3, 3)", "as a migration"),
+        ("PRAGMA foreign_keys=0; CREATE TABLE a (v REFERENCES b); INSERT INTO a VALUES (1)", "as a migration"),
+        ("PRAGMA defer_foreign_keys=1; DELETE FROM p", "only in a migration"),
+        ("BEGIN; DELETE FROM p; ROLLBACK", "For a trial"),
+        ("BEGIN; DELETE FROM p", "no COMMIT"),
+        ("BEGIN; DELETE FROM c; COMMIT; BEGIN; DELETE FROM p; COMMIT", "runs as one transaction"),
+        ("BEGIN\nDELETE FROM c; DELETE FROM p; COMMIT", "runs as one transaction"),
+        ("-- all\rDELETE FROM p\r", "line endings"),
+        ("DELETE FROM p -- one\rWHERE id = 1\r", "line endings"),
+    ] {
+        let why = write(&nodes[0], script).await.expect_err(script);
+        assert!(why.contains(cause), "{script}: {why}");
+        assert_eq!(nodes[0].read(content).await.unwrap(), before, "{script}");
+    }
+}
+
+#[tokio::test]
+async fn dumps_and_ordinary_cascades_work() {
+    let (_cluster, nodes) = start::<SqlOnly>(1).await;
+    let dump = format!(
+        "PRAGMA foreign_keys=OFF;\r\nBEGIN TRANSACTION; -- a dump\r\n{SCHEMA}; INSERT INTO search VALUES ('a');
+        CREATE TABLE a (id INTEGER PRIMARY KEY AUTOINCREMENT, up REFERENCES a ON DELETE CASCADE);
+        DELETE FROM sqlite_sequence; ANALYZE sqlite_schema; INSERT INTO sqlite_stat1 VALUES ('c', NULL, '2'); COMMIT;"
+    );
+    for (script, children) in [
+        (&*dump, "2"),
+        (
+            "PRAGMA foreign_keys=OFF; BEGIN; UPDATE p SET v = v + 5; DELETE FROM search; END; PRAGMA foreign_keys=ON",
+            "2",
+        ),
+        (
+            "CREATE TABLE b AS SELECT * FROM a; DROP TABLE a; ALTER TABLE b RENAME TO a; UPDATE a SET up = 1",
+            "2",
+        ),
+        ("SAVEPOINT trial; DELETE FROM p; ROLLBACK TO trial", "2"),
+        ("PRAGMA foreign_keys=ON; DELETE FROM p WHERE id = 1", "1"),
+        ("CREATE TABLE other (v); DROP TABLE p", "0"),
+    ] {
+        write(&nodes[0], script).await.expect(script);
+        assert_eq!(
+            select(&nodes[0], "SELECT count(*) FROM c").await,
+            children,
+            "{script}"
+        );
+    }
+}
+
+fn choose<'a>(rng: &mut Rng, choices: &'a str) -> &'a str {
+    rng.choice(Vec::from_iter(choices.split('|'))).unwrap()
+}
+
+fn random_write(rng: &mut Rng) -> String {
+    let (table, a, b) = (choose(rng, "p|p|c|g|x"), rng.u8(1..6), rng.u8(1..5));
+    match rng.u8(..7) {
+        0 => format!("DELETE FROM {table} WHERE id = {a}"),
+        1 => format!("UPDATE {table} SET id = id + 10 WHERE id = {a}"),
+        2 => format!(
+            "UPDATE {} {table} SET v = {b} WHERE id = {a}",
+            choose(rng, "|OR REPLACE")
+        ),
+        3 => format!("REPLACE INTO {table} VALUES ({a}, {b})"),
+        4 => {
+            format!("INSERT INTO {table} VALUES ({a}, {b}) ON CONFLICT DO UPDATE SET id = id + 20")
+        }
+        _ => format!("INSERT INTO {table} (v) VALUES ({b})"),
+    }
+}
+
+fn random_trigger(rng: &mut Rng) -> String {
+    let (event, table) = (choose(rng, "INSERT|UPDATE|DELETE"), choose(rng, "p|c|x|x"));
+    format!(
+        "CREATE TRIGGER t{} AFTER {event} ON {table} BEGIN {}; END",
+        rng.u32(..),
+        random_write(rng)
+    )
+}
+
+fn random_schema(rng: &mut Rng) -> String {
+    let mut key = |parent| {
+        let [delete, update] =
+            [(); 2].map(|()| choose(rng, "CASCADE|CASCADE|SET NULL|SET DEFAULT|NO ACTION"));
+        format!("REFERENCES {parent} ON DELETE {delete} ON UPDATE {update}")
+    };
+    let tables = [("c", key("p")), ("g", key("c")), ("x", String::new())];
+    let parent = (
+        "p",
+        choose(rng, "|UNIQUE|UNIQUE ON CONFLICT REPLACE").to_owned(),
+    );
+    let create = |(name, rule)| {
+        format!(
+            "CREATE TABLE {name} (id INTEGER PRIMARY KEY, v {rule}); INSERT INTO {name} VALUES (1, 1), (2, 2), (3, 3), (4, 4);"
+        )
+    };
+    String::from_iter([parent].into_iter().chain(tables).map(create)) + &random_trigger(rng)
+}
+
+/// Returns the content after the script in plain SQLite, or `None` if the script fails.
+fn in_plain_sqlite(schema: &str, script: &str) -> Option<Vec<String>> {
+    let db = Connection::open_in_memory().unwrap();
+    db.execute_batch(&format!("PRAGMA foreign_keys = ON; {schema}"))
+        .unwrap();
+    db.execute_batch(script)
+        .ok()
+        .map(|()| content(&db).unwrap())
+}
+
+#[tokio::test]
+async fn generated_scripts_act_as_in_plain_sqlite_or_are_refused() {
+    let (_cluster, nodes) = start::<SqlOnly>(1).await;
+    let seeds = std::env::var("SEEDS").map_or(400, |it| it.parse().unwrap());
+    let (db, mut equal, mut refused) = (&nodes[0], [0; 2], 0);
+    for seed in 0..seeds {
+        let rng = &mut Rng::with_seed(seed);
+        let (schema, is_off) = (random_schema(rng), rng.bool());
+        let body = Vec::from_iter((0..rng.u8(1..4)).map(|_| match rng.u8(..14) {
+            0 => rng.choice([REBUILD, RENAME_FIRST]).unwrap().to_owned(),
+            1 => format!("DROP TABLE {}", choose(rng, "p|c|g")),
+            2 => random_trigger(rng),
+            _ => random_write(rng),
+        }));
+        let (begin, end) = rng
+            .choice([
+                ("", ""),
+                ("BEGIN", "COMMIT"),
+                ("BEGIN", "END; PRAGMA foreign_keys=ON"),
+            ])
+            .unwrap();
+        let body = format!("{begin}; {}; {end}", body.join("; "));
+        let script = format!(
+            "{}{body}",
+            if is_off {
+                "PRAGMA foreign_keys=OFF;"
+            } else {
+                ""
+            }
+        );
+
+        write(db, &schema).await.unwrap();
+        let before = db.read(content).await.unwrap();
+        let result = write(db, &script).await;
+        let (after, expected) = (
+            db.read(content).await.unwrap(),
+            in_plain_sqlite(&schema, &script),
+        );
+        let case = format!("seed {seed}: {result:?}\n{schema}\n{script}");
+        if let Err(why) = result {
+            assert_eq!(after, before, "{case}");
+            let may_be_refused = is_off || script.contains("RENAME");
+            assert!(
+                expected.is_none() || may_be_refused && why.contains("as a migration"),
+                "{case}"
+            );
+            refused += u64::from(expected.is_some());
+        } else {
+            assert_eq!(Some(after), expected, "{case}");
+            equal[usize::from(is_off)] += 1;
+        }
+        write(
+            db,
+            &["g", "c", "p", "x"]
+                .map(|it| format!("DROP TABLE IF EXISTS {it};"))
+                .concat(),
+        )
+        .await
+        .unwrap();
+    }
+    assert!(
+        equal[0].min(equal[1]).min(refused) > seeds / 10,
+        "{equal:?} equal, {refused} refused"
+    );
+}
