@@ -26,6 +26,7 @@ mod clients;
 mod cluster;
 mod clusters;
 mod commands;
+mod console;
 mod delay;
 mod delivery;
 mod key_value;
@@ -58,6 +59,8 @@ enum Command {
     Restart,
     /// Measures the way from `Propose` to `Delivered`, with and without a cursor.
     Delivery,
+    /// Measures how the time of an extraction and of an operator's query grows with their size.
+    Console,
     /// Starts a cluster and measures it (the default command).
     Run(run::Options),
     /// Runs all benchmarks in several rounds, and prints the medians and their ratios.
@@ -85,6 +88,7 @@ fn run_command(arguments: Arguments) -> anyhow::Result<bool> {
         Some(Command::Run(options)) => run::run_workloads(&options),
         Some(Command::Matrix(options)) => matrix::run_matrix(&options),
         Some(Command::Restart) => restart::run(),
+        Some(Command::Console) => console::run().map(|()| true),
         Some(Command::Delivery) => delivery::run().map(|()| true),
         Some(Command::Node(options)) => node::run_node(&options).map(|()| true),
         Some(Command::Nodes(options)) => node::run_cluster(&options).map(|()| true),
