@@ -289,6 +289,7 @@ kubernetes: programs
 .PHONY: docs-check
 docs-check: programs
 	@scripts/setup docs
+	scripts/tests $(LOCKED) --workspace --test commands -- --ignored recipes::
 	$(HARNESS) docs $(if $(QUICK),--quick) $(DOCS)
 
 # Needs programs from Debian and PyPI. Without them, the short form lists what it skips.

@@ -12,6 +12,7 @@ mod damage;
 mod extract;
 mod extraction;
 mod locked;
+mod recipes;
 mod remote;
 mod sql;
 mod undo;
