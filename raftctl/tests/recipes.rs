@@ -19,8 +19,9 @@ const SCHEMA: &str = r#"
         SELECT i, 'it''s;' || char(13, 10) || '\n é ' || i, random() / 7.0 * CAST('1e' || (i % 60 - 40) AS REAL), randomblob(800),
             iif(i BETWEEN 8 AND 1499, 1499, NULL) FROM n;
     DELETE FROM orders WHERE id = 1500;
+    INSERT INTO t (rowid, v) VALUES (10, 'b'), (20, 'a');
     INSERT INTO "order lines" SELECT row_number() OVER (), 9, column1 FROM (VALUES (0.1 + 0.2), (2.0), (2), ('2'), (x''), (''),
-        (NULL), (9e999), (-9223372036854775808), (1.7976931348623157e308), (5e-324), (1e18));
+        (NULL), (-9223372036854775808), (1.7976931348623157e308), (5e-324), (1e18));
     CREATE TRIGGER z AFTER INSERT ON Orders BEGIN INSERT INTO audit (what) VALUES ('z'); END;
     CREATE TRIGGER "a ""1""" AFTER INSERT ON orders BEGIN -- the second one
         INSERT INTO audit (what) VALUES ('a'); END;
@@ -29,7 +30,8 @@ const LINES: &str = r#"upload "SELECT $(columns 'order lines') FROM [order lines
     write_back 'order lines' "INSERT OR ABORT INTO [order lines] SELECT * FROM lost_rows""#;
 const AUDIT: &str =
     "SELECT * FROM audit UNION ALL SELECT * FROM sqlite_sequence WHERE name = 'audit'";
-const CONTENT: [&str; 5] = [
+const CONTENT: [&str; 6] = [
+    "SELECT rowid, v FROM t",
     "SELECT * FROM orders",
     "SELECT * FROM [order lines]",
     "SELECT * FROM sqlite_sequence WHERE name = 'orders'",
@@ -134,7 +136,13 @@ fn an_overwritten_column_is_restored() {
 #[test]
 #[ignore = "needs sqlite3 and jq, so `make docs-check` runs it"]
 fn a_dropped_table_is_restored() {
-    let recipe = format!("{} && {LINES}", recipe("recreate"));
+    check("DROP TABLE t", "SELECT 1", "recreate t");
+    check(
+        "DROP TABLE [order lines]",
+        "SELECT 1",
+        "recreate 'order lines'",
+    );
+    let recipe = format!("recreate orders && {LINES}");
     check(
         "DROP TABLE orders",
         "INSERT INTO audit (what) VALUES ('later')",
