@@ -45,35 +45,30 @@ async fn a_cursor_stays_before_the_event_at_which_its_actor_stops() {
 }
 
 #[actix::test]
-async fn a_full_mailbox_keeps_the_order_of_events() {
+async fn a_full_mailbox_receives_a_whole_batch_in_order() {
     let cluster = local_node();
-    commit(&cluster[1], 0..3000).await;
-    let record = Record::default();
+    commit(&cluster[1], 0..50).await;
+    let record = Record::with_faults([(0, Fault::Hang)]);
     let mut worker = record
-        .worker(Kind::Sync)
+        .worker(Kind::Future)
         .subscribing(&cluster[1], with_cursor);
     worker.mailbox = 1;
-    Worker::start_in_arbiter(&Arbiter::new().handle(), |_| worker);
-    wait_until("all events", async || record.get().received.len() == 3000).await;
-    assert!(record.get().received.iter().copied().eq(0..3000));
+    worker.start();
+    wait_until("all events", async || record.get().received.len() == 50).await;
+    assert_eq!(record.get().received, Vec::from_iter(0..50));
 }
 
 #[actix::test]
 async fn a_subscription_takes_effect_before_a_later_proposal() {
-    let cluster = local_node();
-    commit(&cluster[1], 0..1).await;
-    for _ in 0..5 {
-        let client = |_| {
-            let subscribe = Subscribe::from_now(Collector::default().recipient());
-            (
-                cluster[1].send(subscribe),
-                cluster[1].send(Propose::new("own")),
-            )
-        };
-        for (subscribed, committed) in Vec::from_iter((0..500).map(client)) {
+    let cluster = Cluster::without_sockets(1).machine(|_| Delay(0)).start();
+    let client = async |_| {
+        for number in 0..5 {
+            let subscribed = cluster[1].send(Subscribe::from_now(Collector::default().recipient()));
+            let committed = cluster[1].commit(Propose::of(&number).unwrap()).await;
             let subscription = subscribed.await.unwrap().unwrap();
-            assert!(subscription.next <= committed.await.unwrap().unwrap().index);
+            assert!(subscription.next <= committed.index);
             subscription.cancel();
         }
-    }
+    };
+    futures_util::future::join_all((0..500).map(client)).await;
 }
