@@ -58,8 +58,8 @@ async fn query<A: Application>(
 
 fn read_table(db: &Connection, sql: &str, encode: EncodeRow) -> Result<Table, Error> {
     check_text(sql)?;
+    check_line_ends(sql).map_err(Error::refuse)?;
     if tokens(sql).all(|(_, token)| token == ";") {
-        check_line_ends(sql).map_err(Error::refuse)?;
         return Err(Error::refuse("the text contains no statement"));
     }
     let mut statement = db.prepare(sql)?;
@@ -97,6 +97,7 @@ async fn write<A: Application>(
 ) -> Result<Written, SqlError> {
     let db = Db::<A>::new(raft);
     let script = check(&db, &script).await.map_err(convert)?;
+    let may_need_keys_off = foreign_keys::needs_check(&script);
     let statements = script
         .statements
         .into_iter()
@@ -104,7 +105,7 @@ async fn write<A: Application>(
     run(&db, statements.collect(), expected)
         .await
         .map_err(|error| match error {
-            SqlError::Rejected(why) if script.turns_keys_off && why.contains("FOREIGN KEY") => {
+            SqlError::Rejected(why) if may_need_keys_off && why.contains("FOREIGN KEY") => {
                 SqlError::Rejected(format!("{why}. {}", foreign_keys::ADVICE))
             }
             error => error,

@@ -14,6 +14,7 @@ const SCHEMA: &str = r#"
         photo BLOB, next REFERENCES orders);
     CREATE UNIQUE INDEX items ON orders (item);
     CREATE TABLE "order lines" (id PRIMARY KEY, "order" REFERENCES orders ON DELETE CASCADE, value) WITHOUT ROWID;
+    CREATE TABLE reviews (item REFERENCES orders (item));
     CREATE TABLE audit (id INTEGER PRIMARY KEY AUTOINCREMENT, what);
     WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT 1500) INSERT INTO orders
         SELECT i, 'it''s;' || char(13, 10) || '\n é ' || i, random() / 7.0 * CAST('1e' || (i % 60 - 40) AS REAL), randomblob(800),

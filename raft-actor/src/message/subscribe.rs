@@ -103,10 +103,10 @@ impl std::fmt::Debug for SnapshotReader {
 ///
 /// The subscription starts before any [`Propose`](crate::Propose) that you send to this node afterwards.
 ///
-/// The node sends up to 64 events or one batch, and waits until they are handled. Further commands wait in the log, so a slow
-/// subscriber does not delay the node or other subscribers. If a node has more than 16 subscriptions, their batches
-/// share 32 MiB. Beyond that, a batch has about 48 KiB, or one longer command. A command of more than
-/// 128 KiB stays in memory while it waits in a subscriber's mailbox, but all subscribers share one copy.
+/// The node sends up to 64 events or one batch, and waits until they are handled. Further commands wait in the log, so
+/// a slow subscriber does not delay the node or other subscribers. If a node has more than 16 subscriptions, their
+/// batches share 32 MiB. Beyond that, a batch has about 48 KiB, or one longer command. A command of more than 128 KiB
+/// stays in memory while it waits in a subscriber's mailbox, but all subscribers share one copy.
 ///
 /// An event or a batch is handled when the result of its handler is ready, so the node waits for a future that the
 /// handler returns. It cannot see work in `ctx.spawn` or `ctx.wait`. The futures of several [`Delivered`] events run at

@@ -80,7 +80,7 @@ function describeState(member, report) {
   const percent = snapshotPercent(member);
   if (member.too_old && member.state !== "unreachable") return "Program too old";
   if (member.missing_disk_bytes && !["healthy", "unreachable"].includes(member.state)) return "Needs disk space";
-  if (member.outvoted && member.state === "unreachable") return "Stopped, outvoted";
+  if (member.outvoted && member.state === "unreachable") return member.damaged ? "Stopped, damaged" : "Stopped, outvoted";
   if (member.outvoted) return member.damaged ? "Damaged data" : "Outvoted";
   if (member.in_minority && member.state === "healthy") return "State differs";
   switch (member.state) {

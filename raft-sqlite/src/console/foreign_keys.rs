@@ -88,7 +88,7 @@ struct Action {
 /// What the authorizer has seen of one statement.
 #[derive(Default)]
 struct Requests {
-    /// The table of each deletion and update.
+    /// The table of each insertion, deletion and update.
     writes: Vec<String>,
     altered: Option<String>,
     dropped: Option<String>,
@@ -126,9 +126,9 @@ impl SchemaCopy {
         db.authorizer(Some(move |request: AuthContext<'_>| {
             let mut seen = lock(&shared);
             match request.action {
-                AuthAction::Delete { table_name } | AuthAction::Update { table_name, .. } => {
-                    seen.writes.push(table_name.to_owned())
-                }
+                AuthAction::Insert { table_name }
+                | AuthAction::Delete { table_name }
+                | AuthAction::Update { table_name, .. } => seen.writes.push(table_name.to_owned()),
                 AuthAction::AlterTable { table_name, .. } => {
                     seen.altered = Some(table_name.to_owned())
                 }
@@ -147,9 +147,9 @@ impl SchemaCopy {
         })
     }
 
-    /// Returns the rowid of a table in `sqlite_schema`, which a rename does not change.
+    /// Returns the rowid of a table or a view in `sqlite_schema`, which a rename does not change.
     fn table_id(&self, name: &str) -> rusqlite::Result<Option<i64>> {
-        let sql = "SELECT rowid FROM main.sqlite_schema WHERE type = 'table' AND name = ?1 COLLATE NOCASE";
+        let sql = "SELECT rowid FROM main.sqlite_schema WHERE type IN ('table', 'view') AND name = ?1 COLLATE NOCASE";
         self.db.query_row(sql, [name], |row| row.get(0)).optional()
     }
 
@@ -180,7 +180,8 @@ impl SchemaCopy {
         if let Some(name) = plain.dropped {
             dropped_names = self
                 .former_names
-                .remove(&self.table_id(&name)?)
+                .get(&self.table_id(&name)?)
+                .cloned()
                 .unwrap_or_default();
             dropped_names.push(name);
         } else if let Some(name) = plain.altered {

@@ -40,11 +40,30 @@ impl Script {
         script
     }
 
+    /// Whether the script ends with changes in an open savepoint, which `sqlite3` would discard.
+    fn ends_in_savepoint(&self) -> bool {
+        let (mut open, mut is_undone) = (Vec::new(), false);
+        for words in self.statements.iter().map(|sql| first_words(sql)) {
+            let named = open.iter().rposition(|name| Some(name) == words.last());
+            is_undone = words[0] == "ROLLBACK" && named == Some(0);
+            match (words[0].as_str(), named) {
+                ("SAVEPOINT", _) => open.extend(words.last().cloned()),
+                ("RELEASE", Some(depth)) => open.truncate(depth),
+                ("ROLLBACK", Some(depth)) => open.truncate(depth + 1),
+                _ => {}
+            }
+        }
+        !open.is_empty() && !is_undone
+    }
+
     /// Refuses a script that is not exactly one transaction.
     pub(super) fn check_transaction(&self) -> Result<(), Error> {
         let count = self.statements.len();
         Err(Error::refuse(match self.boundaries[..] {
             _ if count == 0 => "the text contains no statement that reads or changes data",
+            [] if self.ends_in_savepoint() => {
+                "the script has a SAVEPOINT but no RELEASE: check that the file is complete"
+            }
             [] => return Ok(()),
             [(Boundary::Begin, 0), (Boundary::Commit, end)] if end == count => return Ok(()),
             [(Boundary::Begin, _)] => {

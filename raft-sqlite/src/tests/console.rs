@@ -57,6 +57,10 @@ async fn a_script_that_would_act_differently_is_refused_with_its_cause() {
         ("PRAGMA foreign_keys=0; CREATE TABLE a (v REFERENCES b); INSERT INTO a VALUES (1)", "as a migration"),
         ("PRAGMA defer_foreign_keys=1; DELETE FROM p", "only in a migration"),
         ("BEGIN; DELETE FROM p; ROLLBACK", "For a trial"),
+        ("SAVEPOINT trial; DELETE FROM p", "no RELEASE"),
+        ("CREATE TABLE n AS SELECT * FROM p; DROP TABLE p; CREATE VIEW p AS SELECT * FROM n", "rebuilds the table p"),
+        ("PRAGMA foreign_keys=0; CREATE TABLE s (id PRIMARY KEY, up REFERENCES s ON DELETE SET NULL);
+             CREATE TRIGGER u AFTER UPDATE ON s BEGIN INSERT INTO c (v) VALUES (1); END; DROP TABLE s", cascade),
         ("BEGIN; DELETE FROM p", "no COMMIT"),
         ("BEGIN; DELETE FROM c; COMMIT; BEGIN; DELETE FROM p; COMMIT", "runs as one transaction"),
         ("BEGIN\nDELETE FROM c; DELETE FROM p; COMMIT", "runs as one transaction"),
@@ -87,6 +91,7 @@ async fn dumps_and_ordinary_cascades_work() {
             "CREATE TABLE b AS SELECT * FROM a; DROP TABLE a; ALTER TABLE b RENAME TO a; UPDATE a SET up = 1",
             "2",
         ),
+        ("SAVEPOINT a; SAVEPOINT b; DELETE FROM a; RELEASE A", "2"),
         ("SAVEPOINT trial; DELETE FROM p; ROLLBACK TO trial", "2"),
         ("PRAGMA foreign_keys=ON; DELETE FROM p WHERE id = 1", "1"),
         ("CREATE TABLE other (v); DROP TABLE p", "0"),
@@ -122,7 +127,10 @@ fn random_write(rng: &mut Rng) -> String {
 }
 
 fn random_trigger(rng: &mut Rng) -> String {
-    let (event, table) = (choose(rng, "INSERT|UPDATE|DELETE"), choose(rng, "p|c|x|x"));
+    let (event, table) = (
+        choose(rng, "INSERT|UPDATE|DELETE"),
+        choose(rng, "p|c|g|x|x"),
+    );
     format!(
         "CREATE TRIGGER t{} AFTER {event} ON {table} BEGIN {}; END",
         rng.u32(..),
@@ -131,12 +139,17 @@ fn random_trigger(rng: &mut Rng) -> String {
 }
 
 fn random_schema(rng: &mut Rng) -> String {
+    let last_parent = choose(rng, "c|c|g");
     let mut key = |parent| {
         let [delete, update] =
             [(); 2].map(|()| choose(rng, "CASCADE|CASCADE|SET NULL|SET DEFAULT|NO ACTION"));
         format!("REFERENCES {parent} ON DELETE {delete} ON UPDATE {update}")
     };
-    let tables = [("c", key("p")), ("g", key("c")), ("x", String::new())];
+    let tables = [
+        ("c", key("p")),
+        ("g", key(last_parent)),
+        ("x", String::new()),
+    ];
     let parent = (
         "p",
         choose(rng, "|UNIQUE|UNIQUE ON CONFLICT REPLACE").to_owned(),
@@ -210,11 +223,11 @@ async fn generated_scripts_act_as_in_plain_sqlite_or_are_refused() {
             assert_eq!(Some(after), expected, "{case}");
             equal[usize::from(is_off)] += 1;
         }
+        let drop_triggers = "SELECT ifnull(group_concat('DROP TRIGGER ' || name, ';'), '') FROM sqlite_schema WHERE type = 'trigger'";
+        let drop_tables = ["g", "c", "p", "x"].map(|it| format!("; DROP TABLE IF EXISTS {it}"));
         write(
             db,
-            &["g", "c", "p", "x"]
-                .map(|it| format!("DROP TABLE IF EXISTS {it};"))
-                .concat(),
+            &(select(db, drop_triggers).await + &drop_tables.concat()),
         )
         .await
         .unwrap();
