@@ -108,7 +108,7 @@ fn show(
                 "term": id.term.0,
                 "kind": kind,
                 "bytes": size,
-                "preview": text::preview(&sql::without_secret(data.clone()), Some(PREVIEW_BYTES)),
+                "preview": text::json_preview(&sql::without_secret(data.clone()), PREVIEW_BYTES),
             });
             if let Some(id) = name {
                 value["session"] = id.session.0.into();
