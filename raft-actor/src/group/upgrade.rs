@@ -159,6 +159,18 @@ impl<P: Ports> Group<P> {
         self.version_upgrade.encoding_version(&self.view, progress)
     }
 
+    /// Whether this node leads, and its log may have an unapplied switch to a newer version of the state machine.
+    pub(crate) fn may_have_unapplied_switch(&self) -> bool {
+        let (view, applied) = (&self.view, &self.view.serving.progress);
+        let is_unapplied = |(term, to): (Term, Versions)| {
+            term == applied.term && to.machine > applied.versions.machine
+        };
+        view.is_switch_pending()
+            && view.leads()
+            && (view.raft().is_some_and(|raft| applied.term < raft.term())
+                || self.version_upgrade.last_switch.is_some_and(is_unapplied))
+    }
+
     /// Stops sending to peers that run the library's first release, once the cluster has switched versions.
     pub(crate) fn disconnect_old_peers(&mut self) {
         if !self.version_upgrade.has_switched() {

@@ -149,6 +149,7 @@ async fn a_command_that_was_refused_before_the_switch_does_not_prevent_a_rollbac
         type Response = u8;
 
         fn apply(&mut self, _: EntryContext, _: New) -> Result<u8, ApplyError> {
+            std::thread::sleep(std::time::Duration::from_millis(300));
             Err(ApplyError::unknown_command())
         }
 
@@ -159,9 +160,25 @@ async fn a_command_that_was_refused_before_the_switch_does_not_prevent_a_rollbac
     let cluster = TestCluster::new(1).unwrap();
     let config = || cluster.config(NodeId(1)).automatic_upgrade(false);
     let raft = Raft::start_with(config(), Versioned).await.unwrap();
+    let opened = raft.addr().send(raft_actor::OpenSession::default()).await;
+    let session = opened.unwrap().unwrap();
     raft.apply::<Versioned>(&New::Set { n: 7 })
         .await
         .unwrap_err();
+    raft.shutdown().await.unwrap();
+
+    // The session exists already, so this command reaches the new leader while that node still replays its log.
+    let raft = Raft::start_with(config(), Versioned).await.unwrap();
+    let early =
+        raft_actor::Propose::new(&b"\x81\xa3Set\x91\x07"[..]).with_id(raft_actor::ProposalId {
+            session,
+            sequence: 1,
+        });
+    let refusal = raft.propose(early).await.unwrap_err();
+    assert!(
+        matches!(refusal, raft_actor::ProposeError::Refused { .. }),
+        "{refusal}"
+    );
     raft.shutdown().await.unwrap();
 
     let raft = Raft::start_with(config(), new::<Old>()).await.unwrap();

@@ -184,16 +184,13 @@ impl World {
     /// Gives a command its number, and creates the proposal.
     pub(crate) fn command_with(&mut self, content: Command) -> (CommandId, Propose) {
         let id = self.history.lock().record_proposal(self.queue.now());
-        // Clients use the new variant as soon as any host has had the new program. Before a switch, it is not protected.
+        // Clients use the new variant as soon as any host has had the new program.
         let has_new_program = self
             .hosts
             .iter()
             .any(|it| it.highest_version > Some(self.old_version));
-        let is_new = self.adds_variant
-            && self.history.lock().highest_version >= self.old_version
-            && id.is_multiple_of(4)
-            && has_new_program
-            && !self.are_faults_healed;
+        let is_new =
+            self.adds_variant && id.is_multiple_of(4) && has_new_program && !self.are_faults_healed;
         (
             id,
             Propose::new(

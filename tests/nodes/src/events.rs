@@ -50,6 +50,7 @@ sim::events! {
     DiskLost = "a member lost its disk, and had to be replaced",
     LossNoticed = "a node ended, because it had lost entries that it had acknowledged",
     NewVariantApplied = "a command that only the newer program has was applied",
+    EarlyVariantRolledBack = "the older program refused a command that the newer one had appended before its switch",
     VersionSwitched = "the cluster switched to a newer version of the state machine",
     RolledBack = "a node got the older program after the switch",
     CommandRepeated = "a client proposed a command again that was applied already",

@@ -142,14 +142,15 @@ impl World {
             self.history.clone(),
             Arc::clone(&host.apply_delay),
             Arc::clone(&host.edit),
-            if self.adds_variant {
-                self.old_version
-            } else {
+            if self.raises_version {
                 host.supported_version
+            } else {
+                self.old_version
             },
             host.on_disk.as_ref().map(|it| it.database.clone()),
         );
         machine.has_new_variant = self.adds_variant && host.supported_version > self.old_version;
+        machine.new_variant_version = self.old_version + u32::from(self.raises_version);
         let count_restores = || self.history.lock().counts.of(Event::DatabaseRestored);
         let restores = count_restores();
         let times = (self.start_instant, self.queue.now());

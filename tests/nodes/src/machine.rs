@@ -71,6 +71,8 @@ pub(crate) struct CountingMachine {
     max_supported_version: u32,
     /// Whether the program has the variant [`NEW`].
     pub(crate) has_new_variant: bool,
+    /// The version of the newer program. Before the switch to it, both programs refuse [`NEW`].
+    pub(crate) new_variant_version: u32,
     pub(crate) state: State,
     /// Set if the state is in a database.
     pub(crate) database: Option<SharedDatabase>,
@@ -90,6 +92,7 @@ impl CountingMachine {
             edit,
             max_supported_version: max_version,
             has_new_variant: false,
+            new_variant_version: 0,
             state: State::default(),
             database,
         }
@@ -119,6 +122,8 @@ const OLD: &str = "Old";
 const NEW: &str = "New";
 /// The first byte of a command that a node has made invalid.
 const INVALID: u8 = 0xc1;
+/// The beginning of a command at which a program waits if it lacks the variant.
+const MARK: &[u8] = b"\x81\xdb\0\0\0\x03";
 
 impl Command {
     pub(crate) fn encode(self) -> Bytes {
@@ -140,7 +145,7 @@ impl Command {
         let named = valid.unwrap_or(bytes);
         let named = named
             .strip_prefix(b"\x81\xa3")
-            .or(named.strip_prefix(b"\x81\xdb\0\0\0\x03"))?;
+            .or(named.strip_prefix(MARK))?;
         let (variant, mut bytes) = named.split_at_checked(NEW.len())?;
         let [id, apply_ms, is_refused] = read_numbers(&mut bytes).ok()?;
         Some(Self {
@@ -167,12 +172,17 @@ pub(crate) fn read_state(from: &mut dyn Read) -> io::Result<(u64, u64, Deadlines
 
 impl BytesStateMachine for CountingMachine {
     fn apply(&mut self, context: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        let command = Command::decode(command).ok_or_else(ApplyError::unknown_command)?;
-        if command.is_new && !self.has_new_variant {
-            let text = format!(
-                "variant-known: an old program refuses entry {}",
-                context.index
-            );
+        let is_marked = command.starts_with(MARK);
+        let mut command = Command::decode(command).ok_or_else(ApplyError::unknown_command)?;
+        let is_early = command.is_new && self.state.active_version < self.new_variant_version;
+        command.is_refused |= is_early;
+        let violation = match is_early {
+            true => is_marked.then_some("rollback-safe: an old program would wait at the refused"),
+            false => (command.is_new && !(is_marked && self.has_new_variant))
+                .then_some("variant-known: an old program would refuse the accepted"),
+        };
+        if let Some(text) = violation {
+            let text = format!("{text} entry {}", context.index);
             self.history.lock().record_violation(text);
         }
         self.apply_delay.simulate_delay(command.apply_ms);
@@ -187,9 +197,14 @@ impl BytesStateMachine for CountingMachine {
         let mut history = self.history.lock();
         let is_first_node = history.len() == self.state.applied_count;
         history.record_applied(self.state.applied_count, applied);
-        history
-            .counts
-            .add_if(is_first_node && command.is_new, Event::NewVariantApplied);
+        history.counts.add_if(
+            is_first_node && command.is_new && !is_early,
+            Event::NewVariantApplied,
+        );
+        history.counts.add_if(
+            is_early && !self.has_new_variant,
+            Event::EarlyVariantRolledBack,
+        );
         if let Some(change) = command.change {
             let event = self.state.deadlines.change(change, context.log_time_ms);
             if is_first_node {

@@ -119,7 +119,7 @@ impl World {
             format!("has applied {} of {}", status.applied, self.commit)
         } else if (versions.machine, versions.library)
             != (
-                self.old_version + u32::from(!self.adds_variant),
+                self.old_version + u32::from(self.raises_version),
                 versions.supported_library,
             )
         {

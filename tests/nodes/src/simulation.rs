@@ -100,8 +100,10 @@ pub(crate) struct World {
     pub(crate) removes_voters: bool,
     /// The state machine version that the application supports before the upgrade. The upgrade adds 1 to it.
     pub(crate) old_version: u32,
-    /// Whether the newer program has a new variant of the command, instead of a new version.
+    /// Whether the newer program has a new variant of the command.
     pub(crate) adds_variant: bool,
+    /// Whether the newer program has a new version. It then refuses its new variant until the switch.
+    pub(crate) raises_version: bool,
     pub(crate) is_upgrade_automatic: bool,
     pub(crate) bug: Option<Bug>,
     pub(crate) prints_trace: bool,
@@ -196,7 +198,8 @@ impl World {
     fn new(seed: u64, bug: Option<Bug>, prints_trace: bool) -> Self {
         let mut random = Random::new(seed);
         let mut database_random = Random::new(!seed);
-        let is_upgrade_automatic = random.permille(850);
+        // Half of the releases with a variant and a version delay the switch, so that all nodes can be rolled back.
+        let is_upgrade_automatic = random.permille(850) && seed % 8 != 3;
         let starts_from_list = random.permille(250);
         Self {
             initial_peer_count: match starts_from_list {
@@ -211,7 +214,8 @@ impl World {
             // An operator who removed all listed nodes would allow them to found a second cluster.
             removes_voters: !starts_from_list && random.permille(750),
             old_version: random.pick(&[0, 1]),
-            adds_variant: seed % 4 == 1,
+            adds_variant: seed % 2 == 1,
+            raises_version: seed % 4 != 1,
             callers_stop_at: Duration::from_millis(FAULT_PHASE_MS + random.below(1_000)),
             is_upgrade_automatic,
             is_upgrade_allowed: is_upgrade_automatic,

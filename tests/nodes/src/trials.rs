@@ -86,7 +86,7 @@ impl World {
             self.pick_fault_target(),
         );
         // Without a new version, a rollback is no fault for most commands.
-        let trial = if self.adds_variant && trial == Event::TrialOutdated {
+        let trial = if !self.raises_version && trial == Event::TrialOutdated {
             Event::TrialBlocked
         } else {
             trial

@@ -57,7 +57,7 @@ pub(crate) struct ProposalRouter {
     peer_budget_limits: (usize, usize),
     peer_runs: BTreeMap<NodeId, PeerRun>,
     answer_sender: AnswerSender,
-    /// The proposals that peers have forwarded during the current event.
+    /// The proposals that peers have forwarded, and that are not appended yet.
     pub(super) from_peers: Vec<Proposal>,
     /// Proposals that are waiting for an id from the node's session, or for the library version to become known,
     /// and all proposals after them.

@@ -6,6 +6,7 @@
 //! - A member counts with its last handshake, also while it is down. A member that was never seen does not count.
 //! - Before the switch to this program's version, no command is marked. The program may refuse it until then, and after
 //!   a rollback, all nodes would wait at a command that had no effect.
+//! - After that switch, every command is marked. So a leader appends nothing while its log may have an unapplied switch.
 
 use raft_core::NodeId;
 
@@ -32,8 +33,14 @@ impl<L> GroupView<L> {
             .is_some_and(|peer| names.iter().any(|name| peer.abilities.lacks_variant(name)))
     }
 
-    /// Marks the commands that are not checked yet, or makes them invalid. None grows beyond `max_bytes`, so a
-    /// follower leaves the largest commands to the leader.
+    /// Whether this program supports a newer version of the state machine than the applied entries have.
+    pub(crate) fn is_switch_pending(&self) -> bool {
+        let progress = &self.serving.progress;
+        progress.supported.machine > progress.versions.machine
+    }
+
+    /// Marks the commands, or makes them invalid. A follower leaves a command to the leader if the mark would exceed
+    /// `max_bytes`, or if a switch seems pending. So a leader also checks what it has checked as a follower.
     pub(crate) fn check_variants<'p>(
         &self,
         proposals: impl Iterator<Item = &'p mut Proposal>,
@@ -43,7 +50,7 @@ impl<L> GroupView<L> {
             return;
         };
         for proposal in proposals {
-            if proposal.variant_check == VariantCheck::Pending {
+            if !matches!(proposal.variant_check, VariantCheck::LackedBy(_)) {
                 proposal.variant_check =
                     self.check_variant(variants, &mut proposal.request, max_bytes);
             }
@@ -66,13 +73,6 @@ impl<L> GroupView<L> {
             }
             return VariantCheck::Done;
         };
-        let progress = &self.serving.progress;
-        // A new leader may not have applied the switch yet, and no other node would mark the command.
-        let is_new_leader = self
-            .as_leader()
-            .is_some_and(|raft| progress.term < raft.term());
-        let is_switch_pending =
-            progress.supported.machine > progress.versions.machine && !is_new_leader;
         match variants
             .find(name.text())
             .map(|known| self.member_without(known))
@@ -81,7 +81,7 @@ impl<L> GroupView<L> {
                 *command = invalid(command, max_bytes);
                 return VariantCheck::LackedBy(member);
             }
-            Some(None) if !name.is_marked() && !is_switch_pending => {
+            Some(None) if !name.is_marked() && !self.is_switch_pending() => {
                 let marked = name.marked_command();
                 if marked.len() <= max_bytes {
                     *command = marked;

@@ -36,6 +36,10 @@ impl<P: Ports> Group<P> {
             let to = ReplyTo::OwnSession(self.ports.own_session_reply());
             gathered.extend(self.queue.own_session_proposal(to, now));
         }
+        // The switch decides whether commands are marked. Forwarded proposals stay queued too, and each tick tries again.
+        if self.view.variants.is_some() && self.may_have_unapplied_switch() {
+            return (gathered.into_iter()).for_each(|it| self.router.wait_for_leader(it));
+        }
         gathered.append(&mut self.router.from_peers);
         if self.view.leads() && !self.router.is_backing_off_from(self.view.id, now) {
             self.router.sort_waiting();
