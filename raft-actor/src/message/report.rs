@@ -97,6 +97,8 @@ pub struct MemberReport {
     pub has_damaged_database: bool,
     /// Whether the member's program is too old for the versions that the cluster uses, so that it does not serve.
     pub is_too_old: bool,
+    /// The variants of this node's command that the member's program lacked when it last connected.
+    pub missing_variants: Vec<String>,
     /// Whether the member is [outvoted](crate::HealthWarning::Outvoted), so that it applies nothing.
     pub is_outvoted: bool,
     /// Whether a comparison has found that a majority of the voters has another state than the member.

@@ -87,11 +87,16 @@ async fn a_node_that_is_rolled_back_waits_at_the_new_variant() {
         )
     })
     .await;
-    let error = two.apply::<Sum<New>>(&New::Set { n: 9 }).await.unwrap_err();
-    assert!(error.is_certainly_not_applied(), "{error}");
-    assert_eq!(two.apply::<Sum<New>>(&New::Add { n: 1 }).await.unwrap(), 8);
-
+    // The others keep using the command, while node 3 waits and after it has stopped.
+    let set = async |n| two.apply::<Sum<New>>(&New::Set { n }).await;
+    wait_until("the command to be accepted", async || set(9).await.is_ok()).await;
+    assert_eq!(
+        two.report().await.unwrap().members[2].missing_variants,
+        ["Set"]
+    );
     three.shutdown().await.unwrap();
+    assert_eq!(set(8).await.unwrap(), 8);
+
     let three = start(3).await;
     assert_eq!(three.read(|sum: &Sum<New>| sum.0).await.unwrap().value, 8);
     for raft in [one, two, three] {

@@ -248,6 +248,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         damaged: Some(member.is_damaged),
         database_damaged: Some(member.has_damaged_database),
         too_old: Some(member.is_too_old),
+        missing_variants: member.missing_variants.clone(),
         outvoted: Some(member.is_outvoted),
         in_minority: Some(member.is_in_minority),
         labels: member.labels.clone(),

@@ -163,6 +163,9 @@ wire_types! {
         pub database_damaged: Option<bool>,
         /// Whether the member's program is too old for the cluster's version, so that it applies nothing.
         pub too_old: Option<bool>,
+        /// The variants of the command that the reporting node's program has, and the member's program lacks.
+        #[serde(default)]
+        pub missing_variants: Vec<String>,
         /// Whether the member does not serve, because its state differs from the others' or is being rebuilt.
         pub outvoted: Option<bool>,
         /// Whether a majority of the voters has another state than the member.

@@ -93,7 +93,10 @@ impl Abilities {
             && self.has_variants()
     }
 
-    fn has_variants(&self) -> bool {
+    /// Whether the node has sent the variants of its program's command.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_variants(&self) -> bool {
         self.variants != [0; VARIANT_WORDS]
     }
 

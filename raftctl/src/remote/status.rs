@@ -1,6 +1,6 @@
 //! `status`, `members` and `watch`: the report of a cluster, with the verdict first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -168,8 +168,8 @@ fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
     warnings
 }
 
-/// Describes the versions, the labels and the last comparison. For each listed node, also describes the size of its
-/// database, how far its log reaches back, and when its background check last finished.
+/// Describes the versions, the missing variants, the labels and the last comparison. For each listed node, also describes
+/// the size of its database, how far its log reaches back, and when its background check last finished.
 fn describe_details(cluster: &Cluster<'_>) -> String {
     let report = cluster.report();
     let nodes = cluster.0.iter().map(|(_, report)| &report.node);
@@ -187,6 +187,15 @@ fn describe_details(cluster: &Cluster<'_>) -> String {
         );
     };
     for member in &report.members {
+        // Only a node that has a variant knows who lacks it.
+        let views = cluster.0.iter().flat_map(|(_, report)| &report.members);
+        let missing = views
+            .filter(|it| it.id == member.id)
+            .flat_map(|it| it.missing_variants.clone());
+        add(
+            &format!("Commands that node {} lacks", member.id),
+            Vec::from_iter(BTreeSet::from_iter(missing)),
+        );
         let labels = member.labels.iter().filter(|(name, _)| *name != "url");
         add(
             &format!("Labels of node {}", member.id),

@@ -4,11 +4,15 @@
 //! - A command that this program or a known member lacks still goes through the log, but as an invalid one. So a retry
 //!   with the same id gets the outcome of the first attempt.
 //! - A member counts with its last handshake, also while it is down. A member that was never seen does not count.
+//! - A member that does not serve is ignored only if it will wait at the command, and a majority will apply it.
 //! - Before the switch to this program's version, no command is marked. The program may refuse it until then, and after
 //!   a rollback, all nodes would wait at a command that had no effect.
 //! - After that switch, every command is marked. So a leader appends nothing while its log may have an unapplied switch.
 
+use std::collections::BTreeSet;
+
 use raft_core::NodeId;
+use raft_core::quorum::majority;
 
 use crate::group::view::GroupView;
 use crate::ledger::Request;
@@ -17,20 +21,39 @@ use crate::machine::variants::{Name, Variants, invalid};
 use crate::shared::proposal::{Proposal, VariantCheck};
 
 impl<L> GroupView<L> {
-    /// Returns a member whose program lacks the variant `name`.
+    /// Returns a member whose program lacks the variant `name`, and that therefore prevents such commands.
     fn member_without(&self, name: &str) -> Option<NodeId> {
         let members = self.raft()?.configuration();
-        let mut peers = self.peers.iter();
-        let found =
-            peers.find(|(id, peer)| peer.abilities.lacks_variant(name) && members.contains(**id));
+        // A disconnected peer may come back with an older program.
+        let has_variant = |id: &&NodeId| {
+            let peer = self
+                .peers
+                .get(id)
+                .filter(|it| it.connected)
+                .map(|it| &it.abilities);
+            **id == self.id || peer.is_some_and(|it| it.has_variants() && !it.lacks_variant(name))
+        };
+        let has_majority = |voters: &BTreeSet<NodeId>| {
+            voters.is_empty() || voters.iter().filter(has_variant).count() >= majority(voters.len())
+        };
+        let mut lacking = (self.peers.iter())
+            .filter(|(id, peer)| peer.abilities.lacks_variant(name) && members.contains(**id));
+        let found = lacking.find(|(id, peer)| {
+            peer.connected && (peer.report().is_none() || self.can_serve(**id))
+                || self.is_switch_pending()
+                || !(has_majority(&members.voters) && has_majority(&members.voters_outgoing))
+        });
         found.map(|(id, _)| *id)
     }
 
-    /// Whether the program of peer `id` lacks a variant of this program's command.
-    pub(crate) fn lacks_variants(&self, id: NodeId) -> bool {
-        let names = self.variants.map_or(&[][..], |it| it.names);
-        (self.peers.get(&id))
-            .is_some_and(|peer| names.iter().any(|name| peer.abilities.lacks_variant(name)))
+    /// Returns the variants of this program's command that the program of peer `id` lacks.
+    pub(crate) fn missing_variants(&self, id: NodeId) -> Vec<String> {
+        let (names, peer) = (
+            self.variants.iter().flat_map(|it| it.names),
+            self.peers.get(&id),
+        );
+        let missing = names.filter(|name| peer.is_some_and(|it| it.abilities.lacks_variant(name)));
+        missing.map(ToString::to_string).collect()
     }
 
     /// Whether this program supports a newer version of the state machine than the applied entries have.
@@ -93,5 +116,88 @@ impl<L> GroupView<L> {
             _ => {}
         }
         VariantCheck::Done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::Input;
+    use raft_core::membership::{Change, MemberChange};
+
+    use super::*;
+    use crate::group::serving::StatusReport;
+    use crate::group::view::Peer;
+    use crate::group::view::tests::{View, cluster_views};
+
+    fn peer(view: &mut View, id: NodeId) -> &mut Peer<()> {
+        view.peers.get_mut(&id).unwrap()
+    }
+
+    /// Returns whether a leader refuses a variant that the first peer lacks. Until `change`, that peer is disconnected,
+    /// and the second peer is connected and has the variant.
+    fn refuses(change: impl FnOnce(&mut View, NodeId, NodeId)) -> bool {
+        let [mut view, old, new] = cluster_views();
+        for (id, name) in [(old.id, "Old"), (new.id, "New")] {
+            let peer = peer(&mut view, id);
+            peer.abilities.set_variants(&[name]);
+            peer.abilities.features = raft_net::Abilities::PROGRESS_REPORTS;
+            peer.connected = id == new.id;
+        }
+        change(&mut view, old.id, new.id);
+        view.member_without("New").is_some()
+    }
+
+    #[test]
+    fn an_old_member_counts_unless_it_is_known_not_to_serve() {
+        assert!(!refuses(|_, _, _| {}));
+        for (serves, expected) in [(None, true), (Some(true), true), (Some(false), false)] {
+            let is_refused = refuses(|view, old, _| {
+                peer(view, old).connected = true;
+                if let Some(serves) = serves {
+                    view.record_report(
+                        old,
+                        StatusReport {
+                            serves,
+                            ..StatusReport::default()
+                        },
+                    );
+                }
+            });
+            assert_eq!(is_refused, expected, "{serves:?}");
+        }
+    }
+
+    #[test]
+    fn an_absent_member_counts_before_a_switch() {
+        assert!(refuses(|view, _, _| view
+            .serving
+            .progress
+            .supported
+            .machine = 1));
+    }
+
+    #[test]
+    fn an_absent_member_counts_unless_both_majorities_have_the_variant() {
+        assert!(refuses(|view, _, new| peer(view, new).connected = false));
+        assert!(refuses(
+            |view, _, new| peer(view, new).abilities = Default::default()
+        ));
+        let remove = |view: &mut View, ids: &[NodeId]| {
+            let steps = ids.iter().map(|id| MemberChange::Remove(*id)).collect();
+            view.step(Input::ChangeMembership(Change::EnterJoint {
+                steps,
+                auto_leave: false,
+            }));
+            assert_eq!(
+                view.raft().unwrap().configuration().voters_outgoing.len(),
+                3
+            );
+        };
+        assert!(refuses(|view, _, new| remove(view, &[new])));
+        assert!(!refuses(|view, old, new| remove(view, &[old, new])));
+        assert!(refuses(|view, old, new| {
+            remove(view, &[old, new]);
+            peer(view, new).connected = false;
+        }));
     }
 }

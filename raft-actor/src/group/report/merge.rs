@@ -163,6 +163,7 @@ impl<P: Ports> Group<P> {
                 None => (id == status.id).then_some(progress.supported),
             };
             let is_behind = matches!(view.unhealthy, Some(UnhealthyReason::Behind(_)));
+            let missing_variants = self.view.missing_variants(id);
             MemberReport {
                 id,
                 address: member.address.clone(),
@@ -182,8 +183,9 @@ impl<P: Ports> Group<P> {
                         progress.supported.supports(it) && (id == status.id || is_behind);
                     !it.supports(progress.versions)
                         || progress.is_waiting_for_upgrade && is_as_old
-                        || is_behind && self.view.lacks_variants(id)
+                        || is_behind && !missing_variants.is_empty()
                 }),
+                missing_variants,
                 unreachable_for: view.unreachable_for,
                 lag: view.lag,
                 round_trip: view.round_trip,
