@@ -24,8 +24,9 @@ impl EntryContext {
     /// leader's clock, and is the same on all nodes and in every replay. It decreases only after a leader whose clock was
     /// more than 10 s off, so use the [log time](Self::log_time_ms) for deadlines.
     ///
-    /// Returns `None` outside of a call by the node, and before [library version](crate::VersionStatus::library) 3,
-    /// with which new clusters start.
+    /// Returns `None` outside of a call by the node, and before [library version](crate::VersionStatus::library) 3. A new
+    /// cluster with [`automatic_upgrade`](crate::Config::automatic_upgrade) off stays at version 2 until an operator allows
+    /// the switch. So refuse the command instead of calling `unwrap`, which would stop every node.
     #[must_use]
     #[inline]
     pub fn unix_time_ms(&self) -> Option<u64> {

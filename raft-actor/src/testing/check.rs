@@ -1,11 +1,12 @@
 //! [`check`]: looks for a list of commands on which a state machine breaks a rule, and shortens it.
 //!
 //! [`case`] generates the lists, [`rules`] tests one, and [`replica`] runs the state machine as a node does.
-//! [`findings`] looks at the results of all lists together.
+//! [`findings`] looks at the results of all lists together, and [`delayed_switch`] repeats the lists without a switch.
 //!
 //! Invariant: a list of steps determines everything that the state machine receives, so a seed repeats a failure.
 
 mod case;
+mod delayed_switch;
 mod findings;
 mod replica;
 mod rules;
@@ -152,10 +153,17 @@ struct OldRelease<'a> {
 }
 
 impl OldRelease<'_> {
+    /// Returns the name of the variant of `command`, if this release is known to lack it.
+    fn missing_variant<'c>(&self, command: &'c [u8]) -> Option<&'c str> {
+        let (variants, name) = (self.variants?, Name::of(command)?.text());
+        str::from_utf8(name)
+            .ok()
+            .filter(|_| variants.find(name).is_none())
+    }
+
     /// Returns the forms in which `command` can reach the log while some nodes run this release.
     fn forms_of(&self, command: &Bytes) -> Vec<Bytes> {
-        let variant = self.variants.zip(Name::of(command));
-        let is_held_back = variant.is_some_and(|(old, name)| old.find(name.text()).is_none());
+        let is_held_back = self.missing_variant(command).is_some();
         let converted = (self.convert)(command).filter(|it| is_held_back || it != command);
         converted
             .into_iter()
@@ -217,6 +225,10 @@ pub enum Rule {
     /// rule.
     #[error("each kind of command must be accepted at least once")]
     CommandIsAccepted,
+    /// A new variant changes nothing that a rollback to the [old release](Check::upgrade_from) would lose. Only a
+    /// [strict](Check::strict) check fails because of this rule.
+    #[error("a rollback must not lose an acknowledged write")]
+    RollbackKeepsWrites,
 }
 
 /// A broken rule, and how to see it again.
@@ -247,7 +259,8 @@ where
 
     /// Also tests a rolling upgrade from the release that `new_machine` creates. During the upgrade, both releases
     /// receive each command as the old one would send it, and as the new one sends it. Only a new variant of the
-    /// command waits for the end of the upgrade, as it does in a cluster.
+    /// command waits for the end of the upgrade, as it does in a cluster. The check also tests a
+    /// [rollback](Rule::RollbackKeepsWrites) after clients have used that variant.
     pub fn upgrade_from<O: StateMachine>(mut self, new_machine: impl Fn() -> O + 'a) -> Self {
         self.subject.old = Some(OldRelease {
             version: new_machine().supported_version(),
@@ -265,8 +278,9 @@ where
         self
     }
 
-    /// Makes the test fail if it breaks [`Rule::TimerWorks`] or [`Rule::CommandIsAccepted`]. Otherwise, the check only
-    /// prints a warning. With a single seed, the second rule also only warns, because one list may be too short for it.
+    /// Makes the test fail if it breaks [`Rule::TimerWorks`], [`Rule::RollbackKeepsWrites`] or [`Rule::CommandIsAccepted`].
+    /// Otherwise, the check only prints a warning. With a single seed, the last rule also only warns, because one list may
+    /// be too short for it.
     pub fn strict(mut self) -> Self {
         self.is_strict = true;
         self
@@ -341,8 +355,19 @@ where
                  `untagged`. So a new variant needs a new version, which `upgrade_from` checks"
             );
         }
-        for failure in findings.into_failures() {
-            if self.is_strict && (count > 1 || failure.rule != Rule::CommandIsAccepted) {
+        let lists = (0..count).map(|n| (first + n, self.generate(first + n, &variants)));
+        let subject = &self.subject;
+        let old = subject.old.as_ref().filter(|it| it.variants.is_some());
+        let rollback = old.and_then(|old| {
+            Self::find_worst(lists.clone(), |steps, log| {
+                subject.test_rollback(old, steps, log)
+            })
+        });
+        let time = Self::find_worst(lists, |steps, log| subject.test_without_time(steps, log));
+        for failure in findings.into_failures().chain(rollback).chain(time) {
+            let can_fail = matches!(failure.rule, Rule::TimerWorks | Rule::RollbackKeepsWrites)
+                || failure.rule == Rule::CommandIsAccepted && count > 1;
+            if self.is_strict && can_fail {
                 return Err(failure);
             }
             // `cargo test` would hide the output of `eprintln` in a test that passes.
@@ -353,6 +378,36 @@ where
             );
         }
         Ok(())
+    }
+
+    /// Returns the first lost write that `test` finds in `lists`, with a shortened list, or else another violation.
+    fn find_worst(
+        lists: impl Iterator<Item = (u64, Vec<Step>)>,
+        test: impl Fn(&[Step], &mut Log) -> Result<(), Violation>,
+    ) -> Option<CheckFailure> {
+        let run = |seed, list: &[Step]| {
+            let mut log = Log::default();
+            let Violation { rule, details } = test(list, &mut log).err()?;
+            Some(CheckFailure {
+                rule,
+                details,
+                steps: log.describe::<M::Command>(),
+                seed,
+            })
+        };
+        let is_loss = |it: &CheckFailure| it.rule == Rule::RollbackKeepsWrites;
+        let mut found = lists.filter_map(|(seed, list)| Some((run(seed, &list)?, list)));
+        let mut worst = found.next()?;
+        if worst.0.rule == Rule::CompatibleBeforeSwitch {
+            worst = found.find(|it| is_loss(&it.0)).unwrap_or(worst);
+        }
+        while is_loss(&worst.0)
+            && let Some(shorter) = (case::shorter_lists(&worst.1, false).into_iter())
+                .find_map(|list| Some((run(worst.0.seed, &list).filter(is_loss)?, list)))
+        {
+            worst = shorter;
+        }
+        Some(worst.0)
     }
 
     fn generate(&self, seed: u64, variants: &[Discriminant<M::Command>]) -> Vec<Step> {

@@ -1,5 +1,6 @@
 //! `testing::check`, with one state machine for each mistake that it must find.
 
+mod delayed_switch;
 mod rare;
 
 use std::collections::{BTreeMap, HashMap};

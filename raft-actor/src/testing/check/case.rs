@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::Rng;
 use crate::SessionId;
 use crate::ledger::time_of_day::ClockReading;
-use crate::ledger::{LIBRARY_VERSION, Request, Versions};
+use crate::ledger::{LIBRARY_VERSION, RECORDS_VERSION, Request, Versions};
 use crate::machine::codec;
 
 pub(super) const MAX_COMMANDS: usize = 60;
@@ -110,6 +110,10 @@ pub(super) fn shorter_lists(steps: &[Step], tries_singles: bool) -> Vec<Vec<Step
 /// The entries of a test case. Each position is a number of entries.
 #[derive(Default)]
 pub(super) struct Log {
+    /// Whether all nodes already run the new release, but the cluster never switches to its version.
+    pub(super) delays_switch: bool,
+    /// Whether the cluster stays at a library version without the time of day.
+    pub(super) lacks_time_of_day: bool,
     pub(super) entries: Vec<Entry>,
     pub(super) time_ms: u64,
     pub(super) behind_at: Option<usize>,
@@ -136,6 +140,10 @@ impl Log {
     }
 
     pub(super) fn push_switch(&mut self, machine: u32) {
+        if self.lacks_time_of_day {
+            let library = RECORDS_VERSION;
+            return self.push(Versions { library, machine }.to_switch(self.time_ms));
+        }
         let library = LIBRARY_VERSION;
         let reading = ClockReading {
             log_time_ms: self.time_ms,

@@ -40,7 +40,7 @@ pub(super) struct Violation {
 }
 
 impl Rule {
-    fn broken(self) -> impl Fn(String) -> Violation {
+    pub(super) fn broken(self) -> impl Fn(String) -> Violation {
         move |details| Violation {
             rule: self,
             details,
@@ -55,7 +55,7 @@ impl Rule {
 /// What the undisturbed replica has computed for one entry.
 pub(super) struct Observation<V> {
     pub(super) response: Option<MachineResponse>,
-    view: V,
+    pub(super) view: V,
     /// Whether the timer has fired, and the view differs from the previous one.
     pub(super) has_view_changed: bool,
     pub(super) has_timer_fired: bool,
@@ -73,7 +73,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         (log, recorded.map(|()| trace))
     }
 
-    fn record_into(
+    pub(super) fn record_into(
         &self,
         steps: &[Step],
         log: &mut Log,
@@ -81,6 +81,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     ) -> Result<(), Violation> {
         let (mut replica, mut old) = (start(&self.new_machine)?, self.old.as_ref());
         log.push_switch(old.map_or(self.version, |old| old.version));
+        old = old.filter(|_| !log.delays_switch);
         self.observe(&mut replica, log, trace)?;
         for step in steps {
             let due_ms = replica.replica.progress().timer_due_ms;
@@ -347,7 +348,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     }
 
     /// Applies the rest of the entries that `trace` describes. Any difference breaks `rule`.
-    fn follow(
+    pub(super) fn follow(
         &self,
         replica: &mut TestReplica,
         log: &Log,
@@ -428,7 +429,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
 
 /// Compares two views. A view with a NaN is not even equal to itself, so the lines of its `Debug` output are compared
 /// instead. The lines are sorted, because the order of a `HashMap` varies.
-fn is_same<V: PartialEq + Debug>(first: &V, second: &V) -> bool {
+pub(super) fn is_same<V: PartialEq + Debug>(first: &V, second: &V) -> bool {
     let has_nan = |view: &V| view.ne(view);
     let sorted_lines = |view: &V| {
         let mut lines = Vec::from_iter(format!("{view:#?}").lines().map(String::from));
@@ -438,11 +439,11 @@ fn is_same<V: PartialEq + Debug>(first: &V, second: &V) -> bool {
     first == second || has_nan(first) && sorted_lines(first) == sorted_lines(second)
 }
 
-fn start(new_machine: &NewMachine<'_>) -> Result<TestReplica, Violation> {
+pub(super) fn start(new_machine: &NewMachine<'_>) -> Result<TestReplica, Violation> {
     TestReplica::new(new_machine).map_err(Rule::NoFailure.broken())
 }
 
-fn take_snapshot(replica: &mut TestReplica) -> Result<Snapshot, Violation> {
+pub(super) fn take_snapshot(replica: &mut TestReplica) -> Result<Snapshot, Violation> {
     let captured = replica.capture().map_err(Rule::NoFailure.broken())?;
     Snapshot::write(captured).map_err(Rule::SnapshotIsComplete.broken())
 }
