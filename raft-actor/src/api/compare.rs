@@ -29,6 +29,10 @@ impl Raft {
     /// states aside, and receive the correct state in a snapshot. They keep voting meanwhile. A member that cannot restore
     /// the snapshot keeps its state, and logs why. The call returns the comparison, and does not wait for the rebuilds.
     ///
+    /// A member with a database is also rebuilt if it waits at a command that was removed from the program, and has the
+    /// same variants and versions as `node`. A rebuild drops the member's log, so its subscribers cannot receive the earlier
+    /// commands.
+    ///
     /// # Errors
     /// [`CompareError`]. You can always repeat the call.
     pub async fn trust(&self, node: NodeId) -> Result<Comparison, CompareError> {

@@ -64,8 +64,10 @@ pub(crate) struct Replica {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stall {
     NotStalled,
-    /// The next entry has versions or a command that the application does not support.
-    BeforeEntry,
+    /// The next entry switches to versions that the application does not support.
+    BeforeSwitch,
+    /// The application lacks the variant of the next command.
+    BeforeVariant,
     /// The stored state has unsupported versions, so it was not restored into the state machine.
     StateNotRestored,
 }
@@ -222,6 +224,10 @@ impl Replica {
             self.stall_until_upgrade(Stall::StateNotRestored, versions);
             return Ok(());
         }
+        // Only an operator's decision lets a running program get past a command that it lacks.
+        if self.notes.is_rebuilding && self.upgrade_stall == Stall::BeforeVariant {
+            self.upgrade_stall = Stall::NotStalled;
+        }
         if let Some(mut reading) = opened.machine_reader {
             self.restore_machine(&mut reading)?;
         }
@@ -246,6 +252,7 @@ impl Replica {
             timer_due_ms: self.timer_due_ms(),
             supported: self.supported,
             is_waiting_for_upgrade: self.is_waiting_for_upgrade(),
+            waits_at_variant: self.upgrade_stall == Stall::BeforeVariant,
             is_outvoted: self.is_outvoted(),
             is_halted: self.is_halted,
         }

@@ -64,6 +64,8 @@ pub(crate) struct ApplyProgress {
     pub(crate) supported: Versions,
     /// Whether applying has stopped because the application is too old for the state or for the next entry.
     pub(crate) is_waiting_for_upgrade: bool,
+    /// Whether the cause is a variant that the application lacks. The application may also have removed that variant.
+    pub(crate) waits_at_variant: bool,
     /// Whether the state may be wrong. Subscribers then receive nothing.
     pub(crate) is_outvoted: bool,
     /// Whether applying has stopped until a snapshot replaces the state. The node then also counts as outvoted.

@@ -263,10 +263,12 @@ pub enum HealthWarning {
     #[non_exhaustive]
     DatabaseLocked,
     /// This node's program does not support the [version](crate::VersionStatus) that the cluster uses, or lacks the
-    /// variant of a command. The node keeps voting and storing entries, but applies none, and is not ready.
+    /// variant of a command. The node keeps voting and storing entries, but applies none, and is not ready. If the
+    /// variant was removed on purpose, [`Raft::trust`](crate::Raft::trust) rebuilds a node that has a database.
     #[error(
         "this node applies no commands, because its program is too old for the version or a command that the cluster \
-         uses: start it with the newer program, and keep its data folder"
+         uses: start it with the newer program, and keep its data folder. If the program has removed that command, this \
+         node's log says what to do"
     )]
     #[non_exhaustive]
     ProgramTooOld,

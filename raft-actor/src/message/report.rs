@@ -99,6 +99,9 @@ pub struct MemberReport {
     pub is_too_old: bool,
     /// The variants of this node's command that the member's program lacked when it last connected.
     pub missing_variants: Vec<String>,
+    /// Whether the member has a database and the leader's program, but waits at a command that this program no longer
+    /// has. [`Raft::trust`](crate::Raft::trust) rebuilds such a member.
+    pub waits_at_removed_variant: bool,
     /// Whether the member is [outvoted](crate::HealthWarning::Outvoted), so that it applies nothing.
     pub is_outvoted: bool,
     /// Whether a comparison has found that a majority of the voters has another state than the member.

@@ -9,7 +9,8 @@
  * @typedef {{ id: string, address: string, role: string, votes: boolean, state: string, reason: string?,
  *   unreachable_ms: number?, lag: number?, round_trip_ms: number?, url: string?, disk_sync_ms: number?,
  *   snapshot_received_bytes: number?, snapshot_total_bytes: number?, latency_counts: number[],
- *   damaged: boolean?, too_old: boolean?, labels: Record<string, string>, missing_disk_bytes: number?,
+ *   damaged: boolean?, too_old: boolean?, waits_at_removed_variant: boolean?,
+ *   labels: Record<string, string>, missing_disk_bytes: number?,
  *   outvoted: boolean?, in_minority: boolean?, age_ms: number? }} Member
  * @typedef {{ id: string, cluster: string?, leader: string?, missing_leader: string?, term: number, applied: number,
  *   snapshot: number, warnings: string[], log_bytes: number?, snapshot_bytes: number?, free_bytes: number?,

@@ -78,6 +78,7 @@ function showDiagram({ members, node }) {
  */
 function describeState(member, report) {
   const percent = snapshotPercent(member);
+  if (member.waits_at_removed_variant && member.state !== "unreachable") return "Needs a rebuild";
   if (member.too_old && member.state !== "unreachable") return "Program too old";
   if (member.missing_disk_bytes && !["healthy", "unreachable"].includes(member.state)) return "Needs disk space";
   if (member.outvoted && member.state === "unreachable") return member.damaged ? "Stopped, damaged" : "Stopped, outvoted";

@@ -249,6 +249,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         database_damaged: Some(member.has_damaged_database),
         too_old: Some(member.is_too_old),
         missing_variants: member.missing_variants.clone(),
+        waits_at_removed_variant: Some(member.waits_at_removed_variant),
         outvoted: Some(member.is_outvoted),
         in_minority: Some(member.is_in_minority),
         labels: member.labels.clone(),
@@ -360,6 +361,9 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
             Some(true) => "has damaged data, and does not serve",
             _ => "is outvoted, and does not serve: run `raftctl compare`",
         },
+        _ if member.waits_at_removed_variant == Some(true) && missing_mib == 0 => {
+            "waits at a command that the program no longer has: run `raftctl compare --trust NODE` with the leader"
+        }
         _ if member.too_old == Some(true) => {
             "runs a program that is too old for the cluster: start the newer one"
         }

@@ -166,6 +166,9 @@ wire_types! {
         /// The variants of the command that the reporting node's program has, and the member's program lacks.
         #[serde(default)]
         pub missing_variants: Vec<String>,
+        /// Whether the member has a database and the leader's program, but waits at a command that this program no
+        /// longer has. Trusting a node rebuilds such a member.
+        pub waits_at_removed_variant: Option<bool>,
         /// Whether the member does not serve, because its state differs from the others' or is being rebuilt.
         pub outvoted: Option<bool>,
         /// Whether a majority of the voters has another state than the member.

@@ -93,6 +93,14 @@ impl Abilities {
             && self.has_variants()
     }
 
+    /// Whether both programs have the same variants, and support the same versions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_same_program(&self, other: &Self) -> bool {
+        let program = |it: &Self| (it.variants, it.machine_version, it.library_version);
+        program(self) == program(other)
+    }
+
     /// Whether the node has sent the variants of its program's command.
     #[doc(hidden)]
     #[must_use]

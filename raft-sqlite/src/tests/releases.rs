@@ -1,5 +1,7 @@
 //! The second release of a program: a new variant of the command, and migrations that hold back the version switch.
 
+mod lifetime;
+
 use std::time::Duration;
 
 use raft_actor::testing::TestCluster;
@@ -86,7 +88,7 @@ async fn wait_until(mut holds: impl AsyncFnMut() -> bool) {
         .unwrap();
 }
 
-async fn wait_until_too_old(db: &Db<Old>) {
+async fn wait_until_too_old<A: Application>(db: &Db<A>) {
     wait_until(async || {
         let warnings = db.raft().health_warnings().await.unwrap();
         matches!(warnings[..], [HealthWarning::ProgramTooOld { .. }])
@@ -131,6 +133,10 @@ async fn a_new_variant_waits_for_all_members_and_stops_none() {
     let three = start::<Old>(config(3)).await;
     wait_until_too_old(&three).await;
     wait_until(async || one.raft().report().await.unwrap().members[2].is_too_old).await;
+    // An old program must not skip the command. The second comparison gives a rebuild the time to begin.
+    one.raft().trust(NodeId(1)).await.unwrap();
+    one.raft().compare().await.unwrap();
+    wait_until_too_old(&three).await;
     let three: Db<New> = replace(three, config(3)).await;
     assert_eq!(value(&three).await, 6);
 

@@ -116,6 +116,7 @@ fn preview(report: &ClusterReport, trusted: &str, out: &mut Out) -> anyhow::Resu
     )))?;
     out.line(
         "After a new comparison, each node that differs would stop serving, set its state aside, and receive the trusted one.\n\
+         A rebuild drops that node's log, and ends its cursors that have not reached the trusted state.\n\
          Nothing was changed. To do this, add --yes.",
     )?;
     Ok(Exit::NotDone)
@@ -140,9 +141,21 @@ fn members_to_rebuild<'a>(
                 .parts,
         )
     };
-    let is_wrong = |it: &&MemberReport| match (parts(&it.id), parts(trusted)) {
+    let program =
+        |it: &'a MemberReport| (it.machine_version, it.library_version, &it.missing_variants);
+    let trusted_program = report
+        .members
+        .iter()
+        .find(|it| it.id == trusted)
+        .map(program);
+    let waits = |it: &'a MemberReport| {
+        it.waits_at_removed_variant == Some(true) && Some(program(it)) == trusted_program
+    };
+    let is_wrong = |it: &&'a MemberReport| match (parts(&it.id), parts(trusted)) {
         (Some(own), Some(right)) => own != right,
-        (None, _) if it.state != MemberState::Unreachable && needs_rebuild(it) => true,
+        (None, _) if it.state != MemberState::Unreachable && (needs_rebuild(it) || waits(it)) => {
+            true
+        }
         // A node that waits for a rebuild is trusted without a comparison.
         _ => report
             .members

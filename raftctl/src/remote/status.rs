@@ -341,6 +341,7 @@ fn state(member: &MemberReport) -> String {
         (MemberState::Healthy, ..) => "healthy".to_owned(),
         (MemberState::Unreachable, Some(time), _) => format!("unreachable for {}", duration(time)),
         (MemberState::Unreachable, None, _) => "unreachable".to_owned(),
+        _ if member.waits_at_removed_variant == Some(true) => "needs a rebuild".to_owned(),
         _ if member.too_old == Some(true) => "program too old".to_owned(),
         _ if member.missing_disk_bytes.is_some() => "needs disk space".to_owned(),
         (MemberState::CatchingUp, ..) => "catching up".to_owned(),

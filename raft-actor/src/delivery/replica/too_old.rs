@@ -1,4 +1,4 @@
-//! Stops applying at an entry for which the program is too old, until the program is upgraded.
+//! Stops applying at an entry for which the program is too old, until the program is upgraded or the state is rebuilt.
 
 use raft_core::{Entry, EntryKind};
 
@@ -33,9 +33,18 @@ impl Replica {
         let Some(name) = variants.missing_in(command).map(String::from_utf8_lossy) else {
             return false;
         };
+        let remedy = match self.journal {
+            Some(_) => {
+                "run `raftctl compare --trust NODE --yes` with a healthy node that has the same program"
+            }
+            None => "add it again until it has left the logs",
+        };
         self.stall(
-            Stall::BeforeEntry,
-            format_args!("this program does not have the command {name:?} of the next entry"),
+            Stall::BeforeVariant,
+            format_args!(
+                "this program does not have the command {name:?} of the next entry. If that command is new, start this \
+                 node with the newer program. If you have removed it, {remedy}"
+            ),
         );
         true
     }
@@ -44,7 +53,7 @@ impl Replica {
     pub(super) fn check_switch(&mut self, entry: &Entry) -> bool {
         match Versions::from_switch_entry(entry) {
             Some((_, versions)) if !self.supported.supports(versions) => {
-                self.stall_until_upgrade(Stall::BeforeEntry, versions);
+                self.stall_until_upgrade(Stall::BeforeSwitch, versions);
                 true
             }
             _ => false,
@@ -55,7 +64,8 @@ impl Replica {
         let supported = self.supported;
         self.stall(
             stall,
-            format_args!("the cluster uses {needed}, but this program supports only {supported}"),
+            format_args!("the cluster uses {needed}, but this program supports only {supported}. Start this node with the \
+                 newer program"),
         );
     }
 
@@ -63,8 +73,7 @@ impl Replica {
         if self.upgrade_stall == Stall::NotStalled {
             tracing::error!(
                 index = %self.last_applied().index,
-                "stopped applying commands: {why}. Start this node with the newer program. Until then, it stores the log \
-                 and votes, but answers no reads"
+                "stopped applying commands: {why}. Until then, this node stores the log and votes, but answers no reads"
             );
         }
         self.upgrade_stall = stall;

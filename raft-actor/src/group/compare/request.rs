@@ -83,7 +83,9 @@ impl<P: Ports> Group<P> {
                 "it is not a voter. If it is a learner, promote it first"
             }
             None => "it is unreachable, or has an older release",
-            Some(status) if status.is_halted => "it cannot apply its log",
+            Some(status) if status.is_halted || status.waits_at_variant => {
+                "it cannot apply its log"
+            }
             // A node that waits for a rebuild cannot be compared, so all other members are declared wrong.
             Some(status) if status.is_rebuilding => {
                 let wrong = self.members().filter(|id| *id != trusted).collect();
@@ -158,7 +160,7 @@ impl<P: Ports> Group<P> {
         let wrong = found.members.iter().filter(|it| match it.missing {
             _ if self.has_damaged_database(it.id) => true,
             None => it.parts != right.parts,
-            Some(_) => self.is_outvoted(it.id),
+            Some(_) => self.is_outvoted(it.id) || self.waits_at_removed_variant(it.id, trusted),
         });
         self.decide(found.index, trusted, wrong.map(|it| it.id).collect())
     }
@@ -225,6 +227,13 @@ impl<P: Ports> Group<P> {
             let applied = self.ports.applied().index;
             let why = format!("an operator has decided that node {trusted} is right");
             self.become_outvoted(index.min(applied), &why);
+            if self.ports.applied().waits_at_variant
+                && !self.waits_at_removed_variant(self.view.id, trusted)
+            {
+                return tracing::error!(
+                    "this program lacks a command, so upgrade this node, and trust node {trusted} again"
+                );
+            }
             self.comparer.rebuild.retry_now();
             self.set_note(REBUILD, self.notes.get(OUTVOTED).max(Some(index)));
         } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {

@@ -51,6 +51,9 @@ pub(crate) struct ReplicaStatus {
     /// Whether a majority of the voters has another state than the sender.
     #[serde(default)]
     pub(crate) is_in_minority: bool,
+    /// Whether the sender has a database, and waits at a command whose variant its program lacks.
+    #[serde(default)]
+    pub(super) waits_at_variant: bool,
 }
 
 /// An operator's decision about which replica is correct.
@@ -66,7 +69,7 @@ pub(super) struct Decision {
 impl ReplicaStatus {
     /// Whether the sender applies nothing, and therefore reaches no further marker.
     pub(super) fn is_paused(&self) -> bool {
-        self.is_rebuilding || self.is_halted
+        self.is_rebuilding || self.is_halted || self.waits_at_variant
     }
 }
 
@@ -78,6 +81,7 @@ impl<P: Ports> Group<P> {
         own.is_outvoted = notes.outvoted_at.is_some() || own.is_halted;
         (own.is_rebuilding, own.is_in_minority) = (notes.is_rebuilding, notes.is_in_minority);
         own.is_damaged = is_damaged;
+        own.waits_at_variant = self.ports.applied().waits_at_variant && self.snapshots.is_on_disk;
         self.view.serving.is_outvoted = own.is_outvoted;
         self.comparer
             .outvoted_gauge
@@ -115,6 +119,16 @@ impl<P: Ports> Group<P> {
 
     pub(crate) fn is_outvoted(&self, id: NodeId) -> bool {
         self.replica_status(id).is_some_and(|it| it.is_outvoted)
+    }
+
+    /// Whether member `id` waits at a variant, although it has the same program as member `other`, which does not wait.
+    pub(crate) fn waits_at_removed_variant(&self, id: NodeId, other: NodeId) -> bool {
+        let waits = |id| self.replica_status(id).map(|it| it.waits_at_variant);
+        let abilities = |id| {
+            (self.view.peers.get(&id)).map_or_else(|| self.view.abilities(), |it| it.abilities)
+        };
+        (waits(id), waits(other)) == (Some(true), Some(false))
+            && abilities(id).has_same_program(&abilities(other))
     }
 
     pub(crate) fn has_damaged_database(&self, id: NodeId) -> bool {

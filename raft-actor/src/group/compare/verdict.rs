@@ -40,6 +40,9 @@ impl Comparison {
             None if status_of(*id).is_some_and(|it| it.is_damaged) => {
                 Err("its database is damaged")
             }
+            None if status_of(*id).is_some_and(|it| it.waits_at_variant) => {
+                Err("it waits at a command that its program lacks")
+            }
             None if status_of(*id).is_some_and(ReplicaStatus::is_paused) => {
                 Err("it is outvoted, and applies nothing")
             }

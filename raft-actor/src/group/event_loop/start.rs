@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use raft_core::membership::Configuration;
 use raft_core::{ClusterId, LogId, LogIndex, NodeId, Raft};
-use raft_net::{Abilities, DiskState, LocalNode, Tls};
+use raft_net::{DiskState, LocalNode, Tls};
 use raft_storage::{LogStore, OpenedStore};
 
 use crate::config::TICK;
@@ -227,20 +227,6 @@ impl<L: Link> RecoveredGroup<L> {
         }
     }
 
-    /// The features, limits and versions that this node announces in handshakes.
-    pub(crate) fn abilities(&self) -> Abilities {
-        let mut abilities = Abilities::default();
-        abilities.max_command_bytes = self.view.config.max_command_bytes as u64;
-        abilities.set_cluster_name(&self.view.config.cluster_name);
-        let supported = self.view.serving.progress.supported;
-        supported.add_to_abilities(&mut abilities);
-        self.view
-            .variants
-            .iter()
-            .for_each(|it| abilities.set_variants(it.names));
-        abilities
-    }
-
     /// Creates the state against which handshakes are validated. `found` are addresses that other nodes have reported.
     pub(crate) fn local_node(
         &self,
@@ -268,7 +254,7 @@ impl<L: Link> RecoveredGroup<L> {
             local.list(*id, address);
         }
         local.advertise(&view.own_address);
-        local.set_abilities(self.abilities());
+        local.set_abilities(view.abilities());
         local
     }
 

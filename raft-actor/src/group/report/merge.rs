@@ -186,6 +186,8 @@ impl<P: Ports> Group<P> {
                         || is_behind && !missing_variants.is_empty()
                 }),
                 missing_variants,
+                waits_at_removed_variant: (status.leader)
+                    .is_some_and(|it| self.waits_at_removed_variant(id, it)),
                 unreachable_for: view.unreachable_for,
                 lag: view.lag,
                 round_trip: view.round_trip,

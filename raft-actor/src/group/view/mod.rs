@@ -188,6 +188,19 @@ impl<L> GroupView<L> {
         self.raft().filter(|raft| raft.role() == Role::Leader)
     }
 
+    /// The features, limits and versions that this node announces in handshakes.
+    pub(crate) fn abilities(&self) -> Abilities {
+        let mut abilities = Abilities::default();
+        abilities.max_command_bytes = self.config.max_command_bytes as u64;
+        abilities.set_cluster_name(&self.config.cluster_name);
+        let supported = self.serving.progress.supported;
+        supported.add_to_abilities(&mut abilities);
+        if let Some(variants) = self.variants {
+            abilities.set_variants(variants.names);
+        }
+        abilities
+    }
+
     /// Why a peer is not connected.
     pub(crate) fn disconnect_reason_of(&self, id: NodeId) -> String {
         let trouble = self
