@@ -383,9 +383,9 @@ settings! {
         /// the start, because the node reads the whole log.
         ///
         /// The default is a quarter of [`every_bytes`](SnapshotPolicy::every_bytes) or 64 MiB, whichever is more. With
-        /// a database, the default is 16 times as large. If none of the three settings is set, the margin also takes at
-        /// most a third of the disk space that is left for the log. The range is 1 MiB to 1 TiB. Without a state
-        /// machine, the setting has no effect.
+        /// a database, the default is 16 times as large. The margin also takes at most a third of the disk space that is
+        /// left for the log, unless you set this limit, `margin_entries`, or a `keep_log` of more than two days. The
+        /// range is 1 MiB to 1 TiB. Without a state machine, the setting has no effect.
         pub fn snapshot_margin_bytes(bytes: u64) => Some(bytes);
     }
 

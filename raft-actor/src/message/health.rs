@@ -321,10 +321,11 @@ pub enum HealthWarning {
         ahead_ms: i64,
     },
     /// The entries of [`Config::keep_log`](crate::Config::keep_log) do not fit into
-    /// [`Config::snapshot_margin_bytes`](crate::Config::snapshot_margin_bytes), so the log does not reach back as far.
+    /// [`Config::snapshot_margin_bytes`](crate::Config::snapshot_margin_bytes) or on the disk, so the log
+    /// does not reach back as far.
     #[error(
-        "the log does not reach back as far as `keep_log`, because it is limited to {} MiB: raise \
-         `snapshot_margin_bytes`, or lower `keep_log` and make backups more often",
+        "the log does not reach back as far as `keep_log`, because it is limited to {} MiB: lower `keep_log` and \
+         make backups more often, or raise `snapshot_margin_bytes` if the disk has room for that",
         margin_bytes >> 20
     )]
     #[non_exhaustive]

@@ -48,11 +48,12 @@ fn allowed_bytes(config: &Config, is_on_disk: bool) -> u64 {
     (config.snapshot_margin_bytes).unwrap_or(usual_bytes(config).saturating_mul(factor))
 }
 
-/// Returns the size limit of the margin if the user has chosen the margin, so that it does not adapt to the room.
+/// Returns the size limit of the margin if the user has chosen the margin, so that it does not adapt to the room. A
+/// `keep_log` counts only if it asks for more than the default.
 pub(crate) fn fixed_bytes(config: &Config, is_on_disk: bool) -> Option<u64> {
     let is_fixed = has_own_margin_entries(config)
         || config.snapshot_margin_bytes.is_some()
-        || config.keep_log.is_some();
+        || config.keep_log > Some(DEFAULT_KEEP_LOG);
     is_fixed.then(|| allowed_bytes(config, is_on_disk))
 }
 

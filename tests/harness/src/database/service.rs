@@ -99,8 +99,8 @@ impl Orders {
     }
 }
 
-/// The default margin fits a small disk. A margin that does not fit is announced, and can be lowered after the disk is
-/// full.
+/// The default margin and a short `keep_log` fit a small disk. A margin that does not fit is announced, and can be lowered
+/// after the disk is full.
 pub(super) fn run_small_disk(report: &mut Report) -> Result<()> {
     if let Some(missing) = mounts::unavailable_reason(false) {
         report.record_skip(&format!("needs {missing}"));
@@ -126,6 +126,13 @@ pub(super) fn run_small_disk(report: &mut Report) -> Result<()> {
             !status.contains("Warning") && status.contains("checkpoint taken"),
             "{status}"
         );
+        node.signal(Signal::TERM);
+        node.wait(TIMEOUT)?;
+
+        let node = orders.start(0, &["--keep-log", "2d"])?;
+        orders.wait_for_table()?;
+        orders.write_to_log(WRITES / 2)?;
+        orders.wait_for_output(&["status"], "does not reach back as far")?;
         node.signal(Signal::TERM);
         node.wait(TIMEOUT)?;
 
