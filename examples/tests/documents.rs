@@ -280,6 +280,51 @@ fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
     node.expect("/v1/node", r#""warnings":[]"#);
 }
 
+#[test]
+fn the_reserve_gives_way_to_a_snapshot_and_returns() {
+    let (folder, ports) = (
+        tempfile::tempdir().unwrap(),
+        processes::free_ports(2).unwrap(),
+    );
+    if !prepare_small_disks(folder.path()) {
+        return;
+    }
+    let wait_for_reserve = |node: &Node, port: u16, mib: u64| {
+        let path = format!("/proc/{}/cwd/{port}/reserve", node.process.pid());
+        let found = wait_for(TIMEOUT, || {
+            fs::metadata(&path).ok().filter(|it| it.len() >= mib << 20)
+        });
+        assert!(
+            found.is_some(),
+            "{}",
+            node.process.error_with_log("has no reserve")
+        );
+    };
+    let flags = [
+        FIRST_STATE[0],
+        FIRST_STATE[1],
+        "--snapshot-margin-bytes=1GiB",
+    ];
+    let leader = Node::start_on_own_disk(folder.path(), ports[0], "lead", "true", &flags);
+    assert_eq!(leader.put("sky", "blue", None)["response"], 1);
+    wait_for_reserve(&leader, ports[0], 128);
+    leader.set_free_space(ports[0], 10);
+    let taken = leader.post("node/snapshot", &json!({})).to_string();
+    assert!(!taken.contains("status"), "{taken}");
+    wait_for_reserve(&leader, ports[0], 10);
+
+    // The disk is too small at first, so the reserve exists before an offer fits.
+    let shrink = format!("mount -o remount,size=78M {}", ports[1]);
+    let join = format!("join=127.0.0.1:{}", ports[0]);
+    let node = Node::start_on_own_disk(folder.path(), ports[1], &join, &shrink, &flags[1..]);
+    wait_for_reserve(&node, ports[1], 10);
+    node.set_free_space(ports[1], 75);
+    let sky = node.post("queries", &json!({"Get": {"id": "sky"}}));
+    assert_eq!(sky["value"]["revision"], 1, "{sky}");
+    node.set_free_space(ports[1], 120);
+    wait_for_reserve(&node, ports[1], 20);
+}
+
 /// Appends bytes to the key `k`. The byte 0 is refused after it was written.
 struct Append;
 

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - The node's thread never waits for the disk. It reads the result of the last measurement.
 //! - A snapshot is rejected only after a new measurement, and never if the free space is unknown.
+//! - The file `reserve` never keeps a snapshot from fitting. It returns when that snapshot is written or restored.
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -24,6 +25,8 @@ pub(crate) struct SpaceMonitor {
     fixed_margin_bytes: Option<u64>,
     margin_settings: String,
     state: Mutex<MonitorState>,
+    /// Keeps the reserve from growing while an offer is checked. The node's thread never takes this lock.
+    measuring: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -32,8 +35,8 @@ struct MonitorState {
     own: Option<Space>,
     log_room_bytes: Option<u64>,
     log_warning: Option<HealthWarning>,
-    /// If the latest snapshot from a leader was rejected: the index of its last entry, and the space that it needs.
-    refused: Option<(LogIndex, Space)>,
+    /// The latest snapshot from a leader, until it is applied: the index of its last entry, and the space that it needs.
+    offered: Option<(LogIndex, Space)>,
 }
 
 impl SpaceMonitor {
@@ -49,6 +52,7 @@ impl SpaceMonitor {
             fixed_margin_bytes,
             margin_settings,
             state: Mutex::default(),
+            measuring: Mutex::default(),
         }
     }
 
@@ -62,6 +66,7 @@ impl SpaceMonitor {
 
     /// Measures the space for the log and for the next snapshot of this node. This blocks.
     pub(crate) fn update(&self) {
+        let _measuring = lock(&self.measuring);
         // A snapshot in progress already uses some of the space that it needs.
         let Some(folder) = self.measure().filter(|it| !it.has_partial_snapshot) else {
             return;
@@ -110,7 +115,10 @@ impl SpaceMonitor {
         if previous.is_none() {
             tracing::warn!("{warning}");
         }
-        if let Err(error) = folder.create_reserve(dir, &self.margin_settings) {
+        let offered = lock(&self.state).offered;
+        if offered.is_none_or(|(_, space)| space.missing_bytes().is_some())
+            && let Err(error) = folder.create_reserve(dir, &self.margin_settings)
+        {
             tracing::debug!(%error, "cannot reserve disk space for the next start");
         }
     }
@@ -126,6 +134,7 @@ impl SpaceMonitor {
 
     /// Checks whether a snapshot of `bytes` that ends at `last` can be received and restored. This blocks.
     pub(crate) fn check_offer(&self, last: LogIndex, bytes: u64) -> Result<(), Space> {
+        let _measuring = lock(&self.measuring);
         let space = self.measure().map(|folder| {
             // The new database replaces the old one, and is assumed to be as large as the snapshot.
             let growth = self
@@ -133,16 +142,21 @@ impl SpaceMonitor {
                 .map(|_| bytes.saturating_sub(folder.database_bytes));
             Space::new(bytes.saturating_add(growth.unwrap_or(0)), &folder)
         });
-        let lacking = space.filter(|space| space.missing_bytes().is_some());
-        lock(&self.state).refused = lacking.map(|space| (last, space));
-        lacking.map_or(Ok(()), Err)
+        lock(&self.state).offered = space.map(|space| (last, space));
+        match space.zip(self.folder.as_deref()) {
+            Some((space, _)) if space.missing_bytes().is_some() => return Err(space),
+            Some((space, dir)) => FolderSpace::make_room(dir, space.needed_bytes),
+            None => {}
+        }
+        Ok(())
     }
 
     /// Returns the space for the next snapshot, and a warning if the free space is low. If the node has rejected a
     /// leader's snapshot, the result describes that snapshot until `applied` reaches its last entry.
     pub(crate) fn status(&self, applied: LogIndex) -> Option<(Space, Option<HealthWarning>)> {
-        let state = lock(&self.state);
-        let refused = state.refused.filter(|(last, _)| *last > applied);
+        let mut state = lock(&self.state);
+        state.offered.take_if(|(last, _)| *last <= applied);
+        let refused = state.offered.filter(|it| it.1.missing_bytes().is_some());
         let space = refused.map(|(_, space)| space).or(state.own)?;
         let Space {
             needed_bytes,

@@ -301,14 +301,15 @@ impl<D: DiskStateMachine> OnDisk<D> {
         let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
         folders.remove_old();
         hook::DiskHook::check_files(self)?;
-        if let Some(folder) = folders.space()
-            && let space = Space::new(D::snapshot_space(folder.database_bytes), &folder)
-            && let Some(missing) = space.missing_bytes()
-        {
-            let can_wait = missing <= folder.snapshot_bytes;
-            let or_wait = can_wait
-                .then_some(", or wait until a checkpoint has replaced the previous snapshot");
-            return Err(format!("a snapshot {space}{}", or_wait.unwrap_or_default()).into());
+        if let Some(folder) = folders.space() {
+            let space = Space::new(D::snapshot_space(folder.database_bytes), &folder);
+            if let Some(missing) = space.missing_bytes() {
+                let can_wait = missing <= folder.snapshot_bytes;
+                let or_wait = can_wait
+                    .then_some(", or wait until a checkpoint has replaced the previous snapshot");
+                return Err(format!("a snapshot {space}{}", or_wait.unwrap_or_default()).into());
+            }
+            folders.make_room(space.needed_bytes);
         }
         self.database.as_ref().ok_or(NOT_OPEN)?.snapshot()
     }

@@ -215,8 +215,8 @@ metrics! {
     "raft_http_certificate_expiry_timestamp_seconds": Gauge, Seconds, [],
         "Unix time at which the certificate of the HTTP server expires; absent without https";
     "raft_disk_free_bytes": Gauge, Bytes, [] => node.disk_free,
-        "free space on the disk of the data folder, not updated while a snapshot is written or received; NaN \
-         without a data folder";
+        "free space on the disk of the data folder, including its file reserve; not updated while a snapshot is \
+         written or received; NaN without a data folder";
     "raft_snapshot_space_bytes": Gauge, Bytes, [] => node.snapshot_space,
         "free disk space that the node needs for its next snapshot, or for a snapshot from the leader that it has \
          refused; NaN without a data folder";

@@ -9,7 +9,8 @@ use crate::snapshot::files::{PARTIAL_SUFFIX, SNAPSHOT_FOLDER};
 
 const MIB: u64 = 1 << 20;
 /// A file that occupies space. It begins with the settings for the margin. A start with other settings deletes it, so that
-/// the node can write until it has shortened its log. A supervisor's restart with the same settings would waste it.
+/// the node can write until it has shortened its log. A supervisor's restart with the same settings would waste it. A
+/// snapshot that needs the space also deletes it.
 const RESERVE_FILE: &str = "reserve";
 const MAX_RESERVE_BYTES: u64 = 128 * MIB;
 
@@ -20,6 +21,8 @@ pub struct FolderSpace {
     /// The free space on the disk. If the state machine's database is on another disk, the disk with less free space
     /// counts.
     pub free_bytes: u64,
+    /// The further space that a snapshot can take from the file `reserve`.
+    pub reserve_bytes: u64,
     /// The size of the state machine's database.
     pub database_bytes: u64,
     pub snapshot_bytes: u64,
@@ -36,11 +39,14 @@ impl FolderSpace {
         let [state, snapshots] = [STATE_FOLDER, SNAPSHOT_FOLDER].map(|name| data_dir.join(name));
         let is_partial =
             |file: fs::DirEntry| file.file_name().to_string_lossy().contains(PARTIAL_SUFFIX);
+        let own_bytes = platform::free_bytes(data_dir)?;
+        let free_bytes = own_bytes.min(platform::free_bytes(&state).unwrap_or(u64::MAX));
+        // The reserve is of no use to a database on another disk that has less free space.
+        let reserve = data_dir.join(RESERVE_FILE).metadata().ok();
+        let reserve = reserve.filter(|_| own_bytes - free_bytes <= MIB);
         Some(Self {
-            free_bytes: [data_dir, &state]
-                .into_iter()
-                .filter_map(platform::free_bytes)
-                .min()?,
+            free_bytes,
+            reserve_bytes: reserve.map_or(0, |it| it.len()),
             database_bytes: folder_bytes(&state),
             snapshot_bytes: folder_bytes(&snapshots),
             log_bytes: folder_bytes(&data_dir.join(DATABASE)),
@@ -48,24 +54,37 @@ impl FolderSpace {
         })
     }
 
-    /// Creates the file `reserve` in `data_dir`, unless it exists. It takes at most half of the free space.
+    /// Creates the file `reserve` in `data_dir`, or enlarges it. It takes at most half of the free space.
     ///
     /// # Errors
     /// The file cannot be written.
     #[doc(hidden)]
     pub fn create_reserve(&self, data_dir: &Path, settings: &str) -> io::Result<()> {
-        let bytes = ((self.free_bytes + self.log_bytes) / 6).min(MAX_RESERVE_BYTES);
-        let blocks = bytes.min(self.free_bytes / 2) / MIB;
         let path = data_dir.join(RESERVE_FILE);
-        if blocks == 0 || path.exists() {
+        let stored = path.metadata().map_or(0, |it| it.len());
+        let free = self.free_bytes + self.reserve_bytes;
+        let bytes = ((free + self.log_bytes) / 6).min(MAX_RESERVE_BYTES);
+        let blocks = bytes.min(free / 2).saturating_sub(stored) / MIB;
+        if blocks == 0 {
             return Ok(());
         }
         // A file system can compress zeros.
         let mut block = vec![0; MIB as usize];
         getrandom::fill(&mut block).map_err(|error| io::Error::other(error.to_string()))?;
-        let mut file = private_file_options().create_new(true).open(path)?;
+        let mut file = private_file_options()
+            .create(true)
+            .append(true)
+            .open(path)?;
         file.write_all(settings.as_bytes())?;
         (0..blocks).try_for_each(|_| file.write_all(&block))
+    }
+
+    /// Deletes the file `reserve` in `data_dir` if less than `bytes` are free.
+    #[doc(hidden)]
+    pub fn make_room(data_dir: &Path, bytes: u64) {
+        if platform::free_bytes(data_dir).is_some_and(|free| free < bytes) {
+            Self::release_reserve(data_dir, None);
+        }
     }
 
     /// Deletes the file `reserve` in `data_dir`, unless it was created with `keep_for` as its settings.

@@ -133,6 +133,12 @@ impl StateFolders {
         sync_folder(folder)
     }
 
+    /// Deletes the data folder's file `reserve` if less than `bytes` are free.
+    #[doc(hidden)]
+    pub fn make_room(&self, bytes: u64) {
+        parent(&self.0).inspect(|data_dir| FolderSpace::make_room(data_dir, bytes));
+    }
+
     /// Measures the space of the data folder.
     #[must_use]
     pub fn space(&self) -> Option<FolderSpace> {

@@ -83,6 +83,10 @@ impl SnapshotWriter {
         let data = std::mem::take(&mut self.chunk_buffer);
         let header = format::chunk_header(self.info.id, self.info.chunks(), &data);
         let bytes = self.info.bytes + data.len() as u64;
+        if let Some(data_dir) = self.files.dir.parent() {
+            // The size of a state in memory is not known in advance. The log needs some space meanwhile.
+            crate::FolderSpace::make_room(data_dir, 4 * data.len() as u64);
+        }
         self.write_slices(&[&header, &data])?;
         self.info.bytes = bytes;
         self.chunk_buffer = data;

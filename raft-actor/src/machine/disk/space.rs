@@ -4,14 +4,14 @@ use raft_storage::FolderSpace;
 
 const MIB: u64 = 1 << 20;
 
-/// The limit on the space that must stay free for the log. Below this limit, the reserve is a quarter of the bytes that
+/// The limit on the space that must stay free for the log. Below this limit, that space is a quarter of the bytes that
 /// a snapshot writes.
-const MAX_RESERVE_BYTES: u64 = 256 * MIB;
+const MAX_LOG_SPACE_BYTES: u64 = 256 * MIB;
 
 /// A state machine's [`snapshot_space`](crate::DiskStateMachine::snapshot_space).
 pub(crate) type SnapshotSpaceFn = fn(u64) -> u64;
 
-/// The free space that a snapshot needs, and the space that is free.
+/// The free space that a snapshot needs, and the space that is free or that the file `reserve` can give up.
 #[derive(Clone, Copy, Debug, Default, thiserror::Error)]
 #[error("{}", describe(*.needed_bytes, *.free_bytes))]
 pub(crate) struct Space {
@@ -29,11 +29,11 @@ pub(crate) fn describe(needed_bytes: u64, free_bytes: u64) -> String {
 }
 
 impl Space {
-    /// Adds the reserve for the log to the `bytes` that a snapshot writes.
+    /// Adds the space for the log to the `bytes` that a snapshot writes.
     pub(crate) fn new(bytes: u64, folder: &FolderSpace) -> Self {
         Self {
-            needed_bytes: bytes.saturating_add(MAX_RESERVE_BYTES.min(bytes / 4)),
-            free_bytes: folder.free_bytes,
+            needed_bytes: bytes.saturating_add(MAX_LOG_SPACE_BYTES.min(bytes / 4)),
+            free_bytes: folder.free_bytes + folder.reserve_bytes,
         }
     }
 
