@@ -223,7 +223,7 @@ cluster: programs
 .PHONY: upgrade
 upgrade: programs
 	@scripts/setup database
-	for commit in $(or $(PART),$(if $(CHANGED),,6500476 fcc1f02 bd4b8758 b72b7981) e5aaa45f); do \
+	for commit in $(or $(PART),$(if $(CHANGED),,6500476 fcc1f02 bd4b8758 b72b7981 e5aaa45f) 848a1f67); do \
 		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
 	done
 

@@ -63,10 +63,10 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
     let state = read_state_summary(&slot, marks)?;
     let sequence = match run.release {
         Release::First | Release::Second => FOLDER_OPEN_SEQUENCE.to_vec(),
-        Release::Third | Release::Fourth | Release::Fifth => SEQUENCE_WITH_BOTH_STORES.to_vec(),
+        _ => SEQUENCE_WITH_BOTH_STORES.to_vec(),
     };
     for (version, store, is_switched) in sequence {
-        if is_switched {
+        if is_switched && run.release < Release::Sixth {
             switch(run, &members, &members.running())?;
             expect_old_version_refuses(run, &members, &slot)?;
         } else {

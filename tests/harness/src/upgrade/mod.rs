@@ -54,6 +54,9 @@ pub(crate) enum Release {
     /// This release compares its replicas, and discards a state that differs from the majority's.
     #[value(name = "e5aaa45f")]
     Fifth,
+    /// This release has today's library version, so an upgrade from it has no switch.
+    #[value(name = "848a1f67")]
+    Sixth,
 }
 
 impl Release {
@@ -63,6 +66,7 @@ impl Release {
             Self::First => 0,
             Self::Second => 1,
             Self::Third | Self::Fourth | Self::Fifth => 2,
+            Self::Sixth => 3,
         }
     }
 }
@@ -158,6 +162,7 @@ pub(crate) fn run(released: &Path, release: Release, options: RunOptions) -> Res
         Release::Third => "upgrade_bd4b8758",
         Release::Fourth => "upgrade_b72b7981",
         Release::Fifth => "upgrade_e5aaa45f",
+        Release::Sixth => "upgrade_848a1f67",
     };
     report::run(name, options, |report| {
         run_upgrade_scenarios(report, released, release)
@@ -192,6 +197,7 @@ fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release)
             Release::Third => checkpoint::test_checkpoint_is_refused(&run)?,
             Release::Fourth => bank::test_bank_upgrade(&run, report)?,
             Release::Fifth => other_fingerprint::test_upgrade(&run)?,
+            Release::Sixth => {}
         }
         if release >= Release::Fourth {
             for database in [Database::Sqlite, Database::Rocksdb] {

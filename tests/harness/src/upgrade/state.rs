@@ -220,6 +220,9 @@ impl<'a> RollingUpgrade<'a> {
 
     /// Switches the cluster to the new library version once all nodes are upgraded. After that, a rollback must fail.
     fn switch_version(&self) -> Result<()> {
+        if self.settings.release >= Release::Sixth {
+            return Ok(());
+        }
         self.timeline.start_phase("switch");
         switch(self.settings, self.replicas, &self.replicas.running())?;
         let leader = self.replicas.wait_leader()?;
