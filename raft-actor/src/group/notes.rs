@@ -62,7 +62,7 @@ impl<P: Ports> Group<P> {
     /// Tells the applier, the peers and the metrics what the notes say.
     pub(super) fn publish_notes(&mut self) {
         self.update_own_status();
-        if self.incoming_snapshots.has_machine {
+        if self.view.has_machine {
             self.ports.deliver(ToDelivery::Notes(self.notes.summary()));
         }
     }

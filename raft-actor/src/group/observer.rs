@@ -295,10 +295,7 @@ impl<P: Ports> Group<P> {
         let lock_warning = self.observer.lock_warning(self.backlog.beginning_index());
         let shared = &self.observer.shared;
         *shared.missing_leader.borrow_mut() = missing;
-        let space = self
-            .incoming_snapshots
-            .space
-            .status(self.ports.applied().index);
+        let space = self.view.space.status(self.ports.applied().index);
         self.observer
             .metrics
             .update_space(space.map(|(space, _)| space));
@@ -311,7 +308,7 @@ impl<P: Ports> Group<P> {
             self.system_clock.warning,
             self.snapshots.warning(self.view.now.instant),
             space.and_then(|(_, warning)| warning),
-            self.incoming_snapshots.space.log_warning(),
+            self.view.space.log_warning(),
             self.keep_log_warning(),
         ];
         *shared.warnings.borrow_mut() = warnings.into_iter().flatten().collect();

@@ -13,10 +13,13 @@ use raft_core::LogIndex;
 use raft_net::lock;
 use raft_storage::FolderSpace;
 
-use crate::HealthWarning;
+use crate::group::snapshots::margin;
 use crate::machine::disk::space::{SnapshotSpaceFn, Space};
+use crate::shared::message::RecoveredState;
+use crate::{Config, HealthWarning};
 
 /// Watches the disk of the data folder. Without a data folder, it reports nothing and rejects no snapshot.
+#[derive(Default)]
 pub(crate) struct SpaceMonitor {
     folder: Option<PathBuf>,
     /// Set if the state is in a database.
@@ -40,19 +43,14 @@ struct MonitorState {
 }
 
 impl SpaceMonitor {
-    pub(crate) fn new(
-        folder: Option<PathBuf>,
-        snapshot_space: Option<SnapshotSpaceFn>,
-        fixed_margin_bytes: Option<u64>,
-        margin_settings: String,
-    ) -> Self {
+    pub(crate) fn new(config: &Config, state: &RecoveredState) -> Self {
+        let fixed_bytes = margin::fixed_bytes(config, state.kind_on_disk.is_some());
         Self {
-            folder,
-            snapshot_space,
-            fixed_margin_bytes,
-            margin_settings,
-            state: Mutex::default(),
-            measuring: Mutex::default(),
+            folder: config.data_folder().map(Into::into),
+            snapshot_space: state.snapshot_space,
+            fixed_margin_bytes: fixed_bytes.filter(|_| state.has_machine),
+            margin_settings: config.margin_settings(),
+            ..Self::default()
         }
     }
 

@@ -180,7 +180,7 @@ impl<P: Ports> Group<P> {
 
     /// Notes that the responses differ between the entries `agreed` and `index`, and that no majority agrees.
     pub(crate) fn on_responses_tied(&mut self, agreed: LogIndex, index: LogIndex) {
-        if self.incoming_snapshots.has_machine && index > self.comparer.requests.decided_at {
+        if self.view.has_machine && index > self.comparer.requests.decided_at {
             let findings = &mut self.comparer.findings;
             findings.agreed = findings.agreed.max(agreed);
             self.note_difference(index);
@@ -196,7 +196,7 @@ impl<P: Ports> Group<P> {
 
     /// Takes this node out of service, because its state differs at `index`, which it must have applied.
     pub(crate) fn become_outvoted(&mut self, index: LogIndex, why: &str) {
-        if self.incoming_snapshots.has_machine && self.notes.get(OUTVOTED).is_none() {
+        if self.view.has_machine && self.notes.get(OUTVOTED).is_none() {
             tracing::error!(%index, "this node no longer serves, because {why}");
             self.record(HistoryKind::Outvoted, self.view.id, why, None);
             // An older release does not delete this note when it finishes a rebuild.

@@ -170,8 +170,7 @@ impl<P: Ports> Group<P> {
     /// Advances comparisons and rebuilds. Called on every tick.
     pub(crate) fn compare_replicas(&mut self) {
         let now = self.view.now.instant;
-        if !self.incoming_snapshots.has_machine || now < self.comparer.updated_at + UPDATE_INTERVAL
-        {
+        if !self.view.has_machine || now < self.comparer.updated_at + UPDATE_INTERVAL {
             return;
         }
         self.comparer.updated_at = now;

@@ -52,7 +52,7 @@ impl<P: Ports> Group<P> {
         let result = match commit {
             None if self.view.life.has_ended() => Err(CompareError::NodeEnded),
             None => Err(CompareError::NoLeader),
-            _ if !self.incoming_snapshots.has_machine => Err(CompareError::NoStateMachine),
+            _ if !self.view.has_machine => Err(CompareError::NoStateMachine),
             _ if self.comparer.requests.callers.len() >= MAX_CALLERS => Err(CompareError::Busy),
             _ => trusted.map_or(Ok(()), |id| self.begin_trust(id)),
         };

@@ -171,7 +171,7 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn send_replica_status_to(&mut self, id: NodeId) {
-        if self.incoming_snapshots.has_machine
+        if self.view.has_machine
             && self
                 .view
                 .peers

@@ -37,7 +37,7 @@ use crate::group::serving::handover::HandoverState;
 use crate::group::snapshots::checkpoints::MARGIN_FACTOR;
 use crate::group::snapshots::incoming::IncomingSnapshots;
 use crate::group::snapshots::retention::Retention;
-use crate::group::snapshots::{SnapshotSchedule, StoredSnapshot, margin};
+use crate::group::snapshots::{SnapshotSchedule, StoredSnapshot};
 use crate::group::space::SpaceMonitor;
 use crate::group::timer::TimerState;
 use crate::group::upgrade::UpgradeState;
@@ -62,10 +62,8 @@ pub(crate) struct RecoveredGroup<L> {
     pub(crate) snapshot: StoredSnapshot,
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
-    has_machine: bool,
     has_fingerprints: bool,
     notes: BTreeMap<String, LogIndex>,
-    space: Arc<SpaceMonitor>,
 }
 
 /// The state that a group shares with the other components of its node.
@@ -171,13 +169,11 @@ impl<L: Link> RecoveredGroup<L> {
             serving: Serving::new(progress, last),
             has_known_leader: false,
             is_reading_first_entry: false,
+            has_machine: state.has_machine,
+            space: Arc::new(SpaceMonitor::new(&config, state)),
             variants: state.variants,
             config,
         };
-        let folder = view.config.data_folder().map(Into::into);
-        let fixed_margin = margin::fixed_bytes(&view.config, state.kind_on_disk.is_some());
-        let fixed_margin = fixed_margin.filter(|_| state.has_machine);
-        let margin_settings = view.config.margin_settings();
         let start = Self {
             view,
             disk_state,
@@ -190,15 +186,8 @@ impl<L: Link> RecoveredGroup<L> {
                 kind_on_disk: state.kind_on_disk,
             },
             last_index: last,
-            has_machine: state.has_machine,
             has_fingerprints: state.has_fingerprints,
             notes,
-            space: Arc::new(SpaceMonitor::new(
-                folder,
-                state.snapshot_space,
-                fixed_margin,
-                margin_settings,
-            )),
         };
         Ok((start, store, cursors))
     }
@@ -220,9 +209,9 @@ impl<L: Link> RecoveredGroup<L> {
             snapshot_progress: SnapshotProgress::default(),
             incoming_snapshots: Arc::new(IncomingSnapshots {
                 snapshots: store.snapshots(),
-                has_machine: self.has_machine,
+                has_machine: self.view.has_machine,
                 filter: Arc::default(),
-                space: Arc::clone(&self.space),
+                space: Arc::clone(&self.view.space),
             }),
         }
     }
@@ -274,7 +263,7 @@ impl<L: Link> RecoveredGroup<L> {
             Some(_) => 1,
             None => view.core_config.heartbeat_ticks,
         };
-        let retention = config.retention.filter(|_| !self.has_machine);
+        let retention = config.retention.filter(|_| !view.has_machine);
         let (starts, uses_tls) = (view.core_config.start, ports.local().tls_stats().is_some());
         Group {
             ports,
@@ -294,7 +283,7 @@ impl<L: Link> RecoveredGroup<L> {
                 self.snapshot,
                 now.instant,
             ),
-            healing: Healing::new(self.has_machine),
+            healing: Healing::new(view.has_machine),
             pending_reads: PendingReads::default(),
             leader_requests: PendingRequests::new(starts),
             changes: Changes::default(),

@@ -31,10 +31,7 @@ impl<P: Ports> Group<P> {
             .labels
             .as_ref()
             .and_then(|it| it.get(crate::message::labels::URL));
-        let space = self
-            .incoming_snapshots
-            .space
-            .status(self.ports.applied().index);
+        let space = self.view.space.status(self.ports.applied().index);
         Summary {
             url: url.filter(|url| is_valid_url(url)).cloned(),
             starts: view.core_config.start,

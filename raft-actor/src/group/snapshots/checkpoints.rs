@@ -69,7 +69,7 @@ impl<P: Ports> Group<P> {
         caller: Option<Reply<Result<LogId, SnapshotError>>>,
     ) {
         let schedule = &mut self.snapshots;
-        let is_wanted = self.incoming_snapshots.has_machine && index > LogIndex::ZERO;
+        let is_wanted = self.view.has_machine && index > LogIndex::ZERO;
         let refusal = match self.view.life.running() {
             _ if !schedule.is_on_disk && !is_wanted => SnapshotError::NothingNew,
             None => SnapshotError::NodeEnded,

@@ -60,8 +60,8 @@ pub(crate) fn fixed_bytes(config: &Config, is_on_disk: bool) -> Option<u64> {
 impl<P: Ports> Group<P> {
     /// Returns the room divided by `divisor`, or `u64::MAX` if the log does not adapt to it.
     fn share_of_room(&self, divisor: u64) -> u64 {
-        let room = self.incoming_snapshots.space.log_room_bytes();
-        room.filter(|_| self.incoming_snapshots.has_machine)
+        let room = self.view.space.log_room_bytes();
+        room.filter(|_| self.view.has_machine)
             .map_or(u64::MAX, |room| (room / divisor).max(MIB))
     }
 
@@ -102,7 +102,7 @@ impl<P: Ports> Group<P> {
         let (sizes, config) = (self.backlog.log_sizes(), &self.view.config);
         let mut margin = self.view.core_config.compaction_margin_entries;
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.
-        if self.incoming_snapshots.has_machine && margin != u64::MAX {
+        if self.view.has_machine && margin != u64::MAX {
             let default_age = (!has_own_margin_entries(config)).then_some(DEFAULT_KEEP_LOG);
             if let Some(age) = config.keep_log.or(default_age).filter(|age| !age.is_zero()) {
                 let now_ms = self.ports.applied().log_time_ms;
@@ -150,7 +150,7 @@ impl<P: Ports> Group<P> {
             .view
             .config
             .keep_log
-            .filter(|_| self.incoming_snapshots.has_machine)?;
+            .filter(|_| self.view.has_machine)?;
         let margin_bytes = self.margin_bytes();
         let begins_ms = self.backlog.log_sizes().time_within(margin_bytes)?;
         let now_ms = self.view.log_clock.read(self.view.now.instant).ms;

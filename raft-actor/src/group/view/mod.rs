@@ -18,6 +18,7 @@ use crate::config::TICK;
 use crate::group::formation::FormationState;
 use crate::group::report::exchange::PeerRecord;
 use crate::group::serving::{PeerReportState, Serving};
+use crate::group::space::SpaceMonitor;
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::log_clock::LogClock;
 use crate::group::view::members::KnownMembers;
@@ -57,6 +58,9 @@ pub(crate) struct GroupView<L> {
     pub(crate) has_known_leader: bool,
     /// Whether the first log entry, which contains the cluster id, is being read from disk.
     pub(crate) is_reading_first_entry: bool,
+    /// Whether this node has a state machine.
+    pub(crate) has_machine: bool,
+    pub(crate) space: Arc<SpaceMonitor>,
     pub(crate) variants: Option<crate::machine::variants::Variants>,
 }
 

@@ -50,6 +50,8 @@ pub(crate) fn follower_view(id: NodeId) -> View {
         serving: Serving::default(),
         has_known_leader: false,
         is_reading_first_entry: false,
+        has_machine: false,
+        space: Arc::default(),
         variants: None,
         config: crate::Config::without_id(),
     }
