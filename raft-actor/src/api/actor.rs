@@ -60,7 +60,7 @@ pub struct RaftActor {
     pub(crate) tls_ca: Option<std::path::PathBuf>,
     pub(crate) has_own_thread: bool,
     pub(crate) has_database: bool,
-    pub(crate) backlog: std::sync::Arc<crate::shared::backlog::BacklogCounters>,
+    pub(crate) memory: std::sync::Arc<crate::shared::memory::SharedMemory>,
     pub(crate) sql_hook: Option<super::sql::SqlHook>,
 }
 

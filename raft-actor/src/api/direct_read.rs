@@ -32,12 +32,13 @@ impl Raft {
         &self,
         consistency: Consistency,
     ) -> Result<Option<Arc<T>>, ReadError> {
-        let Some(backlog) = &self.shared.database_backlog else {
+        if !self.shared.has_database {
             return Ok(None);
-        };
+        }
         let is_stale = consistency == Consistency::Stale;
         let handle = |sees_own_writes| {
-            backlog
+            self.shared
+                .memory
                 .direct_reads
                 .handle(sees_own_writes)?
                 .downcast()

@@ -173,7 +173,7 @@ impl RaftActor {
             tls_ca: config.tls_ca,
             has_own_thread: !config.current_thread,
             has_database: started.has_database,
-            backlog: started.handles.backlog_counters,
+            memory: started.handles.memory,
             sql_hook: started
                 .sql_hook
                 .and_then(|hook| hook.downcast_ref().copied()),

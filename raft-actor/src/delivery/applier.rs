@@ -38,8 +38,8 @@ use crate::delivery::compare::set_aside::{self, SavedState};
 use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::metrics::{DeliveryMetrics, Registry};
-use crate::shared::backlog::BacklogCounters;
 use crate::shared::link::SendFailure;
+use crate::shared::memory::SharedMemory;
 use crate::shared::message::SetAside;
 use crate::shared::message::{Apply, FromDelivery, ToDelivery};
 use crate::shared::proposal::Settled;
@@ -98,8 +98,8 @@ pub(crate) trait ApplierPorts {
 /// Drops the waiting proposals, so their callers learn that the node has ended even if the applier's thread has died.
 impl<P: ApplierPorts> Drop for Applier<P> {
     fn drop(&mut self) {
-        self.backlog.proposals.lock().take(|_| true);
-        self.backlog.direct_reads.end();
+        self.memory.proposals.lock().take(|_| true);
+        self.memory.direct_reads.end();
     }
 }
 
@@ -107,7 +107,7 @@ impl<P: ApplierPorts> Drop for Applier<P> {
 pub(crate) struct Applier<P: ApplierPorts> {
     pub(super) ports: P,
     pub(super) replica: Rc<RefCell<Replica>>,
-    backlog: Arc<BacklogCounters>,
+    memory: Arc<SharedMemory>,
     pub(super) snapshots: Arc<dyn Snapshots>,
     pub(super) peer_links: BTreeMap<NodeId, P::Link>,
     pub(super) voters: BTreeSet<NodeId>,
@@ -150,7 +150,7 @@ impl<P: ApplierPorts> Applier<P> {
         id: NodeId,
         metrics: &Registry,
         replica: Rc<RefCell<Replica>>,
-        backlog: Arc<BacklogCounters>,
+        memory: Arc<SharedMemory>,
         snapshots: Arc<dyn Snapshots>,
         shares_caller_thread: bool,
         ports: P,
@@ -165,7 +165,7 @@ impl<P: ApplierPorts> Applier<P> {
             expects_slow_commands_until: ports.now(),
             ports,
             replica,
-            backlog,
+            memory,
             snapshots,
             peer_links: BTreeMap::new(),
             voters: BTreeSet::new(),
@@ -288,13 +288,13 @@ impl<P: ApplierPorts> Applier<P> {
     pub(crate) fn shut_down(&mut self) {
         self.has_ended = true;
         let mut answers = self.new_answers();
-        for proposal in self.backlog.proposals.lock().take(|_| true) {
+        for proposal in self.memory.proposals.lock().take(|_| true) {
             let error = proposal.unknown_outcome_error(UnknownCause::NodeEnded);
             answers.answer_proposal(proposal, Err(error));
         }
         self.send_answers(answers);
         self.waiting_reads = WaitingReads::default();
-        self.backlog.direct_reads.end();
+        self.memory.direct_reads.end();
         self.replica.borrow_mut().close();
     }
 
@@ -330,7 +330,7 @@ impl<P: ApplierPorts> Applier<P> {
             let applied = replica
                 .has_current_state()
                 .then(|| replica.last_applied().index);
-            self.backlog
+            self.memory
                 .direct_reads
                 .publish(applied, replica.read_handle());
         }
@@ -338,7 +338,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Answers the reads whose read index has been applied.
     fn answer_reads(&mut self) {
-        self.backlog.record_activity();
+        self.memory.record_activity();
         self.report_damage();
         if self.has_ended {
             // The state must not be read if applying has failed or the replica has diverged. Dropping the reads
@@ -372,7 +372,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         let mut answers = self.new_answers();
         let is_outvoted = self.replica.borrow().is_outvoted();
-        let mut waiting = self.backlog.proposals.lock();
+        let mut waiting = self.memory.proposals.lock();
         for (at, outcome) in settled {
             let proposal = waiting.take_committed(at, |other| answers.handle_superseded(other));
             match (proposal, outcome) {
@@ -394,7 +394,7 @@ impl<P: ApplierPorts> Applier<P> {
     fn look_up_watched(&self, now: Instant) {
         // After a failure, the ledger may list a command that was not applied. An outvoted node's responses may be wrong.
         if !self.has_ended && !self.replica.borrow().is_outvoted() {
-            self.backlog
+            self.memory
                 .watches
                 .look_up(&self.replica.borrow().ledger, now);
         }
@@ -402,7 +402,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Does what does not depend on a message. It is called every 50 ms.
     pub(crate) fn run_periodic_tasks(&mut self) {
-        self.backlog.record_activity();
+        self.memory.record_activity();
         // Sending an empty batch of answers still notifies the peers whose earlier answers were dropped.
         self.send_answers(self.new_answers());
         if self.has_ended {
@@ -448,7 +448,7 @@ impl<P: ApplierPorts> Applier<P> {
     /// Stops applying, and ends the node.
     pub(super) fn fail(&mut self, failure: NodeFailure) {
         self.has_ended = true;
-        self.backlog.direct_reads.end();
+        self.memory.direct_reads.end();
         self.ports.fail(failure);
     }
 }

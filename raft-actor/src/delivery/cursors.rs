@@ -14,7 +14,7 @@ use raft_net::lock;
 use raft_storage::{LogStorage, MetadataUpdate};
 
 use crate::SubscribeError;
-use crate::shared::backlog::BacklogCounters;
+use crate::shared::memory::SharedMemory;
 
 /// How often cursors are saved. Each save needs a disk sync.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ pub(crate) struct Cursors {
     cursors: BTreeMap<String, CursorState>,
     storage: Addr<LogStorage>,
     saved_at: Instant,
-    counters: Arc<BacklogCounters>,
+    memory: Arc<SharedMemory>,
 }
 
 /// The position of a named subscriber. While a subscription has a reference to it, no other one can use the name.
@@ -66,9 +66,9 @@ impl Cursors {
     pub(crate) fn new(
         cursors: BTreeMap<String, LogIndex>,
         storage: Addr<LogStorage>,
-        counters: Arc<BacklogCounters>,
+        memory: Arc<SharedMemory>,
     ) -> Self {
-        *lock(&counters.cursors) = cursors.values().copied().collect();
+        *lock(&memory.cursors) = cursors.values().copied().collect();
         let state = |(name, at): (String, LogIndex)| {
             let state = CursorState {
                 cursor: Rc::default(),
@@ -81,7 +81,7 @@ impl Cursors {
             cursors: cursors.into_iter().map(state).collect(),
             storage,
             saved_at: Instant::now(),
-            counters,
+            memory,
         }
     }
 
@@ -172,7 +172,7 @@ impl Cursors {
             return;
         }
         self.saved_at = now;
-        *lock(&self.counters.cursors) = self
+        *lock(&self.memory.cursors) = self
             .cursors
             .values()
             .map(|it| it.cursor.position.get())

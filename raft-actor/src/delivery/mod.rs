@@ -39,9 +39,9 @@ use crate::ledger::ApplyProgress;
 use crate::message::StopNodeActors;
 use crate::metrics::Registry;
 use crate::platform::time_since_boot;
-use crate::shared::backlog::BacklogCounters;
 use crate::shared::link::send_frame;
 use crate::shared::link::{SendFailure, Urgency};
+use crate::shared::memory::SharedMemory;
 
 use crate::shared::message::{ComponentFailed, FromDelivery, StopDelivery, ToDelivery};
 pub(crate) use applier::{Applier, ApplierPorts};
@@ -82,7 +82,7 @@ pub(crate) struct DeliveryArgs {
     pub(crate) metrics: Registry,
     pub(crate) replica: Replica,
     pub(crate) progress: watch::Sender<ApplyProgress>,
-    pub(crate) backlog_counters: Arc<BacklogCounters>,
+    pub(crate) memory: Arc<SharedMemory>,
     pub(crate) log_reader: Addr<LogReads>,
     pub(crate) storage: Addr<LogStorage>,
     pub(crate) snapshots: Arc<dyn Snapshots>,
@@ -194,15 +194,15 @@ impl Delivery {
             encoder: parts.encoder,
             deferred_actions: DeferredActions::default(),
         };
-        let (lag, snapshots) = (parts.backlog_counters, parts.snapshots);
+        let (memory, snapshots) = (parts.memory, parts.snapshots);
         let shares_caller_thread = thread == Thread::SharedWithNode;
         Self {
-            cursors: Cursors::new(parts.cursors, parts.storage, Arc::clone(&lag)),
+            cursors: Cursors::new(parts.cursors, parts.storage, Arc::clone(&memory)),
             applier: Applier::new(
                 parts.id,
                 &parts.metrics,
                 replica,
-                lag,
+                memory,
                 snapshots,
                 shares_caller_thread,
                 actors,

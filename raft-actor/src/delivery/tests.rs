@@ -82,7 +82,7 @@ fn delivery_with_store(node: &FakeNode, opened: raft_storage::OpenedStore) -> Ad
 
 thread_local! {
     /// The backlog counters that the test, acting as the node, shares with its `Delivery`.
-    static LAG: Arc<BacklogCounters> = Arc::new(BacklogCounters::new(1 << 20));
+    static MEMORY: Arc<SharedMemory> = Arc::new(SharedMemory::new(1 << 20));
 }
 
 fn delivery_with_replica(
@@ -101,7 +101,7 @@ fn delivery_with_replica(
         metrics: Registry::new(NodeId(1)),
         replica,
         progress: watch::channel(ApplyProgress::default()).0,
-        backlog_counters: LAG.with(Arc::clone),
+        memory: MEMORY.with(Arc::clone),
         log_reader,
         storage,
         snapshots,
@@ -167,7 +167,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
 }
 
 fn add_appended_proposals(term: u64, first: u64, proposals: Vec<Proposal>) {
-    LAG.with(Arc::clone).proposals.add(AppendedProposals {
+    MEMORY.with(Arc::clone).proposals.add(AppendedProposals {
         first_index: LogIndex(first),
         term: Term(term),
         proposals,
@@ -235,7 +235,7 @@ async fn an_expired_proposal_does_not_shift_the_indexes_of_others() {
     );
     add_appended_proposals(1, 1, vec![first.0, second.0]);
     let later = Instant::now() + LONG_TIMEOUT / 2;
-    let expired = LAG.with(|lag| lag.proposals.lock().take_due(later, false));
+    let expired = MEMORY.with(|lag| lag.proposals.lock().take_due(later, false));
     assert_eq!(expired.len(), 1);
     delivery.do_send(apply_message([commit_of_range(1, 1, 2)]));
     assert_eq!(committed_index(second.1.await.unwrap()), 2);

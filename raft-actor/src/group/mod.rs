@@ -67,7 +67,7 @@ use crate::group::snapshots::incoming::IncomingSnapshots;
 use crate::group::timer::TimerState;
 use crate::group::upgrade::UpgradeState;
 use crate::group::view::GroupView;
-use crate::shared::backlog::Backlog;
+use crate::shared::memory::SharedMemory;
 
 /// One member of a Raft group. See the [module documentation](self).
 pub(crate) struct Group<P: Ports> {
@@ -81,7 +81,7 @@ pub(crate) struct Group<P: Ports> {
     // The following fields track proposals and reads.
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) router: ProposalRouter,
-    pub(crate) backlog: Backlog,
+    pub(crate) memory: Arc<SharedMemory>,
     pub(crate) pending_reads: PendingReads,
 
     // The following fields manage the membership of the cluster.

@@ -292,7 +292,7 @@ impl<P: Ports> Group<P> {
             .observer
             .leaderless_monitor
             .check(&self.view, folder, peer_addresses);
-        let lock_warning = self.observer.lock_warning(self.backlog.beginning_index());
+        let lock_warning = self.observer.lock_warning(self.memory.beginning_index());
         let shared = &self.observer.shared;
         *shared.missing_leader.borrow_mut() = missing;
         let space = self.view.space.status(self.ports.applied().index);
@@ -332,7 +332,7 @@ impl<P: Ports> Group<P> {
         metrics
             .node
             .unapplied_bytes
-            .set(self.backlog.unapplied_bytes() as f64);
+            .set(self.memory.unapplied_bytes() as f64);
         metrics.update_tls_metrics(self.ports.local().tls_stats());
         if let Some(status) = &status {
             metrics.update_membership(&status.configuration, leading.is_some(), tolerance.as_ref());

@@ -255,7 +255,7 @@ impl<P: Ports> Group<P> {
             let can_catch_up =
                 self.view.leader().is_some() && !self.view.serving.progress.is_waiting_for_upgrade;
             let direct_index = match can_catch_up && !stale.is_empty() {
-                true => self.backlog.direct_reads().acknowledged(),
+                true => self.memory.direct_reads.acknowledged(),
                 false => LogIndex::ZERO,
             };
             let stale = self.deliver_direct_reads(direct_index, stale);
@@ -302,7 +302,7 @@ impl<P: Ports> Group<P> {
             self.pending_reads
                 .awaiting_apply
                 .push(ready.timeout_handle());
-            self.backlog.direct_reads().wait(ready);
+            self.memory.direct_reads.wait(ready);
         }
         jobs
     }
@@ -328,7 +328,7 @@ impl<P: Ports> Group<P> {
                 why: NotApplied::AnswerForgotten { index, .. },
             } = answer.outcome
             {
-                self.backlog.direct_reads().acknowledge(index);
+                self.memory.direct_reads.acknowledge(index);
             }
         }
     }

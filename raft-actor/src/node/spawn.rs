@@ -290,13 +290,13 @@ fn create_actors(
         // Measure the entries that were applied before this start. They are not applied again, but they can be among the
         // entries that the log keeps after the next snapshot.
         let (first, last) = (start.first_index, replica.last_applied().index);
-        let (counters, log) = (Arc::clone(&shared.backlog_counters), store.reader());
+        let (memory, log) = (Arc::clone(&shared.memory), store.reader());
         let after_snapshot = start.snapshot.last.index.next();
         let is_persistent = replica.journal.is_none() && last >= after_snapshot;
         let measure = move || {
-            counters.log_sizes.add_from_log(log.as_ref(), first, last);
+            memory.log_sizes.add_from_log(log.as_ref(), first, last);
             if is_persistent {
-                counters.add_growth(LogSizes::default().add_from_log(
+                memory.add_growth(LogSizes::default().add_from_log(
                     log.as_ref(),
                     after_snapshot,
                     last,
@@ -358,7 +358,7 @@ fn create_actors(
         metrics: shared.metrics.clone(),
         replica,
         progress,
-        backlog_counters: Arc::clone(&shared.backlog_counters),
+        memory: Arc::clone(&shared.memory),
         log_reader: log_reader.clone(),
         storage: storage.clone(),
         snapshots: watched.clone(),

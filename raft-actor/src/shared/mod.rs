@@ -2,10 +2,10 @@
 //!
 //! The node and the applier can run on different threads, and neither imports the other. Start with [`message`].
 
-pub(crate) mod backlog;
 pub(crate) mod direct_reads;
 pub(crate) mod link;
 pub(crate) mod log_sizes;
+pub(crate) mod memory;
 pub(crate) mod message;
 pub(crate) mod notes;
 pub(crate) mod proposal;

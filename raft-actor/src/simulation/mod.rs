@@ -269,7 +269,7 @@ impl Node {
                 id,
                 &shared.metrics,
                 replica,
-                Arc::clone(&shared.backlog_counters),
+                Arc::clone(&shared.memory),
                 Arc::clone(&snapshots),
                 false,
                 applier_ports,
@@ -294,7 +294,7 @@ impl Node {
     /// Enables a deliberate bug in this node.
     pub fn break_with(&mut self, bug: Bug) {
         let ports = &mut self.group.ports;
-        ports.backlog = Some(self.group.backlog.clone());
+        ports.memory = Some(self.group.memory.clone());
         ports.injected_bug = Some(bug);
         if bug == Bug::UncheckedVariants {
             self.group.view.variants = None;

@@ -21,8 +21,8 @@ use crate::group::event_loop::ports::{
 };
 use crate::group::view::Now;
 use crate::ledger::{ApplyProgress, Request};
-use crate::shared::backlog::Backlog;
 use crate::shared::link::{Link, SendFailure, Urgency};
+use crate::shared::memory::SharedMemory;
 use crate::shared::message::FromDelivery;
 use crate::shared::message::SetAside;
 use crate::shared::proposal::OwnSessionReply;
@@ -89,7 +89,7 @@ pub(crate) struct SimPorts {
     pub(super) is_muted: bool,
     pub(super) injected_bug: Option<Bug>,
     /// The proposals that [`Bug::LostAnswer`] drops.
-    pub(super) backlog: Option<Backlog>,
+    pub(super) memory: Option<std::sync::Arc<SharedMemory>>,
 }
 
 impl SimPorts {
@@ -106,7 +106,7 @@ impl SimPorts {
             local_node,
             is_muted: false,
             injected_bug: None,
-            backlog: None,
+            memory: None,
         }
     }
 }
@@ -188,8 +188,8 @@ impl Ports for SimPorts {
             (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
             (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
             (Some(Bug::LostAnswer), ToDelivery::LeadershipChanged { is_leader: false }) => {
-                if let Some(backlog) = &self.backlog {
-                    backlog.proposals().lock().take(|_| true);
+                if let Some(memory) = &self.memory {
+                    memory.proposals.lock().take(|_| true);
                 }
             }
             _ => {}

@@ -34,8 +34,8 @@ pub(crate) struct SharedState {
     pub(super) max_command_bytes: usize,
     pub(super) tls_ca: Option<std::path::PathBuf>,
     pub(crate) sql_hook: Option<crate::api::sql::SqlHook>,
-    /// Set if the state is in a database.
-    pub(crate) database_backlog: Option<std::sync::Arc<crate::shared::backlog::BacklogCounters>>,
+    pub(crate) has_database: bool,
+    pub(crate) memory: std::sync::Arc<crate::shared::memory::SharedMemory>,
 }
 
 /// Asks for the [`SharedState`] of a node.
@@ -54,7 +54,8 @@ impl Handler<GetSharedState> for RaftActor {
             max_command_bytes: self.max_command_bytes,
             tls_ca: self.tls_ca.clone(),
             sql_hook: self.sql_hook,
-            database_backlog: self.has_database.then(|| self.backlog.clone()),
+            has_database: self.has_database,
+            memory: self.memory.clone(),
         })
     }
 }

@@ -31,7 +31,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         let (began, mut settled) = (self.ports.now(), Vec::new());
         if let Err(failure) = self.apply_batch(began, &mut settled) {
-            self.backlog.set_beginning_index(LogIndex::ZERO);
+            self.memory.set_beginning_index(LogIndex::ZERO);
             let last = self.applied_index();
             if matches!(failure, NodeFailure::StateMachine { index, .. } if index < last) {
                 self.ports.send_to_node(FromDelivery::BatchFailed(last));
@@ -94,9 +94,9 @@ impl<P: ApplierPorts> Applier<P> {
             .is_checkpoint_wanted
             .then(|| replica.capture_checkpoint());
         let first = replica.last_applied().index.next();
-        self.backlog.set_beginning_index(first);
+        self.memory.set_beginning_index(first);
         replica.apply_batch(checkpoint.is_some(), |replica, batch| {
-            self.backlog.set_beginning_index(LogIndex::ZERO);
+            self.memory.set_beginning_index(LogIndex::ZERO);
             loop {
                 // If the state machine needs a larger stack, that stack is allocated once for the whole run.
                 stack::with_machine_stack(|| self.apply(replica, batch, &run, began, settled))?;
@@ -105,7 +105,7 @@ impl<P: ApplierPorts> Applier<P> {
                     .is_none_or(|last| last.id.index <= replica.last_applied().index)
                 {
                     self.committed_batches.pop_front();
-                    self.backlog.record_applied(&run);
+                    self.memory.record_applied(&run);
                 }
                 match self.next_run(replica) {
                     Some(next)
@@ -131,7 +131,7 @@ impl<P: ApplierPorts> Applier<P> {
             self.ports.send_to_node(message);
         }
         if let Some(journal) = &mut replica.journal {
-            self.backlog
+            self.memory
                 .add_growth(std::mem::take(&mut journal.new_bytes));
         }
         if let Some(checkpoint) =
@@ -174,7 +174,7 @@ impl<P: ApplierPorts> Applier<P> {
     ) -> Result<(), NodeFailure> {
         let start = run.partition_point(|entry| entry.id.index <= replica.last_applied().index);
         let mut end = start;
-        let has_callers = !self.backlog.proposals.lock().is_empty();
+        let has_callers = !self.memory.proposals.lock().is_empty();
         if has_callers {
             settled.reserve(run.len() - start);
         }
@@ -224,7 +224,7 @@ impl<P: ApplierPorts> Applier<P> {
         match result {
             Ok(entries) => {
                 let run: Arc<[Entry]> = entries.into();
-                self.backlog.add_pending(&run);
+                self.memory.add_pending(&run);
                 self.committed_batches.push_front(run);
                 self.apply_committed();
             }
@@ -246,10 +246,10 @@ impl<P: ApplierPorts> Applier<P> {
             return;
         }
         for run in self.committed_batches.drain(..) {
-            self.backlog.record_applied(&run);
+            self.memory.record_applied(&run);
         }
         let began = self.ports.now();
-        self.backlog.direct_reads.publish(None, None);
+        self.memory.direct_reads.publish(None, None);
         let restored = self
             .replica
             .borrow_mut()
@@ -274,7 +274,7 @@ impl<P: ApplierPorts> Applier<P> {
         self.ports
             .send_to_node(FromDelivery::Restored { cluster, bytes });
         let mut answers = self.new_answers();
-        let covered = self.backlog.proposals.lock().take_through(last.index);
+        let covered = self.memory.proposals.lock().take_through(last.index);
         for proposal in covered {
             let (at, replica) = (last, self.replica.borrow());
             match proposal.id().map(|id| replica.ledger.lookup(id)) {

@@ -227,7 +227,7 @@ impl<P: Ports> Group<P> {
     }
 
     fn log_growth_bytes(&self) -> u64 {
-        self.snapshots.growth_bytes(self.backlog.applied_bytes())
+        self.snapshots.growth_bytes(self.memory.applied_bytes())
     }
 
     pub(super) fn log_growth_while_outvoted(&mut self) {

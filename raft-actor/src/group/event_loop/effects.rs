@@ -55,7 +55,7 @@ impl<P: Ports> Group<P> {
             match effect {
                 Effect::Persist(persist) => {
                     self.snapshots
-                        .track_write(&persist, self.backlog.applied_bytes());
+                        .track_write(&persist, self.memory.applied_bytes());
                     self.update_view_for_write(&persist);
                     self.outbox.writes.push(persist);
                 }
@@ -258,7 +258,7 @@ impl<P: Ports> Group<P> {
 
     /// Whether this node leads, and too many committed entries wait to be applied.
     pub(crate) fn is_lagging(&self) -> bool {
-        self.view.leads() && self.backlog.is_full(self.ports.applied().index)
+        self.view.leads() && self.memory.is_lagging(self.ports.applied().index)
     }
 
     /// Returns the log time (the cluster's replicated clock) in milliseconds, which is the timestamp for new entries.
@@ -299,7 +299,7 @@ impl<P: Ports> Group<P> {
                 _ => self.read_first_entry(),
             }
         }
-        self.backlog.add(&mut commit);
+        self.memory.add_commit(&mut commit);
         self.outbox.add_commit(commit);
     }
 

@@ -87,7 +87,7 @@ impl<P: Ports> Group<P> {
     /// a follower has applied the command.
     fn has_applied_own_proposals(&self) -> bool {
         self.queue.waiting_count() == 0
-            && self.ports.applied().index >= self.backlog.direct_reads().acknowledged()
+            && self.ports.applied().index >= self.memory.direct_reads.acknowledged()
     }
 
     /// Fails the node: answers all callers and stops all components. The actor keeps running, so that it can report the
@@ -109,7 +109,7 @@ impl<P: Ports> Group<P> {
         };
         self.fail_pending_proposals(&ProposeError::Failed(why.clone()));
         self.pending_reads.fail_all(&ReadError::Failed(why.clone()));
-        self.backlog.direct_reads().end();
+        self.memory.direct_reads.end();
         self.fail_all_requests(&MembershipError::Failed(why.clone()));
         self.leave_state
             .answer_callers(&Err(MembershipError::Failed(why)));

@@ -47,8 +47,8 @@ use crate::group::view::{GroupView, Lifecycle, Now};
 use crate::group::{Group, PendingOutput};
 use crate::machine::snapshot_file;
 use crate::metrics::Registry;
-use crate::shared::backlog::{Backlog, BacklogCounters};
 use crate::shared::link::Link;
+use crate::shared::memory::SharedMemory;
 use crate::shared::message::RecoveredState;
 use crate::{Config, NodeFailure, StartError};
 
@@ -71,7 +71,7 @@ pub(crate) struct GroupHandles {
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) metrics: Registry,
     pub(crate) published_state: Rc<PublishedState>,
-    pub(crate) backlog_counters: Arc<BacklogCounters>,
+    pub(crate) memory: Arc<SharedMemory>,
     /// Receives snapshots from the leader.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
     pub(crate) snapshot_progress: SnapshotProgress,
@@ -205,7 +205,7 @@ impl<L: Link> RecoveredGroup<L> {
             queue: Rc::new(ProposalQueue::new(&self.view.config, &metrics, now)),
             metrics,
             published_state: PublishedState::new(),
-            backlog_counters: Arc::new(BacklogCounters::new(max_unapplied_bytes)),
+            memory: Arc::new(SharedMemory::new(max_unapplied_bytes)),
             snapshot_progress: SnapshotProgress::default(),
             incoming_snapshots: Arc::new(IncomingSnapshots {
                 snapshots: store.snapshots(),
@@ -270,7 +270,7 @@ impl<L: Link> RecoveredGroup<L> {
             clock: TickClock::new(TICK, max_ticks, recovered_at, now.since_boot),
             router: ProposalRouter::new(config, starts),
             queue: Rc::clone(&shared.queue),
-            backlog: Backlog::new(Arc::clone(&shared.backlog_counters)),
+            memory: Arc::clone(&shared.memory),
             admissions: Admissions::new(config, uses_tls, now.instant),
             notes: StoredNotes(self.notes),
             comparer: Comparer::new(&view, self.has_fingerprints, &shared.metrics),

@@ -105,7 +105,7 @@ impl<P: Ports> Group<P> {
     /// Updates whether this node can serve, and sends status reports to the peers when necessary. Called on every tick.
     pub(crate) fn report_status(&mut self) {
         let now = self.view.now.instant;
-        let (progress, activity) = (self.ports.applied(), self.backlog.applier_activity());
+        let (progress, activity) = (self.ports.applied(), self.memory.applier_activity());
         self.view.serving.watch_applier(progress, activity, now);
         self.view.update_required_index();
         self.leader_handover.stalls.update(&self.view);

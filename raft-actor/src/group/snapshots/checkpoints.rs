@@ -154,7 +154,7 @@ impl<P: Ports> Group<P> {
         let is_recent = |at| now < at + self.view.config.snapshot_pause;
         !schedule.has_checkpoint()
             && schedule.checkpoints.last_used_at.is_some_and(is_recent)
-            && schedule.growth_bytes(self.backlog.applied_bytes())
+            && schedule.growth_bytes(self.memory.applied_bytes())
                 < schedule.snapshot_bytes.max(MAX_GROWTH_BYTES)
     }
 

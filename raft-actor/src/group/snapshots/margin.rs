@@ -91,15 +91,15 @@ impl<P: Ports> Group<P> {
             .last_margin_bytes
             .is_none_or(|last| margin < last / 2);
         !is_on_request
-            && (schedule.growth_bytes(self.backlog.applied_bytes()) >= growth
+            && (schedule.growth_bytes(self.memory.applied_bytes()) >= growth
                 || has_shrunk
-                    && self.backlog.log_sizes().total_bytes() > margin.saturating_add(growth))
+                    && self.memory.log_sizes.total_bytes() > margin.saturating_add(growth))
     }
 
     /// Converts the limits for the log behind the new snapshot, which ends at `last`, into entry counts, and passes the
     /// counts to Raft.
     pub(super) fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
-        let (sizes, config) = (self.backlog.log_sizes(), &self.view.config);
+        let (sizes, config) = (&self.memory.log_sizes, &self.view.config);
         let mut margin = self.view.core_config.compaction_margin_entries;
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.
         if self.view.has_machine && margin != u64::MAX {
@@ -131,12 +131,12 @@ impl<P: Ports> Group<P> {
     /// On a small disk, returns how many entries up to `last` the named cursors need. A cursor keeps only as many as the
     /// log could have on a large disk, with a margin of `margin` entries.
     fn entries_for_cursors(&self, last: LogIndex, margin: u64) -> u64 {
-        let (schedule, sizes) = (&self.snapshots, self.backlog.log_sizes());
+        let (schedule, sizes) = (&self.snapshots, &self.memory.log_sizes);
         let allowed = allowed_bytes(&self.view.config, schedule.is_on_disk);
         let is_small = self.margin_bytes() < allowed
             || self.share_of_room(8) < self.view.config.snapshots.every_bytes;
         let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
-        let cursor = self.backlog.oldest_cursor(log_start.unwrap_or_default());
+        let cursor = self.memory.oldest_cursor(log_start.unwrap_or_default());
         let needed = cursor.map_or(0, |cursor| last.0.saturating_sub(cursor.0));
         let longest = margin.saturating_add(schedule.interval_entries);
         let longest = longest
@@ -152,7 +152,7 @@ impl<P: Ports> Group<P> {
             .keep_log
             .filter(|_| self.view.has_machine)?;
         let margin_bytes = self.margin_bytes();
-        let begins_ms = self.backlog.log_sizes().time_within(margin_bytes)?;
+        let begins_ms = self.memory.log_sizes.time_within(margin_bytes)?;
         let now_ms = self.view.log_clock.read(self.view.now.instant).ms;
         let kept = Duration::from_millis(now_ms.saturating_sub(begins_ms));
         (kept < wanted).then_some(HealthWarning::KeepLogTooLong { margin_bytes })

@@ -267,7 +267,7 @@ impl<P: Ports> Group<P> {
             return;
         }
         let is_paused = self.serve_snapshot_requests() && self.snapshots.is_on_disk;
-        let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
+        let (progress, bytes) = (self.ports.applied(), self.memory.applied_bytes());
         let (schedule, now) = (&self.snapshots, self.view.now.instant);
         // A checkpoint needs a further commit, which may depend on the follower that waits.
         let is_awaited =
@@ -483,7 +483,7 @@ impl<P: Ports> Group<P> {
             if matches!(schedule.stage, SnapshotStage::Recording(at) if at == begins.snapshot) {
                 schedule.finish(&Ok(begins.snapshot));
             }
-            self.backlog.log_sizes().remove_through(begins.first.prev());
+            self.memory.log_sizes.remove_through(begins.first.prev());
             self.healing.on_snapshot_recorded(&begins);
             self.ports.deliver(ToDelivery::NewLogStart(begins));
         }

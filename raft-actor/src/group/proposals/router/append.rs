@@ -31,7 +31,7 @@ impl<P: Ports> Group<P> {
         self.router.assign_ids(&mut gathered, library, now);
         // An id that the caller has chosen may already be in the log, from an earlier call.
         let named = gathered.iter_mut().filter(|it| it.ticket.is_none());
-        self.backlog.watches().add(named, self.view.last_entry());
+        self.memory.watches.add(named, self.view.last_entry());
         if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
             let to = ReplyTo::OwnSession(self.ports.own_session_reply());
             gathered.extend(self.queue.own_session_proposal(to, now));
@@ -85,7 +85,7 @@ impl<P: Ports> Group<P> {
                 for proposal in &mut proposals {
                     proposal.copy_count += 1;
                 }
-                self.backlog.proposals().add(AppendedProposals {
+                self.memory.proposals.add(AppendedProposals {
                     first_index,
                     term,
                     proposals,
@@ -127,7 +127,7 @@ impl<P: Ports> Group<P> {
     /// Answers the proposals in this node's log that are [due](Proposal::is_due).
     fn answer_due_appended(&mut self, has_outcomes: bool) {
         let now = self.view.now.instant;
-        let Some(mut waiting) = self.backlog.proposals().try_lock() else {
+        let Some(mut waiting) = self.memory.proposals.try_lock() else {
             return;
         };
         let late = waiting.take_due(now, has_outcomes);
@@ -141,7 +141,7 @@ impl<P: Ports> Group<P> {
     /// Answers the proposals that are [due](Proposal::is_due), and retries sending those that still wait.
     pub(crate) fn expire_proposals(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
-        let (now, has_outcomes) = (self.view.now.instant, self.backlog.watches().has_outcomes());
+        let (now, has_outcomes) = (self.view.now.instant, self.memory.watches.has_outcomes());
         self.router.answer_due(now, is_forming, has_outcomes);
         self.answer_due_appended(has_outcomes);
         // The flush also releases proposals that were held back for batching, if no other event has released them.

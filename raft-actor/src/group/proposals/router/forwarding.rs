@@ -28,7 +28,7 @@ impl<P: Ports> Group<P> {
                 return;
             }
             let sent = self.router.waiting.range_mut(..count);
-            self.backlog.watches().add(sent, self.view.last_entry());
+            self.memory.watches.add(sent, self.view.last_entry());
             self.router.mark_forwarded(leader, count);
         }
     }

@@ -154,10 +154,10 @@ impl<P: Ports> Group<P> {
         if matches!(self.view.life, Lifecycle::Running(_)) {
             // The next leader may lack the entries that this node has appended. The applier holds this lock only while
             // it sends answers, so a blocked state machine does not delay this.
-            let mut appended = self.backlog.proposals().lock();
+            let mut appended = self.memory.proposals.lock();
             let mut taken = appended.take(Proposal::may_be_sent_again);
-            self.backlog
-                .watches()
+            self.memory
+                .watches
                 .add(taken.iter_mut(), self.view.last_entry());
             for proposal in taken {
                 self.router.wait_for_leader(proposal);

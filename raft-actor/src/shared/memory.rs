@@ -1,7 +1,9 @@
-//! Tracks the apply backlog: the size of the committed entries in memory, and the proposals that are in the log.
+//! The memory that the node and the applier share, so that the node never waits for an answer from the applier.
+//!
+//! Invariant: no lock in here is held while the state machine runs.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use raft_core::{Commit, Entry, LogIndex};
 
@@ -10,13 +12,16 @@ use super::waiting::SharedProposals;
 use crate::shared::log_sizes::{LogSizes, MIB};
 use crate::shared::proposal::local_outcome::Watches;
 
-/// The counters of committed entries that wait to be applied. The node adds entries, and the
-/// [`Applier`](crate::delivery::Applier) removes them once they are applied.
-pub(crate) struct BacklogCounters {
+/// The proposals and reads that wait for the [`Applier`](crate::delivery::Applier), and the counters of its work.
+#[derive(Default)]
+pub(crate) struct SharedMemory {
     pub(crate) proposals: SharedProposals,
     pub(crate) watches: Watches,
     pub(crate) direct_reads: DirectReads,
+    /// The size of the committed entries in memory that wait to be applied.
     unapplied_bytes: AtomicUsize,
+    /// Committed entries up to this index were not kept in memory, and must be read from the log.
+    on_disk_through: AtomicU64,
     max_unapplied_bytes: usize,
     /// The total size of the entries applied since the node started, in bytes.
     applied_bytes: AtomicU64,
@@ -36,20 +41,11 @@ fn total_bytes(entries: &[Entry]) -> usize {
     entries.iter().map(Entry::size_bytes).sum()
 }
 
-impl BacklogCounters {
+impl SharedMemory {
     pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
-            proposals: SharedProposals::default(),
-            watches: Watches::default(),
-            direct_reads: DirectReads::default(),
-            unapplied_bytes: AtomicUsize::new(0),
             max_unapplied_bytes: max_bytes,
-            applied_bytes: AtomicU64::new(0),
-            other_growth_bytes: AtomicU64::new(0),
-            activity: AtomicU64::new(0),
-            beginning_index: AtomicU64::new(0),
-            log_sizes: LogSizes::default(),
-            cursors: Mutex::default(),
+            ..Self::default()
         }
     }
 
@@ -83,81 +79,46 @@ impl BacklogCounters {
             self.log_sizes.add_entries(before, entries);
         }
     }
-}
-
-/// Decides which committed entries are kept in memory until they are applied. When the backlog is too large, further
-/// entries are read back from the log instead.
-#[derive(Clone)]
-pub(crate) struct Backlog {
-    counters: Arc<BacklogCounters>,
-    /// Committed entries up to this index were not kept in memory, and must be read from the log.
-    on_disk_through: LogIndex,
-}
-
-impl Backlog {
-    pub(crate) fn new(counters: Arc<BacklogCounters>) -> Self {
-        let on_disk_through = LogIndex::ZERO;
-        Self {
-            counters,
-            on_disk_through,
-        }
-    }
 
     /// Adds the entries of `commit` to the backlog. If the memory limit is reached, removes them from `commit` instead.
-    pub(crate) fn add(&mut self, commit: &mut Commit) {
-        if self.counters.is_full() {
+    pub(crate) fn add_commit(&self, commit: &mut Commit) {
+        if self.is_full() {
             commit.entries = [].into();
-            self.on_disk_through = commit.through;
+            self.on_disk_through
+                .store(commit.through.0, Ordering::Relaxed);
         } else {
-            self.counters.add_pending(&commit.entries);
+            self.add_pending(&commit.entries);
         }
-    }
-
-    pub(crate) fn proposals(&self) -> &SharedProposals {
-        &self.counters.proposals
-    }
-
-    pub(crate) fn watches(&self) -> &Watches {
-        &self.counters.watches
-    }
-
-    pub(crate) fn direct_reads(&self) -> &DirectReads {
-        &self.counters.direct_reads
     }
 
     /// Whether too many committed entries wait to be applied.
-    pub(crate) fn is_full(&self, applied: LogIndex) -> bool {
-        self.counters.is_full() || self.on_disk_through > applied
+    pub(crate) fn is_lagging(&self, applied: LogIndex) -> bool {
+        self.is_full() || self.on_disk_through.load(Ordering::Relaxed) > applied.0
     }
 
     /// A number that keeps growing while the applier's thread is not blocked, even if there is nothing to apply.
     pub(crate) fn applier_activity(&self) -> u64 {
-        self.counters.activity.load(Ordering::Relaxed)
+        self.activity.load(Ordering::Relaxed)
     }
 
     /// The index of the entry for which the applier is beginning a transaction, or 0.
     pub(crate) fn beginning_index(&self) -> u64 {
-        self.counters.beginning_index.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn log_sizes(&self) -> &LogSizes {
-        &self.counters.log_sizes
+        self.beginning_index.load(Ordering::Relaxed)
     }
 
     /// The position of the oldest named cursor that can continue in a log that begins after `log_start`.
     pub(crate) fn oldest_cursor(&self, log_start: LogIndex) -> Option<LogIndex> {
-        let cursors = raft_net::lock(&self.counters.cursors);
+        let cursors = raft_net::lock(&self.cursors);
         cursors.iter().copied().filter(|at| *at >= log_start).min()
     }
 
     /// The total size of the unapplied committed entries in memory, in bytes.
     pub(crate) fn unapplied_bytes(&self) -> usize {
-        self.counters.unapplied_bytes.load(Ordering::Acquire)
+        self.unapplied_bytes.load(Ordering::Acquire)
     }
 
-    /// The total size of the entries applied since the node started, plus [`BacklogCounters::other_growth_bytes`].
+    /// The total size of the entries applied since the node started, plus [`SharedMemory::other_growth_bytes`].
     pub(crate) fn applied_bytes(&self) -> u64 {
-        self.counters.applied_bytes.load(Ordering::Acquire)
-            + self.counters.other_growth_bytes.load(Ordering::Acquire)
+        self.applied_bytes.load(Ordering::Acquire) + self.other_growth_bytes.load(Ordering::Acquire)
     }
 }
