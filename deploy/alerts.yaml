@@ -52,6 +52,23 @@ groups:
           summary: Node {{ $labels.peer }} is silent or behind. Check its disk and its network.
           runbook: docs/alerts.md#nodes-and-the-leader
 
+      # The next two alerts cover the health warnings that have no alert of their own.
+      - alert: RaftUrgentWarning
+        expr: raft_health_warning{urgency="now", kind!~"ReplicasDiffer|Outvoted|Damaged"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.node }} has the warning {{ $labels.kind }}. `raftctl status` says what to do.
+          runbook: docs/alerts.md#nodes-and-the-leader
+
+      - alert: RaftHealthWarning
+        expr: raft_health_warning{urgency="today", kind!~"LowDiskSpace|SnapshotRefused|SnapshotFailed|TimerFails"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} has the warning {{ $labels.kind }}. `raftctl status` says what to do.
+          runbook: docs/alerts.md#nodes-and-the-leader
+
       - alert: RaftReplicasDiffer
         expr: raft_replicas_differ == 1
         labels: { severity: critical }

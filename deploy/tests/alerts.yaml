@@ -48,6 +48,8 @@ tests:
       - { series: 'raft_http_connections{job="kv", node="1"}', values: "3000x9 4096 3000x19" }
       - { series: 'raft_http_connections_limit{job="kv", node="1"}', values: "4096x30" }
       - { series: 'raft_http_certificate_expiry_timestamp_seconds{job="kv", node="1"}', values: "2592000x30" }
+      - { series: 'raft_health_warning{job="kv", node="1", kind="DatabaseLocked", urgency="now"}', values: "0x9 1 0x19" }
+      - { series: 'raft_health_warning{job="kv", node="1", kind="UpgradeNotAllowed", urgency="wait"}', values: "1x30" }
       # A cluster of one node cannot tolerate a failure.
       - { series: 'raft_failure_tolerance{job="single", node="1"}', values: "0x30" }
       - { series: 'raft_failure_tolerance_possible{job="single", node="1"}', values: "0x30" }
@@ -217,6 +219,29 @@ tests:
             exp_annotations:
               summary: Node 1 is running out of disk space for snapshots. Free some space, or enlarge its disk.
               runbook: docs/alerts.md#disk-space
+
+  - name: a node has health warnings, two of which have alerts of their own
+    interval: 1m
+    input_series:
+      - { series: 'raft_health_warning{job="kv", node="1", kind="LogFillsDisk", urgency="now"}', values: "1x30" }
+      - { series: 'raft_health_warning{job="kv", node="1", kind="Damaged", urgency="now"}', values: "1x30" }
+      - { series: 'raft_health_warning{job="kv", node="1", kind="WrongClock", urgency="today"}', values: "1x30" }
+      - { series: 'raft_health_warning{job="kv", node="1", kind="TimerFails", urgency="today"}', values: "1x30" }
+    alert_rule_test:
+      - alertname: RaftUrgentWarning
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", kind: LogFillsDisk, urgency: now, severity: critical }
+            exp_annotations:
+              summary: Node 1 has the warning LogFillsDisk. `raftctl status` says what to do.
+              runbook: docs/alerts.md#nodes-and-the-leader
+      - alertname: RaftHealthWarning
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", kind: WrongClock, urgency: today, severity: warning }
+            exp_annotations:
+              summary: Node 1 has the warning WrongClock. `raftctl status` says what to do.
+              runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: the timer fails
     interval: 1m

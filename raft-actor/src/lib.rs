@@ -243,13 +243,14 @@ pub mod monitoring {
     pub use raft_core::PeerState;
     pub use raft_net::{PeerStats, RoundTrip};
 
-    pub use crate::message::health::{ErrorText, Health, HealthWarning, NotReady};
+    pub use crate::message::health::{Health, NotReady};
     pub use crate::message::missing_leader::{MissingLeader, MissingVoter};
     pub use crate::message::report::{HistoryEvent, HistoryKind};
     pub use crate::message::report::{MemberDetails, MemberReport};
     pub use crate::message::report::{NodeResources, SubscriberReport};
     pub use crate::message::status::{FailureTolerance, UnhealthyReason};
     pub use crate::message::status::{NodeStatus, Phase, ReplicationProgress};
+    pub use crate::message::warning::{ErrorText, HealthWarning, WarningUrgency};
     pub use crate::message::watch::NodeView;
 }
 

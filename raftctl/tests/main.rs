@@ -16,3 +16,4 @@ mod recipes;
 mod remote;
 mod sql;
 mod undo;
+mod warnings;

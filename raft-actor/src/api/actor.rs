@@ -137,25 +137,13 @@ forward! {
     GetVersions => node, VersionStatus::default();
 }
 
-/// While a request for warnings waits for the applier, it checks at this interval whether the database is locked.
-const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
 impl Handler<GetHealthWarnings> for RaftActor {
     type Result = ResponseFuture<<GetHealthWarnings as Message>::Result>;
 
-    fn handle(&mut self, message: GetHealthWarnings, _: &mut Self::Context) -> Self::Result {
-        let (state, delivery) = (Rc::clone(&self.published_state), self.delivery.clone());
-        Box::pin(async move {
-            let own = || state.warnings.borrow().clone();
-            let mut sent = std::pin::pin!(async { delivery.send(message).await });
-            // The applier cannot answer while it waits for a lock.
-            while !own().contains(&crate::HealthWarning::DatabaseLocked) {
-                if let Ok(answer) = tokio::time::timeout(LOCK_CHECK_INTERVAL, &mut sent).await {
-                    return answer.map(|it| [it, own()].concat()).unwrap_or_default();
-                }
-            }
-            own()
-        })
+    fn handle(&mut self, _: GetHealthWarnings, _: &mut Self::Context) -> Self::Result {
+        let state = &self.published_state;
+        let warnings = state.health().live.then(|| state.warnings.borrow().clone());
+        Box::pin(std::future::ready(warnings.unwrap_or_default()))
     }
 }
 

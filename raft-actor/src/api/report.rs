@@ -52,6 +52,12 @@ impl Raft {
     pub fn advertise_url(&self, url: impl Into<String>) {
         self.addr().do_send(AdvertiseUrl(url.into()));
     }
+
+    /// Counts the content of `source` among this node's warnings, until its owner drops it.
+    #[doc(hidden)]
+    pub fn add_warning_source(&self, source: &crate::shared::memory::WarningSource) {
+        self.shared.memory.add_warning_source(source);
+    }
 }
 
 forward! {

@@ -39,7 +39,7 @@ use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::metrics::{DeliveryMetrics, Registry};
 use crate::shared::link::SendFailure;
-use crate::shared::memory::SharedMemory;
+use crate::shared::memory::{SharedMemory, WarningSource};
 use crate::shared::message::SetAside;
 use crate::shared::message::{Apply, FromDelivery, ToDelivery};
 use crate::shared::proposal::Settled;
@@ -128,6 +128,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     waiting_reads: WaitingReads,
     pub(crate) digests: Digests,
     timer_watch: TimerWatch,
+    warnings: WarningSource,
     pub(super) is_leader: bool,
     pub(super) digest_announced_at: Instant,
     /// The last applied entry, and when the applier first noticed that entry or last repeated its digest.
@@ -179,12 +180,14 @@ impl<P: ApplierPorts> Applier<P> {
             waiting_reads: WaitingReads::default(),
             digests: Digests::new(id, metrics),
             timer_watch: TimerWatch::new(metrics),
+            warnings: WarningSource::default(),
             is_leader: false,
             metrics: DeliveryMetrics::new(metrics),
             published_progress,
             has_ended: false,
             shares_caller_thread,
         };
+        applier.memory.add_warning_source(&applier.warnings);
         applier.publish_database();
         applier
     }
@@ -418,11 +421,8 @@ impl<P: ApplierPorts> Applier<P> {
         let problem = self.replica.borrow_mut().timer_problem();
         let log_time_ms = self.published_progress.log_time_ms;
         self.timer_watch.update(problem, now, log_time_ms);
-    }
-
-    pub(super) fn warnings(&self) -> Vec<crate::HealthWarning> {
         let warnings = [self.digests.warning(), self.timer_watch.warning];
-        warnings.into_iter().flatten().collect()
+        *raft_net::lock(&self.warnings) = warnings.into_iter().flatten().collect();
     }
 
     /// The size of the database's content, if the state machine reports it.

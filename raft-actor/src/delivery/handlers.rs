@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use super::*;
-use crate::GetHealthWarnings;
 use crate::shared::message::{GetSubscribers, StopApplying};
 
 impl Actor for Delivery {
@@ -77,25 +76,12 @@ impl Handler<StopDelivery> for Delivery {
     }
 }
 
-impl Handler<GetHealthWarnings> for Delivery {
-    type Result = MessageResult<GetHealthWarnings>;
-
-    fn handle(&mut self, _: GetHealthWarnings, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.applier.warnings())
-    }
-}
-
 impl Handler<GetSubscribers> for Delivery {
     type Result = MessageResult<GetSubscribers>;
 
     fn handle(&mut self, _: GetSubscribers, _: &mut Self::Context) -> Self::Result {
         let applied = self.applier.applied_index();
         let subscribers = self.subscriptions.reports(applied);
-        let warnings = self.applier.warnings();
-        MessageResult((
-            warnings,
-            subscribers.collect(),
-            self.applier.database_bytes(),
-        ))
+        MessageResult((subscribers.collect(), self.applier.database_bytes()))
     }
 }

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::message::health::ErrorText;
+use crate::message::warning::ErrorText;
 use crate::metrics::{Gauge, Registry};
 use crate::{ApplyError, HealthWarning};
 

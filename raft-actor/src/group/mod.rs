@@ -24,6 +24,7 @@ mod connections;
 pub(crate) mod damage;
 pub(crate) mod disk_loss;
 pub(crate) mod formation;
+mod health;
 pub(crate) mod labels;
 pub(crate) mod leaderless;
 pub(crate) mod membership;
@@ -104,6 +105,7 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) leader_handover: HandoverState,
     pub(crate) slow_disk: crate::group::serving::slow_disk::SlowDisk,
     pub(crate) disk_loss_check: DiskLossCheck,
+    pub(crate) health: health::HealthMonitor,
     pub(crate) observer: StatusPublisher,
     pub(crate) reporter: Reporter,
     pub(crate) refusals: RefusalTracker,

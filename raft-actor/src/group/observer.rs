@@ -14,8 +14,6 @@ use tracing::Span;
 
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
-use crate::group::leaderless::LeaderlessMonitor;
-use crate::group::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
 use crate::group::serving::LeaderState;
 use crate::group::view::Lifecycle;
 use crate::message::missing_leader::MissingLeader;
@@ -23,11 +21,8 @@ use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
 use crate::shared::link::Link;
 use crate::{Health, HealthWarning, NodeFailure, NodeStatus, NodeView, NotReady, Phase};
 
-/// How often gauges are updated.
+/// How often the health is checked, and gauges are updated.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// A disk write or the beginning of a transaction causes a warning if it is still pending after this many metric samples
-/// (one second). Samples are counted instead of time, so that a pause of the process causes no warning.
-const SLOW_WRITE_SAMPLES: u32 = 10;
 
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
 pub(crate) struct PublishedState {
@@ -37,11 +32,11 @@ pub(crate) struct PublishedState {
     /// The number of committed entries that are not applied yet, if the node is not ready to serve requests. Otherwise
     /// `None`.
     apply_lag_entries: Cell<Option<u64>>,
-    missing_leader: RefCell<Option<MissingLeader>>,
-    /// The warnings that do not come from the applier.
+    pub(super) missing_leader: RefCell<Option<MissingLeader>>,
+    /// All warnings of the node, as [`health`](super::health) has collected them.
     pub(crate) warnings: RefCell<Vec<HealthWarning>>,
     /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
-    is_outnumbered: Cell<bool>,
+    pub(super) is_outnumbered: Cell<bool>,
 }
 
 impl PublishedState {
@@ -120,15 +115,8 @@ pub(crate) struct StatusPublisher {
     span: Span,
     pub(crate) metrics: NodeMetrics,
     next_sample_at: Duration,
-    tolerance_monitor: ToleranceMonitor,
     /// The last write of each batch that is not durable yet, and when the batch was passed to the storage.
-    pending_writes: VecDeque<(WriteId, Instant)>,
-    /// The oldest pending disk write, and the number of metric samples during which it has been pending.
-    oldest_write: (WriteId, u32),
-    /// The index of the entry for which the applier is beginning a transaction (0 if there is none), and the number of
-    /// metric samples that have seen this index.
-    beginning: (u64, u32),
-    pub(crate) leaderless_monitor: LeaderlessMonitor,
+    pub(super) pending_writes: VecDeque<(WriteId, Instant)>,
 }
 
 impl StatusPublisher {
@@ -142,11 +130,7 @@ impl StatusPublisher {
             span: tracing::error_span!(parent: None, "node", id = %id),
             metrics: NodeMetrics::new(metrics),
             next_sample_at: Duration::ZERO,
-            tolerance_monitor: ToleranceMonitor::default(),
             pending_writes: VecDeque::new(),
-            oldest_write: Default::default(),
-            beginning: (0, 0),
-            leaderless_monitor: LeaderlessMonitor::default(),
         }
     }
 
@@ -172,33 +156,6 @@ impl StatusPublisher {
         let entries = persists.iter().flat_map(|persist| persist.append.iter());
         let bytes = entries.map(|entry| entry.size_bytes() as u64).sum();
         self.metrics.node.appended_bytes.increment(bytes);
-    }
-
-    /// Logs a warning when a write has been pending for too long.
-    fn warn_about_slow_write(&mut self, now: Instant) {
-        let Some((oldest, since)) = self.pending_writes.front() else {
-            return;
-        };
-        let (write, samples) = &mut self.oldest_write;
-        if write != oldest {
-            (*write, *samples) = (*oldest, 0);
-        }
-        *samples = samples.saturating_add(1);
-        if *samples == SLOW_WRITE_SAMPLES {
-            let pending = now.saturating_duration_since(*since);
-            tracing::warn!(
-                ?pending,
-                "this node's disk has not finished a write: until it does, the node acknowledges nothing"
-            );
-        }
-    }
-
-    /// Returns a warning if the applier has been beginning the transaction for entry `index` for too long.
-    fn lock_warning(&mut self, index: u64) -> Option<HealthWarning> {
-        let (previous, samples) = self.beginning;
-        let samples = if index == previous { samples } else { 0 };
-        self.beginning = (index, samples.saturating_add(1));
-        (index > 0 && samples >= SLOW_WRITE_SAMPLES).then_some(HealthWarning::DatabaseLocked)
     }
 
     /// Records the latency of the writes up to `through`, which became durable at `since`.
@@ -274,6 +231,7 @@ impl<P: Ports> Group<P> {
         }
         if now >= self.observer.next_sample_at {
             self.observer.next_sample_at = now + SAMPLE_INTERVAL;
+            self.check_health();
             self.sample_metrics();
             // The listener's statistics are requested only when the metrics are sampled, not after every event.
             self.ports.start(Task::GetListenerStats);
@@ -281,39 +239,6 @@ impl<P: Ports> Group<P> {
     }
 
     fn sample_metrics(&mut self) {
-        let now = self.view.now.instant;
-        self.observer.warn_about_slow_write(now);
-        let folder = self.admissions.data_folder.as_deref();
-        let peer_addresses = |id| {
-            self.view
-                .peer_addresses(id, self.ports.local().addresses(id))
-        };
-        let missing = self
-            .observer
-            .leaderless_monitor
-            .check(&self.view, folder, peer_addresses);
-        let lock_warning = self.observer.lock_warning(self.memory.beginning_index());
-        let shared = &self.observer.shared;
-        *shared.missing_leader.borrow_mut() = missing;
-        let space = self.view.space.status(self.ports.applied().index);
-        self.observer
-            .metrics
-            .update_space(space.map(|(space, _)| space));
-        let warnings = [
-            lock_warning,
-            self.comparison_warning(),
-            self.healing.warning,
-            self.search.warning(),
-            self.upgrade_warning(),
-            self.system_clock.warning,
-            self.snapshots.warning(self.view.now.instant),
-            space.and_then(|(_, warning)| warning),
-            self.view.space.log_warning(),
-            self.keep_log_warning(),
-        ];
-        *shared.warnings.borrow_mut() = warnings.into_iter().flatten().collect();
-        let is_outnumbered = self.search.is_outnumbered(&self.view);
-        shared.is_outnumbered.set(is_outnumbered);
         let status = self.view.raft().map(Raft::status);
         let leading = status.as_ref().filter(|status| status.role == Role::Leader);
         let tolerance = leading.and_then(|status| self.view.failure_tolerance_from(status));
@@ -339,31 +264,6 @@ impl<P: Ports> Group<P> {
         }
         for (id, stats, lag, healthy) in peers {
             metrics.peer_metrics(id).update(&stats, lag, healthy);
-        }
-        match self
-            .observer
-            .tolerance_monitor
-            .update(tolerance.as_ref(), now)
-        {
-            Some(ToleranceNotice::Reduced(tolerance)) => {
-                tracing::warn!("the cluster tolerates fewer failures than it could: {tolerance}");
-            }
-            Some(ToleranceNotice::Restored(tolerance)) => {
-                tracing::info!(
-                    "the cluster tolerates as many failures as possible again: {tolerance}"
-                );
-            }
-            Some(ToleranceNotice::SingleCopy) => tracing::info!(
-                "only this node's disk is guaranteed to contain all acknowledged data: let two more nodes join. They become \
-                 voters when both have caught up"
-            ),
-            Some(ToleranceNotice::MultipleCopies(voters)) => {
-                tracing::info!(
-                    voters,
-                    "acknowledged data is now on the disks of a majority of the {voters} voters"
-                );
-            }
-            None => {}
         }
     }
 

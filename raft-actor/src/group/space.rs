@@ -21,7 +21,7 @@ use crate::{Config, HealthWarning};
 /// Watches the disk of the data folder. Without a data folder, it reports nothing and rejects no snapshot.
 #[derive(Default)]
 pub(crate) struct SpaceMonitor {
-    folder: Option<PathBuf>,
+    pub(crate) folder: Option<PathBuf>,
     /// Set if the state is in a database.
     snapshot_space: Option<SnapshotSpaceFn>,
     /// The size limit of the margin, unless it adapts to the disk.
@@ -52,10 +52,6 @@ impl SpaceMonitor {
             margin_settings: config.margin_settings(),
             ..Self::default()
         }
-    }
-
-    pub(crate) fn has_folder(&self) -> bool {
-        self.folder.is_some()
     }
 
     fn measure(&self) -> Option<FolderSpace> {

@@ -15,6 +15,7 @@ pub(crate) mod status;
 mod subscribe;
 pub(crate) mod update;
 pub(crate) mod versions;
+pub(crate) mod warning;
 pub(crate) mod watch;
 
 use actix::Message;

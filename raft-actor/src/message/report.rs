@@ -147,7 +147,7 @@ pub struct MemberDetails {
 pub struct NodeResources {
     /// The time since the measurement. It exceeds a second while a command or the disk hangs.
     pub age: Duration,
-    /// Problems that do not stop the node but need an operator's attention.
+    /// Problems that need an operator's attention, the most urgent one first. They are current, whatever the `age`.
     pub warnings: Vec<HealthWarning>,
     /// The disk space that the data folder uses apart from the snapshot and the database, or `None` without a data folder.
     pub log_bytes: Option<u64>,

@@ -11,8 +11,8 @@ use raft_net::{PeerStats, TlsStats};
 
 use super::registry::{Counter, Gauge, Histogram, Registry};
 use super::table::{NodeSeries, PeerSeries};
-use crate::FailureTolerance;
 use crate::machine::disk::space::Space;
+use crate::{FailureTolerance, HealthWarning};
 
 /// The events that `raft_snapshots_total` counts.
 #[derive(Clone, Copy)]
@@ -56,13 +56,20 @@ pub(crate) struct NodeMetrics {
     tls_reload_count: Counter,
     tls_reload_failures: Counter,
     peers: BTreeMap<NodeId, PeerMetrics>,
+    /// The name and the gauge of every warning.
+    warnings: Vec<(&'static str, Gauge)>,
 }
 
 impl NodeMetrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         let outcome = |name, outcome| registry.counter(name, &[("outcome", outcome)]);
         let event = |event| registry.counter("raft_snapshots_total", &[("event", event)]);
+        let warnings = HealthWarning::KINDS.iter().map(|(kind, urgency)| {
+            let labels = [("kind", *kind), ("urgency", urgency.as_str())];
+            (*kind, registry.gauge("raft_health_warning", &labels))
+        });
         Self {
+            warnings: warnings.collect(),
             registry: registry.clone(),
             node: NodeSeries::new(registry),
             proposal_duration: registry.histogram("raft_proposal_duration_seconds", &[]),
@@ -127,6 +134,12 @@ impl NodeMetrics {
         self.node.tolerance_possible.set(f64::NAN);
     }
 
+    pub(crate) fn update_warnings(&self, current: &[HealthWarning]) {
+        for (kind, gauge) in &self.warnings {
+            gauge.set(current.iter().any(|it| it.kind() == *kind).into());
+        }
+    }
+
     /// Updates the gauges of the disk space, which is unknown without a data folder.
     pub(crate) fn update_space(&self, space: Option<Space>) {
         let or_nan = |bytes: fn(Space) -> u64| space.map_or(f64::NAN, |it| bytes(it) as f64);
@@ -176,6 +189,7 @@ impl NodeMetrics {
 impl Drop for NodeMetrics {
     fn drop(&mut self) {
         self.clear_leadership();
+        self.update_warnings(&[]);
         self.node.proposals_waiting.set(0.0);
         for peer in self.peers.values() {
             peer.update(&PeerStats::default(), 0, None);

@@ -220,6 +220,8 @@ metrics! {
     "raft_snapshot_space_bytes": Gauge, Bytes, [] => node.snapshot_space,
         "free disk space that the node needs for its next snapshot, or for a snapshot from the leader that it has \
          refused; NaN without a data folder";
+    "raft_health_warning": Gauge, Count, ["kind", "urgency"],
+        "1 while the node has this health warning, else 0; the urgency is now, today or wait";
 }
 
 #[cfg(test)]

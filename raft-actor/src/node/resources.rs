@@ -10,9 +10,11 @@ use raft_core::{LogId, LogIndex};
 use raft_storage::{FolderSpace, LogReader, Snapshots as _, folder_bytes};
 
 use super::shell::Shell;
+use crate::delivery::compare::set_aside;
 use crate::group::event_loop::event::Event;
 use crate::group::space::SpaceMonitor;
 use crate::ledger::timestamp_ms;
+use crate::shared::memory::SharedMemory;
 use crate::shared::message::GetSubscribers;
 use crate::{HealthWarning, NodeResources};
 
@@ -20,12 +22,19 @@ use crate::{HealthWarning, NodeResources};
 const MAX_LISTED_SUBSCRIBERS: usize = 32;
 const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts a task that measures the free space regularly, until the monitor is dropped.
-pub(super) fn watch_space(monitor: &Arc<SpaceMonitor>) {
-    let monitor = Arc::downgrade(monitor);
+/// Starts a task that regularly measures the free space and looks for a state that was set aside, until the monitor is
+/// dropped.
+pub(super) fn watch_folder(monitor: &Arc<SpaceMonitor>, memory: &SharedMemory) {
+    let (monitor, warnings) = (Arc::downgrade(monitor), Arc::default());
+    memory.add_warning_source(&warnings);
     actix_rt::spawn(async move {
-        while let Some(it) = monitor.upgrade().filter(|it| it.has_folder()) {
-            let _ = actix_rt::task::spawn_blocking(move || it.update()).await;
+        while let Some(it) = monitor.upgrade().filter(|it| it.folder.is_some()) {
+            let found = actix_rt::task::spawn_blocking(move || {
+                it.update();
+                let has_old_state = it.folder.as_deref().is_some_and(set_aside::exists);
+                Vec::from_iter(has_old_state.then_some(HealthWarning::StateSetAside))
+            });
+            *raft_net::lock(&warnings) = found.await.unwrap_or_default();
             tokio::time::sleep(SPACE_INTERVAL).await;
         }
     });
@@ -49,7 +58,7 @@ impl Shell {
         let (snapshots, node) = (Arc::clone(&self.snapshots), self.node.clone());
         let sent = self.components.delivery.send(GetSubscribers);
         actix_rt::spawn(async move {
-            let (mut warnings, mut subscribers, content_bytes) = sent.await.unwrap_or_default();
+            let (mut subscribers, content_bytes) = sent.await.unwrap_or_default();
             let subscriber_count = subscribers.len();
             subscribers.sort_by_key(|it| (it.name.is_none(), it.position));
             subscribers.truncate(MAX_LISTED_SUBSCRIBERS);
@@ -60,14 +69,10 @@ impl Shell {
                 let database_bytes = space.map(|it| it.database_bytes).filter(|bytes| *bytes > 0);
                 let other_bytes = snapshot_bytes.unwrap_or(0) + database_bytes.unwrap_or(0);
                 let used = folder.as_deref().map(folder_bytes);
-                let has_old_state = folder
-                    .as_deref()
-                    .is_some_and(crate::delivery::compare::set_aside::exists);
-                warnings.extend(has_old_state.then_some(HealthWarning::StateSetAside));
                 NodeResources {
                     age: Duration::ZERO,
                     checked_ago: None,
-                    warnings,
+                    warnings: Vec::new(),
                     log_bytes: used.map(|used| used.saturating_sub(other_bytes)),
                     database_bytes: content_bytes.or(database_bytes),
                     snapshot_bytes,

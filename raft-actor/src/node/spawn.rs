@@ -283,7 +283,7 @@ fn create_actors(
 ) -> StartedNode {
     let (id, config) = (start.view.id, start.view.config.clone());
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
-    super::resources::watch_space(&shared.incoming_snapshots.space);
+    super::resources::watch_folder(&shared.incoming_snapshots.space, &shared.memory);
     let (has_machine, has_database) = (replica.has_machine(), replica.journal.is_some());
     let sql_hook = replica.sql_hook();
     if has_machine {

@@ -2,15 +2,19 @@
 //!
 //! Invariant: no lock in here is held while the state machine runs.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 
 use raft_core::{Commit, Entry, LogIndex};
 
 use super::direct_reads::DirectReads;
 use super::waiting::SharedProposals;
+use crate::HealthWarning;
 use crate::shared::log_sizes::{LogSizes, MIB};
 use crate::shared::proposal::local_outcome::Watches;
+
+/// The current warnings of a part that runs outside the group. They end when that part drops this value.
+pub(crate) type WarningSource = Arc<Mutex<Vec<HealthWarning>>>;
 
 /// The proposals and reads that wait for the [`Applier`](crate::delivery::Applier), and the counters of its work.
 #[derive(Default)]
@@ -35,6 +39,7 @@ pub(crate) struct SharedMemory {
     pub(crate) log_sizes: LogSizes,
     /// The positions of the named cursors. They are updated whenever the cursors are saved.
     pub(crate) cursors: Mutex<Vec<LogIndex>>,
+    warning_sources: Mutex<Vec<Weak<Mutex<Vec<HealthWarning>>>>>,
 }
 
 fn total_bytes(entries: &[Entry]) -> usize {
@@ -52,6 +57,19 @@ impl SharedMemory {
     /// Whether the memory limit is reached. If so, further entries must be read from the log when they are applied.
     pub(crate) fn is_full(&self) -> bool {
         self.unapplied_bytes.load(Ordering::Acquire) >= self.max_unapplied_bytes
+    }
+
+    pub(crate) fn add_warning_source(&self, source: &WarningSource) {
+        let mut sources = raft_net::lock(&self.warning_sources);
+        sources.retain(|it| it.strong_count() > 0);
+        sources.push(Arc::downgrade(source));
+    }
+
+    /// Returns the warnings of all sources.
+    pub(crate) fn warnings(&self) -> Vec<HealthWarning> {
+        let sources = raft_net::lock(&self.warning_sources);
+        let live = sources.iter().filter_map(Weak::upgrade);
+        live.flat_map(|it| raft_net::lock(&it).clone()).collect()
     }
 
     pub(crate) fn record_activity(&self) {

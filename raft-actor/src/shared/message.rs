@@ -8,6 +8,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::FingerprintWriter;
 use crate::NodeFailure;
+use crate::SubscriberReport;
 use crate::ledger::ApplyProgress;
 use crate::machine::disk::damage::Damage;
 use crate::machine::disk::space::SnapshotSpaceFn;
@@ -17,7 +18,6 @@ use crate::message::ending::SubscriptionControl;
 use crate::shared::notes::Notes;
 use crate::shared::proposal::{Proposal, Settled};
 use crate::shared::reads::{ConfirmedReads, ReadJob};
-use crate::{HealthWarning, SubscriberReport};
 use raft_core::LogId;
 use std::io;
 use std::path::PathBuf;
@@ -141,9 +141,9 @@ pub(crate) enum Returned {
     WithOutcome(Proposal, Settled),
 }
 
-/// Asks `Delivery` for the warnings and for all subscribers.
+/// Asks `Delivery` for all subscribers, and for the size of the database.
 #[derive(Message)]
-#[rtype(result = "(Vec<HealthWarning>, Vec<SubscriberReport>, Option<u64>)")]
+#[rtype(result = "(Vec<SubscriberReport>, Option<u64>)")]
 pub(crate) struct GetSubscribers;
 
 /// The state at a marker.

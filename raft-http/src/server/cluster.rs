@@ -116,7 +116,11 @@ fn reports(node: Node) -> impl Stream<Item = Result<bytes::Bytes, Problem>> {
 fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
     let (status, versions) = (&report.status, &report.versions);
     let resources = report.resources.clone().unwrap_or_default();
-    let warnings = resources.warnings.iter().map(ToString::to_string);
+    let warnings = resources.warnings.iter().map(|it| wire::WarningDetails {
+        kind: it.kind().to_owned(),
+        urgency: it.urgency().as_str().to_owned(),
+        text: it.to_string(),
+    });
     let subscribers = resources.subscribers.into_iter();
     let subscribers = subscribers.map(|subscriber| wire::SubscriberReport {
         name: subscriber.name,
@@ -162,9 +166,8 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
             automatic: versions.automatic,
             waits_for_program: versions.waits_for_program,
         },
-        warnings: warnings
-            .chain(node.token_file.as_ref().and_then(|file| file.warning()))
-            .collect(),
+        warnings: warnings.clone().map(|it| it.text).collect(),
+        warning_details: warnings.collect(),
         replicas_differ: Some(replicas_differ(report)),
         in_minority: Some(own.is_some_and(|it| it.is_in_minority)),
         damaged: Some(own.is_some_and(|it| it.is_damaged)),

@@ -75,8 +75,8 @@ async fn readyz(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'stati
         return shared.check_prepared().map(|()| "ready\n");
     };
     if problem.code == Code::NotReady
-        && let Ok(Ok(report)) = tokio::time::timeout(HEALTH_TIMEOUT, node.raft.local_report()).await
-        && let warnings = report.resources.unwrap_or_default().warnings
+        && let Ok(Ok(warnings)) =
+            tokio::time::timeout(HEALTH_TIMEOUT, node.raft.health_warnings()).await
         && let Some(cause) = warnings.iter().find(|it| stops_applying(it))
     {
         problem.detail += &format!(": {cause}");

@@ -112,7 +112,6 @@ pub(super) struct NodeState {
     pub(super) id: NodeId,
     pub(super) api: Api,
     pub(super) metrics: HttpMetrics,
-    pub(super) token_file: Option<Arc<super::tokens::TokenFile>>,
     pub(super) streams: super::log::Streams,
     pub(super) pacing: super::pacing::Pacing,
     pub(super) sql_queries: Semaphore,
@@ -151,11 +150,13 @@ impl Node {
         if let Some(url) = &shared.url {
             raft.advertise_url(url);
         }
+        if let Some(file) = &shared.access.token_file {
+            raft.add_warning_source(&file.warnings);
+        }
         let router = routes::router(shared, Some(&mut api));
         let node = Self(Arc::new(NodeState {
             id: raft.status().await.map_err(|e| failed(&e))?.id,
             metrics: HttpMetrics::of(&raft).ok_or_else(|| failed(&NodeEnded))?,
-            token_file: shared.access.token_file.clone(),
             raft,
             api,
             streams: Default::default(),

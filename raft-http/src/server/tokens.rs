@@ -11,6 +11,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use http::header::CONTENT_TYPE;
+use raft_actor::HealthWarning;
 use subtle::ConstantTimeEq as _;
 use tokio::time::timeout;
 
@@ -60,6 +61,8 @@ type Version = Option<(SystemTime, u64)>;
 pub(super) struct TokenFile {
     path: PathBuf,
     loaded: Mutex<Loaded>,
+    /// The warning about the file, which the node reports among its own.
+    pub(super) warnings: Arc<Mutex<Vec<HealthWarning>>>,
 }
 
 #[derive(Default)]
@@ -67,13 +70,17 @@ struct Loaded {
     version: Version,
     tokens: Arc<[Token]>,
     /// Why the file could not be reloaded. While this is set, the tokens come from an earlier version of the file.
-    warning: Option<String>,
+    error: Option<String>,
 }
 
 impl TokenFile {
     pub(super) fn new(path: PathBuf) -> Self {
-        let loaded = Mutex::default();
-        Self { path, loaded }
+        let (loaded, warnings) = Default::default();
+        Self {
+            path,
+            loaded,
+            warnings,
+        }
     }
 
     /// Reads the file when the server starts. An error is returned, because there are no earlier tokens to fall back
@@ -83,11 +90,8 @@ impl TokenFile {
         if tokens.is_empty() {
             return Err(ServeError::file(&self.path, "it contains no token"));
         }
-        *self.lock() = Loaded {
-            version,
-            tokens,
-            warning: None,
-        };
+        let mut loaded = self.lock();
+        (loaded.version, loaded.tokens) = (version, tokens);
         Ok(())
     }
 
@@ -98,27 +102,27 @@ impl TokenFile {
         let is_recent = |at: SystemTime| at.elapsed().is_ok_and(|age| age < CHECK_INTERVAL);
         let is_being_written = matches!(version, Some((at, 0)) if is_recent(at));
         // Correcting the permissions of a file does not change its version.
-        if force || (version != loaded.version || loaded.warning.is_some()) && !is_being_written {
+        if force || (version != loaded.version || loaded.error.is_some()) && !is_being_written {
             loaded.version = version;
             match self.read() {
                 Ok(tokens) => {
                     tracing::info!("read {} tokens from {}", tokens.len(), self.path.display());
-                    (loaded.tokens, loaded.warning) = (tokens, None);
+                    (loaded.tokens, loaded.error) = (tokens, None);
                 }
                 Err(error) => {
-                    let warning = format!("the HTTP server keeps its previous tokens: {error}");
-                    if force || loaded.warning.as_ref() != Some(&warning) {
-                        tracing::warn!("{warning}");
+                    let previous = loaded.error.replace(error.to_string());
+                    if force || previous != loaded.error {
+                        tracing::warn!("the HTTP server keeps its previous tokens: {error}");
                     }
-                    loaded.warning = Some(warning);
                 }
             }
+            let warning = loaded
+                .error
+                .as_deref()
+                .map(HealthWarning::tokens_not_reloaded);
+            *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = Vec::from_iter(warning);
         }
         Arc::clone(&loaded.tokens)
-    }
-
-    pub(super) fn warning(&self) -> Option<String> {
-        self.lock().warning.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, Loaded> {

@@ -44,6 +44,9 @@ wire_types! {
         pub versions: Versions,
         /// Problems that do not stop the node but need an operator's attention.
         pub warnings: Vec<String>,
+        /// The same warnings, with their names. Earlier releases do not report them.
+        #[serde(default)]
+        pub warning_details: Vec<WarningDetails>,
         /// Whether the node knows that the replicas differ.
         pub replicas_differ: Option<bool>,
         /// Whether a majority of the voters has another state than the node.
@@ -69,8 +72,18 @@ wire_types! {
         pub subscriber_count: u64,
         /// At most 32 subscribers: first those with a cursor, then those with the largest lag, then streams of the log.
         pub subscribers: Vec<SubscriberReport>,
-        /// The age of the warnings, sizes and subscribers. It exceeds a second while a command or the disk hangs.
+        /// The age of the sizes and the subscribers. It exceeds a second while a command or the disk hangs.
         pub age_ms: Option<u64>,
+    }
+
+    /// One warning of a node.
+    pub struct WarningDetails {
+        /// The name under which the manual lists the warning, such as `LogFillsDisk`. It never changes.
+        pub kind: String,
+        /// How soon to act: `now`, `today` or `wait`.
+        pub urgency: String,
+        /// The description for people.
+        pub text: String,
     }
 
     /// The versions of the state machine and of the library's rules for replicated data.

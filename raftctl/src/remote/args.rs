@@ -92,6 +92,14 @@ impl NodeArgs {
     }
 }
 
+/// How soon a warning needs attention. The most urgent value sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub(crate) enum Urgency {
+    Now,
+    Today,
+    Wait,
+}
+
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Show the leader of a running cluster, how many voters can fail, the members, and the latest events.
@@ -99,7 +107,12 @@ pub(crate) enum ClusterCommand {
     /// The exit code is 0 if all members are healthy, 3 if a node leads but a member is not healthy or the replicas
     /// differ, 4 if there is no leader or no healthy majority or the URLs belong to different clusters, and 1 if no node
     /// answers within 5 s.
-    Status,
+    Status {
+        /// Also exit with 3 if a listed node has a warning that is at least this urgent. A node of an earlier release
+        /// gives no urgencies, so all its warnings count.
+        #[arg(long, value_name = "URGENCY")]
+        fail_on: Option<Urgency>,
+    },
     /// Show the status every second, until you press ctrl-c. In a pipe, print it whenever the cluster changes.
     Watch,
     /// Compare the states of all replicas, and name the nodes and the parts that differ.

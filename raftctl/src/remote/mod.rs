@@ -154,7 +154,7 @@ async fn run_command(
             send(node, Method::PATCH, &path, Some(body), CHANGE_TIMEOUT).await
         };
     let answer = match command {
-        ClusterCommand::Status => return status::status(nodes, out).await,
+        ClusterCommand::Status { fail_on } => return status::status(nodes, fail_on, out).await,
         ClusterCommand::Watch => return status::watch(nodes, out).await,
         ClusterCommand::Compare(args) => return compare::run(nodes, &args, out).await,
         ClusterCommand::Sql(args) => return sql::run(nodes, &args, out).await,

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, UNIX_EPOCH};
 
+use clap::ValueEnum as _;
 use raft_http::Client;
-use raft_http::wire::{ClusterReport, MemberReport, MemberState};
+use raft_http::wire::{ClusterReport, MemberReport, MemberState, WarningDetails};
 use serde_json::{Value, json};
 use unicode_width::UnicodeWidthStr as _;
 
+use super::args::Urgency;
 use super::nodes::{self, Cluster};
 use super::printable;
 use crate::out::{Exit, Out};
@@ -23,7 +25,11 @@ const MAX_COLUMN_WIDTH: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
-pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
+pub(super) async fn status(
+    nodes: &[Client],
+    fail_on: Option<Urgency>,
+    out: &mut Out,
+) -> anyhow::Result<Exit> {
     let clusters = nodes::clusters(nodes).await?;
     let (text, value) = describe_all(&clusters);
     out.json(|| value)?;
@@ -44,10 +50,16 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
         .comparison
         .as_ref()
         .is_some_and(|it| it.verdict == "minority_differs" && it.covers_state);
+    let has_warning = warnings(cluster).into_keys().any(|text| {
+        let urgency =
+            details_of(cluster, text).and_then(|it| Urgency::from_str(&it.urgency, false).ok());
+        Some(urgency.unwrap_or(Urgency::Now)) <= fail_on
+    });
     Ok(
         if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
             Exit::Unavailable
-        } else if report.members.iter().all(is_healthy) && !differs && !has_minority {
+        } else if report.members.iter().all(is_healthy) && !differs && !has_minority && !has_warning
+        {
             Exit::Good
         } else {
             Exit::Degraded
@@ -139,6 +151,13 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
 fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
     let mut value = json!(clusters[0].report());
     value["warnings"] = json!(warnings(&clusters[0]));
+    let details = warnings(&clusters[0]).into_iter().map(|(text, ids)| {
+        let (kind, urgency) = details_of(&clusters[0], text)
+            .map(|it| (&it.kind, &it.urgency))
+            .unzip();
+        json!({ "kind": kind, "urgency": urgency, "text": text, "nodes": ids })
+    });
+    value["warning_details"] = details.collect();
     let Err(failure) = nodes::check_same(clusters) else {
         return (describe(&clusters[0]), value);
     };
@@ -166,6 +185,15 @@ fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
         }
     }
     warnings
+}
+
+/// Returns the name and the urgency of the warning with this text, unless only earlier releases report it.
+fn details_of<'a>(cluster: &'a Cluster<'_>, text: &str) -> Option<&'a WarningDetails> {
+    let mut all = cluster
+        .0
+        .iter()
+        .flat_map(|(_, it)| &it.node.warning_details);
+    all.find(|it| it.text == text)
 }
 
 /// Describes the versions, the missing variants, the labels and the last comparison. For each listed node, also describes
@@ -263,9 +291,12 @@ fn describe(cluster: &Cluster<'_>) -> String {
     let mut lines = vec![printable(&report.verdict), printable(&report.reason)];
     lines.extend(warnings(cluster).into_iter().map(|(text, ids)| {
         let plural = if ids.len() == 1 { "" } else { "s" };
+        let name =
+            details_of(cluster, text).map(|it| format!(" ({}, urgency: {})", it.kind, it.urgency));
         printable(&format!(
-            "Warning from node{plural} {}: {text}",
-            ids.join(", ")
+            "Warning from node{plural} {}: {text}{}",
+            ids.join(", "),
+            name.unwrap_or_default()
         ))
     }));
     lines.retain(|line| !line.is_empty());

@@ -295,6 +295,7 @@ impl<L: Link> RecoveredGroup<L> {
             slow_disk: Default::default(),
             disk_loss_check: DiskLossCheck::new(config.election_timeout_min, now.instant),
             outbox: PendingOutput::default(),
+            health: Default::default(),
             observer: StatusPublisher::new(
                 view.id,
                 &shared.metrics,

@@ -201,9 +201,9 @@ impl<P: Ports> Group<P> {
         let groups = [&configuration.voters, &configuration.voters_outgoing].into_iter();
         let groups = groups.filter(|voters| voters.len() == tolerance.voters);
         let healthy = groups.map(|it| it.iter().filter(|id| !unhealthy.contains_key(id)).count());
-        // A measurement waits for the applier, so the node's own warnings must not depend on it.
-        let own = self.observer.shared.warnings.borrow().clone();
-        let unmeasured = (!own.is_empty()).then(|| (now, NodeResources::default()));
+        // A measurement waits for the applier, so the warnings must not depend on it.
+        let warnings = self.publish_warnings();
+        let unmeasured = (!warnings.is_empty()).then(|| (now, NodeResources::default()));
         let resources = self.reporter.resources.clone().or(unmeasured);
         ClusterReport {
             time,
@@ -214,7 +214,7 @@ impl<P: Ports> Group<P> {
             versions: self.version_status(),
             resources: resources.map(|(at, it)| NodeResources {
                 age: now - at,
-                warnings: [it.warnings, own].concat(),
+                warnings,
                 ..it
             }),
             commit,

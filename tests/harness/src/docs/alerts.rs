@@ -1,6 +1,10 @@
-//! Checks that `docs/alerts.md` has an entry for every health warning and every alert.
+//! Checks that `docs/alerts.md` has an entry for every health warning and every alert, and that no urgent warning lacks
+//! an alert.
+
+use raft_actor::{HealthWarning, WarningUrgency};
 
 const PAGE: &str = include_str!("../../../../docs/alerts.md");
+const RULES: &str = include_str!("../../../../deploy/alerts.yaml");
 
 /// Whether the first column of a table in `text` has `name`.
 fn has_entry(text: &str, name: &str) -> bool {
@@ -9,22 +13,30 @@ fn has_entry(text: &str, name: &str) -> bool {
 }
 
 #[test]
-fn every_health_warning_has_an_entry() {
-    let source = include_str!("../../../../raft-actor/src/message/health.rs");
-    let variants = source.split("pub enum HealthWarning {").nth(1).unwrap();
-    let lines = variants.lines().take_while(|line| *line != "}");
-    let names = lines.filter_map(|line| line.strip_prefix("    ")?.split([' ', ',', '(']).next());
-    let names = Vec::from_iter(names.filter(|name| name.starts_with(char::is_uppercase)));
-    assert!(names.len() >= 16, "{names:?}");
-    for name in names {
-        assert!(has_entry(PAGE, name), "add {name} to docs/alerts.md");
+fn every_health_warning_has_an_entry_and_an_urgent_one_has_exactly_one_alert() {
+    for (kind, urgency) in HealthWarning::KINDS {
+        let row = PAGE.lines().find(|line| has_entry(line, kind));
+        let row = row.unwrap_or_else(|| panic!("add {kind} to docs/alerts.md"));
+        assert_eq!(row.split(" | ").nth(2), Some(urgency.as_str()), "{kind}");
+        let selector = format!(
+            "raft_health_warning{{urgency=\"{}\", kind!~\"",
+            urgency.as_str()
+        );
+        let alerts = RULES.split("- alert: ").skip(1).filter(|rule| {
+            let excluded = rule
+                .split_once(&selector)
+                .and_then(|(_, it)| it.split_once("\"} == 1"));
+            has_entry(row, rule.lines().next().unwrap())
+                || excluded.is_some_and(|(kinds, _)| kinds.split('|').all(|it| it != *kind))
+        });
+        let expected = usize::from(*urgency <= WarningUrgency::Today);
+        assert_eq!(alerts.count(), expected, "the alerts for {kind}");
     }
 }
 
 #[test]
 fn every_alert_points_to_its_entry() {
-    let rules = include_str!("../../../../deploy/alerts.yaml");
-    let rules = Vec::from_iter(rules.split("- alert: ").skip(1));
+    let rules = Vec::from_iter(RULES.split("- alert: ").skip(1));
     assert!(rules.len() >= 24);
     for rule in rules {
         let name = rule.lines().next().unwrap();

@@ -1,0 +1,111 @@
+//! Checks the health of the node, and collects all its [warnings](crate::message::warning).
+//!
+//! Invariants:
+//! - The handle, the reports and the metrics have the same list of warnings, with at most one of each kind.
+//! - Nothing here waits for the state machine or the disk.
+
+use std::time::Instant;
+
+use raft_core::WriteId;
+
+use crate::HealthWarning;
+use crate::group::Group;
+use crate::group::event_loop::ports::Ports;
+use crate::group::leaderless::LeaderlessMonitor;
+use crate::group::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
+
+/// A disk write or the beginning of a transaction causes a warning if it is still pending after this many checks (one
+/// second). Checks are counted instead of time, so that a pause of the process causes no warning.
+const SLOW_CHECKS: u32 = 10;
+
+#[derive(Default)]
+pub(crate) struct HealthMonitor {
+    /// The oldest pending disk write, and when it began.
+    oldest_write: Pending<(WriteId, Instant)>,
+    /// The index of the entry for which the applier is beginning a transaction.
+    beginning: Pending<u64>,
+    tolerance: ToleranceMonitor,
+    pub(crate) leaderless: LeaderlessMonitor,
+}
+
+/// An operation that has not finished, and the number of consecutive checks that have seen it.
+type Pending<T> = Option<(T, u32)>;
+
+fn count_check<T: Copy + PartialEq>(pending: &mut Pending<T>, current: Option<T>) {
+    let earlier = pending
+        .filter(|it| Some(it.0) == current)
+        .map_or(0, |it| it.1);
+    *pending = current.map(|it| (it, earlier.saturating_add(1)));
+}
+
+impl<P: Ports> Group<P> {
+    /// Publishes and logs what is wrong with this node. Called ten times a second.
+    pub(super) fn check_health(&mut self) {
+        let (view, health, shared) = (&self.view, &mut self.health, &self.observer.shared);
+        let index = self.memory.beginning_index();
+        count_check(&mut health.beginning, (index > 0).then_some(index));
+        let oldest = self.observer.pending_writes.front().copied();
+        count_check(&mut health.oldest_write, oldest);
+        if let Some(((_, since), SLOW_CHECKS)) = health.oldest_write {
+            tracing::warn!(
+                pending = ?view.now.instant.saturating_duration_since(since),
+                "this node's disk has not finished a write: until it does, the node acknowledges nothing"
+            );
+        }
+        let folder = self.admissions.data_folder.as_deref();
+        let addresses = |id| view.peer_addresses(id, self.ports.local().addresses(id));
+        *shared.missing_leader.borrow_mut() = health.leaderless.check(view, folder, addresses);
+        shared.is_outnumbered.set(self.search.is_outnumbered(view));
+        self.publish_warnings();
+        self.log_tolerance();
+    }
+
+    /// Collects the warnings, publishes them for the handle and in the metrics, and returns them.
+    pub(crate) fn publish_warnings(&self) -> Vec<HealthWarning> {
+        let is_locked = self.health.beginning.is_some_and(|it| it.1 > SLOW_CHECKS);
+        let space = self.view.space.status(self.ports.applied().index);
+        let own = [
+            is_locked.then_some(HealthWarning::DatabaseLocked),
+            self.comparison_warning(),
+            self.healing.warning,
+            self.search.warning(),
+            self.upgrade_warning(),
+            self.system_clock.warning,
+            self.snapshots.warning(self.view.now.instant),
+            space.and_then(|(_, warning)| warning),
+            self.view.space.log_warning(),
+            self.keep_log_warning(),
+        ];
+        let mut warnings = Vec::from_iter(own.into_iter().flatten().chain(self.memory.warnings()));
+        warnings.sort_by_key(|it| (it.urgency(), it.kind()));
+        warnings.dedup_by_key(|it| it.kind());
+        self.observer.metrics.update_warnings(&warnings);
+        self.observer.shared.warnings.replace(warnings.clone());
+        warnings
+    }
+
+    fn log_tolerance(&mut self) {
+        let (tolerance, now) = (self.view.failure_tolerance(), self.view.now.instant);
+        match self.health.tolerance.update(tolerance.as_ref(), now) {
+            Some(ToleranceNotice::Reduced(tolerance)) => {
+                tracing::warn!("the cluster tolerates fewer failures than it could: {tolerance}");
+            }
+            Some(ToleranceNotice::Restored(tolerance)) => {
+                tracing::info!(
+                    "the cluster tolerates as many failures as possible again: {tolerance}"
+                );
+            }
+            Some(ToleranceNotice::SingleCopy) => tracing::info!(
+                "only this node's disk is guaranteed to contain all acknowledged data: let two more nodes join. They become \
+                 voters when both have caught up"
+            ),
+            Some(ToleranceNotice::MultipleCopies(voters)) => {
+                tracing::info!(
+                    voters,
+                    "acknowledged data is now on the disks of a majority of the {voters} voters"
+                );
+            }
+            None => {}
+        }
+    }
+}
