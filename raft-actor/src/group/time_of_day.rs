@@ -17,9 +17,9 @@ use crate::ledger::time_of_day::{ClockReading, MAX_DRIFT_MS, TIME_OF_DAY_VERSION
 use crate::shared::proposal::Proposed;
 
 /// A node warns if its clock is this far from the clocks of most peers. The rest of 5 s allows for a report's delay.
-const MAX_CLOCK_ERROR_MS: u64 = 4500;
-/// The warning needs a difference that lasts this long, because reports from before a pause can still arrive.
-const WARNING_DELAY: Duration = Duration::from_secs(2);
+pub(super) const MAX_CLOCK_ERROR_MS: u64 = 4500;
+/// A difference counts only if it lasts this long, because reports from before a pause can still arrive.
+pub(super) const MIN_DIFFERENCE_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct ClockState {
@@ -95,13 +95,13 @@ impl<P: Ports> Group<P> {
     /// Compares this node's system clock with those of its peers. Called with every tick.
     pub(crate) fn check_system_clock(&mut self) {
         let (now, state) = (self.view.now, &mut self.system_clock);
-        let peers = self.view.peers.values().filter(|peer| peer.connected);
-        let differences = peers.filter_map(|peer| peer.reported.as_ref()?.clock_difference_ms(now));
+        let peers = self.view.peers.keys();
+        let differences = peers.filter_map(|id| self.view.clock_difference_ms(*id));
         let Some(ahead_ms) = find_clock_error_ms(differences) else {
             (state.differs_since, state.warning) = (None, None);
             return;
         };
-        if now.instant >= *state.differs_since.get_or_insert(now.instant) + WARNING_DELAY {
+        if now.instant >= *state.differs_since.get_or_insert(now.instant) + MIN_DIFFERENCE_TIME {
             let warning = HealthWarning::WrongClock { ahead_ms };
             if state.warning.replace(warning).is_none() {
                 tracing::warn!("{warning}");

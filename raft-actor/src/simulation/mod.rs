@@ -611,6 +611,13 @@ impl Node {
         self.group.leader_handover.stalls.count > 0
     }
 
+    /// Whether this process has handed over because of its clock.
+    #[must_use]
+    pub fn has_yielded_for_clock(&self) -> bool {
+        let clocks = &self.group.view.serving.wrong_clocks;
+        clocks.next_transfer_at.is_some()
+    }
+
     /// Whether the session of a proposal has expired in the node's ledger, which has then forgotten the outcome.
     #[must_use]
     pub fn has_forgotten(&self, id: crate::ProposalId) -> bool {

@@ -1,8 +1,9 @@
-//! The trial that combines the reasons for a handover: priorities, slow disks, and databases that cannot be copied
-//! for a follower that returns after the log was compacted.
+//! The trial that combines the reasons for a handover: priorities, slow disks, wrong clocks, and databases that cannot be
+//! copied for a follower that returns after the log was compacted.
 //!
-//! - `stable`: the leader changes at most once for each priority, slow disk and failing database.
-//! - `hands-over`: in the end, a leader has a slow disk only if no fast voter could replace it.
+//! - `stable`: the leader changes at most once for each priority, slow disk, wrong clock and failing database.
+//! - `hands-over`: in the end, there is a leader. It has a slow disk only if no fast voter could replace it, and a clock
+//!   that a majority contradicts only if it has handed over before the trial, or if databases fail.
 //! - `catches-up`: the follower catches up if any other voter can take a snapshot.
 
 use std::time::Duration;
@@ -54,6 +55,19 @@ impl World {
         self.keep_proposing(10, follower, after(OFFLINE_MS));
         self.keep_proposing(80, follower, after(TRIAL_MS));
         self.set_snapshots_failing(&failing, true);
+        let outvoted = self.set_wrong_clocks(&[&others[..], &[follower]].concat());
+        let has_yielded = |at: &usize| {
+            self.hosts[*at]
+                .node
+                .as_ref()
+                .is_some_and(Node::has_yielded_for_clock)
+        };
+        let must_yield = Vec::from_iter(
+            outvoted
+                .iter()
+                .copied()
+                .filter(|at| failing.is_empty() && !has_yielded(at)),
+        );
         let slowed = slow.clone();
         self.after(OFFLINE_MS, move |world| {
             for at in slowed {
@@ -64,16 +78,19 @@ impl World {
         let (before, commit) = (self.past_leaders.len(), self.commit);
         self.run_at(until, move |world| {
             let changes = world.past_leaders.len() - before;
-            let leader = world.leader.unwrap_or(leader);
+            let Some(leader) = world.leader else {
+                return world.fail("hands-over: there is no leader".to_owned());
+            };
             let node = world.hosts[follower].node.as_ref();
             let has_caught_up =
                 node.is_some_and(|it| it.can_serve() && it.status().applied > commit);
             let could_replace = |at: &usize| {
                 !slow.contains(at)
                     && !failing.contains(at)
+                    && !outvoted.contains(at)
                     && preferred.contains(at) >= preferred.contains(&leader)
             };
-            if changes > preferred.len() + slow.len() + failing.len() {
+            if changes > preferred.len() + slow.len() + failing.len() + outvoted.len() {
                 world.fail(format!("stable: the leader has changed {changes} times"));
             } else if !has_caught_up && !all_fail {
                 world.fail(format!(
@@ -81,7 +98,15 @@ impl World {
                 ));
             } else if slow.contains(&leader) && others.iter().any(could_replace) {
                 world.fail(format!("hands-over: n{leader} leads, but its disk is slow"));
+            } else if must_yield.contains(&leader) {
+                world.fail(format!(
+                    "hands-over: n{leader} leads, but its clock is wrong"
+                ));
             }
+            world.counts.add_if(
+                must_yield.iter().any(|at| preferred.contains(at)),
+                Event::PreferredClockWrong,
+            );
             let has_yielded =
                 failing.iter().any(|at| preferred.contains(at)) && !preferred.contains(&leader);
             world
@@ -104,6 +129,34 @@ impl World {
             }
             world.end_persistent_fault();
         });
+    }
+
+    /// Gives up to three of the first `hosts` wrong clocks, which may agree with each other. Returns the hosts whose
+    /// clocks differ from those of a majority.
+    fn set_wrong_clocks(&mut self, hosts: &[usize]) -> Vec<usize> {
+        let (count, now_ms) = (
+            self.random.pick(&[0, 0, 1, 1, 2, 3]),
+            self.queue.now().as_millis() as i64,
+        );
+        let mut errors_ms = vec![0; hosts.len()];
+        for (at, error_ms) in hosts.iter().zip(&mut errors_ms).take(count) {
+            *error_ms = self.random.pick(&[-6_000, 60_000, 132 * 60_000]);
+            self.history.lock().clocks.set(*at, now_ms, *error_ms, 0);
+        }
+        trace!(
+            self,
+            "the clocks of {hosts:?} are ahead by {errors_ms:?} ms"
+        );
+        self.counts.add_if(count == 2, Event::TwoWrongClocks);
+        self.counts.add_if(count == 3, Event::ThreeWrongClocks);
+        let is_majority =
+            |ms: &&i64| 2 * errors_ms.iter().filter(|it| it == ms).count() > hosts.len();
+        let common = errors_ms.iter().find(is_majority);
+        let outvoted = hosts
+            .iter()
+            .zip(&errors_ms)
+            .filter(|(_, ms)| common.is_some_and(|it| it != *ms));
+        outvoted.map(|(at, _)| *at).collect()
     }
 
     fn set_snapshots_failing(&mut self, hosts: &[usize], fails: bool) {

@@ -314,7 +314,7 @@ impl World {
                 tick_count,
             },
         );
-        if self.random.below(1000) == 0 {
+        if self.random.below(1000) == 0 && !self.are_faults_healed {
             let now_ms = self.queue.now().as_millis() as i64;
             (self.history.lock().clocks).jump(host_index, now_ms, &mut self.random);
         }

@@ -30,6 +30,12 @@ impl World {
             }
         }
         let began = self.queue.now();
+        for at in 0..self.hosts.len() {
+            self.history
+                .lock()
+                .clocks
+                .set(at, began.as_millis() as i64, 0, 0);
+        }
         self.every_ms(100, move |world| {
             let waited = world.queue.now() - began;
             match world.try_repair_cluster(waited) {

@@ -53,6 +53,10 @@ impl SystemClocks {
             1 => TEN_YEARS_MS,
             _ => random.below(2 * MAX_SMALL_ERROR_MS as u64) as i64 - MAX_SMALL_ERROR_MS,
         };
+        self.set(host, now_ms, error_ms, random.below(61) as i64 - 30);
+    }
+
+    pub(crate) fn set(&mut self, host: usize, now_ms: i64, error_ms: i64, drift_percent: i64) {
         self.has_had_large_error |= error_ms.abs() > MAX_SMALL_ERROR_MS;
         let spans = self
             .spans
@@ -61,7 +65,7 @@ impl SystemClocks {
         spans.push(Span {
             since_ms: now_ms,
             error_ms,
-            drift_percent: random.below(61) as i64 - 30,
+            drift_percent,
         });
     }
 

@@ -20,6 +20,7 @@ pub(crate) mod slow_disk;
 pub(crate) mod successor;
 #[cfg(test)]
 mod tests;
+mod wrong_clock;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -136,7 +137,7 @@ pub(crate) struct PeerReportState {
 
 impl PeerReportState {
     /// Returns how far this node's system clock is ahead of the peer's, if the report is recent.
-    pub(crate) fn clock_difference_ms(&self, now: Now) -> Option<i64> {
+    fn clock_difference_ms(&self, now: Now) -> Option<i64> {
         let is_recent = now.instant < self.received + 5 * REPORT_INTERVAL;
         let peer_ms = self.report.unix_time_ms.filter(|_| is_recent)?;
         Some(now.unix_time_ms.wrapping_sub(peer_ms).cast_signed())
@@ -225,6 +226,7 @@ pub(crate) struct Serving {
     blocked: Standstill,
     /// For each voter, how many of its recent syncs were [late](slow_disk). Empty unless this node leads.
     late_syncs: BTreeMap<NodeId, u32>,
+    pub(crate) wrong_clocks: wrong_clock::WrongClocks,
 }
 
 impl Serving {

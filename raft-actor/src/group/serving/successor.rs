@@ -5,8 +5,9 @@
 //!
 //! Invariants:
 //! - A node that is shutting down or leaving is never chosen.
-//! - A priority or a slow disk moves the leadership only to a reliable voter that can bring followers up to date, and
-//!   only while no follower receives a snapshot. So these two reasons never undo a transfer for another reason.
+//! - A priority or a slow disk moves the leadership only to a reliable voter that can bring followers up to date and has
+//!   no wrong clock, and only while no follower receives a snapshot. So these two reasons never undo a transfer for
+//!   another reason. A wrong clock needs the same kind of voter, but does not wait for a snapshot.
 //! - A slow disk never moves the leadership to a voter with a lower priority. So a priority does not undo a transfer
 //!   that a slow disk has caused.
 //! - If no voter can take a snapshot, each voter leads at most once. The former leaders keep trying to take a snapshot
@@ -40,6 +41,8 @@ pub(crate) enum Reason {
     DamagedEntries,
     #[error("this node's state differs from the majority's")]
     InMinority,
+    #[error("this node's clock differs from the majority's")]
+    WrongClock,
     #[error("this node's disk is slow")]
     SlowDisk,
     #[error("that node has a higher priority")]
@@ -63,9 +66,8 @@ impl<L: Link> GroupView<L> {
         });
         let best = candidates.max_by_key(|peer| {
             let (id, is_fast) = (peer.id, !self.has_slow_disk(peer.id));
-            let fitness = (self.is_reliable(id), self.can_update_followers(id));
             (
-                fitness,
+                self.fitness(id),
                 configuration.priority(id),
                 is_fast,
                 peer.matched,
@@ -73,6 +75,16 @@ impl<L: Link> GroupView<L> {
             )
         });
         best.map(|peer| peer.id)
+    }
+
+    /// The qualities of a leader that rank above its priority, the most important one first.
+    fn fitness(&self, id: NodeId) -> [bool; 3] {
+        let is_clock_right = !self.serving.wrong_clocks.peers.contains(&id);
+        [
+            self.is_reliable(id),
+            self.can_update_followers(id),
+            is_clock_right,
+        ]
     }
 
     /// Whether a peer could send every follower the entries or the snapshot that the follower lacks, with the state of
@@ -115,9 +127,8 @@ impl<P: Ports> Group<P> {
     pub(super) fn successor(&self, reason: Reason) -> Option<NodeId> {
         let (view, raft) = (&self.view, self.view.as_leader()?);
         let priority = |id| raft.configuration().priority(id);
-        let would_stay = |id| {
-            view.is_reliable(id) && view.can_update_followers(id) && !self.is_providing_snapshot()
-        };
+        let is_fit = |id| !view.fitness(id).contains(&false);
+        let would_stay = |id| is_fit(id) && !self.is_providing_snapshot();
         view.best_successor(raft, |id| match reason {
             Reason::CannotServe(index) => view.is_ahead(id, index),
             Reason::SnapshotFailed => !view.peer_reports(id, |it| it.has_failed_snapshot),
@@ -126,6 +137,7 @@ impl<P: Ports> Group<P> {
                 !view.peer_reports(id, |it| it.is_damaged && it.has_failed_snapshot)
             }
             Reason::InMinority => !view.is_in_minority(id),
+            Reason::WrongClock => is_fit(id),
             Reason::SlowDisk => {
                 priority(id) >= priority(view.id) && !view.has_slow_disk(id) && would_stay(id)
             }
@@ -149,6 +161,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn review_leadership(&mut self) {
         self.transfer_leadership_if_stalled();
         self.transfer_leadership_if_snapshot_failed();
+        self.transfer_leadership_if_clock_is_wrong();
         self.transfer_leadership_if_disk_is_slow();
         // Raft decides when a voter with a higher priority takes over. Exclude all peers except the successor that this
         // node has chosen.
