@@ -35,6 +35,7 @@ use actix::{Actor, Arbiter};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft_actor::ProposeError;
+use raft_http::StderrQueue;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -45,7 +46,6 @@ use crate::lines::{Line, Lines};
 use crate::logs;
 use crate::node::{Event, Exit, Node, Outcome};
 use crate::printer::{Flush, Printed, Printer};
-use crate::stderr::Stderr;
 use crate::wish::{Said, WISHES_MAX};
 
 /// The limits on the number and the total size of messages in flight. Reading pauses at either limit.
@@ -63,7 +63,7 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// Runs a node until it ends.
 pub(crate) async fn run(settings: Settings) -> Exit {
-    let stderr = match Stderr::start() {
+    let stderr = match StderrQueue::start() {
         Ok(stderr) => stderr,
         Err(error) => {
             return Exit::failed_start(format!(
@@ -74,7 +74,7 @@ pub(crate) async fn run(settings: Settings) -> Exit {
     let writer = stderr.clone();
     logs::start(move || writer.clone());
     let Settings { mode, name, .. } = settings;
-    let exit = match Node::start(mode, STATUS_INTERVAL).await {
+    let mut exit = match Node::start(mode, STATUS_INTERVAL).await {
         Ok(mut node) => {
             let name = chat::name(name, node.id().await);
             let exit = converse(&mut node, name, &stderr).await;
@@ -82,11 +82,12 @@ pub(crate) async fn run(settings: Settings) -> Exit {
         }
         Err(exit) => exit,
     };
-    stderr.flush(LAST_WORDS).await;
+    let last_line = exit.message.take().map(|it| crate::stderr::line(&it));
+    stderr.drain(last_line.unwrap_or_default(), LAST_WORDS);
     exit
 }
 
-async fn converse(node: &mut Node, name: String, stderr: &Stderr) -> Exit {
+async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
     let (told, mut printed) = watch::channel(Printed::default());
     // The printer gets its own thread, because writes to the standard output can block.
     let thread = Arbiter::new();
@@ -360,9 +361,9 @@ impl Talk {
     }
 
     /// Passes queued lines to `stderr` until its queue is full.
-    fn tell(&mut self, stderr: &Stderr) {
+    fn tell(&mut self, stderr: &StderrQueue) {
         while let Some(line) = self.telling.pop_front() {
-            if let Err(line) = stderr.line(line) {
+            if let Err(line) = stderr.push(line) {
                 self.telling.push_front(line);
                 return;
             }

@@ -197,3 +197,43 @@ fn an_interrupted_extraction_leaves_no_files() {
         process.read_log()
     );
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_log_that_nobody_reads_blocks_neither_writes_nor_the_exit() {
+    use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+
+    let folder = tempfile::tempdir().unwrap();
+    let mut shell = command("sh");
+    shell
+        .args(["-c", r#"mkfifo log && exec "$0" "$@" 2<>log"#, ORDERS])
+        .env("RUST_LOG", "debug");
+    let node = Node::start(shell, folder.path());
+    // Each request logs a line, so these fill the pipe and the queue.
+    let fill_log = || {
+        let mut stream = std::net::TcpStream::connect(&node.url["http://".len()..]).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT / 6)).unwrap();
+        for _ in 0..6000 {
+            stream
+                .write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
+                .unwrap();
+            assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
+        }
+    };
+    fill_log();
+    node.write("INSERT INTO orders (item) VALUES ('tea')");
+    let log = BufReader::new(fs::File::open(folder.path().join("log")).unwrap());
+    let count = |line: String| {
+        line.strip_prefix("dropped ")?
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()
+    };
+    let dropped: Option<u32> = log.lines().take(4000).find_map(|it| count(it.unwrap()));
+    assert!(dropped > Some(1000), "{dropped:?}");
+
+    fill_log();
+    node.process.signal(Signal::TERM);
+    assert!(node.process.wait(TIMEOUT / 6).unwrap().success());
+}

@@ -39,6 +39,8 @@ mod service;
 #[cfg(feature = "cli")]
 mod service_flags;
 mod sql;
+#[cfg(feature = "cli")]
+mod stderr;
 mod strict;
 mod tls;
 mod tokens;
@@ -62,7 +64,7 @@ use node::{Node, Shared};
 pub use service::Service;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use service_flags::ServiceFlags;
+pub use {service_flags::ServiceFlags, stderr::StderrQueue};
 
 /// Serves `node` at an address, or with an [`HttpConfig`]. This is [`Server::bind`] followed by [`Server::attach`].
 ///

@@ -6,9 +6,10 @@
 //!   includes a panic in the program's code.
 //! - The server stops before the node, so that running requests can finish their writes.
 //! - The program's code runs on threads of its own, so it cannot delay heartbeats or probes.
+//! - No log line waits for the reader of the standard error.
 
 use std::io::{self, IsTerminal as _, Write as _};
-use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
@@ -23,13 +24,15 @@ use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use super::{Api, HttpArgs, HttpConfig, ServeError, Server, ServiceFlags};
+use super::{Api, HttpArgs, HttpConfig, ServeError, Server, ServiceFlags, StderrQueue};
 
 /// The exit code that tells a supervisor not to restart the program.
 const CANNOT_START: u8 = 2;
 const READINESS_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the program's blocking work can delay the exit.
 const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the last log lines and the error can delay the exit.
+const LOG_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Task = Box<dyn FnOnce(Raft) -> BoxFuture<'static, Result<(), Fatal>> + Send>;
 type Announcement = Box<dyn FnOnce(raft_actor::NodeId, &Server)>;
@@ -104,10 +107,7 @@ impl Service {
     /// Like [`from_args`](Self::from_args), but also returns your own flags, which work in the settings file too. If
     /// the file has a mistake, the process exits with 2.
     pub fn with_flags<F: clap::Args>() -> (Self, F) {
-        let args = parse_args::<ServiceArgs<F>>().unwrap_or_else(|error| {
-            print_error(&error);
-            std::process::exit(CANNOT_START.into())
-        });
+        let args = parse_args::<ServiceArgs<F>>().unwrap_or_else(|error| exit_at_start(&error));
         (
             Self::from_parsed(args.node.config(), args.node, args.server).flags(args.flags),
             args.own,
@@ -218,7 +218,8 @@ impl Service {
     /// Starts the node with `machine`, and serves what `api` returns until the node ends or a signal stops it. Returns
     /// 0, or prints the error and returns its [exit code](exit_code).
     ///
-    /// `RUST_LOG` selects the log lines. To log in another way, install your subscriber before this call.
+    /// `RUST_LOG` selects the log lines. If 4,096 lines wait for the standard error, further ones are dropped and counted.
+    /// To log in another way, install your subscriber before this call.
     ///
     /// # Panics
     /// If it is called inside an async runtime. A program with its own runtime uses [`raft_actor::service`].
@@ -230,14 +231,17 @@ impl Service {
             .as_ref()
             .map_or(LevelFilter::INFO, |_| LevelFilter::OFF);
         let filter = EnvFilter::builder().with_default_directive(level.into());
+        let stderr = StderrQueue::start().unwrap_or_else(|error| exit_at_start(&error));
+        let writer = stderr.clone();
         let log = tracing_subscriber::fmt()
-            .with_writer(io::stderr)
-            // The program can outlive its terminal. Reporting a failed write there would panic.
-            .log_internal_errors(false)
-            .with_ansi(io::stderr().is_terminal());
-        let _ = log.with_env_filter(filter.from_env_lossy()).try_init();
+            .with_writer(move || writer.clone())
+            .with_ansi(io::stderr().is_terminal())
+            .with_env_filter(filter.from_env_lossy());
+        if log.try_init().is_ok() {
+            stderr.clone().guard_panic_hook();
+        }
 
-        let result = match &self.extraction {
+        let run = || match &self.extraction {
             Some((extraction, file)) => with_cleanup(file, || Ok(extraction.write(machine, file)?))
                 .map(|extracted| drop(writeln!(io::stdout(), "{extracted}")))
                 .map_err(|error| Failure(ExitCode::FAILURE, error)),
@@ -248,11 +252,12 @@ impl Service {
                 result
             }),
         };
-        let Err(Failure(code, error)) = result else {
-            return ExitCode::SUCCESS;
+        let (code, last_line) = match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(Err(Failure(code, error))) => (Ok(code), error_line(error.as_ref())),
+            other => (other.map(|_| ExitCode::SUCCESS), String::new()),
         };
-        print_error(error.as_ref());
-        code
+        stderr.drain(last_line, LOG_EXIT_TIMEOUT);
+        code.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     async fn serve(
@@ -368,12 +373,17 @@ fn locate(error: ServeError, sources: Option<&(ConfigArgs, HttpArgs)>) -> Fatal 
     }
 }
 
-fn print_error(error: &dyn std::error::Error) {
+fn exit_at_start(error: &dyn std::error::Error) -> ! {
+    let _ = io::stderr().write_all(error_line(error).as_bytes());
+    std::process::exit(CANNOT_START.into())
+}
+
+fn error_line(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |cause| cause.source()) {
         if !text.contains(&cause.to_string()) {
             text += &format!(": {cause}");
         }
     }
-    let _ = writeln!(io::stderr(), "Error: {text}");
+    format!("Error: {text}\n")
 }
