@@ -316,3 +316,46 @@ fn a_large_script_is_refused_with_the_limit_that_applies() {
         "{output}"
     );
 }
+
+#[test]
+fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
+    let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(5).unwrap());
+    let start = async |id| -> Db { Db::start(places.config(NodeId(id))).await.unwrap() };
+    let nodes = runtime.block_on(async {
+        let dbs = futures_util::future::join_all((1..=5).map(start)).await;
+        dbs[0]
+            .migrate(&[Migration::new("t", SCHEMA)])
+            .await
+            .unwrap();
+        dbs[0].raft().shutdown().await.unwrap();
+        dbs[1]
+            .execute("INSERT INTO t VALUES ('newest')", [])
+            .await
+            .unwrap();
+        dbs[1].read(|_| Ok(())).await.unwrap();
+        for db in &dbs[1..] {
+            db.raft().shutdown().await.unwrap();
+        }
+        // Two of five nodes elect no leader, so node 1 stays behind.
+        let serve = async |id| {
+            let (db, access) = (start(id).await, Access::new().allow_sql(true));
+            let http = HttpConfig::new("127.0.0.1:0").access(access);
+            (
+                raft_http::serve(http, db.raft(), Api::new()).await.unwrap(),
+                db,
+            )
+        };
+        [serve(1).await, serve(2).await]
+    });
+    let urls = nodes.each_ref().map(|(server, _)| server.url()).join(",");
+    let ended = run("", &["--node", &urls, "sql", "--stale", "SELECT v FROM t"]);
+    assert!(
+        ended.stdout.contains("newest"),
+        "{}{}",
+        ended.stdout,
+        ended.stderr
+    );
+    for (_, db) in nodes {
+        runtime.block_on(db.raft().shutdown()).unwrap();
+    }
+}

@@ -36,22 +36,16 @@ impl Raft {
             return Ok(None);
         }
         let is_stale = consistency == Consistency::Stale;
-        let handle = |sees_own_writes| {
-            self.shared
-                .memory
-                .direct_reads
-                .handle(sees_own_writes)?
-                .downcast()
-                .ok()
-        };
+        let reads = &self.shared.memory.direct_reads;
+        let handle = |sees_own_writes| reads.handle(sees_own_writes)?.downcast().ok();
         if let Some(handle) = is_stale.then(|| handle(true)).flatten() {
             return Ok(Some(handle));
         }
         let waited = self.addr().send(AwaitDatabase(consistency)).await;
         match waited.unwrap_or(Err(ReadError::NodeEnded)) {
-            Ok(()) => Ok(handle(is_stale)),
-            Err(ReadError::TimedOut { .. }) if is_stale => Ok(None),
-            Err(error) => Err(error),
+            Err(ReadError::TimedOut { .. }) if is_stale => reads.stop_waiting_for_own_writes(),
+            result => result?,
         }
+        Ok(handle(false))
     }
 }

@@ -252,13 +252,7 @@ impl<P: Ports> Group<P> {
         if self.queue.is_open() {
             let is_stale = |job: &mut ReadJob| job.consistency == Consistency::Stale;
             let stale: Vec<_> = jobs.extract_if(.., is_stale).collect();
-            let can_catch_up =
-                self.view.leader().is_some() && !self.view.serving.progress.is_waiting_for_upgrade;
-            let direct_index = match can_catch_up && !stale.is_empty() {
-                true => self.memory.direct_reads.acknowledged(),
-                false => LogIndex::ZERO,
-            };
-            let stale = self.deliver_direct_reads(direct_index, stale);
+            let stale = self.deliver_direct_reads(self.memory.direct_reads.acknowledged(), stale);
             self.deliver_reads(LogIndex::ZERO, None, stale);
         }
         if jobs.is_empty() {

@@ -19,7 +19,7 @@ pub enum Consistency {
     #[default]
     Linearizable,
     /// The read sees what this node has applied so far, which can be out of date. It needs no communication with other
-    /// nodes.
+    /// nodes. After a restart, a state in memory is back at its last snapshot until the node reaches a leader.
     Stale,
 }
 

@@ -26,15 +26,18 @@ struct State {
     handle: Option<Weak<ReadHandle>>,
     /// The last entry that a leader has acknowledged to this node.
     acknowledged: LogIndex,
+    /// Whether a wait for the acknowledged entries has timed out, and the database has not had all of them since.
+    is_far_behind: bool,
     waiting: Vec<ConfirmedReads>,
     has_ended: bool,
 }
 
 impl DirectReads {
-    /// Returns the database if it may be read. With `sees_own_writes`, it must have all acknowledged entries.
+    /// Returns the database if it may be read. With `sees_own_writes`, it must have all acknowledged entries, unless
+    /// it is too far behind to wait for them.
     pub(crate) fn handle(&self, sees_own_writes: bool) -> Option<Arc<ReadHandle>> {
         let state = lock(&self.0);
-        let is_behind = state.applied? < state.acknowledged;
+        let is_behind = state.applied? < state.acknowledged && !state.is_far_behind;
         state
             .handle
             .as_ref()
@@ -45,6 +48,11 @@ impl DirectReads {
     pub(crate) fn acknowledge(&self, index: LogIndex) {
         let mut state = lock(&self.0);
         state.acknowledged = state.acknowledged.max(index);
+    }
+
+    /// Lets stale reads skip the wait for the acknowledged entries, until the database has caught up.
+    pub(crate) fn stop_waiting_for_own_writes(&self) {
+        self.update(|state| state.is_far_behind = true);
     }
 
     /// Returns the last entry that a leader has acknowledged to this node.
@@ -74,6 +82,7 @@ impl DirectReads {
             return state.waiting.clear();
         }
         let applied = state.applied;
+        state.is_far_behind &= applied < Some(state.acknowledged);
         let is_done =
             |it: &mut ConfirmedReads| Some(it.index) <= applied || lock(&it.jobs).is_empty();
         let done = Vec::from_iter(state.waiting.extract_if(.., is_done));

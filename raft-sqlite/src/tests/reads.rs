@@ -3,10 +3,10 @@
 use std::sync::{Arc, Barrier, LazyLock};
 use std::time::Duration;
 
-use raft_actor::NodeId;
 use raft_actor::testing::TestCluster;
+use raft_actor::{Consistency, NodeId};
 
-use crate::pool::MAX_READS;
+use crate::pool::{MAX_READS, Pool};
 use crate::{Application, Connection, Context, Db, Error, Options};
 
 async fn start<A: Application>(cluster: &TestCluster, id: u64) -> Db<A> {
@@ -62,6 +62,38 @@ async fn a_stale_read_sees_the_writes_of_its_own_node() {
     for (n, db) in (1..=90).zip(dbs.iter().cycle()) {
         db.execute("UPDATE t SET n = ?1", [n]).await.unwrap();
         assert_eq!(value(&db.stale()).await.unwrap(), n);
+    }
+    for db in dbs {
+        db.raft().shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caught_up() {
+    let cluster = TestCluster::new(3).unwrap();
+    let dbs: [Db; 3] =
+        tokio::join!(start(&cluster, 1), start(&cluster, 2), start(&cluster, 3)).into();
+    value(&dbs[0]).await.unwrap();
+    let leader = dbs[0].raft().status().await.unwrap().leader.unwrap();
+    let follower = &dbs[leader.0 as usize % 3];
+    // The handle is there at the first poll, unless the read must wait for the node.
+    let waits = || {
+        let handle = follower.raft().read_handle::<Pool>(Consistency::Stale);
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        std::pin::pin!(handle).poll(&mut context).is_pending()
+    };
+    for n in 0..2 {
+        assert_eq!(value(follower).await.unwrap(), n);
+        let lock = rusqlite::Connection::open(follower.file().await.unwrap()).unwrap();
+        lock.execute_batch("BEGIN IMMEDIATE").unwrap();
+        follower
+            .execute("UPDATE t SET n = n + 1", [])
+            .await
+            .unwrap();
+        assert!(waits());
+        let stale = tokio::time::timeout(Duration::from_secs(30), value(&follower.stale())).await;
+        assert_eq!(stale.unwrap().unwrap(), n);
+        assert!(!waits());
     }
     for db in dbs {
         db.raft().shutdown().await.unwrap();

@@ -127,6 +127,18 @@ impl<'a> Candidates<'a> {
             .0
     }
 
+    /// Returns the node that has applied the most entries. Nodes whose state may be wrong or unreadable come last.
+    pub(super) fn furthest_ahead(&self) -> &'a Client {
+        let rank = |it: &NodeReport| {
+            let is_doubtful = [it.in_minority, it.damaged].contains(&Some(true))
+                || it.versions.waits_for_program
+                || it.warning_details.iter().any(|it| it.kind == "Outvoted");
+            (it.applied > 0, !is_doubtful, it.applied)
+        };
+        self.best_by(|state| (state.report.as_ref().map(rank), state.is_ready))
+            .0
+    }
+
     /// Whether any node knows that the replicas differ.
     pub(super) fn replicas_differ(&self) -> bool {
         let mut reports = self.0.iter().filter_map(|(_, state)| state.report.as_ref());

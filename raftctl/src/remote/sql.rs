@@ -55,10 +55,12 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
     }
     let timeout_ms = u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX);
     let body = Json::new(&json!({ "sql": sql, "stale": args.stale, "timeout_ms": timeout_ms }))?;
-    let node = Candidates::find(nodes)
-        .await?
-        .ready()
-        .with_timeout(args.timeout + ANSWER_TIMEOUT);
+    let candidates = Candidates::find(nodes).await?;
+    let node = match args.stale {
+        true => candidates.furthest_ahead(),
+        false => candidates.ready(),
+    };
+    let node = node.with_timeout(args.timeout + ANSWER_TIMEOUT);
     let rows = node
         .call::<Rows>(Method::POST, "/v1/sql/query", Some(&body))
         .await;
