@@ -26,6 +26,14 @@ struct Node {
     output: Capture,
 }
 
+fn on_own_disk(program: &str, port: u16, setup: &str) -> Command {
+    let mount = format!("mkdir {port} && mount -t tmpfs -o size=1G tmpfs {port}");
+    let script = format!(r#"{mount} && {setup} && exec "$0" "$@""#);
+    let mut command = command("unshare");
+    command.args(["--mount", "sh", "-c", &script, program]);
+    command
+}
+
 impl Node {
     fn start(folder: &Path, port: u16, start: &str) -> Self {
         Self::start_command(command(DOCUMENTS), folder, port, start)
@@ -39,12 +47,8 @@ impl Node {
         setup: &str,
         flags: &[&str],
     ) -> Self {
-        let mount = format!("mkdir {port} && mount -t tmpfs -o size=1G tmpfs {port}");
-        let script = format!(r#"{mount} && {setup} && exec "$0" "$@""#);
-        let mut command = command("unshare");
-        command
-            .args(["--mount", "sh", "-c", &script, DOCUMENTS])
-            .args(flags);
+        let mut command = on_own_disk(DOCUMENTS, port, setup);
+        command.args(flags);
         Self::start_command(command, folder, port, start)
     }
 
@@ -280,6 +284,50 @@ fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
     node.expect("/v1/node", r#""warnings":[]"#);
 }
 
+#[track_caller]
+fn wait_for_reserve(node: &Node, port: u16, mib: u64) {
+    let path = format!("/proc/{}/cwd/{port}/reserve", node.process.pid());
+    let found = wait_for(TIMEOUT, || {
+        fs::metadata(&path).ok().filter(|it| it.len() >= mib << 20)
+    });
+    assert!(
+        found.is_some(),
+        "{}",
+        node.process.error_with_log("lacks its reserve")
+    );
+}
+
+#[test]
+fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
+    let (folder, port) = (
+        tempfile::tempdir().unwrap(),
+        processes::free_ports(1).unwrap()[0],
+    );
+    if !prepare_small_disks(folder.path()) {
+        return;
+    }
+    let mut kv = on_own_disk(
+        env!("CARGO_BIN_EXE_kv"),
+        port,
+        &format!("mount -o remount,size=120M {port}"),
+    );
+    kv.args(["--store=segments", "--snapshot-margin-bytes=1GiB"]);
+    let node = Node::start_command(kv, folder.path(), port, "lead");
+    node.expect("/readyz", "ready\n");
+    wait_for_reserve(&node, port, 18);
+    for _ in 0..880 {
+        node.request("PUT /kv/key", &"x".repeat(100_000));
+    }
+    assert!(
+        node.expect("/v1/node", "LogFillsDisk")
+            .contains("MarginTooLarge")
+    );
+    node.set_free_space(port, 0);
+    let taken = node.post("node/snapshot", &json!({})).to_string();
+    assert!(!taken.contains("status"), "{taken}");
+    wait_for_reserve(&node, port, 13);
+}
+
 #[test]
 fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     let (folder, ports) = (
@@ -289,17 +337,6 @@ fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     if !prepare_small_disks(folder.path()) {
         return;
     }
-    let wait_for_reserve = |node: &Node, port: u16, mib: u64| {
-        let path = format!("/proc/{}/cwd/{port}/reserve", node.process.pid());
-        let found = wait_for(TIMEOUT, || {
-            fs::metadata(&path).ok().filter(|it| it.len() >= mib << 20)
-        });
-        assert!(
-            found.is_some(),
-            "{}",
-            node.process.error_with_log("has no reserve")
-        );
-    };
     let flags = [
         FIRST_STATE[0],
         FIRST_STATE[1],

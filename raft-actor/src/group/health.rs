@@ -73,12 +73,13 @@ impl<P: Ports> Group<P> {
             self.system_clock.warning,
             self.snapshots.warning(self.view.now.instant),
             space.and_then(|(_, warning)| warning),
-            self.view.space.log_warning(),
             self.keep_log_warning(),
         ];
-        let mut warnings = Vec::from_iter(own.into_iter().flatten().chain(self.memory.warnings()));
+        let own = own.into_iter().chain(self.view.space.log_warnings());
+        let mut warnings = Vec::from_iter(own.flatten().chain(self.memory.warnings()));
         warnings.sort_by_key(|it| (it.urgency(), it.kind()));
         warnings.dedup_by_key(|it| it.kind());
+        self.observer.metrics.update_space(space.map(|it| it.0));
         self.observer.metrics.update_warnings(&warnings);
         self.observer.shared.warnings.replace(warnings.clone());
         warnings

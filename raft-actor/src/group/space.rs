@@ -37,7 +37,10 @@ struct MonitorState {
     /// The space for the next snapshot that this node takes.
     own: Option<Space>,
     log_room_bytes: Option<u64>,
-    log_warning: Option<HealthWarning>,
+    log_warnings: [Option<HealthWarning>; 2],
+    /// The total size of the reserve, the snapshots and the database when the reserve last existed. The reserve gets back
+    /// what the other two do not use, or the log would consume a part of it after each snapshot.
+    reserve_and_state_bytes: u64,
     /// The latest snapshot from a leader, until it is applied: the index of its last entry, and the space that it needs.
     offered: Option<(LogIndex, Space)>,
 }
@@ -75,6 +78,7 @@ impl SpaceMonitor {
         }
         lock(&self.state).own = Some(space);
         self.update_log_room(&folder, space.needed_bytes);
+        self.update_reserve(&folder);
     }
 
     fn update_log_room(&self, folder: &FolderSpace, snapshot_bytes: u64) {
@@ -85,33 +89,45 @@ impl SpaceMonitor {
         let too_large = self
             .fixed_margin_bytes
             .filter(|bytes| *bytes > room_bytes / 3 * 2);
-        let warning = match too_large {
-            Some(margin_bytes) => Some(HealthWarning::MarginTooLarge {
+        let (log_bytes, free_bytes) = (folder.log_bytes, folder.free_bytes);
+        let warnings = [
+            too_large.map(|margin_bytes| HealthWarning::MarginTooLarge {
                 margin_bytes,
                 room_bytes,
             }),
-            None => {
-                (folder.log_bytes / 3 > folder.free_bytes).then_some(HealthWarning::LogFillsDisk {
-                    log_bytes: folder.log_bytes,
-                    free_bytes: folder.free_bytes,
-                })
+            (log_bytes / 3 > free_bytes).then_some(HealthWarning::LogFillsDisk {
+                log_bytes,
+                free_bytes,
+            }),
+        ];
+        lock(&self.state).log_room_bytes = Some(room_bytes);
+        let previous = std::mem::replace(&mut lock(&self.state).log_warnings, warnings);
+        for change in previous.into_iter().zip(warnings) {
+            if let (None, Some(warning)) = change {
+                tracing::warn!("{warning}");
             }
-        };
-        let previous = {
-            let mut state = lock(&self.state);
-            state.log_room_bytes = Some(room_bytes);
-            std::mem::replace(&mut state.log_warning, warning)
-        };
-        let Some(dir) = &self.folder else { return };
-        let Some(warning) = warning else {
-            return FolderSpace::release_reserve(dir, None);
-        };
-        if previous.is_none() {
-            tracing::warn!("{warning}");
         }
-        let offered = lock(&self.state).offered;
+    }
+
+    pub(crate) fn needs_reserve(&self) -> bool {
+        self.log_warnings() != [None; 2]
+    }
+
+    fn update_reserve(&self, folder: &FolderSpace) {
+        let Some(dir) = &self.folder else { return };
+        if !self.needs_reserve() {
+            return FolderSpace::release_reserve(dir, None);
+        }
+        let used = folder.snapshot_bytes + folder.database_bytes;
+        let mut state = lock(&self.state);
+        if folder.reserve_bytes > 0 {
+            state.reserve_and_state_bytes = folder.reserve_bytes + used;
+        }
+        let earlier = state.reserve_and_state_bytes.saturating_sub(used);
+        let offered = state.offered;
+        drop(state);
         if offered.is_none_or(|(_, space)| space.missing_bytes().is_some())
-            && let Err(error) = folder.create_reserve(dir, &self.margin_settings)
+            && let Err(error) = folder.create_reserve(dir, &self.margin_settings, earlier)
         {
             tracing::debug!(%error, "cannot reserve disk space for the next start");
         }
@@ -122,8 +138,8 @@ impl SpaceMonitor {
         lock(&self.state).log_room_bytes
     }
 
-    pub(crate) fn log_warning(&self) -> Option<HealthWarning> {
-        lock(&self.state).log_warning
+    pub(crate) fn log_warnings(&self) -> [Option<HealthWarning>; 2] {
+        lock(&self.state).log_warnings
     }
 
     /// Checks whether a snapshot of `bytes` that ends at `last` can be received and restored. This blocks.

@@ -259,7 +259,7 @@ warnings! {
     LogFillsDisk: Now {
         /// The size of the log on the disk.
         log_bytes: u64,
-        /// The free space, which is measured every five seconds.
+        /// The free space at the last measurement.
         free_bytes: u64,
     },
     /// The token file of this node's HTTP server is unreadable or invalid, so a revoked token may still be accepted.

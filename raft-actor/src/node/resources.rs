@@ -35,7 +35,9 @@ pub(super) fn watch_folder(monitor: &Arc<SpaceMonitor>, memory: &SharedMemory) {
                 Vec::from_iter(has_old_state.then_some(HealthWarning::StateSetAside))
             });
             *raft_net::lock(&warnings) = found.await.unwrap_or_default();
-            tokio::time::sleep(SPACE_INTERVAL).await;
+            // The reserve must return before the log has taken its space.
+            let is_urgent = monitor.upgrade().is_some_and(|it| it.needs_reserve());
+            tokio::time::sleep(SPACE_INTERVAL / if is_urgent { 10 } else { 1 }).await;
         }
     });
 }

@@ -13,6 +13,8 @@ const MIB: u64 = 1 << 20;
 /// snapshot that needs the space also deletes it.
 const RESERVE_FILE: &str = "reserve";
 const MAX_RESERVE_BYTES: u64 = 128 * MIB;
+/// The space that stays free for the log while a snapshot is written, and when the reserve returns.
+const MIN_FREE_BYTES: u64 = 2 * MIB;
 
 /// The disk space of a data folder at one moment.
 #[doc(hidden)]
@@ -54,17 +56,24 @@ impl FolderSpace {
         })
     }
 
-    /// Creates the file `reserve` in `data_dir`, or enlarges it. It takes at most half of the free space.
+    /// Creates the file `reserve` in `data_dir`, or enlarges it. It takes at most half of the free space, unless it needs
+    /// more to get back to `earlier_bytes`.
     ///
     /// # Errors
     /// The file cannot be written.
     #[doc(hidden)]
-    pub fn create_reserve(&self, data_dir: &Path, settings: &str) -> io::Result<()> {
+    pub fn create_reserve(
+        &self,
+        data_dir: &Path,
+        settings: &str,
+        earlier_bytes: u64,
+    ) -> io::Result<()> {
         let path = data_dir.join(RESERVE_FILE);
         let stored = path.metadata().map_or(0, |it| it.len());
         let free = self.free_bytes + self.reserve_bytes;
         let bytes = ((free + self.log_bytes) / 6).min(MAX_RESERVE_BYTES);
-        let blocks = bytes.min(free / 2).saturating_sub(stored) / MIB;
+        let limit = (free / 2).max(earlier_bytes.min(free.saturating_sub(MIN_FREE_BYTES)));
+        let blocks = bytes.min(limit).saturating_sub(stored) / MIB;
         if blocks == 0 {
             return Ok(());
         }
@@ -79,10 +88,12 @@ impl FolderSpace {
         (0..blocks).try_for_each(|_| file.write_all(&block))
     }
 
-    /// Deletes the file `reserve` in `data_dir` if less than `bytes` are free.
+    /// Deletes the file `reserve` in `data_dir` if `bytes` do not fit beside it.
     #[doc(hidden)]
     pub fn make_room(data_dir: &Path, bytes: u64) {
-        if platform::free_bytes(data_dir).is_some_and(|free| free < bytes) {
+        if platform::free_bytes(data_dir)
+            .is_some_and(|free| free.saturating_sub(MIN_FREE_BYTES) < bytes)
+        {
             Self::release_reserve(data_dir, None);
         }
     }

@@ -79,6 +79,8 @@ impl StateFolders {
 
     /// Calls `trial` with an empty folder, and deletes that folder afterwards. The current database is not affected.
     pub fn with_trial_folder<T>(&self, trial: impl FnOnce(&Path) -> T) -> Result<T, StorageError> {
+        // The size of the second database is not known in advance.
+        self.make_room(u64::MAX);
         self.remove_trial_folder();
         let folder = self.0.join(TRIAL_FOLDER);
         fs::create_dir_all(&folder).map_err(StorageError::io("create", &folder))?;
@@ -133,7 +135,7 @@ impl StateFolders {
         sync_folder(folder)
     }
 
-    /// Deletes the data folder's file `reserve` if less than `bytes` are free.
+    /// Deletes the data folder's file `reserve` if `bytes` do not fit beside it.
     #[doc(hidden)]
     pub fn make_room(&self, bytes: u64) {
         parent(&self.0).inspect(|data_dir| FolderSpace::make_room(data_dir, bytes));
@@ -194,4 +196,18 @@ pub(crate) fn visit(
         }
     }
     each(path, &metadata)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_gives_way_to_a_trial() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let reserve = data_dir.path().join("reserve");
+        std::fs::write(&reserve, "").unwrap();
+        let folders = StateFolders::new(data_dir.path());
+        assert!(!folders.with_trial_folder(|_| reserve.exists()).unwrap());
+    }
 }

@@ -65,6 +65,10 @@ impl SnapshotWriter {
     /// Writes the byte slices to the file, and syncs the file once enough unsynced bytes have accumulated.
     fn write_slices(&mut self, parts: &[&[u8]]) -> Result<(), StorageError> {
         let path = self.path.clone();
+        if let Some(data_dir) = self.files.dir.parent() {
+            // The size of a state in memory is not known in advance.
+            crate::FolderSpace::make_room(data_dir, parts.iter().map(|it| it.len() as u64).sum());
+        }
         for part in parts {
             let written = self.file()?.write_all(part);
             written.map_err(StorageError::io("write", &path))?;
@@ -83,10 +87,6 @@ impl SnapshotWriter {
         let data = std::mem::take(&mut self.chunk_buffer);
         let header = format::chunk_header(self.info.id, self.info.chunks(), &data);
         let bytes = self.info.bytes + data.len() as u64;
-        if let Some(data_dir) = self.files.dir.parent() {
-            // The size of a state in memory is not known in advance. The log needs some space meanwhile.
-            crate::FolderSpace::make_room(data_dir, 4 * data.len() as u64);
-        }
         self.write_slices(&[&header, &data])?;
         self.info.bytes = bytes;
         self.chunk_buffer = data;
