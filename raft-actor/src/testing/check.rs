@@ -355,7 +355,7 @@ where
                  `untagged`. So a new variant needs a new version, which `upgrade_from` checks"
             );
         }
-        let lists = (0..count).map(|n| (first + n, self.generate(first + n, &variants)));
+        let mut lists = (0..count).map(|n| (first + n, self.generate(first + n, &variants)));
         let subject = &self.subject;
         let old = subject.old.as_ref().filter(|it| it.variants.is_some());
         let rollback = old.and_then(|old| {
@@ -363,7 +363,9 @@ where
                 subject.test_rollback(old, steps, log)
             })
         });
-        let time = Self::find_worst(lists, |steps, log| subject.test_without_time(steps, log));
+        let time = lists.find_map(|it| {
+            Self::find_worst([it], |steps, log| subject.test_without_time(steps, log))
+        });
         for failure in findings.into_failures().chain(rollback).chain(time) {
             let can_fail = matches!(failure.rule, Rule::TimerWorks | Rule::RollbackKeepsWrites)
                 || failure.rule == Rule::CommandIsAccepted && count > 1;
@@ -382,7 +384,7 @@ where
 
     /// Returns the first lost write that `test` finds in `lists`, with a shortened list, or else another violation.
     fn find_worst(
-        lists: impl Iterator<Item = (u64, Vec<Step>)>,
+        lists: impl IntoIterator<Item = (u64, Vec<Step>)>,
         test: impl Fn(&[Step], &mut Log) -> Result<(), Violation>,
     ) -> Option<CheckFailure> {
         let run = |seed, list: &[Step]| {
@@ -396,9 +398,11 @@ where
             })
         };
         let is_loss = |it: &CheckFailure| it.rule == Rule::RollbackKeepsWrites;
-        let mut found = lists.filter_map(|(seed, list)| Some((run(seed, &list)?, list)));
+        let mut found = lists
+            .into_iter()
+            .filter_map(|(seed, list)| Some((run(seed, &list)?, list)));
         let mut worst = found.next()?;
-        if worst.0.rule == Rule::CompatibleBeforeSwitch {
+        if !is_loss(&worst.0) {
             worst = found.find(|it| is_loss(&it.0)).unwrap_or(worst);
         }
         while is_loss(&worst.0)

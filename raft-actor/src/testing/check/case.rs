@@ -112,7 +112,7 @@ pub(super) fn shorter_lists(steps: &[Step], tries_singles: bool) -> Vec<Vec<Step
 pub(super) struct Log {
     /// Whether all nodes already run the new release, but the cluster never switches to its version.
     pub(super) delays_switch: bool,
-    /// Whether the cluster stays at a library version without the time of day.
+    /// Whether the cluster stays at the versions with which it starts if automatic upgrades are off.
     pub(super) lacks_time_of_day: bool,
     pub(super) entries: Vec<Entry>,
     pub(super) time_ms: u64,
@@ -141,7 +141,7 @@ impl Log {
 
     pub(super) fn push_switch(&mut self, machine: u32) {
         if self.lacks_time_of_day {
-            let library = RECORDS_VERSION;
+            let (library, machine) = (RECORDS_VERSION, 0);
             return self.push(Versions { library, machine }.to_switch(self.time_ms));
         }
         let library = LIBRARY_VERSION;

@@ -11,11 +11,12 @@ use crate::ledger::Request;
 use crate::{ApplyError, StateMachine};
 
 impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
-    /// Applies `steps` at the library version of a new cluster that has no automatic upgrades.
+    /// Applies `steps` at the versions of a new cluster that has no automatic upgrades.
     pub(super) fn test_without_time(&self, steps: &[Step], log: &mut Log) -> Result<(), Violation> {
-        log.lacks_time_of_day = true;
+        (log.delays_switch, log.lacks_time_of_day) = (true, true);
         self.record_into(steps, log, &mut Vec::new()).map_err(|mut it| {
-            it.details += ". That happens while `unix_time_ms()` is `None`, as in a new cluster with `automatic_upgrade` off";
+            it.details += ". That happens in a new cluster with `automatic_upgrade` off, where the version is 0 and \
+                           `unix_time_ms()` is `None`";
             it
         })
     }

@@ -50,7 +50,7 @@ impl<const MISTAKE: u8> SimpleStateMachine for New<MISTAKE> {
     type Response = ();
 
     fn apply(&mut self, at: EntryContext, command: Command) -> Result<(), ApplyError> {
-        assert!(MISTAKE != UNWRAPS_TIME || at.unix_time_ms().is_some());
+        assert!(MISTAKE != UNWRAPS_TIME && self.version == 0 || at.unix_time_ms().is_some());
         match (command, self.version, MISTAKE) {
             (Command::Add, ..) => self.count += 1,
             (_, 0, CORRECT | UNWRAPS_TIME) => return Err(ApplyError::unknown_command()),
