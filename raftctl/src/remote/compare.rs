@@ -105,6 +105,13 @@ fn preview(report: &ClusterReport, trusted: &str, out: &mut Out) -> anyhow::Resu
         !report.members.iter().any(is_damaged),
         "cannot trust node {trusted}, because its database is damaged"
     );
+    let waits = |it: &MemberReport| {
+        it.id == trusted && [it.too_old, it.waits_at_removed_variant].contains(&Some(true))
+    };
+    anyhow::ensure!(
+        !report.members.iter().any(waits),
+        "cannot trust node {trusted}, because it cannot apply its log"
+    );
     let last = report.comparison.as_ref();
     let wrong = members_to_rebuild(report, last, trusted);
     out.json(

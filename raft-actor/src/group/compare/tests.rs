@@ -375,3 +375,21 @@ fn a_command_that_ends_like_a_marker_is_none() {
         data
     )));
 }
+
+#[test]
+fn a_variant_counts_as_removed_only_with_the_same_variants_and_versions() {
+    type Change = fn(&mut Abilities);
+    let changes: [Change; 4] = [
+        |_| {},
+        |it| it.set_variants(&["New"]),
+        |it| it.machine_version += 1,
+        |it| it.library_version += 1,
+    ];
+    let results = changes.map(|change| {
+        let (mut node, [_, waiting, trusted]) = leader();
+        status(&mut node, waiting).waits_at_variant = true;
+        change(&mut node.group().view.peers.get_mut(&trusted).unwrap().abilities);
+        node.group().waits_at_removed_variant(waiting, trusted)
+    });
+    assert_eq!(results, [true, false, false, false]);
+}

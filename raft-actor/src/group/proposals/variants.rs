@@ -4,7 +4,7 @@
 //! - A command that this program or a known member lacks still goes through the log, but as an invalid one. So a retry
 //!   with the same id gets the outcome of the first attempt.
 //! - A member counts with its last handshake, also while it is down. A member that was never seen does not count.
-//! - A member that does not serve is ignored only if it will wait at the command, and a majority will apply it.
+//! - A member that does not serve is ignored only if the command gets its mark, and a majority can apply it.
 //! - Before the switch to this program's version, no command is marked. The program may refuse it until then, and after
 //!   a rollback, all nodes would wait at a command that had no effect.
 //! - After that switch, every command is marked. So a leader appends nothing while its log may have an unapplied switch.
@@ -26,11 +26,8 @@ impl<L> GroupView<L> {
         let members = self.raft()?.configuration();
         // A disconnected peer may come back with an older program.
         let has_variant = |id: &&NodeId| {
-            let peer = self
-                .peers
-                .get(id)
-                .filter(|it| it.connected)
-                .map(|it| &it.abilities);
+            let connected = self.peers.get(id).filter(|it| it.connected);
+            let peer = connected.map(|it| &it.abilities);
             **id == self.id || peer.is_some_and(|it| it.has_variants() && !it.lacks_variant(name))
         };
         let has_majority = |voters: &BTreeSet<NodeId>| {
@@ -48,10 +45,8 @@ impl<L> GroupView<L> {
 
     /// Returns the variants of this program's command that the program of peer `id` lacks.
     pub(crate) fn missing_variants(&self, id: NodeId) -> Vec<String> {
-        let (names, peer) = (
-            self.variants.iter().flat_map(|it| it.names),
-            self.peers.get(&id),
-        );
+        let names = self.variants.iter().flat_map(|it| it.names);
+        let peer = self.peers.get(&id);
         let missing = names.filter(|name| peer.is_some_and(|it| it.abilities.lacks_variant(name)));
         missing.map(ToString::to_string).collect()
     }
@@ -169,11 +164,8 @@ mod tests {
 
     #[test]
     fn an_absent_member_counts_before_a_switch() {
-        assert!(refuses(|view, _, _| view
-            .serving
-            .progress
-            .supported
-            .machine = 1));
+        let raise = |view: &mut View, _, _| view.serving.progress.supported.machine = 1;
+        assert!(refuses(raise));
     }
 
     #[test]
