@@ -615,7 +615,7 @@ impl Node {
     #[must_use]
     pub fn has_yielded_for_clock(&self) -> bool {
         let clocks = &self.group.view.serving.wrong_clocks;
-        clocks.next_transfer_at.is_some()
+        clocks.last_transfer.is_some()
     }
 
     /// Whether the session of a proposal has expired in the node's ledger, which has then forgotten the outcome.

@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
 use raft_core::quorum::majority;
+use raft_core::{NodeId, Term};
 
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
@@ -23,13 +23,16 @@ const MEASURING_ERROR_MS: u64 = 500;
 /// The minimum time between two transfers. An older release returns the leadership at once to a node with a higher
 /// priority.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// The pause after a transfer that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct WrongClocks {
     pub(super) peers: BTreeSet<NodeId>,
     /// Since when this node's own clock has been wrong.
     own_since: Option<Instant>,
-    pub(crate) next_transfer_at: Option<Instant>,
+    /// The term and the time in which the last transfer began.
+    pub(crate) last_transfer: Option<(Term, Instant)>,
 }
 
 impl<L> GroupView<L> {
@@ -55,9 +58,10 @@ impl<L> GroupView<L> {
 
     /// Judges the clocks of all voters. Returns whether this node should not lead because of its clock.
     fn judge_clocks(&mut self) -> bool {
-        let Some(voters) = self.raft().map(|it| &it.configuration().voters) else {
+        let Some(raft) = self.raft() else {
             return false;
         };
+        let (term, voters) = (raft.term(), &raft.configuration().voters);
         let stays_wrong = |id| {
             let differs = |ms: i64| ms.unsigned_abs() >= MAX_CLOCK_ERROR_MS - MEASURING_ERROR_MS;
             self.serving.wrong_clocks.peers.contains(&id)
@@ -73,18 +77,21 @@ impl<L> GroupView<L> {
         let (now, state) = (self.now.instant, &mut self.serving.wrong_clocks);
         state.peers = peers;
         state.own_since = is_own_wrong.then(|| state.own_since.unwrap_or(now));
-        state
-            .own_since
-            .is_some_and(|it| now >= it + MIN_DIFFERENCE_TIME)
-            && state.next_transfer_at <= Some(now)
+        let is_paused =
+            |(of, at)| now < at + RETRY_DELAY || of < term && now < at + TRANSFER_INTERVAL;
+        let has_lasted = |since| now >= since + MIN_DIFFERENCE_TIME;
+        state.own_since.is_some_and(has_lasted) && !state.last_transfer.is_some_and(is_paused)
     }
 }
 
 impl<P: Ports> Group<P> {
     pub(super) fn transfer_leadership_if_clock_is_wrong(&mut self) {
         if self.view.judge_clocks() && self.hand_over(Reason::WrongClock) {
-            let next_at = self.view.now.instant + TRANSFER_INTERVAL;
-            self.view.serving.wrong_clocks.next_transfer_at = Some(next_at);
+            let began = self
+                .view
+                .raft()
+                .map(|it| (it.term(), self.view.now.instant));
+            self.view.serving.wrong_clocks.last_transfer = began;
         }
     }
 }
@@ -93,7 +100,7 @@ impl<P: Ports> Group<P> {
 mod tests {
     use super::*;
     use crate::group::serving::StatusReport;
-    use crate::group::view::tests::{View, follower_view};
+    use crate::group::view::tests::{View, cluster_views, follower_view};
 
     const HOUR: Option<i64> = Some(3_600_000);
 
@@ -150,12 +157,16 @@ mod tests {
     }
 
     #[test]
-    fn a_node_pauses_between_transfers() {
-        let view = &mut follower_view(NodeId(1));
-        view.serving.wrong_clocks.next_transfer_at = Some(view.now.instant + TRANSFER_INTERVAL);
-        let seconds = (2..1000)
-            .step_by(2)
-            .find(|_| judge(view, [HOUR, HOUR]) == [1]);
-        assert_eq!(seconds, Some(600));
+    fn a_node_pauses_for_ten_minutes_unless_its_transfer_has_failed() {
+        for (elections, pause) in [(1, 600), (0, 6)] {
+            let mut views = cluster_views();
+            let view = views.iter_mut().find(|it| it.id == NodeId(1)).unwrap();
+            let term = Term(view.raft().unwrap().term().0 - elections);
+            view.serving.wrong_clocks.last_transfer = Some((term, view.now.instant));
+            let seconds = (2..1000)
+                .step_by(2)
+                .find(|_| judge(view, [HOUR, HOUR]) == [1]);
+            assert_eq!(seconds, Some(pause));
+        }
     }
 }
