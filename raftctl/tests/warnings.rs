@@ -98,5 +98,15 @@ fn all_views_agree_while_the_state_machine_is_blocked() {
     std::fs::remove_dir(&saved).unwrap();
     expect(&["UpgradeNotAllowed"]);
     assert_eq!(codes(), [0, 0, 3]);
+    let urls = format!(
+        "{},http://127.0.0.1:{}",
+        server.url(),
+        processes::free_ports(1).unwrap()[0]
+    );
+    let ended = run(
+        &format!("export RAFTCTL_TOKEN={TOKEN}"),
+        &["--node", &urls, "status", "--fail-on=now"],
+    );
+    assert_eq!(ended.status.code(), Some(3), "{}", ended.stderr);
     runtime.block_on(raft.shutdown()).unwrap();
 }

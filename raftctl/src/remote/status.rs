@@ -55,6 +55,14 @@ pub(super) async fn status(
             details_of(cluster, text).and_then(|it| Urgency::from_str(&it.urgency, false).ok());
         Some(urgency.unwrap_or(Urgency::Now)) <= fail_on
     });
+    let mut urls = nodes.iter().map(Client::url);
+    let unasked = fail_on.and_then(|_| urls.find(|url| !cluster.urls().contains(url)));
+    if let Some(url) = unasked {
+        eprintln!(
+            "raftctl: the warnings of {url} are unknown, because it does not answer or refuses the request"
+        );
+    }
+    let has_warning = has_warning || unasked.is_some();
     Ok(
         if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
             Exit::Unavailable
