@@ -127,7 +127,11 @@ fn answer(view: View, query: Query, now_ms: u64) -> Result<Value, Fatal> {
 
 fn main() -> ExitCode {
     let code = Service::from_args()
-        .on_serving(|_, server| println!("serving {}/v1/", server.url()))
+        .on_serving(|_, server| {
+            let url = server.url().to_owned();
+            // Printing blocks if nobody reads the output.
+            std::thread::spawn(move || println!("serving {url}/v1/"));
+        })
         .run(OnDisk::<Rocks<Documents>>::new(), |_| {
             Api::of::<OnDisk<Rocks<Documents>>>()
                 .blocking_queries(|db: &Rocks<Documents>| Ok(db.view()), answer)

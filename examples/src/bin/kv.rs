@@ -168,9 +168,10 @@ fn service(words: &[OsString]) -> Result<Service, raft_actor::Fatal> {
     let service = Service::with_open_routes(config, args.node, args.server);
     Ok(service.on_serving(|id, server| {
         let scheme = server.url().split(':').next().unwrap_or("http");
-        for address in server.addresses() {
-            println!("node {id} serves {scheme}://{address}/kv/");
-        }
+        let line = |address| format!("node {id} serves {scheme}://{address}/kv/\n");
+        let lines = String::from_iter(server.addresses().iter().map(line));
+        // Printing blocks if nobody reads the output.
+        std::thread::spawn(move || print!("{lines}"));
     }))
 }
 

@@ -206,7 +206,8 @@ impl Service {
         self
     }
 
-    /// Calls `announce` with the node's id when the server begins to answer clients, for example to print its URL.
+    /// Calls `announce` with the node's id when the server begins to answer clients, for example to publish its URL.
+    /// The service handles no signals during the call, so do anything that can block on another thread.
     pub fn on_serving(
         mut self,
         announce: impl FnOnce(raft_actor::NodeId, &Server) + 'static,
