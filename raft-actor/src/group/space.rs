@@ -18,6 +18,10 @@ use crate::machine::disk::space::{SnapshotSpaceFn, Space};
 use crate::shared::message::RecoveredState;
 use crate::{Config, HealthWarning};
 
+/// If the log fills the disk at the start, no new reserve is created for this many measurements (30 s). The reserve was
+/// probably just deleted, and the store needs that space to shorten the log.
+const RECOVERY_MEASUREMENTS: u32 = 60;
+
 /// Watches the disk of the data folder. Without a data folder, it reports nothing and rejects no snapshot.
 #[derive(Default)]
 pub(crate) struct SpaceMonitor {
@@ -37,12 +41,25 @@ struct MonitorState {
     /// The space for the next snapshot that this node takes.
     own: Option<Space>,
     log_room_bytes: Option<u64>,
+    /// `MarginTooLarge` and `LogFillsDisk`.
     log_warnings: [Option<HealthWarning>; 2],
     /// The total size of the reserve, the snapshots and the database when the reserve last existed. The reserve gets back
     /// what the other two do not use, or the log would consume a part of it after each snapshot.
     reserve_and_state_bytes: u64,
+    /// How many of the [`RECOVERY_MEASUREMENTS`] remain. It is `None` before the first measurement.
+    recovery_left: Option<u32>,
     /// The latest snapshot from a leader, until it is applied: the index of its last entry, and the space that it needs.
     offered: Option<(LogIndex, Space)>,
+}
+
+impl MonitorState {
+    /// Counts a measurement, and returns whether the node still recovers from a full disk.
+    fn count_recovery(&mut self, folder: &FolderSpace) -> bool {
+        let is_full = self.log_warnings[1].is_some() && folder.reserve_bytes == 0;
+        let left = self.recovery_left.unwrap_or(RECOVERY_MEASUREMENTS);
+        self.recovery_left = Some(if is_full { left.saturating_sub(1) } else { 0 });
+        self.recovery_left > Some(0)
+    }
 }
 
 impl SpaceMonitor {
@@ -115,6 +132,9 @@ impl SpaceMonitor {
 
     fn update_reserve(&self, folder: &FolderSpace) {
         let Some(dir) = &self.folder else { return };
+        if lock(&self.state).count_recovery(folder) {
+            return;
+        }
         if !self.needs_reserve() {
             return FolderSpace::release_reserve(dir, None);
         }
@@ -184,5 +204,30 @@ impl SpaceMonitor {
             }),
         };
         Some((space, warning))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_start_on_a_full_disk_the_reserve_returns_only_later() {
+        for (first_log_mib, expected) in [(100, RECOVERY_MEASUREMENTS), (1, 2)] {
+            let dir = tempfile::tempdir().unwrap();
+            let monitor = SpaceMonitor {
+                folder: Some(dir.path().into()),
+                ..SpaceMonitor::default()
+            };
+            let mut folder = monitor.measure().unwrap();
+            (folder.free_bytes, folder.log_bytes) = (4 << 20, first_log_mib << 20);
+            let created_at = (1..100).find(|_| {
+                monitor.update_log_room(&folder, 0);
+                monitor.update_reserve(&folder);
+                folder.log_bytes = 100 << 20;
+                dir.path().join("reserve").exists()
+            });
+            assert_eq!(created_at, Some(expected));
+        }
     }
 }
