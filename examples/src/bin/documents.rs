@@ -129,7 +129,7 @@ fn main() -> ExitCode {
     let code = Service::from_args()
         .on_serving(|_, server| {
             let url = server.url().to_owned();
-            // Printing blocks if nobody reads the output.
+            // Print on another thread, because a write to a full pipe blocks.
             std::thread::spawn(move || println!("serving {url}/v1/"));
         })
         .run(OnDisk::<Rocks<Documents>>::new(), |_| {

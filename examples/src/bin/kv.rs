@@ -170,7 +170,7 @@ fn service(words: &[OsString]) -> Result<Service, raft_actor::Fatal> {
         let scheme = server.url().split(':').next().unwrap_or("http");
         let line = |address| format!("node {id} serves {scheme}://{address}/kv/\n");
         let lines = String::from_iter(server.addresses().iter().map(line));
-        // Printing blocks if nobody reads the output.
+        // Print on another thread, because a write to a full pipe blocks.
         std::thread::spawn(move || print!("{lines}"));
     }))
 }
