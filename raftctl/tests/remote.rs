@@ -9,7 +9,8 @@ use crate::common::{run, told};
 use processes::{Capture, Process, Signal, wait_for};
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, SimpleStateMachine,
+    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, Role,
+    SimpleStateMachine,
 };
 use raft_http::wire::{
     ClusterReport, Code, HistoryEvent, MemberReport, MemberState, NodeReport, Problem,
@@ -475,7 +476,16 @@ fn snapshot_and_upgrade_act_on_each_listed_node() {
     }
     let warning = format!("Warning from nodes 1, 2, {LAST}: the cluster uses old versions");
     cluster.until(&["status"], 0, &warning);
-    cluster.until(&["priority", "2", "1"], 0, "Done");
+    // A switch cannot be undone, so node 1 must not lead at any time after it has the permission.
+    cluster.until(&["demote", "1"], 0, "Done");
+    let role = || {
+        cluster
+            .runtime
+            .block_on(cluster.nodes[0].0.status())
+            .unwrap()
+            .role
+    };
+    wait_for(PATIENCE, || (role() != Role::Leader).then_some(())).unwrap();
     until(cluster.url(0), &["upgrade"], 1, "none of these nodes leads");
     assert_eq!(
         cluster
