@@ -3,7 +3,7 @@
 //! A clock is *wrong* if a majority of all voters have recent clocks that agree with each other and differ from it. The
 //! [warning](crate::group::time_of_day) needs less: it also appears if it is unknown which clock is right.
 //!
-//! Invariant: a node judges its peers more strictly than itself, and keeps its judgement while a voter is missing. So a
+//! Invariant: a node checks its peers more strictly than itself, and keeps the result while a voter is missing. So a
 //! successor does not return the leadership to the node with the wrong clock.
 
 use std::collections::BTreeSet;
@@ -56,8 +56,8 @@ impl<L> GroupView<L> {
         })
     }
 
-    /// Judges the clocks of all voters. Returns whether this node should not lead because of its clock.
-    fn judge_clocks(&mut self) -> bool {
+    /// Checks the clocks of all voters. Returns whether this node should not lead because of its clock.
+    fn check_clocks(&mut self) -> bool {
         let Some(raft) = self.raft() else {
             return false;
         };
@@ -86,7 +86,7 @@ impl<L> GroupView<L> {
 
 impl<P: Ports> Group<P> {
     pub(super) fn transfer_leadership_if_clock_is_wrong(&mut self) {
-        if self.view.judge_clocks() && self.hand_over(Reason::WrongClock) {
+        if self.view.check_clocks() && self.hand_over(Reason::WrongClock) {
             let began = self
                 .view
                 .raft()
@@ -106,7 +106,7 @@ mod tests {
 
     /// Lets two seconds pass, and reports how far the clocks of the nodes 2 and 3 are ahead. Returns the nodes that
     /// should not lead.
-    fn judge(view: &mut View, ahead_ms: [Option<i64>; 2]) -> Vec<u64> {
+    fn report_clocks(view: &mut View, ahead_ms: [Option<i64>; 2]) -> Vec<u64> {
         view.now.instant += MIN_DIFFERENCE_TIME;
         for (id, ms) in (2..)
             .map(NodeId)
@@ -123,7 +123,7 @@ mod tests {
                 },
             );
         }
-        let own = view.judge_clocks().then_some(1).into_iter();
+        let own = view.check_clocks().then_some(1).into_iter();
         own.chain(view.serving.wrong_clocks.peers.iter().map(|id| id.0))
             .collect()
     }
@@ -140,10 +140,10 @@ mod tests {
         ] {
             let view = &mut follower_view(NodeId(1));
             assert!(
-                !judge(view, ahead_ms).contains(&1),
+                !report_clocks(view, ahead_ms).contains(&1),
                 "the difference must last"
             );
-            assert_eq!(judge(view, ahead_ms), wrong, "{ahead_ms:?}");
+            assert_eq!(report_clocks(view, ahead_ms), wrong, "{ahead_ms:?}");
         }
     }
 
@@ -151,9 +151,9 @@ mod tests {
     fn a_clock_stays_wrong_while_a_voter_is_missing_until_it_is_corrected() {
         let view = &mut follower_view(NodeId(1));
         for ahead_ms in [[HOUR, Some(0)], [None, None], [HOUR, None]] {
-            assert_eq!(judge(view, ahead_ms), [2]);
+            assert_eq!(report_clocks(view, ahead_ms), [2]);
         }
-        assert!(judge(view, [Some(0), None]).is_empty());
+        assert!(report_clocks(view, [Some(0), None]).is_empty());
     }
 
     #[test]
@@ -165,7 +165,7 @@ mod tests {
             view.serving.wrong_clocks.last_transfer = Some((term, view.now.instant));
             let seconds = (2..1000)
                 .step_by(2)
-                .find(|_| judge(view, [HOUR, HOUR]) == [1]);
+                .find(|_| report_clocks(view, [HOUR, HOUR]) == [1]);
             assert_eq!(seconds, Some(pause));
         }
     }
