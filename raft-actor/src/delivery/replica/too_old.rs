@@ -35,7 +35,8 @@ impl Replica {
         };
         let remedy = match self.journal {
             Some(_) => {
-                "run `raftctl compare --trust NODE --yes` with a healthy node that has the same program"
+                "check with `raftctl compare` that the other replicas are equal. Then run `raftctl compare --trust NODE` \
+                 with a healthy voter that has the same program"
             }
             None => "add it again until it has left the logs",
         };
