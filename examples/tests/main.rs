@@ -10,6 +10,7 @@ mod board;
 mod documents;
 mod kv;
 mod orders;
+mod rocks;
 mod small;
 mod transactions;
 
