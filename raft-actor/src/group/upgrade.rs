@@ -330,6 +330,21 @@ mod tests {
         assert_eq!(upgrade.encoding_version(&leader, &progress), None);
     }
 
+    #[actix::test]
+    async fn a_leader_holds_commands_until_it_has_applied_its_own_switch() {
+        let (mut leader, progress, _) = leader_ready_to_upgrade();
+        let mut node = crate::simulation::Node::from_view(&mut leader);
+        let group = node.group();
+        group.view.serving.progress = progress;
+        // A switch of an earlier term was lost, or it would be applied by now.
+        for (term, holds) in [(Term(0), false), (progress.term, true)] {
+            group.version_upgrade.last_switch = Some((term, NEWER_VERSIONS));
+            assert_eq!(group.may_have_unapplied_switch(), holds);
+        }
+        group.view.serving.progress.versions = NEWER_VERSIONS;
+        assert!(!group.may_have_unapplied_switch());
+    }
+
     #[test]
     fn versions_do_not_switch_until_a_removal_is_committed() {
         let (mut leader, progress, upgrade) = leader_ready_to_upgrade();

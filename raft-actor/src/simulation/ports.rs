@@ -33,7 +33,7 @@ pub(super) struct SharedQueues {
     /// The events that the other components of the node have queued for the Raft group.
     events: Arc<Mutex<VecDeque<Event>>>,
     pub(super) outputs: RefCell<Vec<Output>>,
-    apply_progress: Cell<ApplyProgress>,
+    pub(super) apply_progress: Cell<ApplyProgress>,
 }
 
 impl SharedQueues {

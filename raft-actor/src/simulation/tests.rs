@@ -60,6 +60,14 @@ impl Node {
         self.group.record_connected(id);
     }
 
+    /// Tells the group that the applier waits at a command whose variant the program lacks.
+    pub(crate) fn wait_at_variant(&mut self) {
+        let mut progress = self.group.ports.applied();
+        progress.waits_at_variant = true;
+        self.group.ports.queues.apply_progress.set(progress);
+        self.group.update_own_status();
+    }
+
     pub(crate) fn swap_raft_state(&mut self, view: &mut View) {
         std::mem::swap(&mut self.group.view.life, &mut view.life);
     }

@@ -80,3 +80,38 @@ impl Replica {
         self.upgrade_stall = stall;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use raft_core::membership::Configuration;
+    use raft_core::{LogIndex, NodeId, SnapshotMeta, Term};
+
+    use super::*;
+    use crate::MemoryDisk;
+    use crate::delivery::replica::Batch;
+
+    #[test]
+    fn only_the_snapshot_of_a_rebuild_ends_the_wait_at_a_variant() {
+        let mut leader = Replica::new(None);
+        let switch = leader.supported.to_switch(0);
+        let entry = Entry::new(Term(1), LogIndex(1), EntryKind::Command, switch);
+        leader.apply(&entry, &mut Batch::InMemory).unwrap();
+        let meta = SnapshotMeta {
+            last: leader.last_applied(),
+            configuration: Arc::new(Configuration::of([NodeId(1)])),
+        };
+        let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
+        let (snapshots, state) = (opened.store.snapshots(), leader.capture_state().unwrap());
+        state.write(snapshots.as_ref(), &meta).unwrap();
+
+        for is_rebuilding in [false, true] {
+            let mut replica = Replica::new(None);
+            replica.upgrade_stall = Stall::BeforeVariant;
+            replica.notes.is_rebuilding = is_rebuilding;
+            replica.restore(snapshots.as_ref(), meta.last).unwrap();
+            assert_eq!(replica.is_waiting_for_upgrade(), !is_rebuilding);
+        }
+    }
+}

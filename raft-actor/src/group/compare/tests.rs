@@ -393,3 +393,25 @@ fn a_variant_counts_as_removed_only_with_the_same_variants_and_versions() {
     });
     assert_eq!(results, [true, false, false, false]);
 }
+
+#[actix::test]
+async fn a_node_that_waits_at_a_variant_is_rebuilt_only_with_a_database_and_the_trusted_program() {
+    for (is_on_disk, is_same_program) in [(true, true), (true, false), (false, true)] {
+        let (mut node, [own, trusted, _]) = leader();
+        let group = node.group();
+        group.snapshots.is_on_disk = is_on_disk;
+        let mut abilities = group.view.abilities();
+        if !is_same_program {
+            abilities.set_variants(&["New"]);
+        }
+        group.view.peers.get_mut(&trusted).unwrap().abilities = abilities;
+        node.wait_at_variant();
+
+        let notes = follow(&mut node, MARKER, trusted, &[own]);
+        assert_eq!(
+            (notes.outvoted_at.is_some(), notes.is_rebuilding),
+            (true, is_on_disk && is_same_program),
+            "on disk: {is_on_disk}, same program: {is_same_program}"
+        );
+    }
+}

@@ -123,6 +123,7 @@ mod tests {
     use crate::group::serving::StatusReport;
     use crate::group::view::Peer;
     use crate::group::view::tests::{View, cluster_views};
+    use crate::shared::proposal::{Budget, ReplyTo, Waiter};
 
     fn peer(view: &mut View, id: NodeId) -> &mut Peer<()> {
         view.peers.get_mut(&id).unwrap()
@@ -160,6 +161,26 @@ mod tests {
             });
             assert_eq!(is_refused, expected, "{serves:?}");
         }
+    }
+
+    #[test]
+    fn a_command_that_was_checked_before_the_switch_is_marked_after_it() {
+        let [mut view, ..] = cluster_views();
+        view.variants = Some(Variants {
+            names: &["New"],
+            decodes: |_| true,
+        });
+        view.serving.progress.supported.machine = 1;
+        let (now, permit) = (view.now.instant, Budget::new(1, 1).try_reserve(1).unwrap());
+        let waiter = Waiter::new(ReplyTo::OwnSession(Box::new(drop)), now, now, permit);
+        let command = b"\xa3New"[..].into();
+        let mut proposal = Proposal::new(Request::Plain { command }, waiter);
+        let marks = [0, 1].map(|version| {
+            view.serving.progress.versions.machine = version;
+            view.check_variants([&mut proposal].into_iter(), 100);
+            matches!(&proposal.request, Request::Plain { command } if Name::of(command).unwrap().is_marked())
+        });
+        assert_eq!(marks, [false, true]);
     }
 
     #[test]
