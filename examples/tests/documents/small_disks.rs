@@ -1,6 +1,7 @@
 //! Runs nodes on disks that are almost full. Each node has its own tmpfs, whose size the test changes.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -160,9 +161,13 @@ fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
     node.expect("/v1/node", r#""warnings":[]"#);
 }
 
+fn reserve_path(node: &Node, port: u16) -> String {
+    format!("/proc/{}/cwd/{port}/reserve", node.process.pid())
+}
+
 #[track_caller]
 fn wait_for_reserve(node: &Node, port: u16, mib: u64) {
-    let path = format!("/proc/{}/cwd/{port}/reserve", node.process.pid());
+    let path = reserve_path(node, port);
     let found = wait_for(TIMEOUT, || {
         fs::metadata(&path).ok().filter(|it| it.len() >= mib << 20)
     });
@@ -231,7 +236,12 @@ fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     let join = format!("join=127.0.0.1:{}", ports[0]);
     let node = Node::start_on_own_disk(folder.path(), ports[1], &join, &shrink, &flags[1..]);
     wait_for_reserve(&node, ports[1], 10);
-    node.set_free_space(ports[1], 75);
+    // The snapshot and its database take 64 MiB. A larger reserve lets the offer fit with much less free space.
+    let reserve = fs::File::options()
+        .append(true)
+        .open(reserve_path(&node, ports[1]));
+    reserve.unwrap().write_all(&vec![0; 40 << 20]).unwrap();
+    node.set_free_space(ports[1], 40);
     let sky = node.post("queries", &json!({"Get": {"id": "sky"}}));
     assert_eq!(sky["value"]["revision"], 1, "{sky}");
     node.set_free_space(ports[1], 120);
