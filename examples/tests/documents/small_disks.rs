@@ -89,6 +89,10 @@ fn prepare_small_disks(folder: &Path) -> bool {
     let mut large = vec![0; 32 << 20];
     raft_actor::testing::Rng::with_seed(1).fill(&mut large);
     existing.put("large", large).unwrap();
+    // Otherwise, RocksDB rewrites the file after a node's start, while a test takes the free space away.
+    let mut rewrite = rocksdb::CompactOptions::default();
+    rewrite.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+    existing.compact_range_opt(None::<&str>, None::<&str>, &rewrite);
     write_first_state(&existing, &folder.join("first")).unwrap();
     true
 }
