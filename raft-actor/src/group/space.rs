@@ -212,6 +212,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_reserve_returns_only_after_an_accepted_snapshot_is_applied() {
+        let dir = tempfile::tempdir().unwrap();
+        let monitor = SpaceMonitor {
+            folder: Some(dir.path().into()),
+            fixed_margin_bytes: Some(u64::MAX),
+            ..SpaceMonitor::default()
+        };
+        let mut folder = monitor.measure().unwrap();
+        folder.free_bytes = 12 << 20;
+        monitor.update_log_room(&folder, 0);
+        monitor.check_offer(LogIndex(9), 1).unwrap();
+        let has_reserve = [8, 9].map(|applied| {
+            monitor.status(LogIndex(applied));
+            monitor.update_reserve(&folder);
+            dir.path().join("reserve").exists()
+        });
+        assert_eq!(has_reserve, [false, true]);
+    }
+
+    #[test]
     fn after_a_start_on_a_full_disk_the_reserve_returns_only_later() {
         for (first_log_mib, expected) in [(100, RECOVERY_MEASUREMENTS), (1, 2)] {
             let dir = tempfile::tempdir().unwrap();
