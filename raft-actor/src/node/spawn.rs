@@ -236,7 +236,8 @@ impl PreparedNode {
         if is_current_thread {
             run();
         } else {
-            let arbiter = Arbiter::try_new().map_err(StartError::System)?;
+            let thread = Arbiter::builder().name(|_, _| "raft-node".into());
+            let arbiter = thread.try_build().map_err(StartError::System)?;
             arbiter.spawn_fn(run);
         }
         Ok(Addr::new(sender))
@@ -414,7 +415,10 @@ fn start_delivery(args: DeliveryArgs, config: &Config) -> Addr<Delivery> {
     match &config.delivery_arbiter {
         Some(arbiter) => _ = arbiter.spawn_fn(|| run(Thread::Configured)),
         // A state machine gets its own thread, because application code may be slow and must not delay Raft.
-        None if has_machine => _ = Arbiter::new().spawn_fn(|| run(Thread::Dedicated)),
+        None if has_machine => {
+            let thread = Arbiter::builder().name(|_, _| "raft-apply".into());
+            thread.build().spawn_fn(|| run(Thread::Dedicated));
+        }
         None => run(Thread::SharedWithNode),
     }
     Addr::new(sender)

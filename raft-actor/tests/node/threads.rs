@@ -183,3 +183,27 @@ async fn a_leader_blocked_by_its_disk_is_replaced() {
         .await;
     cluster.shut_down().await;
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn each_actor_thread_has_a_name_that_linux_shows_in_full() {
+    let cluster = raft_actor::testing::TestCluster::new(1).unwrap();
+    let machine = RecordingMachine(CommandThreads::default());
+    let raft = raft_actor::Raft::start_with(cluster.config(NodeId(1)), machine)
+        .await
+        .unwrap();
+    raft.apply::<RecordingMachine>(&"a".to_owned())
+        .await
+        .unwrap();
+    let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+    let names: String = threads
+        .flat_map(|it| std::fs::read_to_string(it.path().join("comm")))
+        .collect();
+    let expected = ["raft-node", "raft-apply", "raft-log-write", "raft-log-read"];
+    assert_eq!(
+        expected.map(|name| names.lines().any(|it| it == name)),
+        [true; 4],
+        "{names}"
+    );
+    raft.shutdown().await.unwrap();
+}

@@ -22,8 +22,8 @@ impl LogReads {
     /// Starts the actor on a thread of its own. This needs a running actor system.
     #[must_use]
     pub fn start(reader: Arc<dyn LogReader>) -> Addr<Self> {
-        let arbiter = Arbiter::new();
-        Self::start_in_arbiter(&arbiter.handle(), |_| Self::new(reader, true))
+        let thread = actix_rt::Arbiter::builder().name(|_, _| "raft-log-read".into());
+        Self::start_in_arbiter(&thread.build().handle(), |_| Self::new(reader, true))
     }
 
     /// Starts the actor on this thread, for simulations.

@@ -151,8 +151,8 @@ impl LogStorage {
         store: Box<dyn LogStore>,
         listener: impl WriteListener + 'static,
     ) -> LogStorageHandle {
-        let arbiter = Arbiter::new();
-        let addr = Self::start_in_arbiter(&arbiter.handle(), |_| {
+        let thread = actix_rt::Arbiter::builder().name(|_, _| "raft-log-write".into());
+        let addr = Self::start_in_arbiter(&thread.build().handle(), |_| {
             Self::new(store, Box::new(listener), true)
         });
         LogStorageHandle { addr }
