@@ -19,7 +19,8 @@ use crate::Error;
 ///     type Response = ();
 ///
 ///     fn apply(db: &Connection, _: Context, (seat, guest): &(String, String)) -> Result<(), Error> {
-///         match db.execute("UPDATE seats SET guest = ?2 WHERE name = ?1 AND guest IS NULL", (seat, guest))? {
+///         let mut take = db.prepare_cached("UPDATE seats SET guest = ?2 WHERE name = ?1 AND guest IS NULL")?;
+///         match take.execute((seat, guest))? {
 ///             0 => Err(Error::refuse("this seat is not free")),
 ///             _ => Ok(()),
 ///         }
