@@ -2,6 +2,7 @@
 //!
 //! - [`Workload`], [`Row`]: the parameters and the result of one measurement
 //! - [`Puts`]: the keys and values of a key-value store
+//! - [`tpcb`]: the size of the tables of TPC-B, and the check of their sums
 //! - [`Responses`]: latencies and errors, as the clients record them
 //! - [`UsageSample`]: CPU time and other resource usage, from /proc
 //! - [`Rounds`]: runs groups of measurements in several rounds, and resumes an interrupted run
@@ -18,6 +19,7 @@ mod report;
 mod responses;
 mod rounds;
 mod row;
+pub mod tpcb;
 mod usage;
 
 use std::path::{Path, PathBuf};

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use crate::certificates::Authority;
 use crate::child::Child;
 use crate::key_value::State;
-use crate::protocol::{HttpClients, NodeState, Request, Response, WriteCounts};
+use crate::protocol::{Dataset, HttpClients, NodeState, Request, Response, WriteCounts};
 use scenarios::SlowDisk;
 
 /// With at least this many clients, the followers of a single-process cluster apply entries on a second thread.
@@ -33,7 +33,7 @@ pub(crate) const MAX_CLIENTS_FOR_INLINE_SYNC: usize = 16;
 /// The number of bytes to write during the warm-up. After that, RocksDB reuses its log files, and the segment store's
 /// files have their full size. An unoptimized build would need minutes for the full warm-up, and its results mean
 /// nothing anyway.
-const WARM_UP_BYTES: u64 = if cfg!(debug_assertions) {
+pub(crate) const WARM_UP_BYTES: u64 = if cfg!(debug_assertions) {
     1 << 20
 } else {
     100 << 20
@@ -80,7 +80,7 @@ pub(crate) struct Setup {
     pub(crate) outside: bool,
     /// If set, the clients run in an additional process, and use HTTP.
     pub(crate) http: Option<HttpClients>,
-    /// If set, the clients run plain SQL.
+    /// If set, the clients call `Db`.
     pub(crate) db: Option<crate::protocol::DbClients>,
     /// The key-value state machine of the nodes.
     pub(crate) state: State,
@@ -122,6 +122,14 @@ impl Setup {
             nodes: 3,
             subscribers: 1,
             ..Self::default()
+        }
+    }
+
+    fn dataset(&self) -> Dataset {
+        match (self.state, self.keys) {
+            (_, None) => Dataset::Log,
+            (State::Tpcb, Some(accounts)) => Dataset::Accounts(accounts),
+            (_, Some(keys)) => Dataset::Keys(keys),
         }
     }
 
@@ -276,15 +284,10 @@ impl Cluster {
         if self.setup.snapshot {
             self.schedule_snapshots(workload)?;
         }
-        self.measure_with_keys(at, workload, self.setup.keys)
+        self.measure_on(at, workload, self.setup.dataset())
     }
 
-    fn measure_with_keys(
-        &mut self,
-        at: ClientLocation,
-        workload: Workload,
-        keys: Option<u64>,
-    ) -> Result<Row> {
+    fn measure_on(&mut self, at: ClientLocation, workload: Workload, data: Dataset) -> Result<Row> {
         let states = self.wait_for_leader()?;
         let (child, node) = self.find_node(at, &states)?;
         let timeout = workload.duration() + Duration::from_secs(30);
@@ -296,19 +299,19 @@ impl Cluster {
                     server,
                     clients,
                     load,
-                    keys,
+                    data,
                 },
             ),
-            None => match self.setup.db.zip(keys) {
-                Some((clients, keys)) => (
+            None => match self.setup.db {
+                Some(clients) => (
                     child,
                     Request::MeasureDb {
                         clients,
                         load,
-                        keys,
+                        data,
                     },
                 ),
-                None => (child, Request::Measure { node, load, keys }),
+                None => (child, Request::Measure { node, load, data }),
             },
         };
         self.children[child].send(request)?;
@@ -366,29 +369,37 @@ impl Cluster {
         if self.setup.memory {
             return Ok(());
         }
+        if let Dataset::Accounts(accounts) = self.setup.dataset() {
+            return self.fill(Request::FillBank { accounts }, accounts);
+        }
         let workload = Workload::proposals(32, 16 << 10, 250);
         let workload = Workload {
             warm_up_ms: 0,
             ..workload
         };
         // The large values go to few keys, and are replaced below.
-        let few_keys = self.setup.keys.map(|keys| keys.min(32));
+        let few_keys = self
+            .setup
+            .keys
+            .map_or(Dataset::Log, |keys| Dataset::Keys(keys.min(32)));
         while self.committed_count < WARM_UP_BYTES / workload.payload as u64 {
-            self.measure_with_keys(ClientLocation::Leader, workload, few_keys)?;
+            self.measure_on(ClientLocation::Leader, workload, few_keys)?;
         }
         if let Some(keys) = self.setup.keys {
-            let states = self.wait_for_leader()?;
-            let (leader, _) = self.find_node(ClientLocation::Leader, &states)?;
-            self.children[leader].call(
-                Request::Fill { keys },
-                Duration::from_secs(60 + keys / 1_000),
-            )?;
+            self.fill(Request::Fill { keys }, keys)?;
             self.committed_count += keys;
-            self.wait_until_applied()?;
         }
         self.setup
             .slow_disk
             .map_or(Ok(()), |disk| self.slow_down(disk))
+    }
+
+    /// Asks the leader to create `rows` rows, and waits until all nodes have them.
+    fn fill(&mut self, request: Request, rows: u64) -> Result<()> {
+        let states = self.wait_for_leader()?;
+        let (leader, _) = self.find_node(ClientLocation::Leader, &states)?;
+        self.children[leader].call(request, Duration::from_secs(60 + rows / 1_000))?;
+        self.wait_until_applied().map(drop)
     }
 
     /// Finds the node that the clients use at the location `at`. Returns the index of the node's child process, and the
@@ -466,6 +477,18 @@ impl Cluster {
 
     fn node_states(&mut self) -> Result<Vec<Vec<NodeState>>> {
         self.children.iter_mut().map(Child::node_states).collect()
+    }
+
+    /// Checks the balances of TPC-B on each voter, if the nodes have that state.
+    pub(crate) fn check_balances(&mut self) -> Result<()> {
+        if self.setup.state == State::Tpcb {
+            self.wait_until_applied()?;
+            let payments = self.committed_count;
+            for voter in &mut self.children[..self.setup.nodes] {
+                voter.call(Request::CheckBank { payments }, Duration::from_secs(300))?;
+            }
+        }
+        Ok(())
     }
 
     /// Shuts all nodes down cleanly.

@@ -34,6 +34,7 @@ impl ClusterCache {
     pub(crate) fn stop(&mut self) -> Result<bool> {
         if let Some(mut cluster) = self.current.take() {
             self.missed_deliveries |= !cluster.wait_for_deliveries()?;
+            cluster.check_balances()?;
             cluster.stop()?;
         }
         Ok(!self.missed_deliveries)

@@ -1,4 +1,4 @@
-//! The commands that clients propose: bytes for a plain log, or a random key and a value for a key-value state.
+//! The commands that clients propose: bytes for a plain log, a random key and a value, or a payment of TPC-B.
 
 use actix::Addr;
 use anyhow::Result;
@@ -6,6 +6,9 @@ use bench_common::{Puts, Workload};
 use futures_util::future::try_join_all;
 use processes::CommandGenerator;
 use raft_actor::{CodecError, Propose, RaftActor};
+
+use crate::protocol::Dataset;
+use crate::tpcb::Payment;
 
 /// The size of a key and its value in a newly filled state, and of the commands of most workloads.
 pub(crate) const PAYLOAD_BYTES: usize = 256;
@@ -15,14 +18,17 @@ const FILLING_CLIENTS: u64 = 2_048;
 pub(crate) enum Commands {
     Bytes(CommandGenerator),
     Puts(Puts),
+    Payments { accounts: u64 },
 }
 
 impl Commands {
-    /// `keys` is `None` for a plain log.
-    pub(crate) fn new(workload: Workload, keys: Option<u64>) -> Self {
-        match keys {
-            None => Self::Bytes(workload.commands()),
-            Some(keys) => Self::Puts(Puts::new(keys, workload.payload, workload.compressible)),
+    pub(crate) fn new(workload: Workload, data: Dataset) -> Self {
+        match data {
+            Dataset::Log => Self::Bytes(workload.commands()),
+            Dataset::Accounts(accounts) => Self::Payments { accounts },
+            Dataset::Keys(keys) => {
+                Self::Puts(Puts::new(keys, workload.payload, workload.compressible))
+            }
         }
     }
 
@@ -30,6 +36,7 @@ impl Commands {
         match self {
             Self::Bytes(bytes) => Ok(Propose::new(bytes.next())),
             Self::Puts(puts) => Propose::of(&puts.next()),
+            Self::Payments { accounts } => Propose::of(&Payment::random(*accounts)),
         }
     }
 }

@@ -16,6 +16,8 @@ use raft_sqlite::rusqlite::OptionalExtension as _;
 use raft_sqlite::{Connection, Context, Db, Error, Options, Reader, Sqlite};
 use serde::{Deserialize, Serialize};
 
+use crate::tpcb;
+
 /// The state machine of the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
@@ -31,6 +33,8 @@ pub(crate) enum State {
     Sqlite,
     /// A RocksDB database.
     Rocksdb,
+    /// The tables of TPC-B in SQLite. Each key is an account, and each command is the transaction of TPC-B.
+    Tpcb,
 }
 
 impl State {
@@ -42,6 +46,7 @@ impl State {
             Self::PersistentMap => "persistent-map",
             Self::Sqlite => "sqlite",
             Self::Rocksdb => "rocksdb",
+            Self::Tpcb => "tpcb",
         }
     }
 
@@ -57,6 +62,10 @@ impl State {
                 start_with(config, members, Db::<Table>::with(options)).await
             }
             Self::Rocksdb => start_with(config, members, OnDisk::<Rocks<Table>>::new()).await,
+            Self::Tpcb => {
+                let options = Options::new().initial_schema(tpcb::SCHEMA);
+                start_with(config, members, Db::<tpcb::Bank>::with(options)).await
+            }
         }
     }
 
@@ -68,6 +77,7 @@ impl State {
         };
         match self {
             Self::None => Api::new(),
+            Self::Tpcb => tpcb::api(),
             Self::Map => api.queries(|map: &Map, key: String| map.0.get(&key).cloned()),
             Self::PersistentMap => {
                 api.queries(|map: &PersistentMap, key: String| map.0.get(&*key).cloned())

@@ -10,6 +10,7 @@
 //! - [`subscribers`] subscribers that count deliveries
 //! - [`key_value`] key-value state machines in memory and on disk
 //! - [`bare`] the same databases without replication
+//! - [`tpcb`] the transaction of TPC-B in SQLite
 //! - [`commands`] the commands that clients propose
 //! - [`clients`] closed-loop and open-loop clients
 //! - [`protocol`] messages between parent and child, one line of JSON each
@@ -38,6 +39,7 @@ mod restart;
 mod run;
 mod slow_store;
 mod subscribers;
+mod tpcb;
 
 use std::process::ExitCode;
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result, anyhow, ensure};
-use bench_common::{Measurement, MeasurementWindow, Puts, Responses, Workload};
+use bench_common::{Measurement, MeasurementWindow, Responses, Workload};
 use futures_util::future::try_join_all;
 use raft_actor::{
     Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, Phase, Raft,
@@ -27,8 +27,8 @@ use crate::cluster::SecondThreadNodes;
 use crate::cluster::comparing::compare_during;
 use crate::commands::{Commands, fill_state};
 use crate::key_value::State;
-use crate::protocol::{HttpClients, NodeState, Request, Response, WriteCounts};
-use crate::{delay, slow_store, subscribers};
+use crate::protocol::{Dataset, HttpClients, NodeState, Request, Response, WriteCounts};
+use crate::{delay, slow_store, subscribers, tpcb};
 
 /// The node that is made the leader of a single-process cluster.
 const LEADER: NodeId = NodeId(1);
@@ -228,6 +228,7 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
     let mut requests = read_requests();
     let mut comparing = None;
     let raft = |node: usize| Some(members.get(node)?.raft.clone());
+    let handle = async || anyhow::Ok(Raft::from_addr(raft(0).context("no such node")?).await?);
     while let Some(request) = requests.recv().await {
         let response = match request? {
             Request::States => {
@@ -238,19 +239,19 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
             Request::Measure {
                 node,
                 load: workload,
-                keys,
+                data,
             } => {
                 let raft = raft(node).context("no such node")?;
-                let measured = measure_workload(&members, raft, workload, keys, same_thread).await;
+                let measured = measure_workload(&members, raft, workload, data, same_thread).await;
                 measured.map(Response::Measured)
             }
             Request::MeasureHttp {
                 server,
                 clients,
                 load,
-                keys,
+                data,
             } => {
-                let commands = Commands::new(load, keys);
+                let commands = Commands::new(load, data);
                 let window = MeasurementWindow::after_warm_up(load);
                 let clients = actix_rt::task::spawn_blocking(move || match clients {
                     HttpClients::BatchSize(size) => {
@@ -266,13 +267,12 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
             Request::MeasureDb {
                 clients,
                 load,
-                keys,
+                data,
             } => {
-                let db = Db::new(Raft::from_addr(raft(0).context("no such node")?).await?);
-                let puts = Puts::new(keys, load.payload, load.compressible);
+                let (raft, commands) = (handle().await?, Commands::new(load, data));
                 let window = MeasurementWindow::after_warm_up(load);
                 let clients = actix_rt::task::spawn_blocking(move || {
-                    clients::run_with_db(&db, load, &puts, window, clients.has_slow_commands)
+                    clients::run_with_db(raft, load, &commands, window, clients.has_slow_commands)
                 });
                 let measured = wait_for_clients(&members, clients, window, None).await;
                 measured.map(Response::Measured)
@@ -280,6 +280,14 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
             Request::Fill { keys } => {
                 let filled = fill_state(&raft(0).context("no such node")?, keys).await;
                 filled.map(|()| Response::Done)
+            }
+            Request::FillBank { accounts } => {
+                let filled = tpcb::fill(&Db::new(handle().await?), accounts).await;
+                filled.map(|()| Response::Done)
+            }
+            Request::CheckBank { payments } => {
+                let checked = tpcb::check(&Db::new(handle().await?), payments).await;
+                checked.map(|()| Response::Done)
             }
             Request::Snapshot => take_snapshot(raft(0).context("no such node")?).await,
             Request::ScheduleSnapshot { after_ms } => {
@@ -339,10 +347,10 @@ async fn measure_workload(
     members: &[LocalNode],
     raft: Addr<RaftActor>,
     workload: Workload,
-    keys: Option<u64>,
+    data: Dataset,
     same_thread: bool,
 ) -> Result<Measurement> {
-    let commands = Commands::new(workload, keys);
+    let commands = Commands::new(workload, data);
     let window = MeasurementWindow::after_warm_up(workload);
     // A fixed-rate (open-loop) workload always needs its own threads to keep up its rate.
     let clients = if same_thread && workload.rate.is_none() {

@@ -25,6 +25,17 @@ pub(crate) struct DbClients {
     pub(crate) has_slow_commands: bool,
 }
 
+/// What the commands and reads of the clients choose from.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Dataset {
+    /// The nodes have no state.
+    Log,
+    /// This many keys of a key-value state.
+    Keys(u64),
+    /// This many accounts of TPC-B.
+    Accounts(u64),
+}
+
 /// A message from the parent to a child.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -34,27 +45,30 @@ pub(crate) enum Request {
     WriteCounts,
     /// Runs clients. At the start and end of the measurement, the child sends [`Response::WindowBoundary`] followed by
     /// [`Response::WriteCounts`]. Finally it sends [`Response::Measured`].
-    /// `keys` is the number of keys that the commands choose from, or `None` for a plain log.
     Measure {
         node: usize,
         load: Workload,
-        keys: Option<u64>,
+        data: Dataset,
     },
     /// Like `Measure`, but the clients send their commands to the HTTP server at `server`.
     MeasureHttp {
         server: SocketAddr,
         clients: HttpClients,
         load: Workload,
-        keys: Option<u64>,
+        data: Dataset,
     },
-    /// Like `Measure`, but the clients run plain SQL.
+    /// Like `Measure`, but the clients call `Db`.
     MeasureDb {
         clients: DbClients,
         load: Workload,
-        keys: u64,
+        data: Dataset,
     },
     /// Sets each key once. The child responds with [`Response::Done`].
     Fill { keys: u64 },
+    /// Creates the rows of TPC-B. The child responds with [`Response::Done`].
+    FillBank { accounts: u64 },
+    /// Checks the balances of TPC-B after this many payments. The child responds with [`Response::Done`].
+    CheckBank { payments: u64 },
     /// Takes a snapshot. The child responds with [`Response::Done`] when it is on disk.
     Snapshot,
     /// Takes a snapshot later. The child responds with [`Response::Done`] at once.

@@ -65,7 +65,7 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with_all = ["http", "rate", "memory"])]
     http_client: bool,
     /// Run plain SQL through `Db` inside the node, and read the written values back. With `--bare`, make the same calls
-    /// on a SQLite file, and sync each write. This needs `--state sqlite`.
+    /// on a SQLite file, and sync each write. This needs `--state sqlite`, or `--state tpcb` for its typed command.
     #[arg(long, conflicts_with_all = ["http", "http_client", "rate", "memory"])]
     db: bool,
     /// Make the reads of `--db` stale.
@@ -74,10 +74,11 @@ pub(crate) struct Options {
     /// Beside the clients of `--db`, send commands that each run for a second.
     #[arg(long, requires = "db")]
     slow_commands: bool,
-    /// The state machine. Each command sets a random key.
+    /// The state machine. Except in `tpcb`, each command sets a random key.
     #[arg(long, value_enum, default_value_t, conflicts_with = "memory")]
     state: State,
     /// The number of keys of `--state`. All are set before the first measurement, with 256 bytes for a key and its value.
+    /// With `tpcb`, this is the number of accounts, which is 100,000 times the scale.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
     /// Start no cluster, but write batches of 1,000 commands directly to one database of `--state` for each node.
@@ -194,7 +195,7 @@ impl Options {
 
 /// Measures each workload. Returns whether no request failed and all subscribers received every command.
 pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
-    let on_disk = matches!(options.state, State::Sqlite | State::Rocksdb);
+    let on_disk = matches!(options.state, State::Sqlite | State::Rocksdb | State::Tpcb);
     ensure!(
         options.slow_disk.is_none() || !on_disk,
         "--slow-disk needs a state in memory, because it slows only the log down"
@@ -208,8 +209,12 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         "--reads with --http-client needs a state machine"
     );
     ensure!(
-        !options.db || options.state == State::Sqlite,
-        "--db needs --state sqlite"
+        !options.db || matches!(options.state, State::Sqlite | State::Tpcb),
+        "--db needs --state sqlite or --state tpcb"
+    );
+    ensure!(
+        !options.slow_commands || options.state == State::Sqlite,
+        "--slow-commands needs --state sqlite"
     );
     ensure!(
         !options.bare || options.reads.is_none() || options.db,

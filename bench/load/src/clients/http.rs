@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::commands::Commands;
+use crate::tpcb::Payment;
 
 #[derive(Deserialize)]
 struct Applied {
@@ -49,7 +50,7 @@ impl HttpClient {
     pub(super) fn new(server: SocketAddr, commands: Commands, batch_size: usize) -> Self {
         let (route, format) = match (batch_size, &commands) {
             (1, Commands::Bytes(_)) => ("commands", "octet-stream"),
-            (1, Commands::Puts(_)) => ("commands", "json"),
+            (1, _) => ("commands", "json"),
             _ => ("batches", "json"),
         };
         Self {
@@ -105,6 +106,10 @@ impl HttpClient {
                 json.extend([r#"[""#, &key, r#"",""#, value, r#""]"#]);
                 json.as_bytes()
             }
+            (1, Commands::Payments { accounts }) => {
+                *json = serde_json::to_string(&Payment::random(*accounts))?;
+                json.as_bytes()
+            }
             (size, commands) => {
                 json.push_str(r#"{"commands":["#);
                 for _ in 0..size {
@@ -113,6 +118,10 @@ impl HttpClient {
                             json.push_str(r#"{"command_base64":""#);
                             STANDARD.encode_string(bytes.next(), json);
                             json.push_str(r#""},"#);
+                        }
+                        Commands::Payments { accounts } => {
+                            let payment = serde_json::to_string(&Payment::random(*accounts))?;
+                            json.extend([r#"{"command":"#, &payment, "},"]);
                         }
                         Commands::Puts(puts) => {
                             let (key, value) = puts.next();

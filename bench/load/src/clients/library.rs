@@ -10,6 +10,7 @@ use raft_http::{Client, Command};
 
 use super::closed::PAUSE_AFTER_ERROR;
 use crate::commands::Commands;
+use crate::tpcb::Payment;
 
 /// Runs one task for each caller until `window` ends. All tasks run on the current thread.
 pub(crate) fn run_with_library(
@@ -46,6 +47,15 @@ async fn send(client: &Client, operation: Operation, commands: &Commands) -> Res
         (Commands::Bytes(bytes), _) => drop(client.propose(bytes.next()).await?),
         (Commands::Puts(puts), Operation::Propose) => {
             client.propose(Command::of(&puts.next())?).await?;
+        }
+        (Commands::Payments { accounts }, Operation::Propose) => {
+            client
+                .propose(Command::of(&Payment::random(*accounts))?)
+                .await?;
+        }
+        (Commands::Payments { accounts }, _) => {
+            let answer = client.query(&Payment::random(*accounts).account).await?;
+            answer.value.parse::<i64>()?;
         }
         (Commands::Puts(puts), _) => {
             client

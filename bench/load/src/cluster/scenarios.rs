@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::Cluster;
 use crate::child::Child;
 use crate::commands::PAYLOAD_BYTES;
-use crate::protocol::{Request, Response};
+use crate::protocol::{Dataset, Request, Response};
 
 const SLOW_SYNC_MS: u64 = 20;
 /// A leader with a slow disk hands the leadership over within this time under load.
@@ -104,7 +104,7 @@ impl Cluster {
         let states = self.wait_until_applied()?;
         let (leader, _) = self.find_node(ClientLocation::Leader, &states)?;
         let (follower, _) = self.find_node(ClientLocation::Follower, &states)?;
-        let (keys, stopped_at) = (self.setup.keys, states[follower][0].applied);
+        let (data, stopped_at) = (self.setup.dataset(), states[follower][0].applied);
         self.children[follower].kill()?;
         let deadline = Instant::now() + TIMEOUT;
         // The leadership can move, so it is not enough that the leader compacts its log.
@@ -114,7 +114,7 @@ impl Cluster {
                     run_step(
                         &mut self.children[leader],
                         Workload::proposals(1_024, PAYLOAD_BYTES, STEP_MS),
-                        keys,
+                        data,
                     )?;
                 }
                 self.children[voter].call(Request::Snapshot, TIMEOUT)?;
@@ -135,7 +135,7 @@ impl Cluster {
         thread::scope(|scope| {
             let load = scope.spawn(|| {
                 while !done.load(Relaxed) {
-                    run_step(leader, workload, keys)?;
+                    run_step(leader, workload, data)?;
                     applied.store(leader.node_states()?[0].applied, Relaxed);
                 }
                 anyhow::Ok(())
@@ -149,7 +149,7 @@ impl Cluster {
 }
 
 /// Runs `workload` for [`STEP_MS`] in one process, without asking the others for anything.
-fn run_step(child: &mut Child, workload: Workload, keys: Option<u64>) -> Result<()> {
+fn run_step(child: &mut Child, workload: Workload, data: Dataset) -> Result<()> {
     let load = Workload {
         warm_up_ms: 0,
         window_ms: STEP_MS,
@@ -158,7 +158,7 @@ fn run_step(child: &mut Child, workload: Workload, keys: Option<u64>) -> Result<
     child.send(Request::Measure {
         node: 0,
         load,
-        keys,
+        data,
     })?;
     loop {
         if let Response::Measured(measured) = child.receive(TIMEOUT)? {
