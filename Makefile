@@ -383,8 +383,8 @@ instructions: rocksdb
 	$(TARGET)/release/instructions $(if $(QUICK),--quick) $(if $(KEEP),--keep)
 
 # bench/peers is a separate workspace with its own target subfolder. An interrupted run continues where it stopped.
-# PEERS=etcd,nats builds and measures only these of etcd, hiqlite and nats. ONLY=writes,reads selects among
-# the groups writes, reads, million and log. QUICK=1 also runs the runner's tests.
+# PEERS=etcd,nats builds and measures only these of etcd, hiqlite, nats and postgres. ONLY=writes,reads selects among
+# the groups that scripts/peers lists. QUICK=1 also runs the runner's tests.
 PEERS_FLAGS = --profile $(PROFILE) $(if $(PEERS),--peers $(PEERS))
 .PHONY: peers
 peers: rocksdb

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bench_common::Operation;
 
-use Group::{Execute, Log, Million, Query, Reads, Stale, Writes};
+use Group::{Balance, Execute, Log, Million, Query, Reads, Stale, Tpcb, Writes};
 
 /// A kind of work. All systems of a group receive the same requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -23,12 +23,16 @@ pub(crate) enum Group {
     Query,
     /// The same with point reads that need no other node.
     Stale,
+    /// The transaction of TPC-B.
+    Tpcb,
+    /// Reads of one balance of TPC-B.
+    Balance,
 }
 
 impl Group {
     pub(crate) fn operation(self) -> Operation {
         match self {
-            Reads | Query => Operation::Read,
+            Reads | Query | Balance => Operation::Read,
             Stale => Operation::StaleRead,
             _ => Operation::Propose,
         }
@@ -77,7 +81,7 @@ pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Reads, "ours_sqlite", "etcd", &[]),
     compare(Million, "ours_rocksdb", "bare_rocksdb", &[(1_024, 0.7)]),
     compare(Million, "ours_rocksdb", "etcd", &[]),
-    compare(Million, "ours_sqlite", "etcd", &[]),
+    compare(Million, "ours_sqlite", "etcd", &[(1_024, 1.0)]),
     compare(Million, "ours_sqlite", "bare_sqlite", &[(1_024, 0.7)]),
     compare(Execute, "ours_db", "hiqlite_embedded", &[(64, 1.0)]),
     compare(Execute, "ours_db", "plain_sqlite", &[]),
@@ -86,7 +90,11 @@ pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Stale, "ours_db", "plain_sqlite", &[]),
     compare(Log, "ours_log", "etcd", &[]),
     compare(Log, "ours_log", "nats_stream", &[]),
-    compare(Log, "ours_http_client", "nats_stream", &[]),
+    compare(Log, "ours_http_client", "nats_stream", &[(1_024, 3.0)]),
+    compare(Tpcb, "ours_bank_embedded", "postgres", &[(1, 1.2), (64, 2.5)]),
+    compare(Tpcb, "ours_bank_http", "postgres", &[(64, 2.0)]),
+    compare(Balance, "ours_bank_embedded", "postgres", &[(1, 0.6)]),
+    compare(Balance, "ours_bank_http", "postgres", &[]),
 ];
 
 const fn compare(

@@ -35,7 +35,7 @@ pub(crate) struct Job {
     /// The process ids of the system's servers.
     pub(crate) server_pids: Vec<u32>,
     pub(crate) load: Workload,
-    /// The number of keys in a key-value store.
+    /// The number of keys in a key-value store, or of accounts in TPC-B.
     pub(crate) keys: usize,
     /// Whether an earlier job has written all keys.
     pub(crate) filled: bool,

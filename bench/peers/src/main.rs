@@ -4,14 +4,18 @@
 //! - [`ours`] measures raft-actor by running `bench` from the main workspace
 //! - [`peer`] the other systems: one module each, with a common trait
 //! - [`load`] the closed-loop clients, which run in a separate process
-//! - `key_value` the clients of the other systems' key-value stores
+//! - [`key_value`] the clients of the other systems' key-value stores
 //! - [`process`] child processes that always stop when the runner does
 //! - [`comparisons`] what is compared with what, and the targets
 //! - [`ratios`] computes the ratios
 //! - [`report`] writes the tables, JSON, plot and metrics
 
+#![cfg_attr(
+    not(any(feature = "etcd", feature = "hiqlite", feature = "nats")),
+    allow(dead_code, reason = "PostgreSQL has its own clients")
+)]
+
 mod comparisons;
-#[cfg(any(feature = "etcd", feature = "hiqlite", feature = "nats"))]
 mod key_value;
 mod load;
 mod ours;
@@ -26,7 +30,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 
-/// Compares raft-actor with etcd, hiqlite and NATS JetStream.
+/// Compares raft-actor with etcd, hiqlite, NATS JetStream and PostgreSQL.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {

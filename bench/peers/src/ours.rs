@@ -77,6 +77,18 @@ const MODES: &[RunMode] = &[
                       syncs each write",
     },
     RunMode {
+        name: "ours_bank_embedded",
+        arguments: "--state tpcb --db",
+        description: "raft-actor, three processes, the tables of TPC-B in SQLite, a typed command and linearizable reads; \
+                      the clients are in the leader's process",
+    },
+    RunMode {
+        name: "ours_bank_http",
+        arguments: "--state tpcb --http-client",
+        description: "like `ours_bank_embedded`, but the clients are in a separate process, and share one \
+                      `raft_http::Client`, which merges their writes into batches",
+    },
+    RunMode {
         name: "ours_log",
         arguments: "",
         description: "raft-actor, three processes, no state machine; the clients are in the leader's process",

@@ -8,6 +8,8 @@ mod etcd;
 pub(crate) mod hiqlite;
 #[cfg(feature = "nats")]
 mod nats;
+#[cfg(feature = "postgres")]
+mod postgres;
 
 use std::future::Future;
 use std::path::Path;
@@ -17,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bench_common::Row;
+use processes::Signal;
 
 use crate::load::Job;
 
@@ -45,6 +48,11 @@ pub(crate) trait System: Sync {
     /// Returns the commands that start the servers. Server `i` must accept clients at `ports[i]`.
     fn server_commands(&self, folder: &Path, ports: &[u16]) -> Result<Vec<Command>>;
 
+    /// Returns the signal that stops a server at once.
+    fn stop_signal(&self) -> Signal {
+        Signal::KILL
+    }
+
     /// Runs the clients. This is called in a client process.
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a>;
 }
@@ -64,6 +72,8 @@ pub(crate) fn all() -> Vec<&'static dyn System> {
         &nats::Nats::KeyValue,
         #[cfg(feature = "nats")]
         &nats::Nats::Stream,
+        #[cfg(feature = "postgres")]
+        &postgres::Postgres,
     ]
 }
 

@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use processes::{Capture, wait_for};
+use processes::{Capture, Signal, wait_for};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A flag that SIGINT, SIGTERM and SIGHUP set. Every waiting loop checks it.
 #[derive(Clone, Debug, Default)]
@@ -36,11 +38,20 @@ impl InterruptFlag {
     }
 }
 
-/// A child process whose standard output is captured. It is killed when dropped.
+/// A child process whose standard output is captured. It is stopped when dropped.
 #[derive(Debug)]
 pub(crate) struct Process {
     process: processes::Process,
     output: Capture,
+    /// The signal that a drop sends. If the process still runs after [`STOP_TIMEOUT`], it is killed.
+    pub(crate) stop_signal: Signal,
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.process.signal(self.stop_signal);
+        let _ = self.process.wait(STOP_TIMEOUT);
+    }
 }
 
 impl Process {
@@ -52,7 +63,11 @@ impl Process {
         command.env("NO_PROXY", "127.0.0.1");
         let log = folder.join(format!("{name}.log"));
         let process = processes::Process::logging_to(&log, name, command)?;
-        Ok(Self { process, output })
+        Ok(Self {
+            process,
+            output,
+            stop_signal: Signal::KILL,
+        })
     }
 
     pub(crate) fn pid(&self) -> u32 {

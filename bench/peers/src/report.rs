@@ -37,6 +37,7 @@ pub(crate) struct Report {
     payload: usize,
     keys: usize,
     large_keys: usize,
+    scale: u64,
     secs: u64,
     store: &'static str,
     rounds: usize,
@@ -68,6 +69,7 @@ impl Report {
             payload: plan.payload_bytes,
             keys: plan.keys,
             large_keys: plan.large_keys,
+            scale: plan.scale,
             secs: plan.secs,
             store: plan.store.name(),
             rounds: plan.round_count,
@@ -148,11 +150,12 @@ impl Report {
     fn render_markdown(&self) -> String {
         let (payload, rounds, machine) = (self.payload, self.rounds, &self.machine);
         let (keys, large_keys, store, secs) = (self.keys, self.large_keys, self.store, self.secs);
+        let scale = self.scale;
         let plural = if rounds == 1 { "" } else { "s" };
         let mut text = format!(
-            "All on one machine and one disk, alternating with raft-actor; {payload} bytes, closed loop, medians of \
+            "All on one machine and one disk, alternating with raft-actor; {payload} bytes except in TPC-B, closed loop, medians of \
              {rounds} round{plural} of {secs} s.\nThe key-value stores have {keys} keys ({large_keys} in the group \
-             `million`), and each request overwrites or reads a random key. \
+             `million`), and each request overwrites or reads a random key. TPC-B has the scale {scale}. \
              raft-actor's log store is {store}.\nMachine: {machine}\n"
         );
         if let Some((median, max)) = self.foreign {

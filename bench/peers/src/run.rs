@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bench_common::tpcb::ACCOUNTS_PER_BRANCH;
 use bench_common::{
     KEY_BYTES, Machine, RetryPolicy, Rounds, Row, Trial, Workload, create_data_folder,
     current_executable, target_folder,
@@ -28,7 +29,7 @@ pub(crate) struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "writes,reads,million,execute,query,stale,log"
+        default_value = "writes,reads,million,execute,query,stale,log,tpcb,balance"
     )]
     only: Vec<Group>,
     /// The limit on attempts for a measurement that other processes disturb.
@@ -40,7 +41,8 @@ pub(crate) struct Options {
     /// Seconds per measurement, after a warm-up of at most 2 s [default: 20, with --quick 1].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: Option<u64>,
-    /// The numbers of concurrent clients [default: 1,64,1024; 1024 for `million`; 64 for the reads and for SQL].
+    /// The numbers of concurrent clients [default: 1,64,1024; 1024 for `million`; 1,64 for `tpcb` and `balance`; 64 for
+    /// the other reads and for plain SQL].
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
     /// The size of each command in bytes. In a key-value store, this includes the key.
@@ -52,6 +54,9 @@ pub(crate) struct Options {
     /// The number of keys in the group `million` [default: 1000000, with --quick 20000].
     #[arg(long)]
     large_keys: Option<usize>,
+    /// The scale of TPC-B, in units of 100,000 accounts [default: 64, with --quick 1].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    scale: Option<u64>,
     /// The log store of raft-actor.
     #[arg(long, default_value = "rocksdb")]
     store: StoreKind,
@@ -79,15 +84,16 @@ pub(crate) struct RunPlan {
     pub(crate) payload_bytes: usize,
     pub(crate) keys: usize,
     pub(crate) large_keys: usize,
+    pub(crate) scale: u64,
     pub(crate) groups: Vec<Group>,
 }
 
 impl RunPlan {
     fn new(options: &Options) -> Result<Self> {
-        let (rounds, secs, large_keys) = if options.quick {
-            (1, 1, 20_000)
+        let (rounds, secs, large_keys, scale) = if options.quick {
+            (1, 1, 20_000, 1)
         } else {
-            (3, 20, 1_000_000)
+            (3, 20, 1_000_000, 64)
         };
         let default_bench = target_folder()?.join("../release/bench");
         let plan = Self {
@@ -99,6 +105,7 @@ impl RunPlan {
             payload_bytes: options.payload,
             keys: options.keys,
             large_keys: options.large_keys.unwrap_or(large_keys),
+            scale: options.scale.unwrap_or(scale),
             groups: options.only.clone(),
         };
         ensure!(
@@ -126,6 +133,7 @@ impl RunPlan {
             _ if !self.client_counts.is_empty() => self.client_counts.clone(),
             Group::Reads | Group::Execute | Group::Query | Group::Stale => vec![64],
             Group::Million => vec![1_024],
+            Group::Tpcb | Group::Balance => vec![1, 64],
             _ => vec![1, 64, 1_024],
         };
         // A single client has no concurrent calls to merge.
@@ -138,6 +146,7 @@ impl RunPlan {
     pub(crate) fn keys(&self, group: Group) -> usize {
         match group {
             Group::Million => self.large_keys,
+            Group::Tpcb | Group::Balance => (self.scale * ACCOUNTS_PER_BRANCH) as usize,
             _ => self.keys,
         }
     }
@@ -261,7 +270,9 @@ impl SystemRunner<'_> {
         let mut servers = Vec::new();
         for command in system.server_commands(&job.folder, &job.ports)? {
             let name = format!("{}{}", job.peer, servers.len());
-            servers.push(Process::start(&name, command, &job.folder)?);
+            let mut server = Process::start(&name, command, &job.folder)?;
+            server.stop_signal = system.stop_signal();
+            servers.push(server);
         }
         for (server, port) in servers.iter().zip(&job.ports) {
             server.wait_for_port(*port, START_TIMEOUT, &self.interrupted)?;
@@ -320,6 +331,7 @@ pub(crate) mod tests {
             payload_bytes: 256,
             keys: 10,
             large_keys: 100,
+            scale: 1,
             groups: groups.to_vec(),
         }
     }
