@@ -236,16 +236,16 @@ fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     wait_for_reserve(&leader, ports[0], 10);
 
     // The disk is too small at first, so the reserve exists before an offer fits.
-    let shrink = format!("mount -o remount,size=78M {}", ports[1]);
+    let shrink = format!("mount -o remount,size=60M {}", ports[1]);
     let join = format!("join=127.0.0.1:{}", ports[0]);
     let node = Node::start_on_own_disk(folder.path(), ports[1], &join, &shrink, &flags[1..]);
-    wait_for_reserve(&node, ports[1], 10);
-    // The snapshot and its database take 64 MiB. A larger reserve lets the offer fit with much less free space.
+    wait_for_reserve(&node, ports[1], 9);
+    // The snapshot and its database take 64 MiB. A larger reserve lets the offer fit with less free space.
     let reserve = fs::File::options()
         .append(true)
         .open(reserve_path(&node, ports[1]));
-    reserve.unwrap().write_all(&vec![0; 40 << 20]).unwrap();
-    node.set_free_space(ports[1], 40);
+    reserve.unwrap().write_all(&vec![0; 19 << 20]).unwrap();
+    node.set_free_space(ports[1], 57);
     let sky = node.post("queries", &json!({"Get": {"id": "sky"}}));
     assert_eq!(sky["value"]["revision"], 1, "{sky}");
     node.set_free_space(ports[1], 120);

@@ -87,13 +87,13 @@ async fn a_node_that_is_rolled_back_waits_at_the_new_variant() {
         )
     })
     .await;
+    wait_until("node 2 to know the old program", async || {
+        two.report().await.unwrap().members[2].missing_variants == ["Set"]
+    })
+    .await;
     // The others keep using the command, while node 3 waits and after it has stopped.
     let set = async |n| two.apply::<Sum<New>>(&New::Set { n }).await;
     wait_until("the command to be accepted", async || set(9).await.is_ok()).await;
-    assert_eq!(
-        two.report().await.unwrap().members[2].missing_variants,
-        ["Set"]
-    );
     three.shutdown().await.unwrap();
     assert_eq!(set(8).await.unwrap(), 8);
 

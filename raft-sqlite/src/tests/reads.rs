@@ -4,8 +4,9 @@ use std::sync::{Arc, Barrier, LazyLock};
 use std::time::Duration;
 
 use raft_actor::testing::TestCluster;
-use raft_actor::{Consistency, NodeId};
+use raft_actor::{Consistency, NodeId, Role};
 
+use super::cluster::wait_until;
 use crate::pool::{MAX_READS, Pool};
 use crate::{Application, Connection, Context, Db, Error, Options};
 
@@ -74,8 +75,13 @@ async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caug
     let dbs: [Db; 3] =
         tokio::join!(start(&cluster, 1), start(&cluster, 2), start(&cluster, 3)).into();
     value(&dbs[0]).await.unwrap();
-    let leader = dbs[0].raft().status().await.unwrap().leader.unwrap();
-    let follower = &dbs[leader.0 as usize % 3];
+    // A learner cannot win an election while the test has locked its database.
+    let follower = &dbs[2];
+    wait_until("node 3 to be a learner", async || {
+        dbs[0].raft().demote(NodeId(3)).await.is_ok()
+            && follower.raft().status().await.unwrap().role != Role::Leader
+    })
+    .await;
     // The handle is there at the first poll, unless the read must wait for the node.
     let waits = || {
         let handle = follower.raft().read_handle::<Pool>(Consistency::Stale);
