@@ -80,6 +80,8 @@ pub(crate) async fn run_closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Re
     let measured = all.summarize(window.end - window.start, None);
     let mut row = start.build_row(&end, ClientLocation::Outside, job.load, measured);
     row.processes[0].clients = true;
+    // Every system has three nodes. If it has fewer servers, the leader is embedded in this process.
+    row.processes[0].leads = job.server_pids.len() < 3;
     Ok(row)
 }
 
