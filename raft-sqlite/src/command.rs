@@ -26,9 +26,22 @@ pub(crate) enum Sql {
     Migrations(Vec<ProposedMigration>),
 }
 
+impl Prefix {
+    /// Encodes the prefix into a buffer that rarely has to grow. Unlike a response, it is not kept.
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, crate::Error> {
+        encode_into(Vec::with_capacity(1000), self)
+    }
+}
+
 pub(crate) fn encode(value: &impl Serialize) -> Result<Vec<u8>, crate::Error> {
+    encode_into(Vec::new(), value)
+}
+
+fn encode_into(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, crate::Error> {
     let failed = |error: rmp_serde::encode::Error| CodecError::Encode(error.to_string());
-    rmp_serde::to_vec(value).map_err(|error| crate::Error::Codec(failed(error)))
+    rmp_serde::encode::write(&mut bytes, value)
+        .map_err(|error| crate::Error::Codec(failed(error)))?;
+    Ok(bytes)
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, crate::Error> {
@@ -52,7 +65,7 @@ mod tests {
         };
         let expected = b"\x92\x92\xcd\x01\x2c\xc0\x81\xa1s\x91\x93\xa1?\x95\x81\xa1i\x07\x81\xa1r\xcb\x3f\xe0\0\0\0\0\0\0\
                          \x81\xa1t\xa1a\x81\xa1b\xc4\x01\x01\xa1n\x01";
-        assert_eq!(encode(&prefix).unwrap(), expected);
+        assert_eq!(prefix.encode().unwrap(), expected);
         assert_eq!(
             encode(&decode::<Prefix>(expected).unwrap()).unwrap(),
             expected

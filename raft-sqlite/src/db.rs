@@ -398,7 +398,7 @@ impl<A: Application> Db<A> {
                 Error::Codec(CodecError::Encode(format!("no random numbers: {error}")))
             })?;
         }
-        let proposal = proposal.with_prefix(&command::encode(&Prefix { stamp, sql })?);
+        let proposal = proposal.with_prefix(&Prefix { stamp, sql }.encode()?);
         let committed = self
             .explain(
                 self.raft
