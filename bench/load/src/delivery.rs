@@ -1,20 +1,20 @@
 //! Measures the way from `Propose` to `Delivered`, with and without a cursor.
 //!
-//! Three nodes run in this process, and sync their logs. One actor at the leader proposes a new command for each
-//! command that it receives, so the number of commands on their way stays the same.
+//! Three nodes run in this process, talk over TCP, and sync their logs. One actor at the leader proposes a new command for
+//! each command that it receives, so the number of commands on their way stays the same.
 
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result};
-use processes::CommandGenerator;
+use processes::{CommandGenerator, free_ports};
 use raft_actor::testing::TestCluster;
-use raft_actor::{Delivered, Propose, RaftActor, Subscribe};
+use raft_actor::{Delivered, NodeId, Propose, RaftActor, Subscribe};
 use tokio::sync::oneshot;
 
 const COMMAND_BYTES: usize = 256;
-const ROUNDS: usize = 5;
-const ROUND_TIME: Duration = Duration::from_secs(1);
+const ROUNDS: usize = 3;
+const ROUND_TIME: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Client {
@@ -44,7 +44,7 @@ impl Handler<Delivered> for Client {
     }
 }
 
-/// Prints the medians of alternating rounds.
+/// Prints the medians and the ranges of alternating rounds.
 pub(crate) fn run() -> Result<()> {
     let system = System::new();
     for in_flight in [1, 64, 1024] {
@@ -52,21 +52,35 @@ pub(crate) fn run() -> Result<()> {
         for has_cursor in [false, true].repeat(ROUNDS) {
             rates[usize::from(has_cursor)].push(system.block_on(measure(in_flight, has_cursor))?);
         }
-        let [without, with] = rates.map(|mut rates| {
-            rates.sort_by(f64::total_cmp);
-            rates[ROUNDS / 2]
-        });
-        let ratio = with / without;
+        let [without, with] = rates;
+        let ratios = Vec::from_iter(
+            with.iter()
+                .zip(&without)
+                .map(|(with, without)| with / without),
+        );
+        let (rate, ratio) = (summarize(without, 0), summarize(ratios, 2));
         println!(
-            "{in_flight} in flight: {without:.0} commands/s, and {with:.0} with a cursor ({ratio:.2})"
+            "{in_flight} in flight: {rate} commands/s, and {ratio} times as many with a cursor"
         );
     }
     Ok(())
 }
 
+/// Formats the median and the range of the rounds' `values`.
+fn summarize(mut values: Vec<f64>, decimals: usize) -> String {
+    values.sort_by(f64::total_cmp);
+    let [min, median, max] = [0, ROUNDS / 2, ROUNDS - 1].map(|at| values[at]);
+    format!("{median:.decimals$} ({min:.decimals$} to {max:.decimals$})")
+}
+
 /// Returns the commands per second that a new cluster delivers.
 async fn measure(in_flight: usize, has_cursor: bool) -> Result<f64> {
-    let cluster = TestCluster::new(3)?.start().await?;
+    let addresses = free_ports(3)?
+        .into_iter()
+        .map(|port| format!("127.0.0.1:{port}"));
+    let peers = Vec::from_iter((1..).map(NodeId).zip(addresses));
+    let cluster = TestCluster::new(3)?.configure(move |config| config.peers(peers.clone()));
+    let cluster = cluster.start().await?;
     let raft = cluster.node(cluster.leader().await?).addr().clone();
     let commands = CommandGenerator::new(COMMAND_BYTES, false);
     let first = Vec::from_iter((0..in_flight).map(|_| Propose::new(commands.next())));
