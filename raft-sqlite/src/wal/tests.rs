@@ -4,7 +4,10 @@ use std::fs;
 
 use tempfile::TempDir;
 
+use super::limit::MIN_COPY_BYTES;
 use super::*;
+
+const MIB: u64 = 1 << 20;
 
 struct Database {
     writer: Connection,
@@ -42,6 +45,15 @@ impl Database {
     }
 }
 
+/// Returns the writer's handle of a worker that has no thread.
+fn handle(worker: &Worker) -> WalCopier {
+    WalCopier {
+        shared: Arc::clone(&worker.shared),
+        thread: None,
+        max_file_bytes: 0,
+    }
+}
+
 #[track_caller]
 fn wait_until(holds: impl Fn() -> bool) {
     assert!((0..6000).any(|_| {
@@ -53,12 +65,12 @@ fn wait_until(holds: impl Fn() -> bool) {
 /// Lets `worker` fail after a write of `bytes`, and checks that the writer stops and the WAL keeps the write.
 fn assert_failure_keeps_the_wal(mut db: Database, worker: Worker, bytes: u64) {
     let mut copier = worker.spawn().unwrap();
-    copier.before_transaction().unwrap();
+    copier.before_transaction(&db.writer).unwrap();
     db.insert(bytes);
     copier.after_transaction();
     // The thread must not try again, because a second sync can succeed without the data.
     wait_until(|| copier.thread.as_ref().unwrap().is_finished());
-    let error = copier.before_transaction().unwrap_err();
+    let error = copier.before_transaction(&db.writer).unwrap_err();
     assert!(
         error.to_string().contains("cannot move the WAL's pages"),
         "{error}"
@@ -77,16 +89,24 @@ fn after_a_failed_copy_no_transaction_begins_and_the_wal_stays() {
     let mut db = Database::new();
     let mut worker = db.worker();
     worker.db = ffi::open(&db.pool.file, OpenFlags::SQLITE_OPEN_READ_ONLY).unwrap();
-    assert_failure_keeps_the_wal(db, worker, COPY_BYTES + SYNC_BYTES);
+    assert_failure_keeps_the_wal(db, worker, MIN_COPY_BYTES + SYNC_BYTES);
 }
 
 /// Linux cannot sync `/dev/null`.
+#[cfg(target_os = "linux")]
+fn break_wal_syncs(worker: &mut Worker) {
+    // This thread's weak reference would prevent the change.
+    WRITING.take();
+    Arc::get_mut(&mut worker.shared).unwrap().wal_file = File::open("/dev/null").unwrap();
+    WRITING.set(Arc::downgrade(&worker.shared));
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn after_a_failed_sync_no_transaction_begins_and_the_wal_stays() {
     let mut db = Database::new();
     let mut worker = db.worker();
-    worker.wal_file = File::open("/dev/null").unwrap();
+    break_wal_syncs(&mut worker);
     assert_failure_keeps_the_wal(db, worker, 2 * SYNC_BYTES);
 }
 
@@ -108,13 +128,13 @@ fn a_query_postpones_the_copy_and_keeps_its_state() {
     let pinned = crate::copy::open_pinned(&db.pool.file).unwrap();
     db.insert(SYNC_BYTES);
     assert!(!checkpoint(&worker.db, "TRUNCATE").unwrap());
-    assert!(!worker.copy(0).unwrap());
+    assert!(!worker.copy_rest(false).unwrap());
     assert_eq!(worker.shared.lock().wal.copied_bytes, 0);
     let count = pinned.query_row("SELECT count(*) FROM a", [], |row| row.get(0));
     assert_eq!(count, Ok(1));
 
     drop(pinned);
-    assert!(worker.copy(0).unwrap());
+    assert!(worker.copy_rest(false).unwrap());
     let wal = worker.shared.lock().wal;
     assert!(wal.copied_bytes == wal.bytes && wal.bytes > SYNC_BYTES);
     db.insert(1);
@@ -134,10 +154,9 @@ fn only_a_lock_or_a_lack_of_space_postpones_the_copy() {
 fn the_last_pass_includes_the_running_transaction_and_delays_the_next_one() {
     let mut db = Database::new();
     let worker = db.worker();
-    let (shared, thread) = (Arc::clone(&worker.shared), None);
-    let copier = WalCopier { shared, thread };
-    copier.before_transaction().unwrap();
-    let pass = std::thread::spawn(move || (worker.copy(0).unwrap(), worker));
+    let mut copier = handle(&worker);
+    copier.before_transaction(&db.writer).unwrap();
+    let pass = std::thread::spawn(move || (worker.copy_rest(false).unwrap(), worker));
     wait_until(|| copier.shared.lock().max_bytes == Some(0));
     db.insert(100_000);
     copier.after_transaction();
@@ -146,10 +165,89 @@ fn the_last_pass_includes_the_running_transaction_and_delays_the_next_one() {
     assert!(has_copied && db.file_bytes() > 100_000);
 
     let next = std::thread::spawn(move || {
-        copier.before_transaction().unwrap();
+        copier.before_transaction(&db.writer).unwrap();
         copier.shared.lock().max_bytes
     });
     std::thread::sleep(Duration::from_millis(50));
     worker.limit_writer(None);
     assert_eq!(next.join().unwrap(), None);
+}
+
+#[test]
+fn the_writer_may_add_half_of_what_a_pass_has_written() {
+    // The second allowance is limited by the bytes that may be unsynced.
+    for (written, expected) in [(6 * MIB, 4 * MIB), (20 * MIB, MAX_UNSYNCED_BYTES)] {
+        let mut db = Database::new();
+        let worker = db.worker();
+        db.insert(written);
+        ffi::sync_while_writing();
+        assert!(worker.copy_beside_writer(MIB).unwrap());
+        let state = worker.shared.lock();
+        let allowance = state.max_bytes.unwrap() - state.wal.bytes;
+        assert!(allowance.abs_diff(expected) <= PART_BYTES, "{allowance}");
+    }
+}
+
+#[test]
+fn the_last_pass_gives_the_writer_no_allowance() {
+    let mut db = Database::new();
+    let worker = db.worker();
+    db.insert(MIB);
+    ffi::sync_while_writing();
+    assert!(worker.copy_rest(false).unwrap());
+    assert_eq!(worker.shared.lock().max_bytes, Some(0));
+}
+
+#[test]
+fn a_pass_syncs_what_the_writer_adds_meanwhile() {
+    let mut db = Database::new();
+    let worker = db.worker();
+    worker.limit_writer(Some(MAX_UNSYNCED_BYTES));
+    db.insert(MAX_UNSYNCED_BYTES);
+    on_part_copied().unwrap();
+    let state = worker.shared.lock();
+    assert_eq!(state.wal.synced_bytes, state.wal.bytes);
+    assert_eq!(state.max_bytes, Some(MAX_UNSYNCED_BYTES + PART_BYTES / 2));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_failed_sync_of_the_wal_ends_the_pass() {
+    let mut db = Database::new();
+    let mut worker = db.worker();
+    break_wal_syncs(&mut worker);
+    db.insert(2 * SYNC_BYTES);
+    ffi::sync_while_writing();
+    let error = checkpoint(&worker.db, "PASSIVE").unwrap_err();
+    assert_eq!(error.sqlite_error_code(), Some(ErrorCode::SystemIoFailure));
+}
+
+#[test]
+fn the_writer_keeps_a_file_of_twice_the_limit() {
+    let mut db = Database::new();
+    let worker = db.worker();
+    let mut copier = handle(&worker);
+    db.insert(5 * MIB);
+    for limit in [2 * MIB, MIB] {
+        worker.shared.lock().copy_bytes = limit;
+        assert!(worker.copy().unwrap());
+        copier.before_transaction(&db.writer).unwrap();
+        db.insert(1);
+        assert_eq!(db.pool.wal_bytes(), 2 * limit);
+    }
+}
+
+#[test]
+fn an_idle_database_returns_the_space_of_a_wal_beyond_twice_the_limit() {
+    let mut db = Database::new();
+    let mut copier = db.worker().spawn().unwrap();
+    copier.before_transaction(&db.writer).unwrap();
+    db.insert(2 * MIN_COPY_BYTES + MIB);
+    copier.after_transaction();
+    wait_until(|| db.pool.wal_bytes() == 0 && copier.shared.lock().wal.bytes == 0);
+    copier.stop(&db.writer);
+    let length = db
+        .writer
+        .query_row("SELECT length(x) FROM a", [], |row| row.get(0));
+    assert_eq!(length, Ok((2 * MIN_COPY_BYTES + MIB) as i64));
 }
