@@ -57,7 +57,7 @@ pub(crate) fn set_temporary_folder(folder: &Path) {
     TEMPORARY_FOLDER.with_borrow_mut(|current| folder.clone_into(current));
 }
 
-/// Makes this thread sync a file whenever it has written [`wal::PART_BYTES`], and then call [`wal::on_part_copied`].
+/// Makes this thread sync a file whenever it has written [`wal::SYNC_BYTES`], and then call [`wal::on_part_copied`].
 pub(crate) fn sync_while_writing() {
     UNSYNCED_BYTES.set(Some(0));
 }
@@ -160,7 +160,7 @@ unsafe extern "C" fn write_file(
     offset: i64,
 ) -> c_int {
     let unsynced = UNSYNCED_BYTES.get().map(|bytes| bytes + len as u64);
-    UNSYNCED_BYTES.set(unsynced.map(|bytes| bytes % wal::PART_BYTES));
+    UNSYNCED_BYTES.set(unsynced.map(|bytes| bytes % wal::SYNC_BYTES));
     // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points. The arguments are
     // passed on unchanged.
     let code = unsafe {
@@ -173,7 +173,7 @@ unsafe extern "C" fn write_file(
         let base = &*data.base;
         let code = (base.xWrite).map_or(ffi::SQLITE_IOERR, |write| write(file, bytes, len, offset));
         match base.xSync {
-            Some(sync) if code == ffi::SQLITE_OK && unsynced >= Some(wal::PART_BYTES) => {
+            Some(sync) if code == ffi::SQLITE_OK && unsynced >= Some(wal::SYNC_BYTES) => {
                 match sync(file, ffi::SQLITE_SYNC_NORMAL) {
                     ffi::SQLITE_OK if wal::on_part_copied().is_err() => ffi::SQLITE_IOERR_FSYNC,
                     code => code,

@@ -4,7 +4,7 @@
 //! neither happens by itself:
 //!
 //! - The writer adds pages while the thread copies. So the thread makes several passes, during which the writer may add
-//!   half as much as the thread writes. The writer waits during the last pass.
+//!   two fifths of what the thread writes. The writer waits during the last pass.
 //! - Queries overlap. So when the WAL is too large, new reads wait until the running ones have ended and the WAL is
 //!   copied. If that takes too long, the thread gives up, and allows twice the time when the WAL has grown by half.
 //!
@@ -26,6 +26,7 @@ use raft_actor::Fatal;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
+use self::limit::MIN_COPY_BYTES;
 use crate::ffi;
 use crate::pool::Pool;
 
@@ -33,15 +34,15 @@ mod limit;
 #[cfg(test)]
 mod tests;
 
-/// The WAL is synced in parts of this size, because the syncs of the node's log would wait behind a larger part.
-const SYNC_BYTES: u64 = 1 << 20;
-/// The parts of the database are smaller, because their pages are scattered.
-pub(crate) const PART_BYTES: u64 = 256 << 10;
+/// Both files are synced in parts of this size, because the syncs of the node's log would wait behind a larger part.
+pub(crate) const SYNC_BYTES: u64 = 1 << 20;
 /// While the thread syncs or copies, the writer waits if it is this far ahead of the last sync.
 const MAX_UNSYNCED_BYTES: u64 = 8 << 20;
 /// If a query has prevented the restart, the thread tries again after this growth or this time.
 const RETRY_BYTES: u64 = 4 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The writer may add this much during a pass, however little the thread has written.
+const MIN_ALLOWANCE_BYTES: u64 = 2 << 20;
 /// The last pass follows as soon as the writer has added less than this during a pass.
 const LAST_PASS_BYTES: u64 = 3 << 20;
 /// How far the WAL exceeds its limit when new reads first wait, and the longest time for which they then wait.
@@ -64,7 +65,7 @@ pub(crate) fn on_commit(pages: u64) {
     }
 }
 
-/// Called whenever a pass has written and synced [`PART_BYTES`]. The writer may then add half as much.
+/// Called whenever a pass has written and synced [`SYNC_BYTES`]. Lets the writer add more.
 pub(crate) fn on_part_copied() -> io::Result<()> {
     let shared = WRITING.with_borrow(Weak::upgrade);
     shared.map_or(Ok(()), |shared| shared.extend_allowance())
@@ -88,10 +89,13 @@ struct Shared {
 #[derive(Default)]
 struct State {
     wal: Progress,
-    /// The size at which the WAL is copied. It can reach twice that size meanwhile.
+    /// The size at which the WAL is copied. It stays below about twice that size meanwhile.
     copy_bytes: u64,
     /// While the thread works, no transaction begins if the WAL has at least this size. In the last pass, it is 0.
     max_bytes: Option<u64>,
+    /// The size of the WAL at the start of the latest pass, and how much that pass has written.
+    pass_start_bytes: u64,
+    pass_written_bytes: u64,
     is_writing: bool,
     is_closed: bool,
     error: Option<String>,
@@ -145,9 +149,11 @@ impl Shared {
     fn extend_allowance(&self) -> io::Result<()> {
         self.sync_wal()?;
         let mut state = self.lock();
-        let limit = state.wal.synced_bytes + MAX_UNSYNCED_BYTES;
+        state.pass_written_bytes += SYNC_BYTES;
+        let earned = state.pass_start_bytes + state.pass_written_bytes / 5 * 2;
+        let allowed = earned.min(state.wal.synced_bytes + MAX_UNSYNCED_BYTES);
         if let Some(max @ 1..) = state.max_bytes {
-            state.max_bytes = Some(limit.min(max + PART_BYTES / 2));
+            state.max_bytes = Some(max.max(allowed));
             self.changed.notify_all();
         }
         Ok(())
@@ -255,7 +261,10 @@ impl Worker {
             let (needs_sync, wal) = (state.wal.needs_sync(), state.wal);
             // An idle writer does not truncate the file, whose space a snapshot may need.
             let must_truncate = !needs_sync && file_bytes > 2 * copy_bytes;
-            let must_copy = (must_truncate || wal.bytes > copy_bytes.max(wal.copied_bytes))
+            // In a long pass, a large transaction would make the next one wait for a long time.
+            let has_large_transaction = wal.bytes > wal.synced_bytes + MIN_COPY_BYTES;
+            let is_full = wal.bytes > copy_bytes.max(wal.copied_bytes);
+            let must_copy = (is_full || has_large_transaction || must_truncate)
                 && (wal.bytes >= wal.retry_at_bytes || !needs_sync)
                 && Arc::strong_count(&self.pool.pins) == 1;
             if !must_copy && !needs_sync {
@@ -282,17 +291,18 @@ impl Worker {
         let wal = self.shared.lock().wal;
         let first_pause = (copy_bytes + FIRST_READ_PAUSE.0, FIRST_READ_PAUSE.1);
         let (pause_at_bytes, pause) = wal.next_read_pause.unwrap_or(first_pause);
-        let mut has_copied = self.copy_beside_writer(MAX_UNSYNCED_BYTES)?;
-        if wal.bytes > pause_at_bytes {
+        let must_pause_reads = wal.bytes > pause_at_bytes.max(wal.copied_bytes);
+        let mut has_copied = self.copy_beside_writer()?;
+        if must_pause_reads {
             self.limit_writer(None);
-            has_copied = self.pool.pause_reads(pause, MAX_READ_PAUSE)
-                && self.copy_beside_writer(SYNC_BYTES)?;
+            has_copied =
+                self.pool.pause_reads(pause, MAX_READ_PAUSE) && self.copy_beside_writer()?;
         }
         let has_restarted = self.shared.lock().wal.bytes < wal.bytes;
         if has_copied && !has_restarted {
             has_copied = self.copy_rest(must_truncate)?;
         }
-        if wal.bytes > pause_at_bytes && !has_copied && !self.pool.is_closed() {
+        if must_pause_reads && !has_copied && !self.pool.is_closed() {
             let wal = &mut self.shared.lock().wal;
             let next = (wal.bytes + wal.bytes / 2, (2 * pause).min(MAX_READ_PAUSE));
             if wal.next_read_pause.replace(next).is_some() {
@@ -305,19 +315,18 @@ impl Worker {
         Ok(())
     }
 
-    /// Makes passes until little is left, or they no longer get shorter. The writer starts the first pass with
-    /// `allowance`. Returns whether the latest pass has copied all earlier pages.
-    fn copy_beside_writer(&self, mut allowance: u64) -> rusqlite::Result<bool> {
-        let mut previous = u64::MAX;
+    /// Makes passes until little is left, or they no longer gain on the writer. Returns whether the latest pass has
+    /// copied all earlier pages.
+    fn copy_beside_writer(&self) -> rusqlite::Result<bool> {
         loop {
             let bytes = self.shared.lock().wal.bytes;
-            self.limit_writer(Some(bytes + allowance));
+            self.limit_writer(Some(bytes + MIN_ALLOWANCE_BYTES));
             let has_copied = self.copy()?;
-            let added = self.shared.lock().wal.bytes.saturating_sub(bytes);
-            if added < LAST_PASS_BYTES || added >= previous {
+            let state = self.shared.lock();
+            let added = state.wal.bytes.saturating_sub(bytes);
+            if added < LAST_PASS_BYTES || added >= state.pass_written_bytes {
                 return Ok(has_copied);
             }
-            (previous, allowance) = (added, SYNC_BYTES);
         }
     }
 
@@ -335,12 +344,12 @@ impl Worker {
 
     /// Makes one pass, and returns whether all earlier pages were copied.
     fn copy(&self) -> rusqlite::Result<bool> {
-        let bytes = {
-            let wal = &mut self.shared.lock().wal;
-            // A pass begins with a sync of the WAL.
-            wal.synced_bytes = wal.bytes;
-            wal.bytes
-        };
+        let mut state = self.shared.lock();
+        let bytes = state.wal.bytes;
+        (state.pass_start_bytes, state.pass_written_bytes) = (bytes, 0);
+        // A pass begins with a sync of the WAL.
+        state.wal.synced_bytes = bytes;
+        drop(state);
         let has_copied = checkpoint(&self.db, "PASSIVE")?;
         let wal = &mut self.shared.lock().wal;
         if has_copied {

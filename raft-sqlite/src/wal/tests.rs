@@ -1,10 +1,11 @@
 //! Tests of the thread with a bare connection as the writer.
 
 use std::fs;
+use std::sync::mpsc;
 
+use rusqlite::hooks::{AuthContext, Authorization};
 use tempfile::TempDir;
 
-use super::limit::MIN_COPY_BYTES;
 use super::*;
 
 const MIB: u64 = 1 << 20;
@@ -174,25 +175,65 @@ fn the_last_pass_includes_the_running_transaction_and_delays_the_next_one() {
 }
 
 #[test]
-fn the_writer_may_add_half_of_what_a_pass_has_written() {
-    // The second allowance is limited by the bytes that may be unsynced.
-    for (written, expected) in [(6 * MIB, 4 * MIB), (20 * MIB, MAX_UNSYNCED_BYTES)] {
+fn the_writers_allowance_follows_what_a_pass_has_written() {
+    for (written, expected) in [
+        (4 * MIB, MIN_ALLOWANCE_BYTES),
+        (10 * MIB, 4 * MIB),
+        (25 * MIB, MAX_UNSYNCED_BYTES),
+    ] {
         let mut db = Database::new();
         let worker = db.worker();
         db.insert(written);
         ffi::sync_while_writing();
-        assert!(worker.copy_beside_writer(MIB).unwrap());
+        assert!(worker.copy_beside_writer().unwrap());
         let state = worker.shared.lock();
-        let allowance = state.max_bytes.unwrap() - state.wal.bytes;
-        assert!(allowance.abs_diff(expected) <= PART_BYTES, "{allowance}");
+        assert_eq!(state.max_bytes, Some(state.wal.bytes + expected));
     }
+}
+
+#[test]
+fn passes_continue_while_they_gain_on_the_writer_and_much_is_left() {
+    for (added, expected) in [(MIB, 1), (4 * MIB, 2), (8 * MIB, 1)] {
+        let mut db = Database::new();
+        let mut worker = db.worker();
+        db.insert(6 * MIB);
+        // SQLite asks the authorizer once for each pass. The writer appears to add pages during the first one.
+        let ((sender, passes), shared) = (mpsc::channel(), Arc::clone(&worker.shared));
+        let mut added = Some(added);
+        let on_pass = move |_: AuthContext<'_>| {
+            shared.lock().wal.bytes += added.take().unwrap_or(0);
+            sender.send(()).unwrap();
+            Authorization::Allow
+        };
+        worker.db.authorizer(Some(on_pass)).unwrap();
+        ffi::sync_while_writing();
+        assert!(worker.copy_beside_writer().unwrap());
+        assert_eq!(passes.try_iter().count(), expected);
+    }
+}
+
+#[test]
+fn reads_wait_only_if_the_wal_is_beyond_its_limit_and_not_yet_copied() {
+    let mut db = Database::new();
+    let worker = db.worker();
+    db.insert(FIRST_READ_PAUSE.0 + MIB);
+    let pauses_reads = |limit| {
+        worker.catch_up(limit, false).unwrap();
+        let is_paused = db.pool.pin().is_none();
+        db.pool.resume_reads();
+        is_paused
+    };
+    assert!(!pauses_reads(2 * MIB));
+    assert!(!pauses_reads(0));
+    worker.shared.lock().wal.copied_bytes = 0;
+    assert!(pauses_reads(0));
 }
 
 #[test]
 fn the_last_pass_gives_the_writer_no_allowance() {
     let mut db = Database::new();
     let worker = db.worker();
-    db.insert(MIB);
+    db.insert(2 * MIB);
     ffi::sync_while_writing();
     assert!(worker.copy_rest(false).unwrap());
     assert_eq!(worker.shared.lock().max_bytes, Some(0));
@@ -202,12 +243,10 @@ fn the_last_pass_gives_the_writer_no_allowance() {
 fn a_pass_syncs_what_the_writer_adds_meanwhile() {
     let mut db = Database::new();
     let worker = db.worker();
-    worker.limit_writer(Some(MAX_UNSYNCED_BYTES));
-    db.insert(MAX_UNSYNCED_BYTES);
+    db.insert(SYNC_BYTES);
     on_part_copied().unwrap();
     let state = worker.shared.lock();
     assert_eq!(state.wal.synced_bytes, state.wal.bytes);
-    assert_eq!(state.max_bytes, Some(MAX_UNSYNCED_BYTES + PART_BYTES / 2));
 }
 
 #[cfg(target_os = "linux")]
@@ -250,4 +289,16 @@ fn an_idle_database_returns_the_space_of_a_wal_beyond_twice_the_limit() {
         .writer
         .query_row("SELECT length(x) FROM a", [], |row| row.get(0));
     assert_eq!(length, Ok((2 * MIN_COPY_BYTES + MIB) as i64));
+}
+
+#[test]
+fn a_large_transaction_is_copied_before_the_wal_reaches_its_limit() {
+    let mut db = Database::new();
+    db.insert(4 * MIN_COPY_BYTES);
+    let mut copier = db.worker().spawn().unwrap();
+    copier.before_transaction(&db.writer).unwrap();
+    db.insert(MIN_COPY_BYTES + MIB);
+    copier.after_transaction();
+    wait_until(|| copier.shared.lock().wal.copied_bytes > MIN_COPY_BYTES);
+    copier.stop(&db.writer);
 }
