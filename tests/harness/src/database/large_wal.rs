@@ -7,7 +7,7 @@ use std::fs;
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
-use processes::{lock, wait_for};
+use processes::lock;
 
 use super::{tables, wait_applied};
 use crate::crash::mounts;
@@ -34,7 +34,7 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         return Ok(());
     }
     // The WAL is copied at `limit_mib`, which is about half of the database.
-    let (rows, large_mib, limit_mib) = report.full_or_quick((400, 96, 128), (148, 40, 48));
+    let (rows, large_mib, limit_mib) = report.full_or_quick((400, 96, 128), (112, 40, 48));
     let args = ["--database", "sqlite", "--store", "segments"];
     let replicas =
         Replicas::with_three_nodes(&report.dir().join("nodes"), &args, Network::Loopback)?;
@@ -54,20 +54,27 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     table.restart(report, &slot)?;
     table.fill_wal(report, &slot, large_mib, "a kill", Table::update)?;
     table.restart(report, &slot)?;
-    for (mib, is_copying) in [(large_mib, false), (limit_mib, true)] {
-        table.fill_wal(report, &slot, mib, "a power loss", Table::update)?;
-        if is_copying {
-            // A copy makes one call for each page.
-            lock(&mounted.disk).power_off_after_calls(random.between(1, mib * 64));
-            wait_for(WAIT_TIMEOUT / 20, || {
-                lock(&mounted.disk).is_powered_off().then_some(())
-            });
-        }
-        lock(&mounted.disk).power_off();
-        slot.kill()?;
-        report.print_progress(&mounted.lose_unsynced_data(&mut random)?);
-        table.restart(report, &slot)?;
-    }
+    let calls_before = lock(&mounted.disk).call_count();
+    let updates_before = table.updates;
+    table.fill_wal(report, &slot, large_mib, "a power loss", Table::update)?;
+    let calls = lock(&mounted.disk).call_count() - calls_before;
+    let calls_per_command = calls * ROWS_PER_COMMAND / (table.updates - updates_before);
+    lock(&mounted.disk).power_off();
+    slot.kill()?;
+    report.print_progress(&mounted.lose_unsynced_data(&mut random)?);
+    table.restart(report, &slot)?;
+
+    // Two more commands start the copy, which makes a call for each of the 256 pages in a MiB.
+    let (mib, fault) = (limit_mib - ROWS_PER_COMMAND, "a power loss in a copy");
+    table.fill_wal(report, &slot, mib, fault, Table::update)?;
+    let calls = 2 * calls_per_command + random.between(mib * 16, mib * 192);
+    lock(&mounted.disk).power_off_after_calls(calls);
+    table.update()?;
+    table.update()?;
+    replicas.wait_until(fault, || lock(&mounted.disk).is_powered_off().then_some(()))?;
+    slot.kill()?;
+    report.print_progress(&mounted.lose_unsynced_data(&mut random)?);
+    table.restart(report, &slot)?;
 
     table.restart(report, &small)?;
     table.fill_wal(report, &small, large_mib, "a small disk", Table::update)?;

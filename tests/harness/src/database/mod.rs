@@ -82,12 +82,12 @@ pub(crate) fn run_database_tests(
             let _sweeper = mounts::start_unmounter(&report.dir())?;
             let mut parts = parts.clone();
             if report.is_quick && part.is_none() {
-                // The short form has time for only one transfer with each database.
+                // The short form has time for only one transfer with each database, and for no large WAL.
                 let omitted = match database {
                     Database::Sqlite => Scenario::Late,
                     Database::Rocksdb => Scenario::Emptied,
                 };
-                parts.retain(|part| *part != omitted);
+                parts.retain(|part| ![omitted, Scenario::LargeWal].contains(part));
             }
             report.run_scenarios(&parts, |part, report, random| match part {
                 Scenario::Faults => faults::run(report, random, database, ignore_sync),
