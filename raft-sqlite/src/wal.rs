@@ -324,7 +324,8 @@ impl Worker {
             let has_copied = self.copy()?;
             let state = self.shared.lock();
             let added = state.wal.bytes.saturating_sub(bytes);
-            if added < LAST_PASS_BYTES || added >= state.pass_written_bytes {
+            // The count of written bytes can be too high by almost one part.
+            if added < LAST_PASS_BYTES || added + SYNC_BYTES >= state.pass_written_bytes {
                 return Ok(has_copied);
             }
         }

@@ -193,7 +193,7 @@ fn the_writers_allowance_follows_what_a_pass_has_written() {
 
 #[test]
 fn passes_continue_while_they_gain_on_the_writer_and_much_is_left() {
-    for (added, expected) in [(MIB, 1), (4 * MIB, 2), (8 * MIB, 1)] {
+    for (added, expected) in [(MIB, 1), (4 * MIB, 2), (6 * MIB - 1, 1), (8 * MIB, 1)] {
         let mut db = Database::new();
         let mut worker = db.worker();
         db.insert(6 * MIB);
