@@ -6,7 +6,7 @@
 //! - The writer adds pages while the thread copies. So the thread makes several passes, during which the writer may add
 //!   two fifths of what the thread writes. The writer waits during the last pass.
 //! - Queries overlap. So when the WAL is too large, new reads wait until the running ones have ended and the WAL is
-//!   copied. If that takes too long, the thread gives up, and allows twice the time when the WAL has grown by half.
+//!   copied. If that takes too long, the thread gives up, and allows twice the time when the WAL has grown further.
 //!
 //! The [limit] for the size of the WAL depends on the database and the disk.
 //!
@@ -304,7 +304,9 @@ impl Worker {
         }
         if must_pause_reads && !has_copied && !self.pool.is_closed() {
             let wal = &mut self.shared.lock().wal;
-            let next = (wal.bytes + wal.bytes / 2, (2 * pause).min(MAX_READ_PAUSE));
+            // The steps do not depend on the limit, so that a long read needs no more space beyond it.
+            let step = wal.bytes.saturating_sub(copy_bytes - MIN_COPY_BYTES) / 2;
+            let next = (wal.bytes + step, (2 * pause).min(MAX_READ_PAUSE));
             if wal.next_read_pause.replace(next).is_some() {
                 tracing::warn!(
                     bytes = wal.bytes,

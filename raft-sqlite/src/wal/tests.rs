@@ -230,6 +230,21 @@ fn reads_wait_only_if_the_wal_is_beyond_its_limit_and_not_yet_copied() {
 }
 
 #[test]
+fn after_a_failed_pause_the_wal_grows_by_the_same_step_with_any_limit() {
+    for limit in [MIN_COPY_BYTES, 128 * MIB] {
+        let mut db = Database::new();
+        let worker = db.worker();
+        let _read = db.pool.lease().unwrap();
+        let (bytes, pause) = (limit + 20 * MIB, Duration::from_millis(1));
+        worker.shared.lock().wal.bytes = bytes;
+        worker.shared.lock().wal.next_read_pause = Some((0, pause));
+        worker.catch_up(limit, false).unwrap();
+        let next = worker.shared.lock().wal.next_read_pause;
+        assert_eq!(next, Some((bytes + 18 * MIB, 2 * pause)));
+    }
+}
+
+#[test]
 fn the_last_pass_gives_the_writer_no_allowance() {
     let mut db = Database::new();
     let worker = db.worker();
