@@ -116,6 +116,12 @@ impl Progress {
     fn needs_sync(&self) -> bool {
         self.bytes >= self.synced_bytes + SYNC_BYTES
     }
+
+    fn needs_copy(&self, limit: u64) -> bool {
+        // In a long pass, a large transaction would make the next one wait for a long time.
+        let has_large_transaction = self.bytes > self.synced_bytes + MIN_COPY_BYTES;
+        has_large_transaction || self.bytes > limit.max(self.copied_bytes)
+    }
 }
 
 impl Shared {
@@ -261,10 +267,7 @@ impl Worker {
             let (needs_sync, wal) = (state.wal.needs_sync(), state.wal);
             // An idle writer does not truncate the file, whose space a snapshot may need.
             let must_truncate = !needs_sync && file_bytes > 2 * copy_bytes;
-            // In a long pass, a large transaction would make the next one wait for a long time.
-            let has_large_transaction = wal.bytes > wal.synced_bytes + MIN_COPY_BYTES;
-            let is_full = wal.bytes > copy_bytes.max(wal.copied_bytes);
-            let must_copy = (is_full || has_large_transaction || must_truncate)
+            let must_copy = (wal.needs_copy(copy_bytes) || must_truncate)
                 && (wal.bytes >= wal.retry_at_bytes || !needs_sync)
                 && Arc::strong_count(&self.pool.pins) == 1;
             if !must_copy && !needs_sync {
@@ -350,7 +353,7 @@ impl Worker {
         let mut state = self.shared.lock();
         let bytes = state.wal.bytes;
         (state.pass_start_bytes, state.pass_written_bytes) = (bytes, 0);
-        // A pass begins with a sync of the WAL.
+        // SQLite syncs the WAL before it copies a page.
         state.wal.synced_bytes = bytes;
         drop(state);
         let has_copied = checkpoint(&self.db, "PASSIVE")?;

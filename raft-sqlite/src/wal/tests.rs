@@ -192,6 +192,23 @@ fn the_writers_allowance_follows_what_a_pass_has_written() {
 }
 
 #[test]
+fn a_waiting_writer_continues_during_the_pass() {
+    let mut db = Database::new();
+    let worker = db.worker();
+    let mut copier = handle(&worker);
+    db.insert(10 * MIB);
+    worker.limit_writer(Some(MIN_ALLOWANCE_BYTES));
+    let writer = std::thread::spawn(move || copier.before_transaction(&db.writer).unwrap());
+    std::thread::sleep(Duration::from_millis(50));
+    let copy_parts = |count| (0..count).for_each(|_| on_part_copied().unwrap());
+    copy_parts(25);
+    assert!(!writer.is_finished());
+    copy_parts(1);
+    wait_until(|| writer.is_finished());
+    writer.join().unwrap();
+}
+
+#[test]
 fn passes_continue_while_they_gain_on_the_writer_and_much_is_left() {
     for (added, expected) in [(MIB, 1), (4 * MIB, 2), (6 * MIB - 1, 1), (8 * MIB, 1)] {
         let mut db = Database::new();
@@ -307,13 +324,21 @@ fn an_idle_database_returns_the_space_of_a_wal_beyond_twice_the_limit() {
 }
 
 #[test]
-fn a_large_transaction_is_copied_before_the_wal_reaches_its_limit() {
-    let mut db = Database::new();
-    db.insert(4 * MIN_COPY_BYTES);
-    let mut copier = db.worker().spawn().unwrap();
-    copier.before_transaction(&db.writer).unwrap();
-    db.insert(MIN_COPY_BYTES + MIB);
-    copier.after_transaction();
-    wait_until(|| copier.shared.lock().wal.copied_bytes > MIN_COPY_BYTES);
-    copier.stop(&db.writer);
+fn the_wal_is_copied_beyond_its_limit_or_after_a_large_transaction() {
+    for (bytes, synced, copied, expected) in [
+        (64, 63, 0, false),
+        (65, 64, 0, true),
+        (65, 65, 65, false),
+        (20, 4, 0, false),
+        (21, 4, 0, true),
+    ] {
+        let wal = Progress {
+            bytes: bytes * MIB,
+            synced_bytes: synced * MIB,
+            copied_bytes: copied * MIB,
+            ..Progress::default()
+        };
+        let needs_copy = wal.needs_copy(64 * MIB);
+        assert_eq!(needs_copy, expected, "{bytes}, {synced}, {copied}");
+    }
 }
