@@ -7,7 +7,7 @@
 use std::path::Path;
 
 pub(super) const MIN_COPY_BYTES: u64 = 16 << 20;
-/// A stop and a start after a kill copy the whole WAL.
+/// A stop, a start after a kill, and a restore copy the whole WAL.
 const MAX_COPY_BYTES: u64 = 128 << 20;
 /// The log keeps its default margin of 1 GiB only if it has three times that space.
 const LOG_SPACE_BYTES: u64 = 3 << 30;
