@@ -330,6 +330,7 @@ mod tests {
         assert_eq!(upgrade.encoding_version(&leader, &progress), None);
     }
 
+    #[cfg(feature = "simulation")]
     #[actix::test]
     async fn a_leader_holds_commands_until_it_has_applied_its_own_switch() {
         let (mut leader, progress, _) = leader_ready_to_upgrade();
