@@ -44,7 +44,7 @@ use crate::{ProposeError, SessionId, UnknownCause};
 const REQUEST_COUNTER_BITS: u32 = 40;
 /// The maximum total size of unanswered forwarded proposals. The proposal that reaches the limit is still sent.
 const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
-/// How long to stop forwarding to a node that has refused proposals, unless a new leader is known earlier.
+/// How long to stop sending to a node that has refused or returned proposals, unless a new leader is known earlier.
 const FORWARD_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Holds the proposals that are not in this node's log yet, and routes them to the leader.
@@ -277,7 +277,7 @@ impl ProposalRouter {
         self.len() > 0
     }
 
-    /// Stops sending proposals to `node` for [`FORWARD_BACKOFF`], because it has refused some.
+    /// Stops sending proposals to `node` for [`FORWARD_BACKOFF`], because it has refused or returned some.
     pub(crate) fn back_off_from(&mut self, node: NodeId, now: Instant) {
         self.backoff = Some((node, now + FORWARD_BACKOFF));
     }

@@ -128,7 +128,9 @@ impl ProposalRouter {
                     self.wait_for_leader(proposal);
                 }
                 ForwardOutcome::Superseded => self.on_superseded(proposal, view),
+                // An outvoted leader gives this answer to every copy, and keeps each one in its log.
                 ForwardOutcome::Unknown => {
+                    self.back_off_from(from, now);
                     self.resend_if_safe(proposal, UnknownCause::LeaderUnsure(from), view)
                 }
             }
@@ -142,6 +144,10 @@ impl ProposalRouter {
             match returned {
                 Returned::Superseded(proposal) => self.on_superseded(proposal, view),
                 Returned::MayBeApplied(proposal) => {
+                    // An outvoted leader returns every copy.
+                    if view.leads() {
+                        self.back_off_from(view.id, view.now.instant);
+                    }
                     self.resend_if_safe(proposal, UnknownCause::NodeEnded, view)
                 }
                 Returned::WithOutcome(proposal, settled) => self.on_commit(proposal, settled, view),

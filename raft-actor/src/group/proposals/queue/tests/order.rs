@@ -82,6 +82,16 @@ fn a_new_run_begins_when_the_refused_one_is_answered() {
 }
 
 #[test]
+fn a_proposal_whose_outcome_the_leader_does_not_know_is_repeated_after_a_pause() {
+    let mut node = Follower::new();
+    let _caller = node.propose("a");
+    assert_eq!(node.forward(), "|a");
+    node.answer(1, ForwardOutcome::Unknown);
+    assert!(!node.router.may_forward(LEADER, node.view.now.instant));
+    assert_eq!(node.forward(), "|a");
+}
+
+#[test]
 fn everything_is_repeated_after_a_new_term_or_connection() {
     let events: [fn(&mut Follower); 3] = [
         |node| node.router.on_leader_changed(Some(LEADER), Term(2)),
