@@ -22,6 +22,7 @@ mod backup;
 mod change;
 #[cfg(feature = "rocksdb")]
 mod convert;
+mod extract;
 mod read;
 mod repair;
 mod rewind;

@@ -106,6 +106,29 @@ fn the_newest_log_and_the_highest_term_count() {
 }
 
 #[test]
+fn a_snapshot_of_replaced_entries_is_not_used() {
+    let replaced = folder_of(1, &[Append(20), Snapshot]);
+    let newer = folder_of(1, &[Append(20), Overwrite(10, 15)]);
+    assert_eq!(
+        rewound(24, &[&newer, &replaced]).unwrap().1.copy.snapshot,
+        None
+    );
+}
+
+#[test]
+fn the_folder_of_a_removed_node_is_not_restored() {
+    let dir = member_folder();
+    let left = MetadataUpdate {
+        known: Some(known_members([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
+        ..MetadataUpdate::default()
+    };
+    open_store(dir.path()).store.record(&left).unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let error = restore_before(dir.path(), to.path(), LogIndex(25), &[]).unwrap_err();
+    assert!(matches!(error, OfflineError::Departed { .. }), "{error}");
+}
+
+#[test]
 fn a_restore_drops_notes_and_clamps_cursors() {
     for _ in each_store_kind() {
         let (dir, whole) = (member_folder(), tempfile::tempdir().unwrap());
@@ -142,6 +165,7 @@ fn a_database_is_copied_only_if_nothing_can_rebuild_it() {
     assert_refused(15, &[&dir], "too new");
     let from_other = rewound(18, &[&folder_of(1, &[Append(3)]), &dir]);
     assert!(!from_other.is_ok_and(|(_, report)| report.has_copied_database));
+    assert_refused(18, &[&log_after(30), &dir], "are missing");
     let _running = open_store(dir.path());
     let to = tempfile::tempdir().unwrap();
     let error = restore_before(dir.path(), to.path(), LogIndex(18), &[]).unwrap_err();
@@ -153,6 +177,15 @@ fn a_state_from_a_tie_is_the_last_choice_and_causes_a_warning() {
     let (tied, whole) = (log_after(5), folder_of(1, &[Append(15)]));
     set_note(&tied, TIE);
     assert_eq!(rewound(14, &[&tied, &whole]).unwrap().1.copy.snapshot, None);
+    let notes = rewound(14, &[&tied, &log_after(5)])
+        .unwrap()
+        .1
+        .notes
+        .concat();
+    assert!(
+        notes.contains("took the snapshot") && !notes.contains("may be wrong"),
+        "{notes}"
+    );
     let notes = rewound(14, &[&tied]).unwrap().1.notes;
     assert!(notes.concat().contains("may be wrong"), "{notes:?}");
 }
