@@ -78,3 +78,29 @@ impl Clock {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_clock_follows_the_log_time_until_a_stamp_differs_by_more_than_a_second() {
+        let stamp = |unix_time_ms, byte| Stamp {
+            unix_time_ms,
+            secret: Some([byte; 32]),
+        };
+        let db = Connection::open_in_memory().unwrap();
+        Clock::default()
+            .corrected(&stamp(50_000, 1), 300)
+            .store(&db)
+            .unwrap();
+        let clock = Clock::load(&db).unwrap();
+        for (stamp_ms, expected_ms) in [(51_100, 50_100), (51_101, 51_101), (49_099, 49_099)] {
+            let clock = clock.corrected(&stamp(stamp_ms, 2), 400);
+            assert_eq!(
+                (clock.unix_time_ms(405), clock.secret),
+                (expected_ms + 5, Some([1; 32]))
+            );
+        }
+    }
+}

@@ -51,3 +51,14 @@ pub(crate) fn may_write(folder: &Path, bytes: u64) -> bool {
     ));
     true
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_ends_with_the_read() {
+        assert!(limit(is_limited));
+        assert!(!is_limited());
+    }
+}

@@ -203,3 +203,21 @@ impl SchemaCopy {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_is_refused_if_a_foreign_key_cannot_be_copied() {
+        let live = Connection::open_in_memory().unwrap();
+        let flags = rusqlite::functions::FunctionFlags::SQLITE_DETERMINISTIC;
+        live.create_scalar_function("own", 1, flags, |_| Ok(1))
+            .unwrap();
+        let schema = "CREATE TABLE p (id PRIMARY KEY); CREATE TABLE c (v REFERENCES p ON DELETE CASCADE CHECK (own(v)))";
+        live.execute_batch(schema).unwrap();
+        let script = Script::parse("PRAGMA foreign_keys = OFF; DELETE FROM p");
+        let error = check(&live, |_| Ok(()), &script).unwrap_err();
+        assert!(error.to_string().contains("no such function"), "{error}");
+    }
+}

@@ -1,7 +1,9 @@
 //! An operator's script does what it does in plain SQLite, or is refused without effect.
 
 use fastrand::Rng;
+use raft_actor::Consistency;
 use raft_actor::sql::SqlError;
+use rusqlite::limits::Limit;
 
 use super::cluster::{select, start};
 use super::rows;
@@ -62,6 +64,11 @@ async fn a_script_that_would_act_differently_is_refused_with_its_cause() {
         ("PRAGMA foreign_keys=0; CREATE TABLE s (id PRIMARY KEY, up REFERENCES s ON DELETE SET NULL);
              CREATE TRIGGER u AFTER UPDATE ON s BEGIN INSERT INTO c (v) VALUES (1); END; DROP TABLE s", cascade),
         ("BEGIN; DELETE FROM p", "no COMMIT"),
+        ("BEGIN; DELETE FROM c; COMMIT; DELETE FROM p", "runs as one transaction"),
+        ("SAVEPOINT a; DELETE FROM p; SAVEPOINT b; ROLLBACK TO b", "no RELEASE"),
+        ("PRAGMA foreign_keys=0; WITH one AS (SELECT 1) DELETE FROM p WHERE id IN one", cascade),
+        ("DROP TABLE p; ALTER TABLE search RENAME TO p", "rebuilds the table p"),
+        ("PRAGMA foreign_keys=0; DROP TABLE p\0", "NUL character"),
         ("BEGIN; DELETE FROM c; COMMIT; BEGIN; DELETE FROM p; COMMIT", "runs as one transaction"),
         ("BEGIN\nDELETE FROM c; DELETE FROM p; COMMIT", "runs as one transaction"),
         ("-- all\rDELETE FROM p\r", "line endings"),
@@ -103,6 +110,50 @@ async fn dumps_and_ordinary_cascades_work() {
             "{script}"
         );
     }
+}
+
+#[tokio::test]
+async fn an_expected_total_is_exact_even_if_another_write_follows_the_trial() {
+    let (_cluster, nodes) = start::<SqlOnly>(1).await;
+    let db = &nodes[0];
+    write(db, "CREATE TABLE t (v); INSERT INTO t VALUES (0)")
+        .await
+        .unwrap();
+    let script = "UPDATE t SET v = v + 1; UPDATE t SET v = v + 1";
+    let expect = |rows| {
+        (db.raft().sql_hook().unwrap().write)(db.raft().clone(), script.to_owned(), Some(rows))
+    };
+    expect(3).await.unwrap_err();
+    let (written, inserted) =
+        tokio::join!(biased; expect(2), db.execute("INSERT INTO t VALUES (0)", []));
+    inserted.unwrap();
+    assert!(matches!(written, Err(SqlError::Rejected(_))), "{written:?}");
+    assert_eq!(select(db, "SELECT v FROM t").await, "0, 0");
+}
+
+#[tokio::test]
+async fn a_query_ignores_no_part_of_its_text_and_leaves_the_limits_unchanged() {
+    let (_cluster, nodes) = start::<SqlOnly>(1).await;
+    let (raft, hook) = (nodes[0].raft(), nodes[0].raft().sql_hook().unwrap());
+    let max_length = || nodes[0].read(|db| Ok(db.limit(Limit::SQLITE_LIMIT_LENGTH)?));
+    let before = max_length().await.unwrap();
+    for (sql, cause) in [
+        ("SELECT 1 -- none\rWHERE 0", "line endings"),
+        ("SELECT 1\0 WHERE 0", "NUL character"),
+    ] {
+        let result = (hook.query)(
+            raft.clone(),
+            sql.to_owned(),
+            Consistency::Linearizable,
+            |_, _| {},
+        )
+        .await;
+        assert!(
+            matches!(&result, Err(SqlError::Rejected(why)) if why.contains(cause)),
+            "{result:?}"
+        );
+    }
+    assert_eq!(max_length().await.unwrap(), before);
 }
 
 fn choose<'a>(rng: &mut Rng, choices: &'a str) -> &'a str {

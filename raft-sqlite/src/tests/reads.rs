@@ -130,3 +130,42 @@ async fn long_and_panicking_reads_do_not_hold_up_others() {
         .unwrap();
     db.raft().shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn without_a_majority_only_a_stale_read_succeeds() {
+    let cluster = TestCluster::new(2).unwrap();
+    let dbs: [Db; 2] = tokio::join!(start(&cluster, 1), start(&cluster, 2)).into();
+    value(&dbs[0]).await.unwrap();
+    for db in dbs {
+        db.raft().shutdown().await.unwrap();
+    }
+    let config = cluster
+        .config(NodeId(1))
+        .propose_timeout(Duration::from_millis(200));
+    let db: Db = Db::start(config).await.unwrap();
+    assert_eq!(value(&db.stale()).await.unwrap(), 0);
+    let error = value(&db).await.unwrap_err();
+    assert!(matches!(error, Error::Read(_)), "{error}");
+    db.raft().shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_read_leaves_nothing_behind_for_the_next_one() {
+    let cluster = TestCluster::new(1).unwrap();
+    let db: Db = start(&cluster, 1).await;
+    let hide_table = db.read(|db| Ok(db.execute_batch("CREATE TEMP TABLE t (n)")?));
+    hide_table.await.unwrap_err();
+    // A statement that is still running keeps its connection at the old state.
+    let leave_running = db.read(|db| {
+        let mut statement = db.prepare_cached("SELECT n FROM t")?;
+        let mut rows = statement.query([])?;
+        rows.next()?;
+        std::mem::forget(rows);
+        Ok(())
+    });
+    leave_running.await.unwrap();
+    db.execute("UPDATE t SET n = 1", []).await.unwrap();
+    let seen = db.query_row("SELECT max(n) FROM t", [], |row| row.get::<_, i64>(0));
+    assert_eq!(seen.await.unwrap(), 1);
+    db.raft().shutdown().await.unwrap();
+}
