@@ -209,3 +209,6 @@ impl fmt::Display for Extracted {
             .try_for_each(|note| write!(f, "\n- {note}"))
     }
 }
+
+#[cfg(test)]
+mod tests;

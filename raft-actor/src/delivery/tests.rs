@@ -18,6 +18,9 @@ use crate::{
     write_snapshot,
 };
 
+mod cursors;
+pub(crate) mod folder;
+mod persisted;
 mod subscribers;
 
 /// Stands in for the node, and records the proposals that are returned to it.

@@ -211,6 +211,27 @@ impl SpaceMonitor {
 mod tests {
     use super::*;
 
+    impl SpaceMonitor {
+        #[cfg(feature = "simulation")]
+        pub(crate) fn with_log_room(bytes: u64) -> Self {
+            let monitor = Self::default();
+            lock(&monitor.state).log_room_bytes = Some(bytes);
+            monitor
+        }
+    }
+
+    #[test]
+    fn the_log_leaves_room_for_a_snapshot_but_keeps_half_of_the_space() {
+        let (dir, monitor) = (tempfile::tempdir().unwrap(), SpaceMonitor::default());
+        let mut folder = FolderSpace::measure(dir.path()).unwrap();
+        (folder.free_bytes, folder.log_bytes) = (70, 30);
+        let rooms = [0, 20, 90].map(|snapshot_bytes| {
+            monitor.update_log_room(&folder, snapshot_bytes);
+            monitor.log_room_bytes()
+        });
+        assert_eq!(rooms, [100, 80, 50].map(Some));
+    }
+
     #[test]
     fn the_reserve_returns_only_after_an_accepted_snapshot_is_applied() {
         let dir = tempfile::tempdir().unwrap();

@@ -134,4 +134,46 @@ mod tests {
         assert_eq!(error(&[-5010, -4990]), Some(-4990));
         assert_eq!(error(&[5000]), Some(5000));
     }
+
+    #[cfg(feature = "simulation")]
+    #[actix::test]
+    async fn a_leader_writes_a_reading_in_each_term_in_which_the_log_may_have_a_time_of_day() {
+        use crate::group::view::log_clock::LogClock;
+        use crate::ledger::ApplyProgress;
+        use crate::{LogIndex, MemoryDisk};
+
+        let mut leader = crate::group::view::tests::cluster_views()
+            .into_iter()
+            .next()
+            .unwrap();
+        let term = leader.raft().unwrap().term();
+        let (mut node, earlier) = (
+            crate::simulation::Node::from_view(&mut leader),
+            Term(term.0 - 1),
+        );
+        let (log, index) = (
+            MemoryDisk::new().open(None).unwrap().store.reader(),
+            LogIndex(5),
+        );
+        let used = ApplyProgress {
+            index,
+            ..ApplyProgress::default()
+        };
+        node.group().view.log_clock = LogClock::recover(&*log, &used, index).unwrap();
+        for (library, applied_term, written_in, expected) in [
+            (3, term, Some(term), false),
+            (3, term, Some(earlier), true),
+            (2, term, None, false),
+            (2, earlier, None, true),
+        ] {
+            node.set_progress(|it| (it.versions.library, it.term) = (library, applied_term));
+            let reading = node.group().read_clock();
+            node.group().system_clock.written = written_in.map(|term| (term, reading.offset_ms()));
+            assert_eq!(
+                node.group().is_reading_due(reading),
+                expected,
+                "{library} {written_in:?}"
+            );
+        }
+    }
 }

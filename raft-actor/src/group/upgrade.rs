@@ -342,8 +342,35 @@ mod tests {
             group.version_upgrade.last_switch = Some((term, NEWER_VERSIONS));
             assert_eq!(group.may_have_unapplied_switch(), holds);
         }
+        // An earlier leader may have appended a switch.
+        group.version_upgrade.last_switch = None;
+        group.view.serving.progress.term = Term(0);
+        assert!(group.may_have_unapplied_switch());
         group.view.serving.progress.versions = NEWER_VERSIONS;
         assert!(!group.may_have_unapplied_switch());
+    }
+
+    #[cfg(feature = "simulation")]
+    #[actix::test]
+    async fn nothing_is_appended_while_a_switch_may_be_unapplied() {
+        let is_appended = [true, false].map(|is_switching| {
+            let (mut leader, progress, _) = leader_ready_to_upgrade();
+            let mut node = crate::simulation::Node::from_view(&mut leader);
+            node.set_progress(|it| *it = progress);
+            let _caller = node.propose(std::time::Duration::ZERO, crate::Propose::new("a"));
+            let group = node.group();
+            group.view.serving.progress = progress;
+            group.view.variants = Some(crate::simulation::Variants {
+                names: &[],
+                decodes: |_| true,
+            });
+            group.version_upgrade.last_switch =
+                is_switching.then_some((progress.term, NEWER_VERSIONS));
+            let last = group.view.last_entry();
+            group.flush_proposals();
+            group.view.last_entry() > last
+        });
+        assert_eq!(is_appended, [false, true]);
     }
 
     #[test]

@@ -94,3 +94,28 @@ impl LogSizes {
         self.mib_boundaries().retain(|mark| mark.index > start);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_mark_with_an_earlier_time_ends_the_recent_entries() {
+        let mark = |(index, log_time_ms)| Mark {
+            index: LogIndex(index),
+            log_time_ms,
+        };
+        let marks = [
+            (10, Some(100)),
+            (20, Some(200)),
+            (30, None),
+            (40, Some(400)),
+        ];
+        let sizes = LogSizes(Mutex::new(marks.map(mark).into()));
+        let since = |ms| sizes.entries_since(LogIndex(50), ms);
+        assert_eq!([100, 200, 300, 500].map(since), [u64::MAX, 40, 30, 10]);
+
+        sizes.remove_through(LogIndex(20));
+        assert_eq!((sizes.total_bytes(), since(300)), (2 * MIB, u64::MAX));
+    }
+}

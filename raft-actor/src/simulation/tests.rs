@@ -1,11 +1,26 @@
-//! Lets unit tests run a simulated node on a Raft state that the test has prepared.
+//! Lets unit tests run a simulated node on a Raft state that the test has prepared. The submodules test one node step by
+//! step, in situations that random faults rarely reach.
+
+mod database;
+mod reads;
+mod replay;
+mod single;
+mod subscriptions;
+mod time;
 
 use std::io;
 
+use raft_core::{Commit, Entry, EntryKind};
+
+use self::database::Database;
+use self::single::{SingleNode, compacting, config, enter_runtime};
 use super::*;
+use crate::delivery::tests::folder::command_at;
 use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::view::Peer;
 use crate::group::view::tests::{VOTERS, View};
+use crate::ledger::ApplyProgress;
+use crate::shared::message::{Apply, ToDelivery};
 use crate::{ApplyError, EntryContext, SnapshotWriter, StateMachine};
 
 struct EmptyMachine;
@@ -62,10 +77,15 @@ impl Node {
 
     /// Tells the group that the applier waits at a command whose variant the program lacks.
     pub(crate) fn wait_at_variant(&mut self) {
-        let mut progress = self.group.ports.applied();
-        progress.waits_at_variant = true;
-        self.group.ports.queues.apply_progress.set(progress);
+        self.set_progress(|it| it.waits_at_variant = true);
         self.group.update_own_status();
+    }
+
+    /// Changes what the group knows about the applier.
+    pub(crate) fn set_progress(&mut self, change: impl FnOnce(&mut ApplyProgress)) {
+        let mut progress = self.group.ports.applied();
+        change(&mut progress);
+        self.group.ports.queues.apply_progress.set(progress);
     }
 
     pub(crate) fn swap_raft_state(&mut self, view: &mut View) {
@@ -96,4 +116,20 @@ impl Node {
                 _ => false,
             })
     }
+}
+
+/// Returns the message that makes the applier apply one more entry, which is not in the log.
+fn commit_after(single: &SingleNode, data: Bytes) -> ToDelivery<ports::SimLink> {
+    let last = single.node.applier.replica().last_applied();
+    let through = last.index.next();
+    let entries = [Entry::new(last.term, through, EntryKind::Command, data)].into();
+    ToDelivery::Apply(Apply::Commits(vec![Commit { through, entries }]))
+}
+
+/// Runs the subscriptions, and returns the new events of one of them.
+fn receive(single: &mut SingleNode, events: &std::sync::mpsc::Receiver<Received>) -> Vec<Received> {
+    for _ in 0..10 {
+        single.node.run_subscriptions(true);
+    }
+    events.try_iter().collect()
 }

@@ -1,8 +1,9 @@
 //! Tests which events subscribers receive, from memory and after a compaction.
 
 use super::*;
-use crate::shared::message::NewLogStart;
-use crate::{Position, Subscribe, SubscribeError};
+use crate::shared::message::{GetSubscribers, NewLogStart, StopApplying};
+use crate::shared::notes::Notes;
+use crate::{Position, Subscribe, SubscribeError, SubscriptionEnd};
 
 /// A subscriber actor that records the log indexes of the events that it receives.
 struct EventCollector(Arc<Mutex<Vec<u64>>>);
@@ -151,6 +152,34 @@ async fn collect_delivered_indexes(delivery: &Addr<Delivery>, from: u64, through
     collected.lock().unwrap().clone()
 }
 
+/// Returns the indexes of the commands that the applied log has after `index`.
+async fn read_commands(delivery: &Addr<Delivery>, index: u64) -> Result<Vec<u64>, SubscriptionEnd> {
+    let log = delivery.send(crate::GetAppliedLog).await.unwrap().unwrap();
+    let (updates, _) = log.read_after(LogIndex(index), usize::MAX).await?;
+    let index_of = |update| match update {
+        crate::Update::Command { at, .. } => at.index.0,
+        other => panic!("{other:?}"),
+    };
+    Ok(updates.map(index_of).collect())
+}
+
+#[actix::test]
+async fn entries_that_the_store_still_has_after_a_compaction_are_not_read() {
+    let log = commit_with_duplicates(1, 9).entries;
+    let next = commit_of_range(1, 10, 10);
+    let folder = folder::folder_of(&[&log[..], &next.entries].concat(), 0, 0);
+    let (opened, replica) = (folder::open(&folder), folder::replica_after(&log));
+    let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
+    delivery.do_send(apply_message([next]));
+    assert_eq!(read_commands(&delivery, 1).await, Ok(vec![2, 10]));
+    let (first, snapshot) = (LogIndex(8), log[8].id);
+    delivery.do_send(ToDelivery::NewLogStart(NewLogStart { first, snapshot }));
+    assert_eq!(
+        read_commands(&delivery, 1).await,
+        Err(SubscriptionEnd::Compacted { first })
+    );
+}
+
 #[actix::test]
 async fn suppressed_commands_are_not_delivered_from_memory_after_a_compaction() {
     let delivery = start_delivery();
@@ -174,11 +203,12 @@ async fn suppressed_commands_are_not_delivered_from_memory_after_a_compaction() 
         collect_delivered_indexes(&delivery, 2, 10).await,
         [8_000, 10]
     );
+    assert_eq!(read_commands(&delivery, 1).await, Ok(vec![2, 10]));
 }
 
 #[actix::test]
 async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
-    let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
+    let mut opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
     let snapshots = opened.store.snapshots();
     // Build the snapshot of another node, whose log begins after the last copy of the proposal.
     let mut theirs = Replica::new(None);
@@ -196,6 +226,19 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
     };
     let captured = theirs.capture_state().unwrap();
     captured.write(snapshots.as_ref(), &meta).unwrap();
+    let mut batch = raft_storage::Batch::new();
+    batch.push_snapshot(raft_core::SnapshotWrite {
+        snapshot: meta.clone(),
+        log_start: last,
+        replaces_log: true,
+    });
+    let (term, voted_for) = (last.term, None);
+    batch.push(
+        Some(raft_core::HardState { term, voted_for }),
+        None,
+        [].into(),
+    );
+    opened.store.write(&batch).unwrap();
 
     let delivery = delivery_with_store(&FakeNode::default(), opened);
     delivery
@@ -204,6 +247,11 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
         .unwrap();
     let restore = ToDelivery::Apply(Apply::Restore(meta));
     delivery.send(restore).await.unwrap();
+    let first = LogIndex(21);
+    assert_eq!(
+        read_commands(&delivery, 2).await,
+        Err(SubscriptionEnd::Compacted { first })
+    );
     delivery
         .send(apply_message([commit_of_range(1, 21, 21)]))
         .await
@@ -251,4 +299,44 @@ async fn updates_have_the_log_time_even_if_a_leader_wrote_a_lower_timestamp() {
     delivery.send(subscribe).await.unwrap().unwrap();
     wait_until(|| times.lock().unwrap().len() == 3).await;
     assert_eq!(*times.lock().unwrap(), [50, 50, 60]);
+}
+
+#[actix::test]
+async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() {
+    let (delivery, collected) = (start_delivery(), Arc::new(Mutex::new(Vec::new())));
+    let to = EventCollector(Arc::clone(&collected)).start();
+    let subscribe = Subscribe::from_start(to.recipient::<crate::Delivered>());
+    delivery.send(subscribe).await.unwrap().unwrap();
+    let notes = |outvoted_at| {
+        ToDelivery::Notes(Notes {
+            outvoted_at,
+            ..Notes::default()
+        })
+    };
+    // The subscription wakes up with this task, and lets it run first.
+    let node = delivery.clone();
+    let outvote = async move {
+        node.send(apply_message([commit_of_range(1, 1, 1)]))
+            .await
+            .unwrap();
+        node.send(notes(Some(LogIndex(1)))).await.unwrap();
+    };
+    actix_rt::spawn(outvote).await.unwrap();
+    for _ in 0..100 {
+        yield_now().await;
+    }
+    assert!(collected.lock().unwrap().is_empty());
+    delivery.do_send(notes(None));
+    wait_until(|| *collected.lock().unwrap() == [1]).await;
+}
+
+#[actix::test]
+async fn a_stopping_node_keeps_the_subscription_of_an_actor_that_subscribes_again() {
+    let (delivery, to) = (start_delivery(), EventCollector(Arc::default()).start());
+    let subscribe = || Subscribe::from_cursor("a", to.clone().recipient::<crate::Delivered>());
+    let _first = delivery.send(subscribe()).await.unwrap().unwrap();
+    delivery.send(StopApplying).await.unwrap();
+    let second = delivery.send(subscribe()).await.unwrap();
+    assert_eq!(second.unwrap_err(), SubscribeError::NodeEnded);
+    assert_eq!(delivery.send(GetSubscribers).await.unwrap().0.len(), 1);
 }

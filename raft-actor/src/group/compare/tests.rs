@@ -415,3 +415,11 @@ async fn a_node_that_waits_at_a_variant_is_rebuilt_only_with_a_database_and_the_
         );
     }
 }
+
+#[actix::test]
+async fn a_node_that_waits_at_a_variant_cannot_be_trusted() {
+    let (mut node, ids) = leader();
+    let own = status(&mut node, ids[2]);
+    (own.is_rebuilding, own.waits_at_variant) = (true, true);
+    assert_eq!(trust(&mut node, ids[2], |_| {}), None);
+}

@@ -84,4 +84,17 @@ mod tests {
         let pause = [at(5036), at(5039), at(5040), at(5140), at(5250)];
         assert_eq!(pause, [(10, 490), (0, 0), (1, 0), (10, 0), (10, 1)]);
     }
+
+    #[test]
+    fn the_protocol_begins_at_the_last_counted_tick() {
+        let mut clock = TickClock::new(
+            Duration::from_millis(10),
+            10,
+            Duration::ZERO,
+            Duration::ZERO,
+        );
+        clock.elapsed_ticks(Duration::from_millis(25));
+        clock.start();
+        assert_eq!(clock.began(), Duration::from_millis(20));
+    }
 }

@@ -96,9 +96,17 @@ impl<P: Ports> Group<P> {
                     && self.memory.log_sizes.total_bytes() > margin.saturating_add(growth))
     }
 
-    /// Converts the limits for the log behind the new snapshot, which ends at `last`, into entry counts, and passes the
-    /// counts to Raft.
+    /// Tells Raft how many entries stay behind the new snapshot, which ends at `last`.
     pub(super) fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
+        let (margin, held) = self.compaction_limits(last, snapshot_bytes);
+        self.snapshots.last_margin_bytes = Some(self.margin_bytes());
+        if let Lifecycle::Running(raft) = &mut self.view.life {
+            raft.set_compaction_limits(margin, held);
+        }
+    }
+
+    /// Returns how many entries up to `last` stay in any case, and how many can stay for a follower that lacks them.
+    fn compaction_limits(&self, last: LogIndex, snapshot_bytes: u64) -> (u64, u64) {
         let (sizes, config) = (&self.memory.log_sizes, &self.view.config);
         let mut margin = self.view.core_config.compaction_margin_entries;
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.
@@ -122,10 +130,7 @@ impl<P: Ports> Group<P> {
         let held = sizes.entries_within(last, held_bytes.min(self.share_of_room(2)));
         let damaged = self.healing.compaction_target();
         let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
-        self.snapshots.last_margin_bytes = Some(self.margin_bytes());
-        if let Lifecycle::Running(raft) = &mut self.view.life {
-            raft.set_compaction_limits(margin.min(intact), held.min(intact));
-        }
+        (margin.min(intact), held.min(intact))
     }
 
     /// On a small disk, returns how many entries up to `last` the named cursors need. A cursor keeps only as many as the
@@ -158,3 +163,6 @@ impl<P: Ports> Group<P> {
         (kept < wanted).then_some(HealthWarning::KeepLogTooLong { margin_bytes })
     }
 }
+
+#[cfg(all(test, feature = "simulation"))]
+mod tests;

@@ -47,6 +47,36 @@ fn the_time_stands_still_for_a_small_correction_and_steps_back_for_a_large_one()
 }
 
 #[test]
+fn a_correction_is_measured_at_the_later_of_the_two_log_times() {
+    // The timestamp of the reading, how far the reading is behind the last command, and whether the time stands still.
+    for (timestamp_ms, behind_ms, stands_still) in [
+        (50_000, 11_000, true),
+        (50_000, 11_001, false),
+        (90_000, 11_000, true),
+        (20_000, 41_000, true),
+        (20_000, 41_001, false),
+    ] {
+        let mut log = log_with_version(3);
+        log.set_time_ms(50_000).set_clock(NOON_MS);
+        assert_eq!(log.time_after(0), Some(NOON_MS));
+        log.set_time_ms(timestamp_ms).set_clock(NOON_MS - behind_ms);
+        assert_eq!(
+            log.time_after(0) == Some(NOON_MS),
+            stands_still,
+            "{timestamp_ms} {behind_ms}"
+        );
+    }
+}
+
+#[test]
+fn a_reading_beyond_the_highest_time_is_ignored() {
+    let mut log = log_with_version(3);
+    log.set_clock(NOON_MS);
+    log.set_clock(MAX_TIME_MS + 1);
+    assert_eq!(log.time_after(1), Some(NOON_MS + 1));
+}
+
+#[test]
 fn a_compacted_and_restored_ledger_knows_the_time_of_each_remaining_entry() {
     let (mut log, mut seen) = (log_with_version(3), Vec::new());
     for clock_ms in [NOON_MS, NOON_MS - 700, 5, NOON_MS + 9_000] {

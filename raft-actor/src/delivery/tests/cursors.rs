@@ -1,0 +1,58 @@
+//! The positions of named cursors.
+
+use super::*;
+use crate::delivery::cursors::Cursor;
+use crate::delivery::subscriber::SubscriberState;
+use crate::message::ending::SubscriptionControl;
+
+#[actix::test]
+async fn the_node_knows_the_oldest_cursor_that_can_continue() {
+    let store = MemoryDisk::new().open(Some(NodeId(1))).unwrap().store;
+    let storage =
+        LogStorage::start_on_current_thread(store, FakeNode::default().start().recipient());
+    let stored = [("a", 5), ("b", 9)].map(|(name, at)| (name.to_owned(), LogIndex(at)));
+    let memory = Arc::<SharedMemory>::default();
+    let mut cursors = Cursors::new(stored.into(), storage.addr, Arc::clone(&memory));
+    let oldest = |log_start| memory.oldest_cursor(LogIndex(log_start)).map(|it| it.0);
+    assert_eq!([0, 5, 6, 10].map(oldest), [Some(5), Some(5), Some(9), None]);
+
+    cursors.reserve("a").unwrap().position.set(LogIndex(7));
+    cursors.save_if_due(Instant::now() + LONG_TIMEOUT);
+    assert_eq!(oldest(0), Some(7));
+    // A subscriber must not change the notes, which are stored as cursors too.
+    assert!(cursors.reserve(raft_storage::notes::OUTVOTED).is_err());
+}
+
+struct FlagActor(Rc<Cell<bool>>);
+
+impl Actor for FlagActor {
+    type Context = Context<Self>;
+}
+
+impl Handler<crate::Delivered> for FlagActor {
+    type Result = ();
+
+    fn handle(&mut self, _: crate::Delivered, _: &mut Self::Context) {
+        self.0.set(true);
+    }
+}
+
+#[actix::test]
+async fn the_end_of_a_subscription_records_what_was_handled_since_its_task_last_ran() {
+    let (is_handled, cursor) = (Rc::<Cell<bool>>::default(), Rc::<Cursor>::default());
+    let to = FlagActor(Rc::clone(&is_handled))
+        .start()
+        .recipient::<crate::Delivered>();
+    let (index, control) = (LogIndex(1), SubscriptionControl::new());
+    let subscriber = SubscriberState::new(to.into(), control, index, Some(Rc::clone(&cursor)));
+    let event = crate::Delivered {
+        index,
+        term: Term(1),
+        replay: false,
+        command: Bytes::new(),
+    };
+    subscriber.send_batch(Arc::new(vec![event]), None, index);
+    wait_until(|| is_handled.get()).await;
+    subscriber.end(crate::SubscriptionEnd::Cancelled);
+    assert_eq!(cursor.position.get(), index);
+}

@@ -1,0 +1,139 @@
+//! How many entries stay in the log, for each kind of setting, disk and cursor.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::delivery::tests::folder::{command_at, log_of};
+use crate::group::space::SpaceMonitor;
+use crate::group::view::tests::cluster_views;
+use crate::simulation::Node;
+
+/// The log has one entry of 1 MiB for each minute, and the snapshot ends ten entries before its end.
+const LOG_ENTRIES: u64 = 4000;
+const SNAPSHOT: LogIndex = LogIndex(LOG_ENTRIES - 10);
+const MINUTE: Duration = Duration::from_secs(60);
+const LARGE_DISK_MIB: u64 = 100_000;
+
+fn node(config: Config, is_on_disk: bool, room_mib: u64) -> Node {
+    let mut node = Node::from_view(&mut cluster_views()[0]);
+    node.set_progress(|it| it.log_time_ms = LOG_ENTRIES * 60_000);
+    let group = node.group();
+    for entry in log_of(
+        1,
+        (1..=LOG_ENTRIES).map(|minute| command_at(minute * 60_000)),
+    ) {
+        group.memory.log_sizes.add_entries(MIB - 1, &[entry]);
+    }
+    let (id, now) = (group.view.id, group.view.now.instant);
+    group.snapshots =
+        super::super::SnapshotSchedule::new(id, &config.snapshots, None, Default::default(), now);
+    group.snapshots.is_on_disk = is_on_disk;
+    group.view.space = Arc::new(SpaceMonitor::with_log_room(room_mib * MIB));
+    group.view.core_config.compaction_margin_entries = config.snapshots.margin_entries;
+    group.view.config = config;
+    node
+}
+
+fn margin(node: &mut Node) -> u64 {
+    node.group().compaction_limits(SNAPSHOT, 0).0
+}
+
+fn default() -> Config {
+    Config::without_id()
+}
+
+fn keeping(margin_entries: u64) -> Config {
+    default().snapshots(SnapshotPolicy {
+        margin_entries,
+        ..SnapshotPolicy::default()
+    })
+}
+
+#[actix::test]
+async fn a_small_disk_shortens_only_a_default_margin() {
+    let mut given_as_flag = default();
+    given_as_flag.is_margin_given = true;
+    for (number, (config, is_on_disk, expected)) in [
+        (default(), false, [64, 30]),
+        (default(), true, [1024, 30]),
+        (default().keep_log(DEFAULT_KEEP_LOG), false, [64, 30]),
+        (
+            default().keep_log(DEFAULT_KEEP_LOG + MINUTE),
+            false,
+            [64, 64],
+        ),
+        (
+            default().snapshot_margin_bytes(100 * MIB),
+            false,
+            [100, 100],
+        ),
+        (keeping(50), false, [50, 50]),
+        (given_as_flag, false, [64, 64]),
+        (keeping(5).keep_log(50 * MINUTE), false, [41, 41]),
+        (keeping(45).keep_log(50 * MINUTE), false, [45, 45]),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let margins =
+            [LARGE_DISK_MIB, 90].map(|room| margin(&mut node(config.clone(), is_on_disk, room)));
+        assert_eq!(margins, expected, "row {number}");
+    }
+}
+
+#[actix::test]
+async fn a_cursor_keeps_the_entries_that_it_would_find_on_a_large_disk() {
+    let mut few_entries = keeping(5);
+    few_entries.snapshots.every_entries = 100;
+    for (config, is_on_disk, room_mib, lags, expected) in [
+        (default(), false, 90, &[200][..], 200),
+        (default(), false, 90, &[100, 200, 50], 200),
+        (default(), false, 90, &[10], 30),
+        // On a large disk, the log has at most the margin and the entries between two snapshots.
+        (default(), false, 90, &[1000], 64 + 256),
+        (few_entries, false, 90, &[1000], 5 + 100),
+        (default(), false, LARGE_DISK_MIB, &[200], 64),
+        // This disk only causes earlier snapshots, and the next one only a shorter margin.
+        (default(), false, 1200, &[200], 200),
+        (default(), true, 2400, &[1000], 1000),
+    ] {
+        let mut node = node(config, is_on_disk, room_mib);
+        let cursors = lags.iter().map(|lag| LogIndex(SNAPSHOT.0 - lag));
+        *raft_net::lock(&node.group().memory.cursors) = cursors.collect();
+        assert_eq!(margin(&mut node), expected, "{room_mib} MiB, {lags:?}");
+    }
+}
+
+#[actix::test]
+async fn a_follower_keeps_entries_in_proportion_to_the_snapshot_and_the_disk() {
+    for (snapshot_mib, room_mib, expected) in [
+        (1, LARGE_DISK_MIB, 1024),
+        (1000, LARGE_DISK_MIB, 3000),
+        (1000, 90, 45),
+    ] {
+        let limits = node(default(), false, room_mib)
+            .group()
+            .compaction_limits(SNAPSHOT, snapshot_mib * MIB);
+        assert_eq!(limits.1, expected);
+    }
+}
+
+#[actix::test]
+async fn lack_of_room_never_shortens_a_plain_log() {
+    let mut node = node(keeping(500), false, 90);
+    node.group().view.has_machine = false;
+    assert_eq!(node.group().compaction_limits(SNAPSHOT, 0), (500, 1024));
+    assert!(!node.group().is_log_too_large(false));
+}
+
+#[actix::test]
+async fn lack_of_room_causes_no_snapshot_if_both_thresholds_are_off() {
+    let mut on_request = default();
+    (
+        on_request.snapshots.every_entries,
+        on_request.snapshots.every_bytes,
+    ) = (0, 0);
+    let is_due =
+        [default(), on_request].map(|it| node(it, false, 90).group().is_log_too_large(false));
+    assert_eq!(is_due, [true, false]);
+}

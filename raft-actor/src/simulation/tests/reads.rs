@@ -1,0 +1,207 @@
+//! When a read may run, and what it sees.
+
+use raft_core::{ReadId, ReadReady};
+use raft_net::{Answer, ForwardOutcome, NotApplied};
+use raft_storage::notes::OUTVOTED;
+
+use super::*;
+use crate::group::view::tests::cluster_views;
+use crate::shared::reads::ConfirmedReads;
+use crate::{Consistency, ProposalId, ReadIndex};
+
+/// The ways in which a caller can ask for a linearizable read.
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Direct,
+    Machine,
+    Index,
+    Resolve,
+}
+
+impl Kind {
+    const ALL: [Self; 4] = [Self::Direct, Self::Machine, Self::Index, Self::Resolve];
+
+    /// Starts a read, and returns a function that says whether its caller has received an answer.
+    fn start(self, node: &mut Node) -> Box<dyn FnMut() -> bool> {
+        fn poll<T: 'static>(mut answer: Receiver<T>) -> Box<dyn FnMut() -> bool> {
+            Box::new(move || answer.try_recv().is_ok())
+        }
+        let (limiter, now) = (&node.read_limiter, node.group.view.now.instant);
+        let id = ProposalId {
+            session: SessionId(1),
+            sequence: 1,
+        };
+        let answer = match self {
+            Self::Direct => poll(node.queue_read(limiter.direct(Consistency::Linearizable, now))),
+            Self::Machine => {
+                poll(node.queue_read(limiter.read(Read::new(|_: &EmptyMachine| ()), now)))
+            }
+            Self::Index => poll(node.queue_read(limiter.read_index(ReadIndex::new(), now))),
+            Self::Resolve => poll(node.queue_read(limiter.resolve(Resolve(id), now))),
+        };
+        node.group.confirm_reads();
+        answer
+    }
+}
+
+/// Returns a leader that has applied nothing, and whose followers do not answer.
+fn lone_leader() -> Node {
+    let node = Node::from_view(&mut cluster_views()[0]);
+    let reads = &node.group.memory.direct_reads;
+    reads.publish(Some(LogIndex::ZERO), None);
+    node
+}
+
+fn run_applier(node: &mut Node) {
+    while node.has(Work::Apply) {
+        node.run_work_at(Work::Apply, node.group.view.now);
+    }
+}
+
+fn confirm(node: &mut Node, index: u64, lease_until_ticks: Option<u64>) {
+    node.group.on_read_ready(ReadReady {
+        reads: vec![ReadId(1)],
+        index: LogIndex(index),
+        lease_until_ticks,
+    });
+}
+
+#[test]
+fn a_read_waits_for_its_confirmation_and_for_its_index() {
+    let _runtime = enter_runtime();
+    for kind in Kind::ALL {
+        let answered = [None, Some(1), Some(0)].map(|index| {
+            let mut node = lone_leader();
+            let mut is_answered = kind.start(&mut node);
+            index.inspect(|index| confirm(&mut node, *index, None));
+            run_applier(&mut node);
+            is_answered()
+        });
+        assert_eq!(answered, [false, false, true], "{kind:?}");
+    }
+}
+
+/// The process is paused either before the node passes the read on, or before the applier runs it.
+#[test]
+fn a_read_does_not_run_after_its_lease_has_expired() {
+    let _runtime = enter_runtime();
+    for kind in Kind::ALL {
+        let answered = [(499, 499), (500, 500), (499, 500)].map(|(confirmed_ms, run_ms)| {
+            let mut node = lone_leader();
+            let mut is_answered = kind.start(&mut node);
+            let began = node.group.clock.began();
+            node.group.view.now.since_boot = began + Duration::from_millis(confirmed_ms);
+            node.applier_ports_mut().now.since_boot = began + Duration::from_millis(run_ms);
+            confirm(&mut node, 0, Some(50));
+            run_applier(&mut node);
+            is_answered()
+        });
+        let skips_applier = matches!(kind, Kind::Direct);
+        assert_eq!(answered, [true, false, skips_applier], "{kind:?}");
+    }
+}
+
+#[test]
+fn a_stale_read_waits_for_each_outcome_that_a_leader_has_reported() {
+    let _runtime = enter_runtime();
+    let (node, term) = (lone_leader(), Term(1));
+    let committed = |index| ForwardOutcome::Committed {
+        index,
+        term,
+        response: Bytes::new(),
+    };
+    let refused = |index| ForwardOutcome::Refused {
+        index,
+        term,
+        reason: Bytes::new(),
+    };
+    let forgotten = |index| ForwardOutcome::NotApplied {
+        why: NotApplied::AnswerForgotten { index, term },
+    };
+    for (outcome, expected) in [
+        (committed(LogIndex(5)), 5),
+        (refused(LogIndex(6)), 6),
+        (forgotten(LogIndex(7)), 7),
+        (committed(LogIndex(2)), 7),
+    ] {
+        node.group.note_acknowledged(&[Answer {
+            request: 1,
+            outcome,
+        }]);
+        assert_eq!(node.group.memory.direct_reads.acknowledged().0, expected);
+    }
+}
+
+#[test]
+fn an_outvoted_or_failed_database_is_not_read() {
+    let _runtime = enter_runtime();
+    for is_outvoted in [true, false] {
+        let (mut single, database) = SingleNode::with_database(config(), 1);
+        let memory = Arc::clone(&single.node.group.memory);
+        assert!(memory.direct_reads.handle(false).is_some());
+        if is_outvoted {
+            single.node.group.set_note(OUTVOTED, Some(LogIndex(1)));
+            single.settle();
+        } else {
+            // Reads must end before the node has learned of the failure.
+            database.lock().fails_to_commit = true;
+            let commit = commit_after(&single, command_at(0));
+            single.node.applier.handle(commit);
+            single.node.applier.resume();
+        }
+        assert!(memory.direct_reads.handle(false).is_none());
+
+        let now = single.node.group.view.now.instant;
+        let (reply, job) = single.node.read_limiter.direct(Consistency::Stale, now);
+        let reads = ConfirmedReads::new(LogIndex(1), None, Vec::from_iter(job));
+        memory.direct_reads.wait(reads);
+        assert_ne!(into_receiver(reply).try_recv(), Ok(Ok(())));
+    }
+}
+
+#[test]
+fn a_database_is_not_read_while_it_is_restored() {
+    let _runtime = enter_runtime();
+    let (mut ahead, _) = SingleNode::with_database(config(), 3);
+    ahead.take_snapshot();
+    let (mut behind, database) = SingleNode::with_database(config(), 1);
+    let (memory, (sender, was_readable)) = (
+        Arc::clone(&behind.node.group.memory),
+        std::sync::mpsc::channel(),
+    );
+    let check = move || {
+        sender
+            .send(memory.direct_reads.handle(false).is_some())
+            .unwrap()
+    };
+    database.lock().on_restore = Some(Box::new(check));
+    behind.restore_from(&ahead);
+    assert_eq!(was_readable.try_recv(), Ok(false));
+    assert!(
+        behind
+            .node
+            .group
+            .memory
+            .direct_reads
+            .handle(false)
+            .is_some()
+    );
+}
+
+#[test]
+fn the_time_of_a_read_is_between_the_last_entry_and_the_next_deadline() {
+    let _runtime = enter_runtime();
+    let (mut single, database) = SingleNode::with_database(config(), 0);
+    single.commit(&[0, 10]);
+    let deadline_ms = database.lock().current.deadline_ms.unwrap();
+    let (node, entry_ms) = (&mut single.node, deadline_ms - 1000);
+    let seen = [0, entry_ms + 5, deadline_ms + 5].map(|clock_ms| {
+        let read = Read::with_time(|_: &Database, time_ms| time_ms);
+        let (reply, job) = node.read_limiter.read(read, node.group.view.now.instant);
+        let mut reads = ConfirmedReads::new(LogIndex::ZERO, None, Vec::from_iter(job));
+        reads.log_time_ms = clock_ms;
+        node.applier.handle(ToDelivery::Reads(reads));
+        into_receiver(reply).try_recv().unwrap().unwrap().value
+    });
+    assert_eq!(seen, [entry_ms, entry_ms + 5, deadline_ms - 1]);
+}

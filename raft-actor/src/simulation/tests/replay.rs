@@ -1,0 +1,234 @@
+//! Checkpoints, restores, and the start of a node with a database.
+
+use raft_storage::notes::OUTVOTED;
+
+use super::database::Content;
+use super::*;
+use crate::delivery::tests::folder;
+use crate::ledger::Versions;
+use crate::shared::message::FromDelivery;
+
+/// Returns why a node does not start with this database, and checks that the database is unchanged.
+fn refusal(config: Config, disk: MemoryDisk, database: &Database) -> String {
+    let before = database.lock().current.clone();
+    let error = SingleNode::start(config, disk, database.clone()).err();
+    assert_eq!(database.lock().current, before);
+    error.expect("a refusal").to_string()
+}
+
+fn checkpoint_of(single: &SingleNode) -> LogId {
+    let last = single.node.last_snapshot().unwrap();
+    assert!(single.node.is_checkpoint(last));
+    last
+}
+
+/// In each round, one transaction sets a timer and fires it, and then sets a timer that fires in a later one.
+#[test]
+fn a_restart_after_any_transaction_keeps_all_commands_and_timers() {
+    let _runtime = enter_runtime();
+    for loses_power in [false, true] {
+        for rounds in 1..12 {
+            let (mut single, database) = SingleNode::with_database(compacting(5, 0), 0);
+            for _ in 0..rounds {
+                let [.., last] = [[0, 0], [0, 1]].map(|command| single.propose(&command));
+                single.wait_for(last).unwrap();
+                single.commit(b"x");
+                single.run_for(Duration::from_millis(100));
+                single.commit(b"x");
+            }
+            assert!(rounds < 3 || single.node.last_snapshot().is_some());
+            let (disk, expected) = (single.crash(), database.lock().current.clone());
+            if loses_power {
+                database.lose_power();
+            }
+            let mut single = SingleNode::start(config(), disk, database.clone()).unwrap();
+            single.run_for(Duration::from_secs(2));
+            let found = database.lock().current.clone();
+            assert_eq!(
+                (found.commands, found.timer_count),
+                (expected.commands, 2 * rounds)
+            );
+        }
+    }
+}
+
+#[test]
+fn a_timer_from_before_the_checkpoint_fires_in_the_replay() {
+    let _runtime = enter_runtime();
+    let (mut single, database) = SingleNode::with_database(config(), 0);
+    single.commit(&[0, 5]);
+    // The record at the snapshot then has no call, after which it would note the deadline.
+    single.take_snapshot();
+    single.run_for(Duration::from_secs(1));
+    assert_eq!(database.lock().current.timer_count, 1);
+    let expected = single.node.applier.replica().progress();
+    let single = SingleNode::start(config(), single.crash(), database).unwrap();
+    assert_eq!(single.node.applier.replica().progress(), expected);
+}
+
+#[test]
+fn a_database_that_does_not_fit_the_log_is_refused() {
+    let _runtime = enter_runtime();
+    let (single, _) = SingleNode::with_database(config(), 3);
+    let (_, one_ahead) = SingleNode::with_database(config(), 4);
+    let why = refusal(config(), single.crash(), &one_ahead);
+    assert!(why.contains("but the log ends"), "{why}");
+
+    let (single, database) = SingleNode::with_database(compacting(5, 0), 12);
+    let last = checkpoint_of(&single).index.0;
+    database.lock().current.records.retain(|key, _| *key > last);
+    let why = refusal(config(), single.crash(), &database);
+    assert!(why.contains("only it had the state"), "{why}");
+}
+
+#[test]
+fn a_rebuilt_database_is_synced_and_must_give_the_same_responses() {
+    let _runtime = enter_runtime();
+    for response in [0, 1] {
+        let (single, _) = SingleNode::with_database(compacting(5, 100), 12);
+        let (last, database) = (checkpoint_of(&single), Database::default());
+        database.lock().response = response;
+        match SingleNode::start(config(), single.crash(), database.clone()) {
+            Ok(_) if response == 0 => {
+                assert!(database.lock().synced.records.contains_key(&last.index.0))
+            }
+            result => assert!(
+                result
+                    .err()
+                    .unwrap()
+                    .to_string()
+                    .contains("other responses")
+            ),
+        }
+    }
+}
+
+#[test]
+fn a_damaged_snapshot_does_not_cost_a_database_that_is_ahead_of_the_log() {
+    let _runtime = enter_runtime();
+    let (single, _) = SingleNode::with_database(config(), 3);
+    let (_, ahead) = SingleNode::with_database(config(), 4);
+    let entries = single
+        .node
+        .reader
+        .read(LogIndex(1), single.node.status().commit, usize::MAX);
+    let dir = folder::folder_of(&entries.unwrap(), 2, 0);
+    let opened = folder::open_with_damaged_snapshot(&dir);
+    let error = recover_replica(Some(Box::new(ahead.clone())), &opened, &config()).err();
+    assert!(error.unwrap().to_string().contains("but the log ends"));
+    assert_eq!(ahead.lock().current.commands.len(), 4);
+}
+
+#[test]
+fn a_snapshot_without_records_gets_a_synced_one_and_keeps_its_timer() {
+    let _runtime = enter_runtime();
+    let (mut single, source) = SingleNode::with_database(config(), 0);
+    single.commit(&[0, 50]);
+    let mut content = source.lock().current.clone();
+    content.records.clear();
+    source.lock().snapshot = Some(content.clone());
+    let last = single.take_snapshot();
+
+    // The first start restores the snapshot, and the second one continues with the database.
+    let (mut disk, database) = (single.crash(), Database::default());
+    for _ in 0..2 {
+        let single = SingleNode::start(config(), disk, database.clone()).unwrap();
+        let progress = single.node.applier.replica().progress();
+        assert_eq!(progress.timer_due_ms, content.deadline_ms);
+        assert!(database.lock().synced.records.contains_key(&last.index.0));
+        disk = single.crash();
+    }
+}
+
+#[test]
+fn a_snapshot_with_the_records_of_another_history_is_not_used() {
+    let _runtime = enter_runtime();
+    let other = Database::default();
+    other.lock().response = 1;
+    SingleNode::new(config(), other.clone()).commit(b"x");
+    let (mut single, source) = SingleNode::with_database(config(), 1);
+    source.lock().snapshot = Some(other.lock().current.clone());
+    single.take_snapshot();
+    let database = Database::default();
+    SingleNode::start(config(), single.crash(), database.clone())
+        .err()
+        .unwrap();
+    assert_eq!(database.lock().current, Content::default());
+}
+
+#[test]
+fn an_older_snapshot_does_not_replace_the_state() {
+    let _runtime = enter_runtime();
+    let (mut behind, _) = SingleNode::with_database(config(), 1);
+    behind.take_snapshot();
+    let (mut ahead, database) = SingleNode::with_database(config(), 3);
+    ahead.restore_from(&behind);
+    assert_eq!(database.lock().current.commands.len(), 3);
+}
+
+#[test]
+fn a_checkpoint_needs_a_later_transaction() {
+    let _runtime = enter_runtime();
+    let (library, machine) = (0, 9);
+    let unsupported = Versions { library, machine }.to_switch(0);
+    let is_captured = [command_at(0), unsupported].map(|data| {
+        let (mut single, _) = SingleNode::with_database(config(), 1);
+        let commit = commit_after(&single, data);
+        let node = &mut single.node;
+        node.applier
+            .handle(ToDelivery::CaptureState(SnapshotKind::Checkpoint));
+        node.applier.handle(commit);
+        node.run(Work::ApplyMore, single.now);
+        let events = node.group.ports.queues.events();
+        events
+            .iter()
+            .any(|it| matches!(it, Event::FromApplier(FromDelivery::CapturedState(_))))
+    });
+    assert_eq!(is_captured, [true, false]);
+}
+
+#[test]
+fn an_outvoted_node_keeps_its_log() {
+    let _runtime = enter_runtime();
+    let is_compacted = [None, Some(LogIndex(1))].map(|outvoted_at| {
+        let (single, database) = SingleNode::with_database(config(), 9);
+        let mut single = SingleNode::start(compacting(5, 0), single.crash(), database).unwrap();
+        single.node.group.set_note(OUTVOTED, outvoted_at);
+        for _ in 0..3 {
+            drop(single.propose(b"x"));
+            single.run_for(Duration::from_secs(1));
+        }
+        single.node.last_snapshot().is_some()
+    });
+    assert_eq!(is_compacted, [true, false]);
+}
+
+#[test]
+fn an_outvoted_leader_does_not_fill_its_log_with_copies_of_a_proposal() {
+    let _runtime = enter_runtime();
+    let (mut single, _) = SingleNode::with_database(config(), 1);
+    single.node.group.set_note(OUTVOTED, Some(LogIndex(1)));
+    let (before, _caller) = (single.node.status().commit, single.propose(b"x"));
+    single.run_for(Duration::from_secs(1));
+    let copies = single.node.status().commit.0 - before.0;
+    assert!((2..20).contains(&copies), "{copies}");
+}
+
+#[test]
+fn the_current_snapshot_is_kept_and_a_checkpoint_stays_one_after_a_restart() {
+    let _runtime = enter_runtime();
+    let (mut single, database) = SingleNode::with_database(compacting(5, 0), 12);
+    let last = checkpoint_of(&single);
+    single.node.group.remove_if_unused(last);
+    single.settle();
+
+    let mut single = SingleNode::start(config(), single.crash(), database).unwrap();
+    single.settle();
+    single
+        .node
+        .group
+        .request_full_snapshot(LogIndex::ZERO, None);
+    single.settle();
+    let full = single.node.last_snapshot().unwrap();
+    assert!(full > last && !single.node.is_checkpoint(full));
+}
