@@ -176,4 +176,16 @@ mod tests {
             );
         }
     }
+
+    #[cfg(feature = "simulation")]
+    #[actix::test]
+    async fn a_reading_that_raft_rejects_stays_due() {
+        let follower = &mut crate::group::view::tests::cluster_views()[1];
+        let mut node = crate::simulation::Node::from_view(follower);
+        node.set_progress(|it| it.versions.library = TIME_OF_DAY_VERSION);
+        let proposed = node.group().append_requests(vec![Bytes::new()]);
+        assert!(matches!(proposed, Some(Proposed::Rejected(_))));
+        let reading = node.group().read_clock();
+        assert!(node.group().is_reading_due(reading));
+    }
 }

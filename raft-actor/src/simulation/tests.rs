@@ -13,7 +13,7 @@ use std::io;
 use raft_core::{Commit, Entry, EntryKind};
 
 use self::database::Database;
-use self::single::{SingleNode, compacting, config, enter_runtime};
+use self::single::{SingleNode, config, config_with_snapshots, enter_runtime};
 use super::*;
 use crate::delivery::tests::folder::command_at;
 use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};

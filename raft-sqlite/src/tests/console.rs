@@ -63,6 +63,8 @@ async fn a_script_that_would_act_differently_is_refused_with_its_cause() {
         ("CREATE TABLE n AS SELECT * FROM p; DROP TABLE p; CREATE VIEW p AS SELECT * FROM n", "rebuilds the table p"),
         ("PRAGMA foreign_keys=0; CREATE TABLE s (id PRIMARY KEY, up REFERENCES s ON DELETE SET NULL);
              CREATE TRIGGER u AFTER UPDATE ON s BEGIN INSERT INTO c (v) VALUES (1); END; DROP TABLE s", cascade),
+        ("SAVEPOINT a; ROLLBACK TO a; DELETE FROM p", "no RELEASE"),
+        ("SAVEPOINT a; DELETE FROM p; SAVEPOINT a; RELEASE a", "no RELEASE"),
         ("BEGIN; DELETE FROM p", "no COMMIT"),
         ("BEGIN; DELETE FROM c; COMMIT; DELETE FROM p", "runs as one transaction"),
         ("SAVEPOINT a; DELETE FROM p; SAVEPOINT b; ROLLBACK TO b", "no RELEASE"),
@@ -127,7 +129,10 @@ async fn an_expected_total_is_exact_even_if_another_write_follows_the_trial() {
     let (written, inserted) =
         tokio::join!(biased; expect(2), db.execute("INSERT INTO t VALUES (0)", []));
     inserted.unwrap();
-    assert!(matches!(written, Err(SqlError::Rejected(_))), "{written:?}");
+    assert!(
+        matches!(&written, Err(SqlError::Rejected(why)) if why.contains("2 rows instead of 1")),
+        "{written:?}"
+    );
     assert_eq!(select(db, "SELECT v FROM t").await, "0, 0");
 }
 

@@ -162,4 +162,14 @@ mod tests {
         clock.on_leader_changed(true, Some(Term(3)), at(9000));
         assert_eq!(clock.read(at(9005)), time(3, 65));
     }
+
+    #[test]
+    fn after_a_restart_the_clock_continues_at_the_newest_timestamp() {
+        use crate::delivery::tests::folder::{command_at, folder_of, log_of, open};
+
+        let folder = folder_of(&log_of(1, [10, 20, 30].map(command_at)), 0, 0);
+        let store = open(&folder).store;
+        let clock = LogClock::recover(&*store.reader(), &ApplyProgress::default(), LogIndex(3));
+        assert_eq!(clock.unwrap().read(Instant::now()).ms, 30);
+    }
 }

@@ -52,9 +52,12 @@ fn lone_leader() -> Node {
     node
 }
 
-fn run_applier(node: &mut Node) {
-    while node.has(Work::Apply) {
-        node.run_work_at(Work::Apply, node.group.view.now);
+fn run_node_and_applier(node: &mut Node) {
+    while let Some(work) = [Work::Apply, Work::Event]
+        .into_iter()
+        .find(|it| node.has(*it))
+    {
+        node.run_work_at(work, node.group.view.now);
     }
 }
 
@@ -74,7 +77,7 @@ fn a_read_waits_for_its_confirmation_and_for_its_index() {
             let mut node = lone_leader();
             let mut is_answered = kind.start(&mut node);
             index.inspect(|index| confirm(&mut node, *index, None));
-            run_applier(&mut node);
+            run_node_and_applier(&mut node);
             is_answered()
         });
         assert_eq!(answered, [false, false, true], "{kind:?}");
@@ -93,7 +96,7 @@ fn a_read_does_not_run_after_its_lease_has_expired() {
             node.group.view.now.since_boot = began + Duration::from_millis(confirmed_ms);
             node.applier_ports_mut().now.since_boot = began + Duration::from_millis(run_ms);
             confirm(&mut node, 0, Some(50));
-            run_applier(&mut node);
+            run_node_and_applier(&mut node);
             is_answered()
         });
         let skips_applier = matches!(kind, Kind::Direct);

@@ -2,7 +2,6 @@
 
 use raft_storage::notes::OUTVOTED;
 
-use super::database::Content;
 use super::*;
 use crate::delivery::tests::folder;
 use crate::ledger::Versions;
@@ -28,7 +27,7 @@ fn a_restart_after_any_transaction_keeps_all_commands_and_timers() {
     let _runtime = enter_runtime();
     for loses_power in [false, true] {
         for rounds in 1..12 {
-            let (mut single, database) = SingleNode::with_database(compacting(5, 0), 0);
+            let (mut single, database) = SingleNode::with_database(config_with_snapshots(5, 0), 0);
             for _ in 0..rounds {
                 let [.., last] = [[0, 0], [0, 1]].map(|command| single.propose(&command));
                 single.wait_for(last).unwrap();
@@ -57,7 +56,7 @@ fn a_timer_from_before_the_checkpoint_fires_in_the_replay() {
     let _runtime = enter_runtime();
     let (mut single, database) = SingleNode::with_database(config(), 0);
     single.commit(&[0, 5]);
-    // The record at the snapshot then has no call, after which it would note the deadline.
+    // The replay begins after the command, so only the next record has the deadline.
     single.take_snapshot();
     single.run_for(Duration::from_secs(1));
     assert_eq!(database.lock().current.timer_count, 1);
@@ -74,7 +73,7 @@ fn a_database_that_does_not_fit_the_log_is_refused() {
     let why = refusal(config(), single.crash(), &one_ahead);
     assert!(why.contains("but the log ends"), "{why}");
 
-    let (single, database) = SingleNode::with_database(compacting(5, 0), 12);
+    let (single, database) = SingleNode::with_database(config_with_snapshots(5, 0), 12);
     let last = checkpoint_of(&single).index.0;
     database.lock().current.records.retain(|key, _| *key > last);
     let why = refusal(config(), single.crash(), &database);
@@ -85,7 +84,7 @@ fn a_database_that_does_not_fit_the_log_is_refused() {
 fn a_rebuilt_database_is_synced_and_must_give_the_same_responses() {
     let _runtime = enter_runtime();
     for response in [0, 1] {
-        let (single, _) = SingleNode::with_database(compacting(5, 100), 12);
+        let (single, _) = SingleNode::with_database(config_with_snapshots(5, 100), 12);
         let (last, database) = (checkpoint_of(&single), Database::default());
         database.lock().response = response;
         match SingleNode::start(config(), single.crash(), database.clone()) {
@@ -104,7 +103,7 @@ fn a_rebuilt_database_is_synced_and_must_give_the_same_responses() {
 }
 
 #[test]
-fn a_damaged_snapshot_does_not_cost_a_database_that_is_ahead_of_the_log() {
+fn a_database_that_is_ahead_of_the_log_is_kept_if_the_snapshot_is_damaged() {
     let _runtime = enter_runtime();
     let (single, _) = SingleNode::with_database(config(), 3);
     let (_, ahead) = SingleNode::with_database(config(), 4);
@@ -150,10 +149,8 @@ fn a_snapshot_with_the_records_of_another_history_is_not_used() {
     source.lock().snapshot = Some(other.lock().current.clone());
     single.take_snapshot();
     let database = Database::default();
-    SingleNode::start(config(), single.crash(), database.clone())
-        .err()
-        .unwrap();
-    assert_eq!(database.lock().current, Content::default());
+    let why = refusal(config(), single.crash(), &database);
+    assert!(why.contains("contains later transactions"), "{why}");
 }
 
 #[test]
@@ -192,7 +189,8 @@ fn an_outvoted_node_keeps_its_log() {
     let _runtime = enter_runtime();
     let is_compacted = [None, Some(LogIndex(1))].map(|outvoted_at| {
         let (single, database) = SingleNode::with_database(config(), 9);
-        let mut single = SingleNode::start(compacting(5, 0), single.crash(), database).unwrap();
+        let mut single =
+            SingleNode::start(config_with_snapshots(5, 0), single.crash(), database).unwrap();
         single.node.group.set_note(OUTVOTED, outvoted_at);
         for _ in 0..3 {
             drop(single.propose(b"x"));
@@ -217,7 +215,7 @@ fn an_outvoted_leader_does_not_fill_its_log_with_copies_of_a_proposal() {
 #[test]
 fn the_current_snapshot_is_kept_and_a_checkpoint_stays_one_after_a_restart() {
     let _runtime = enter_runtime();
-    let (mut single, database) = SingleNode::with_database(compacting(5, 0), 12);
+    let (mut single, database) = SingleNode::with_database(config_with_snapshots(5, 0), 12);
     let last = checkpoint_of(&single);
     single.node.group.remove_if_unused(last);
     single.settle();

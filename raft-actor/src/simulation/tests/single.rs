@@ -25,7 +25,7 @@ pub(super) fn config() -> Config {
     Config::new(ID).peers([(ID, "127.0.0.1:7001")])
 }
 
-pub(super) fn compacting(every_entries: u64, margin_entries: u64) -> Config {
+pub(super) fn config_with_snapshots(every_entries: u64, margin_entries: u64) -> Config {
     config().snapshots(SnapshotPolicy {
         every_entries,
         every_bytes: 0,

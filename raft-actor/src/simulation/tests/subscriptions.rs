@@ -15,7 +15,7 @@ fn commands(events: impl IntoIterator<Item = Received>) -> Vec<(LogIndex, bool)>
 
 /// Returns a node whose first commands are no longer in memory, and whose snapshots leave two entries in the log.
 fn node_with_long_log() -> SingleNode {
-    let mut single = SingleNode::new(compacting(0, 2), EmptyMachine);
+    let mut single = SingleNode::new(config_with_snapshots(0, 2), EmptyMachine);
     for _ in 0..100 {
         single.commit(UNIT);
     }
@@ -80,5 +80,35 @@ fn a_subscriber_waits_for_a_snapshot_that_covers_the_removed_entries() {
     for from in [LogIndex(1), first.prev()] {
         let events = single.node.subscribe(from, SubscriberKind::Batched);
         assert!(receive(&mut single, &events).is_empty());
+    }
+}
+
+#[test]
+fn on_a_small_disk_a_cursor_keeps_its_entries_through_several_snapshots() {
+    let _runtime = enter_runtime();
+    let mut config = config_with_snapshots(1000, 2);
+    config.snapshots.every_bytes = 256 << 20;
+    let mut single = SingleNode::new(config, EmptyMachine);
+    let cursor = single.commit(UNIT);
+    single.node.group.view.space =
+        Arc::new(crate::group::space::SpaceMonitor::with_log_room(90 << 20));
+    *raft_net::lock(&single.node.group.memory.cursors) = vec![cursor];
+    for _ in 0..2 {
+        for _ in 0..10 {
+            single.commit(UNIT);
+        }
+        single.take_snapshot();
+        assert_eq!(
+            single
+                .node
+                .group
+                .view
+                .raft()
+                .unwrap()
+                .status()
+                .log_start
+                .index,
+            cursor
+        );
     }
 }

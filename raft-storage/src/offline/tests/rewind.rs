@@ -73,6 +73,7 @@ fn each_index_is_restored_exactly_or_refused() {
             assert_eq!(all_entries(to.path()).unwrap(), all[5..before as usize - 1]);
             assert_eq!(report.left_out.as_ref(), all.get(before as usize - 1));
             assert_eq!(report.copy.snapshot, Some(log_id(1, 10)));
+            assert_eq!(report.newest, log_id(1, 35));
         }
     }
     assert_refused(30, &[&old, &new], "from 16 through 25 are missing");

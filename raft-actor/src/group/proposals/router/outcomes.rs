@@ -128,7 +128,8 @@ impl ProposalRouter {
                     self.wait_for_leader(proposal);
                 }
                 ForwardOutcome::Superseded => self.on_superseded(proposal, view),
-                // An outvoted leader gives this answer to every copy, and keeps each one in its log.
+                // Either the leader's queue of answers was full, or the leader is outvoted. An outvoted leader knows no
+                // outcome, so without a pause, the copies would fill its log.
                 ForwardOutcome::Unknown => {
                     self.back_off_from(from, now);
                     self.resend_if_safe(proposal, UnknownCause::LeaderUnsure(from), view)
@@ -144,7 +145,7 @@ impl ProposalRouter {
             match returned {
                 Returned::Superseded(proposal) => self.on_superseded(proposal, view),
                 Returned::MayBeApplied(proposal) => {
-                    // An outvoted leader returns every copy.
+                    // An outvoted leader returns every copy, and each one stays in its log.
                     if view.leads() {
                         self.back_off_from(view.id, view.now.instant);
                     }

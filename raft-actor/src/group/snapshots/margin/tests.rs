@@ -38,12 +38,8 @@ fn margin(node: &mut Node) -> u64 {
     node.group().compaction_limits(SNAPSHOT, 0).0
 }
 
-fn default() -> Config {
-    Config::without_id()
-}
-
-fn keeping(margin_entries: u64) -> Config {
-    default().snapshots(SnapshotPolicy {
+fn config_with_margin(margin_entries: u64) -> Config {
+    Config::without_id().snapshots(SnapshotPolicy {
         margin_entries,
         ..SnapshotPolicy::default()
     })
@@ -51,26 +47,34 @@ fn keeping(margin_entries: u64) -> Config {
 
 #[actix::test]
 async fn a_small_disk_shortens_only_a_default_margin() {
-    let mut given_as_flag = default();
+    let mut given_as_flag = Config::without_id();
     given_as_flag.is_margin_given = true;
     for (number, (config, is_on_disk, expected)) in [
-        (default(), false, [64, 30]),
-        (default(), true, [1024, 30]),
-        (default().keep_log(DEFAULT_KEEP_LOG), false, [64, 30]),
+        (Config::without_id(), false, [64, 30]),
+        (Config::without_id(), true, [1024, 30]),
         (
-            default().keep_log(DEFAULT_KEEP_LOG + MINUTE),
+            Config::without_id().keep_log(DEFAULT_KEEP_LOG),
+            false,
+            [64, 30],
+        ),
+        (
+            Config::without_id().keep_log(DEFAULT_KEEP_LOG + MINUTE),
             false,
             [64, 64],
         ),
         (
-            default().snapshot_margin_bytes(100 * MIB),
+            Config::without_id().snapshot_margin_bytes(100 * MIB),
             false,
             [100, 100],
         ),
-        (keeping(50), false, [50, 50]),
+        (config_with_margin(50), false, [50, 50]),
         (given_as_flag, false, [64, 64]),
-        (keeping(5).keep_log(50 * MINUTE), false, [41, 41]),
-        (keeping(45).keep_log(50 * MINUTE), false, [45, 45]),
+        (config_with_margin(5).keep_log(50 * MINUTE), false, [41, 41]),
+        (
+            config_with_margin(45).keep_log(50 * MINUTE),
+            false,
+            [45, 45],
+        ),
     ]
     .into_iter()
     .enumerate()
@@ -83,19 +87,19 @@ async fn a_small_disk_shortens_only_a_default_margin() {
 
 #[actix::test]
 async fn a_cursor_keeps_the_entries_that_it_would_find_on_a_large_disk() {
-    let mut few_entries = keeping(5);
+    let mut few_entries = config_with_margin(5);
     few_entries.snapshots.every_entries = 100;
     for (config, is_on_disk, room_mib, lags, expected) in [
-        (default(), false, 90, &[200][..], 200),
-        (default(), false, 90, &[100, 200, 50], 200),
-        (default(), false, 90, &[10], 30),
+        (Config::without_id(), false, 90, &[200][..], 200),
+        (Config::without_id(), false, 90, &[100, 200, 50], 200),
+        (Config::without_id(), false, 90, &[10], 30),
         // On a large disk, the log has at most the margin and the entries between two snapshots.
-        (default(), false, 90, &[1000], 64 + 256),
+        (Config::without_id(), false, 90, &[1000], 64 + 256),
         (few_entries, false, 90, &[1000], 5 + 100),
-        (default(), false, LARGE_DISK_MIB, &[200], 64),
+        (Config::without_id(), false, LARGE_DISK_MIB, &[200], 64),
         // This disk only causes earlier snapshots, and the next one only a shorter margin.
-        (default(), false, 1200, &[200], 200),
-        (default(), true, 2400, &[1000], 1000),
+        (Config::without_id(), false, 1200, &[200], 200),
+        (Config::without_id(), true, 2400, &[1000], 1000),
     ] {
         let mut node = node(config, is_on_disk, room_mib);
         let cursors = lags.iter().map(|lag| LogIndex(SNAPSHOT.0 - lag));
@@ -111,7 +115,7 @@ async fn a_follower_keeps_entries_in_proportion_to_the_snapshot_and_the_disk() {
         (1000, LARGE_DISK_MIB, 3000),
         (1000, 90, 45),
     ] {
-        let limits = node(default(), false, room_mib)
+        let limits = node(Config::without_id(), false, room_mib)
             .group()
             .compaction_limits(SNAPSHOT, snapshot_mib * MIB);
         assert_eq!(limits.1, expected);
@@ -120,7 +124,7 @@ async fn a_follower_keeps_entries_in_proportion_to_the_snapshot_and_the_disk() {
 
 #[actix::test]
 async fn lack_of_room_never_shortens_a_plain_log() {
-    let mut node = node(keeping(500), false, 90);
+    let mut node = node(config_with_margin(500), false, 90);
     node.group().view.has_machine = false;
     assert_eq!(node.group().compaction_limits(SNAPSHOT, 0), (500, 1024));
     assert!(!node.group().is_log_too_large(false));
@@ -128,12 +132,12 @@ async fn lack_of_room_never_shortens_a_plain_log() {
 
 #[actix::test]
 async fn lack_of_room_causes_no_snapshot_if_both_thresholds_are_off() {
-    let mut on_request = default();
+    let mut on_request = Config::without_id();
     (
         on_request.snapshots.every_entries,
         on_request.snapshots.every_bytes,
     ) = (0, 0);
-    let is_due =
-        [default(), on_request].map(|it| node(it, false, 90).group().is_log_too_large(false));
+    let is_due = [Config::without_id(), on_request]
+        .map(|it| node(it, false, 90).group().is_log_too_large(false));
     assert_eq!(is_due, [true, false]);
 }
