@@ -395,3 +395,25 @@ fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, whole_ms)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lack_of_space_is_named_before_a_rebuild_that_needs_it() {
+        for (cause, missing_bytes, advice) in [
+            ("waits_at_removed_variant", 0, "raftctl compare --trust"),
+            ("waits_at_removed_variant", 1, "free 1 MiB"),
+            ("outvoted", 0, "raftctl compare"),
+            ("outvoted", 1, "free 1 MiB"),
+        ] {
+            let member = serde_json::json!({
+                "id": "1", "address": "", "role": "follower", "votes": true, "priority": 0, "state": "healthy",
+                "latency_counts": [], "missing_disk_bytes": missing_bytes, cause: true,
+            });
+            let problem = describe_problem(&serde_json::from_value(member).unwrap()).unwrap();
+            assert!(problem.contains(advice), "{problem}");
+        }
+    }
+}

@@ -154,7 +154,8 @@ async fn a_read_leaves_nothing_behind_for_the_next_one() {
     let cluster = TestCluster::new(1).unwrap();
     let db: Db = start(&cluster, 1).await;
     let hide_table = db.read(|db| Ok(db.execute_batch("CREATE TEMP TABLE t (n)")?));
-    hide_table.await.unwrap_err();
+    let error = hide_table.await.unwrap_err();
+    assert!(error.to_string().contains("use `execute`"), "{error}");
     // A statement that is still running keeps its connection at the old state.
     let leave_running = db.read(|db| {
         let mut statement = db.prepare_cached("SELECT n FROM t")?;

@@ -1,6 +1,7 @@
 //! Tests which events subscribers receive, from memory and after a compaction.
 
 use super::*;
+use crate::message::Destination;
 use crate::shared::message::{GetSubscribers, NewLogStart, StopApplying};
 use crate::shared::notes::Notes;
 use crate::{Position, Subscribe, SubscribeError, SubscriptionEnd};
@@ -339,4 +340,26 @@ async fn a_stopping_node_keeps_the_subscription_of_an_actor_that_subscribes_agai
     let second = delivery.send(subscribe()).await.unwrap();
     assert_eq!(second.unwrap_err(), SubscribeError::NodeEnded);
     assert_eq!(delivery.send(GetSubscribers).await.unwrap().0.len(), 1);
+}
+
+#[actix::test]
+async fn only_the_same_handler_of_the_same_actor_takes_over_a_cursor() {
+    let actors = [(); 2].map(|()| EventCollector(Arc::default()).start());
+    let handlers = |to: &Addr<EventCollector>| -> [Destination; 3] {
+        [
+            to.clone().recipient::<crate::Delivered>().into(),
+            to.clone().recipient::<crate::DeliveredBatch>().into(),
+            Destination::Updates(to.clone().recipient()),
+        ]
+    };
+    let all = || actors.iter().flat_map(handlers).enumerate();
+    for (first, holder) in all() {
+        for (second, successor) in all() {
+            assert_eq!(
+                successor.is_same(&holder),
+                first == second,
+                "{first} {second}"
+            );
+        }
+    }
 }

@@ -80,11 +80,12 @@ fn a_database_that_does_not_fit_the_log_is_refused() {
     assert!(why.contains("only it had the state"), "{why}");
 }
 
+/// The rebuild takes more than one transaction.
 #[test]
 fn a_rebuilt_database_is_synced_and_must_give_the_same_responses() {
     let _runtime = enter_runtime();
     for response in [0, 1] {
-        let (single, _) = SingleNode::with_database(config_with_snapshots(5, 100), 12);
+        let (single, _) = SingleNode::with_database(config_with_snapshots(150, 100), 160);
         let (last, database) = (checkpoint_of(&single), Database::default());
         database.lock().response = response;
         match SingleNode::start(config(), single.crash(), database.clone()) {
