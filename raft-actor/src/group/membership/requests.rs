@@ -358,7 +358,7 @@ impl PendingRequest {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "simulation"))]
 mod tests {
     use tokio::sync::oneshot;
 
