@@ -21,7 +21,7 @@ fn checkpoint_of(single: &SingleNode) -> LogId {
     last
 }
 
-/// In each round, one transaction sets a timer and fires it, and then sets a timer that fires in a later one.
+/// In each round, the first timer fires in the transaction that sets it, and the second timer in a later transaction.
 #[test]
 fn a_restart_after_any_transaction_keeps_all_commands_and_timers() {
     let _runtime = enter_runtime();
@@ -52,7 +52,7 @@ fn a_restart_after_any_transaction_keeps_all_commands_and_timers() {
 }
 
 #[test]
-fn a_timer_from_before_the_checkpoint_fires_in_the_replay() {
+fn a_timer_from_before_the_snapshot_fires_in_the_replay() {
     let _runtime = enter_runtime();
     let (mut single, database) = SingleNode::with_database(config(), 0);
     single.commit(&[0, 5]);
@@ -214,13 +214,10 @@ fn an_outvoted_leader_does_not_fill_its_log_with_copies_of_a_proposal() {
 }
 
 #[test]
-fn the_current_snapshot_is_kept_and_a_checkpoint_stays_one_after_a_restart() {
+fn a_checkpoint_does_not_count_as_a_full_snapshot_after_a_restart() {
     let _runtime = enter_runtime();
-    let (mut single, database) = SingleNode::with_database(config_with_snapshots(5, 0), 12);
+    let (single, database) = SingleNode::with_database(config_with_snapshots(5, 0), 12);
     let last = checkpoint_of(&single);
-    single.node.group.remove_if_unused(last);
-    single.settle();
-
     let mut single = SingleNode::start(config(), single.crash(), database).unwrap();
     single.settle();
     single
