@@ -2,10 +2,11 @@
 //!
 //! Each restart writes the content of the write-ahead log into a new table file, however small. Because keys only
 //! increase, these files never overlap, and RocksDB moves them down its levels without merging them. So neighbouring
-//! small files are merged here. The log then has at most one table file for each [`SMALL_TABLE_BYTES`] or
-//! [`SMALL_TABLE_ENTRIES`], plus [`MIN_TABLES_PER_MERGE`] files that wait to be merged.
+//! small files are merged here. Fewer than [`MIN_TABLES_PER_MERGE`] of them then remain between two large files.
 //!
-//! Invariant: only small files are ever rewritten.
+//! Invariants:
+//! - Only small files are ever rewritten.
+//! - A merge takes at most an eighth of the free space, because the store fails if a merge fills the disk.
 
 use std::sync::atomic::Ordering;
 
@@ -13,9 +14,9 @@ use raft_core::LogIndex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
 
 use super::{RocksDb, database_error, options::LOG};
-use crate::{StorageError, format::run};
+use crate::{StorageError, format::run, platform};
 
-/// Table files below this size in bytes are merged with their neighbours.
+/// Table files below this size in bytes are merged with their neighbours, if the disk has enough free space.
 const SMALL_TABLE_BYTES: usize = 4 << 20;
 /// Files with more entries than this are not merged. If commands compress well, even a full memtable produces a small
 /// table file. Merging such files would cost a node under full load a tenth of its CPU time.
@@ -54,9 +55,10 @@ impl RocksDb {
         &self,
         should_continue: impl Fn() -> bool,
     ) -> Result<(), StorageError> {
+        let free_bytes = platform::free_bytes(&self.path).unwrap_or(u64::MAX);
         let mut tables = self.mergeable_tables()?;
         while should_continue()
-            && let Some((first, last)) = next_merge_range(&tables)
+            && let Some((first, last)) = next_merge_range(&tables, free_bytes)
         {
             let mut options = CompactOptions::default();
             options.set_exclusive_manual_compaction(false);
@@ -101,9 +103,11 @@ impl RocksDb {
 }
 
 /// Returns the first and the last key of the next small files to merge.
-fn next_merge_range(tables: &[TableFile]) -> Option<(&[u8], &[u8])> {
+fn next_merge_range(tables: &[TableFile], free_bytes: u64) -> Option<(&[u8], &[u8])> {
+    let fitting_bytes = free_bytes / 8 / MAX_TABLES_PER_MERGE as u64;
+    let small_bytes = fitting_bytes.min(SMALL_TABLE_BYTES as u64) as usize;
     let small = |table: &TableFile| {
-        table.size_bytes < SMALL_TABLE_BYTES && table.approx_entry_count() < SMALL_TABLE_ENTRIES
+        table.size_bytes < small_bytes && table.approx_entry_count() < SMALL_TABLE_ENTRIES
     };
     let groups = tables.chunk_by(|one, next| small(one) && small(next));
     let mut groups = groups.filter(|group| group.len() >= MIN_TABLES_PER_MERGE);
@@ -116,9 +120,9 @@ fn next_merge_range(tables: &[TableFile]) -> Option<(&[u8], &[u8])> {
 mod tests {
     use super::*;
 
-    /// Returns the positions of the first and the last table file to merge, given the files' sizes and the number of
-    /// entries per file.
-    fn merge_range_with_entry_count(entries: u64, sizes: &[usize]) -> Option<(u64, u64)> {
+    /// Returns the positions of the first and the last table file to merge, given the number of entries per file, the
+    /// files' sizes and the free space.
+    fn merge_range(entries: u64, sizes: &[usize], free_bytes: u64) -> Option<(u64, u64)> {
         let table = |(at, bytes): (u64, &usize)| TableFile {
             name: String::new(),
             first_key: run::key(LogIndex(at * entries)).into(),
@@ -127,11 +131,11 @@ mod tests {
         };
         let tables: Vec<_> = (0..).zip(sizes).map(table).collect();
         let number = |key| run::first_index_from_key(key).unwrap().0 / entries;
-        next_merge_range(&tables).map(|(first, last)| (number(first), number(last)))
+        next_merge_range(&tables, free_bytes).map(|(first, last)| (number(first), number(last)))
     }
 
     fn merge_range_for_sizes(sizes: &[usize]) -> Option<(u64, u64)> {
-        merge_range_with_entry_count(10, sizes)
+        merge_range(10, sizes, u64::MAX)
     }
 
     #[test]
@@ -153,13 +157,17 @@ mod tests {
     }
 
     #[test]
+    fn a_merge_takes_at_most_an_eighth_of_the_free_space() {
+        let sizes = [(1 << 20) - 1; 100];
+        let ranges = [0, 127, 128].map(|free_mib| merge_range(10, &sizes, free_mib << 20));
+        assert_eq!(ranges, [None, None, Some((0, 15))]);
+    }
+
+    #[test]
     fn tables_with_many_compressed_entries_are_not_merged() {
+        assert_eq!(merge_range(SMALL_TABLE_ENTRIES, &[1; 100], u64::MAX), None);
         assert_eq!(
-            merge_range_with_entry_count(SMALL_TABLE_ENTRIES, &[1; 100]),
-            None
-        );
-        assert_eq!(
-            merge_range_with_entry_count(SMALL_TABLE_ENTRIES - 1, &[1; 100]),
+            merge_range(SMALL_TABLE_ENTRIES - 1, &[1; 100], u64::MAX),
             Some((0, 15))
         );
     }

@@ -48,6 +48,12 @@ impl Tmpfs {
         self.resize((disk.f_blocks - disk.f_bfree) * disk.f_frsize + bytes)
     }
 
+    /// Returns the free space of the file system.
+    pub fn free_bytes(&self) -> Result<u64> {
+        let disk = rustix::fs::statvfs(&self.0)?;
+        Ok(disk.f_bfree * disk.f_frsize)
+    }
+
     /// Sets the total size of the file system.
     pub fn resize(&self, bytes: u64) -> Result<()> {
         platform::remount(&self.0, &size_arg(bytes)?)

@@ -109,7 +109,7 @@ pub(super) fn run_small_disk(report: &mut Report) -> Result<()> {
     for store in ["rocksdb", "segments"] {
         let orders = Orders::new(&report.dir().join(store), 1)?;
         fs::create_dir(orders.dir.join("0"))?;
-        let _disk = mounts::mount_tmpfs(&orders.dir.join("0"), DISK_BYTES)?;
+        let disk = mounts::mount_tmpfs(&orders.dir.join("0"), DISK_BYTES)?;
         let node = orders.start(0, &["--store", store])?;
         orders.wait_for_table()?;
         orders.raftctl(&[
@@ -144,6 +144,13 @@ pub(super) fn run_small_disk(report: &mut Report) -> Result<()> {
             "a margin that was set is cut for space"
         );
         node.wait(TIMEOUT)?;
+        // The reserve has up to a sixth of the disk, but may just have been deleted for a checkpoint.
+        let reserve = fs::metadata(orders.dir.join("0/reserve"));
+        let unused_bytes = disk.free_bytes()? + reserve.map_or(0, |it| it.len());
+        ensure!(
+            unused_bytes < DISK_BYTES / 6 + DISK_BYTES / 8,
+            "the node has stopped, although {unused_bytes} bytes are free or reserved"
+        );
 
         let _node = orders.start(0, &["--snapshot-margin-bytes", "8MiB"])?;
         orders.wait_for_table()?;
