@@ -28,6 +28,8 @@ pub(super) struct State {
     /// The response to every command.
     pub(super) response: u8,
     pub(super) fails_to_commit: bool,
+    /// The library version in the last call of `next_deadline`.
+    pub(super) deadline_library: Option<u32>,
     /// What a snapshot contains instead of the current content.
     pub(super) snapshot: Option<Content>,
     pub(super) on_restore: Option<Box<dyn FnOnce() + Send>>,
@@ -144,6 +146,7 @@ impl DiskTransaction for Transaction<'_> {
     }
 
     fn next_deadline(&mut self) -> Result<Option<u64>, Fatal> {
+        self.database.lock().deadline_library = Some(crate::current_library_version());
         Ok(self.content.deadline_ms)
     }
 

@@ -53,12 +53,16 @@ fn lone_leader() -> Node {
 }
 
 fn run_node_and_applier(node: &mut Node) {
-    while let Some(work) = [Work::Apply, Work::Event]
-        .into_iter()
-        .find(|it| node.has(*it))
-    {
+    for _ in 0..1000 {
+        let Some(work) = [Work::Apply, Work::Event]
+            .into_iter()
+            .find(|it| node.has(*it))
+        else {
+            return;
+        };
         node.run_work_at(work, node.group.view.now);
     }
+    panic!("the work does not end");
 }
 
 fn confirm(node: &mut Node, index: u64, lease_until_ticks: Option<u64>) {
@@ -101,6 +105,20 @@ fn a_read_does_not_run_after_its_lease_has_expired() {
         });
         let skips_applier = matches!(kind, Kind::Direct);
         assert_eq!(answered, [true, false, skips_applier], "{kind:?}");
+    }
+}
+
+#[test]
+fn reads_under_a_lease_succeed_after_a_pause_of_the_process() {
+    let _runtime = enter_runtime();
+    let config = config().lease_reads(Duration::from_millis(20));
+    let mut single = SingleNode::new(config, EmptyMachine);
+    for pause in [Duration::ZERO, Duration::from_secs(60)] {
+        single.now += pause;
+        single.run_for(Duration::from_secs(1));
+        let mut is_answered = Kind::Machine.start(&mut single.node);
+        run_node_and_applier(&mut single.node);
+        assert!(is_answered(), "{pause:?}");
     }
 }
 

@@ -3,8 +3,8 @@
 use raft_storage::notes::OUTVOTED;
 
 use super::*;
-use crate::delivery::tests::folder;
-use crate::ledger::Versions;
+use crate::delivery::{Replica, tests::folder};
+use crate::ledger::{Ledger, Versions};
 use crate::shared::message::FromDelivery;
 
 /// Returns why a node does not start with this database, and checks that the database is unchanged.
@@ -63,6 +63,16 @@ fn a_timer_from_before_the_snapshot_fires_in_the_replay() {
     let expected = single.node.applier.replica().progress();
     let single = SingleNode::start(config(), single.crash(), database).unwrap();
     assert_eq!(single.node.applier.replica().progress(), expected);
+}
+
+#[test]
+fn after_a_replay_the_deadline_is_read_with_the_clusters_library_version() {
+    let _runtime = enter_runtime();
+    let (single, database) = SingleNode::with_database(config(), 1);
+    let before = database.lock().deadline_library.take();
+    assert!(before > Some(0));
+    SingleNode::start(config(), single.crash(), database.clone()).unwrap();
+    assert_eq!(database.lock().deadline_library, before);
 }
 
 #[test]
@@ -152,6 +162,43 @@ fn a_snapshot_with_the_records_of_another_history_is_not_used() {
     let database = Database::default();
     let why = refusal(config(), single.crash(), &database);
     assert!(why.contains("contains later transactions"), "{why}");
+}
+
+#[test]
+fn the_records_in_a_first_state_are_replaced_durably() {
+    let _runtime = enter_runtime();
+    let (earlier, source) = SingleNode::with_database(config(), 3);
+    let first = earlier
+        .node
+        .reader
+        .read(LogIndex(1), LogIndex(1), usize::MAX);
+    let first = first.unwrap().remove(0);
+    let database = Database::default();
+    let mut replica = Replica::new(Some(Box::new(database.clone())));
+    database.replace(source.lock().current.clone());
+    let mut state = replica.capture_state().unwrap();
+    state.ledger = Ledger::after_first_entry(&first, replica.progress().supported);
+    let snapshot = raft_core::SnapshotMeta {
+        last: first.id,
+        configuration: Arc::new(
+            earlier
+                .node
+                .group
+                .view
+                .raft()
+                .unwrap()
+                .configuration()
+                .clone(),
+        ),
+    };
+    let snapshots = earlier.node.snapshots.as_ref();
+    state.write(snapshots, &snapshot).unwrap();
+
+    replica.restore(snapshots, first.id).unwrap();
+    database.lose_power();
+    let content = database.lock().current.clone();
+    assert_eq!(Vec::from_iter(content.records.into_keys()), [1]);
+    assert_eq!(content.commands.len(), 3);
 }
 
 #[test]

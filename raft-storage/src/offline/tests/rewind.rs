@@ -173,6 +173,38 @@ fn a_database_is_copied_only_if_nothing_can_rebuild_it() {
     assert!(error.to_string().contains("is in use"), "{error}");
 }
 
+/// The database is a named pipe, so the test decides when its copy ends.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_restore_fails_if_the_node_starts_while_its_database_is_copied() {
+    use rustix::fs::{CWD, Mode, mkfifoat};
+
+    for stops_again in [false, true] {
+        let dir = folder_of(
+            1,
+            &[Append(10), Checkpoint, Append(5), Checkpoint, Append(5)],
+        );
+        let (pipe, to) = (dir.path().join("state/db"), tempfile::tempdir().unwrap());
+        fs::create_dir(dir.path().join("state")).unwrap();
+        mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();
+        let path = dir.path().to_owned();
+        let node = std::thread::spawn(move || {
+            let _copying = fs::File::create(pipe).unwrap();
+            Some(open_store(&path)).filter(|_| !stops_again)
+        });
+        let error = restore_before(dir.path(), to.path(), LogIndex(18), &[]).unwrap_err();
+        match error {
+            OfflineError::Moving { .. } if stops_again => {}
+            _ => assert!(
+                !stops_again && error.to_string().contains("is in use"),
+                "{error}"
+            ),
+        }
+        assert_eq!(fs::read_dir(&to).unwrap().count(), 0);
+        node.join().unwrap();
+    }
+}
+
 #[test]
 fn a_state_from_a_tie_is_the_last_choice_and_causes_a_warning() {
     let (tied, whole) = (log_after(5), folder_of(1, &[Append(15)]));
