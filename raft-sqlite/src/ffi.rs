@@ -57,7 +57,7 @@ pub(crate) fn set_temporary_folder(folder: &Path) {
     TEMPORARY_FOLDER.with_borrow_mut(|current| folder.clone_into(current));
 }
 
-/// Makes this thread sync a file whenever it has written [`wal::SYNC_BYTES`], and then call [`wal::on_part_copied`].
+/// Makes this thread sync a file whenever it has written [`wal::SYNC_BYTES`].
 pub(crate) fn sync_while_writing() {
     UNSYNCED_BYTES.set(Some(0));
 }
@@ -174,10 +174,7 @@ unsafe extern "C" fn write_file(
         let code = (base.xWrite).map_or(ffi::SQLITE_IOERR, |write| write(file, bytes, len, offset));
         match base.xSync {
             Some(sync) if code == ffi::SQLITE_OK && unsynced >= Some(wal::SYNC_BYTES) => {
-                match sync(file, ffi::SQLITE_SYNC_NORMAL) {
-                    ffi::SQLITE_OK if wal::on_part_copied().is_err() => ffi::SQLITE_IOERR_FSYNC,
-                    code => code,
-                }
+                sync(file, ffi::SQLITE_SYNC_NORMAL)
             }
             _ => code,
         }

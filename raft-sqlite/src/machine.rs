@@ -350,7 +350,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
 
     fn begin(&mut self, sync: bool) -> Result<Batch<'_, A>, Fatal> {
         ffi::set_temporary_folder(&self.pool.temporary_folder);
-        self.wal.before_transaction(&self.writer.db)?;
+        self.wal.before_transaction()?;
         self.writer.begin(sync).map_err(classify)?;
         Ok(Batch {
             machine: self,

@@ -3,21 +3,17 @@
 //! SQLite restarts its WAL only if a transaction begins when all pages are copied and no query reads them. Under load,
 //! neither happens by itself:
 //!
-//! - The writer adds pages while the thread copies. So the thread makes several passes, during which the writer may add
-//!   two fifths of what the thread writes. The writer waits during the last pass.
+//! - The writer adds pages while the thread copies. So the thread makes several passes. In each pass, the writer may add
+//!   half as much as in the previous pass, and it waits during the last pass.
 //! - Queries overlap. So when the WAL is too large, new reads wait until the running ones have ended and the WAL is
-//!   copied. If that takes too long, the thread gives up, and allows twice the time when the WAL has grown further.
-//!
-//! The [limit] for the size of the WAL depends on the database and the disk.
+//!   copied. If that takes too long, the thread gives up, and allows twice the time when the WAL has grown by half.
 //!
 //! Invariants:
 //! - The writer never waits for a query.
-//! - How long the writer waits depends on the size of its transactions, and not on the size of the WAL.
 //! - After a failed write or sync, no transaction begins, so the WAL keeps the pages that the database may have lost.
 
 use std::cell::RefCell;
 use std::fs::File;
-use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -26,31 +22,27 @@ use raft_actor::Fatal;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
-use self::limit::MIN_COPY_BYTES;
 use crate::ffi;
 use crate::pool::Pool;
 
-mod limit;
 #[cfg(test)]
 mod tests;
 
 /// Both files are synced in parts of this size, because the syncs of the node's log would wait behind a larger part.
 pub(crate) const SYNC_BYTES: u64 = 1 << 20;
-/// While the thread syncs or copies, the writer waits if it is this far ahead of the last sync.
-const MAX_UNSYNCED_BYTES: u64 = 8 << 20;
+/// The size at which the WAL is copied.
+const COPY_BYTES: u64 = 16 << 20;
 /// If a query has prevented the restart, the thread tries again after this growth or this time.
 const RETRY_BYTES: u64 = 4 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The writer may add this much during a pass, however little the thread has written.
-const MIN_ALLOWANCE_BYTES: u64 = 2 << 20;
-/// The last pass follows as soon as the writer has added less than this during a pass.
-const LAST_PASS_BYTES: u64 = 3 << 20;
-/// How far the WAL exceeds its limit when new reads first wait, and the longest time for which they then wait.
-const FIRST_READ_PAUSE: (u64, Duration) = (16 << 20, Duration::from_secs(1));
+/// A pass is the last one if the writer could add less than this meanwhile.
+const MIN_GROWTH_BYTES: u64 = 3 << 20;
+/// The size of the WAL at which new reads first wait, and the longest time for which they then wait.
+const FIRST_READ_PAUSE: (u64, Duration) = (32 << 20, Duration::from_secs(1));
 const MAX_READ_PAUSE: Duration = Duration::from_secs(8);
 
 thread_local! {
-    /// The database in which this thread has last begun a transaction, or whose WAL it copies.
+    /// The database in which this thread has last begun a transaction.
     static WRITING: RefCell<Weak<Shared>> = const { RefCell::new(Weak::new()) };
 }
 
@@ -65,23 +57,15 @@ pub(crate) fn on_commit(pages: u64) {
     }
 }
 
-/// Called whenever a pass has written and synced [`SYNC_BYTES`]. Lets the writer add more.
-pub(crate) fn on_part_copied() -> io::Result<()> {
-    let shared = WRITING.with_borrow(Weak::upgrade);
-    shared.map_or(Ok(()), |shared| shared.extend_allowance())
-}
-
 /// The writer's handle of the thread.
 pub(crate) struct WalCopier {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
-    /// The size to which the writer truncates the file when it restarts the WAL.
-    max_file_bytes: u64,
 }
 
+#[derive(Default)]
 struct Shared {
     page_bytes: u64,
-    wal_file: File,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -89,13 +73,8 @@ struct Shared {
 #[derive(Default)]
 struct State {
     wal: Progress,
-    /// The size at which the WAL is copied. It stays below about twice that size meanwhile.
-    copy_bytes: u64,
-    /// While the thread works, no transaction begins if the WAL has at least this size. In the last pass, it is 0.
+    /// While the thread works, no transaction begins if the WAL has at least this size.
     max_bytes: Option<u64>,
-    /// The size of the WAL at the start of the latest pass, and how much that pass has written.
-    pass_start_bytes: u64,
-    pass_written_bytes: u64,
     is_writing: bool,
     is_closed: bool,
     error: Option<String>,
@@ -116,12 +95,6 @@ impl Progress {
     fn needs_sync(&self) -> bool {
         self.bytes >= self.synced_bytes + SYNC_BYTES
     }
-
-    fn needs_copy(&self, limit: u64) -> bool {
-        // In a long pass, a large transaction would make the next one wait for a long time.
-        let has_large_transaction = self.bytes > self.synced_bytes + MIN_COPY_BYTES;
-        has_large_transaction || self.bytes > limit.max(self.copied_bytes)
-    }
 }
 
 impl Shared {
@@ -140,30 +113,6 @@ impl Shared {
             .wait_timeout_while(self.lock(), timeout, must_wait);
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
-
-    /// Syncs the WAL if the writer has added at least [`SYNC_BYTES`].
-    fn sync_wal(&self) -> io::Result<()> {
-        let mut state = self.lock();
-        if !state.wal.needs_sync() {
-            return Ok(());
-        }
-        state.wal.synced_bytes = state.wal.bytes;
-        drop(state);
-        self.wal_file.sync_data()
-    }
-
-    fn extend_allowance(&self) -> io::Result<()> {
-        self.sync_wal()?;
-        let mut state = self.lock();
-        state.pass_written_bytes += SYNC_BYTES;
-        let earned = state.pass_start_bytes + state.pass_written_bytes / 5 * 2;
-        let allowed = earned.min(state.wal.synced_bytes + MAX_UNSYNCED_BYTES);
-        if let Some(max @ 1..) = state.max_bytes {
-            state.max_bytes = Some(max.max(allowed));
-            self.changed.notify_all();
-        }
-        Ok(())
-    }
 }
 
 impl WalCopier {
@@ -176,20 +125,15 @@ impl WalCopier {
     ///
     /// The wait has no timeout, because the thread waits only for the disk. If the disk hangs, the node reports that its
     /// state machine is blocked.
-    pub(crate) fn before_transaction(&mut self, writer: &Connection) -> Result<(), Fatal> {
+    pub(crate) fn before_transaction(&self) -> Result<(), Fatal> {
         WRITING.set(Arc::downgrade(&self.shared));
         let has_room = |it: &State| it.max_bytes.is_none_or(|max| it.wal.bytes < max);
         let mut state = self.shared.wait_until(Duration::MAX, has_room);
         state.is_writing = true;
-        if let Some(error) = &state.error {
-            return Err(error.clone().into());
-        }
-        let bytes = 2 * state.copy_bytes;
-        drop(state);
-        if std::mem::replace(&mut self.max_file_bytes, bytes) != bytes {
-            writer.pragma_update(None, "journal_size_limit", i64::try_from(bytes)?)?;
-        }
-        Ok(())
+        state
+            .error
+            .clone()
+            .map_or(Ok(()), |error| Err(error.into()))
     }
 
     pub(crate) fn after_transaction(&self) {
@@ -212,6 +156,7 @@ impl WalCopier {
 
 struct Worker {
     db: Connection,
+    wal_file: File,
     pool: Arc<Pool>,
     shared: Arc<Shared>,
 }
@@ -223,61 +168,55 @@ impl Worker {
         db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
         let page_bytes: u32 = db.pragma_query_value(None, "page_size", |row| row.get(0))?;
         db.busy_timeout(Duration::ZERO)?;
+        let shared = Arc::new(Shared {
+            page_bytes: page_bytes.into(),
+            ..Shared::default()
+        });
+        WRITING.set(Arc::downgrade(&shared));
+        ffi::report_commits(writer);
         // Closing a file releases the process's locks on it, but SQLite does not lock the WAL.
         let wal_file = File::options().write(true).open(&pool.wal)?;
         // If a sync has failed in an earlier process, a part of the WAL may exist only in the page cache.
         if wal_file.metadata()?.len() > 0 && checkpoint(&db, "TRUNCATE")? {
             wal_file.sync_all()?;
         }
-        let shared = Arc::new(Shared {
-            page_bytes: page_bytes.into(),
+        Ok(Self {
+            db,
             wal_file,
-            state: Mutex::default(),
-            changed: Condvar::new(),
-        });
-        shared.lock().copy_bytes = limit::measure(&pool.file);
-        WRITING.set(Arc::downgrade(&shared));
-        ffi::report_commits(writer);
-        Ok(Self { db, pool, shared })
+            pool,
+            shared,
+        })
     }
 
     fn spawn(self) -> Result<WalCopier, Fatal> {
         let shared = Arc::clone(&self.shared);
         let thread = std::thread::Builder::new().name("raft-sqlite-wal".to_owned());
         let thread = Some(thread.spawn(move || self.run())?);
-        Ok(WalCopier {
-            shared,
-            thread,
-            max_file_bytes: 0,
-        })
+        Ok(WalCopier { shared, thread })
     }
 
     fn run(self) {
         ffi::sync_while_writing();
-        WRITING.set(Arc::downgrade(&self.shared));
         loop {
-            let (copy_bytes, file_bytes) = (limit::measure(&self.pool.file), self.pool.wal_bytes());
-            self.shared.lock().copy_bytes = copy_bytes;
             let mut state = self
                 .shared
                 .wait_until(RETRY_INTERVAL, |it| it.wal.needs_sync());
             if state.is_closed || state.error.is_some() {
                 return;
             }
-            let (needs_sync, wal) = (state.wal.needs_sync(), state.wal);
-            // An idle writer does not truncate the file, whose space a snapshot may need.
-            let must_truncate = !needs_sync && file_bytes > 2 * copy_bytes;
-            let must_copy = (wal.needs_copy(copy_bytes) || must_truncate)
+            let (needs_sync, wal) = (state.wal.needs_sync(), &mut state.wal);
+            let must_copy = wal.bytes > COPY_BYTES.max(wal.copied_bytes)
                 && (wal.bytes >= wal.retry_at_bytes || !needs_sync)
                 && Arc::strong_count(&self.pool.pins) == 1;
             if !must_copy && !needs_sync {
                 continue;
             }
-            state.max_bytes = Some(wal.bytes + MAX_UNSYNCED_BYTES);
+            wal.synced_bytes = wal.bytes;
+            state.max_bytes = Some(wal.bytes + COPY_BYTES / 2);
             drop(state);
             let result = match must_copy {
-                true => (self.catch_up(copy_bytes, must_truncate)).map_err(Fatal::from),
-                false => self.shared.sync_wal().map_err(Fatal::from),
+                true => self.catch_up().map_err(Fatal::from),
+                false => self.wal_file.sync_data().map_err(Fatal::from),
             };
             self.pool.resume_reads();
             let mut state = self.shared.lock();
@@ -290,26 +229,23 @@ impl Worker {
     }
 
     /// Copies the WAL until the next transaction can restart it, or a query prevents that.
-    fn catch_up(&self, copy_bytes: u64, must_truncate: bool) -> rusqlite::Result<()> {
+    fn catch_up(&self) -> rusqlite::Result<()> {
         let wal = self.shared.lock().wal;
-        let first_pause = (copy_bytes + FIRST_READ_PAUSE.0, FIRST_READ_PAUSE.1);
-        let (pause_at_bytes, pause) = wal.next_read_pause.unwrap_or(first_pause);
-        let must_pause_reads = wal.bytes > pause_at_bytes.max(wal.copied_bytes);
-        let mut has_copied = self.copy_beside_writer()?;
-        if must_pause_reads {
+        let (pause_at_bytes, pause) = wal.next_read_pause.unwrap_or(FIRST_READ_PAUSE);
+        let mut growth = (wal.bytes / 2).max(MIN_GROWTH_BYTES);
+        let mut has_copied = self.copy(growth)?;
+        if wal.bytes > pause_at_bytes {
             self.limit_writer(None);
-            has_copied =
-                self.pool.pause_reads(pause, MAX_READ_PAUSE) && self.copy_beside_writer()?;
+            has_copied = self.pool.pause_reads(pause, MAX_READ_PAUSE);
         }
-        let has_restarted = self.shared.lock().wal.bytes < wal.bytes;
-        if has_copied && !has_restarted {
-            has_copied = self.copy_rest(must_truncate)?;
+        while has_copied && growth >= MIN_GROWTH_BYTES {
+            let now = self.shared.lock().wal;
+            growth = (growth / 2).min(now.bytes - now.copied_bytes);
+            has_copied = now.bytes < wal.bytes || self.copy(growth)?;
         }
-        if must_pause_reads && !has_copied && !self.pool.is_closed() {
+        if wal.bytes > pause_at_bytes && !has_copied && !self.pool.is_closed() {
             let wal = &mut self.shared.lock().wal;
-            // The steps do not depend on the limit, so that a long read needs no more space beyond it.
-            let step = wal.bytes.saturating_sub(copy_bytes - MIN_COPY_BYTES) / 2;
-            let next = (wal.bytes + step, (2 * pause).min(MAX_READ_PAUSE));
+            let next = (wal.bytes + wal.bytes / 2, (2 * pause).min(MAX_READ_PAUSE));
             if wal.next_read_pause.replace(next).is_some() {
                 tracing::warn!(
                     bytes = wal.bytes,
@@ -320,42 +256,20 @@ impl Worker {
         Ok(())
     }
 
-    /// Makes passes until little is left, or they no longer gain on the writer. Returns whether the latest pass has
-    /// copied all earlier pages.
-    fn copy_beside_writer(&self) -> rusqlite::Result<bool> {
-        loop {
-            let bytes = self.shared.lock().wal.bytes;
-            self.limit_writer(Some(bytes + MIN_ALLOWANCE_BYTES));
-            let has_copied = self.copy()?;
-            let state = self.shared.lock();
-            let added = state.wal.bytes.saturating_sub(bytes);
-            // The count of written bytes can be too high by almost one part.
-            if added < LAST_PASS_BYTES || added + SYNC_BYTES >= state.pass_written_bytes {
-                return Ok(has_copied);
-            }
+    /// Makes one pass, during which the writer may add `growth` bytes. Returns whether all earlier pages were copied.
+    fn copy(&self, growth: u64) -> rusqlite::Result<bool> {
+        let mut bytes = self.shared.lock().wal.bytes;
+        if growth >= MIN_GROWTH_BYTES {
+            self.limit_writer(Some(bytes + growth));
+        } else {
+            self.limit_writer(Some(0));
+            // No pass can be the last one before the running transaction ends, so a timeout would not help.
+            bytes = self
+                .shared
+                .wait_until(Duration::MAX, |it| !it.is_writing)
+                .wal
+                .bytes;
         }
-    }
-
-    /// Makes the last pass, during which the writer waits.
-    fn copy_rest(&self, must_truncate: bool) -> rusqlite::Result<bool> {
-        self.limit_writer(Some(0));
-        // No pass can be the last one before the running transaction ends, so a timeout would not help.
-        drop(self.shared.wait_until(Duration::MAX, |it| !it.is_writing));
-        let has_copied = self.copy()?;
-        if has_copied && must_truncate && checkpoint(&self.db, "TRUNCATE")? {
-            self.shared.lock().wal = Progress::default();
-        }
-        Ok(has_copied)
-    }
-
-    /// Makes one pass, and returns whether all earlier pages were copied.
-    fn copy(&self) -> rusqlite::Result<bool> {
-        let mut state = self.shared.lock();
-        let bytes = state.wal.bytes;
-        (state.pass_start_bytes, state.pass_written_bytes) = (bytes, 0);
-        // SQLite syncs the WAL before it copies a page.
-        state.wal.synced_bytes = bytes;
-        drop(state);
         let has_copied = checkpoint(&self.db, "PASSIVE")?;
         let wal = &mut self.shared.lock().wal;
         if has_copied {

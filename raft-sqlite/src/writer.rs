@@ -24,11 +24,12 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// While it waits for a lock, the writer logs a warning after this many attempts, and then ten times less often.
 const ATTEMPTS_BEFORE_WARNING: i32 = 500;
 
-/// `fullfsync` is for macOS.
+/// `fullfsync` is for macOS. With the size limit, the WAL shrinks whenever SQLite restarts it.
 const SETUP: &str = "
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = FULL;
     PRAGMA fullfsync = ON;
+    PRAGMA journal_size_limit = 33554432;
     PRAGMA cache_size = -32768;
     PRAGMA temp_store = FILE;
     PRAGMA foreign_keys = ON;";

@@ -21,11 +21,12 @@ use crate::commands::PAYLOAD_BYTES;
 use crate::key_value::State;
 
 const BATCH_SIZE: u64 = 1_000;
-const PAGE_BYTES: i64 = 4096;
-/// The settings with which `raft-sqlite` applies commands.
+/// The settings with which `raft-sqlite` applies commands. Here the writer itself copies the WAL, at about the same size.
 const PRAGMAS: &str = "
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = NORMAL;
+    PRAGMA journal_size_limit = 33554432;
+    PRAGMA wal_autocheckpoint = 4000;
     PRAGMA cache_size = -32768;
     PRAGMA temp_store = FILE;
     PRAGMA foreign_keys = ON;";
@@ -36,7 +37,7 @@ enum Database {
 }
 
 impl Database {
-    fn create(state: State, path: &Path, data_bytes: usize) -> Result<Self> {
+    fn create(state: State, path: &Path) -> Result<Self> {
         match state {
             State::Rocksdb => {
                 let mut options = rocksdb::Options::default();
@@ -46,10 +47,6 @@ impl Database {
             State::Sqlite => {
                 let db = Connection::open(path)?;
                 db.execute_batch(PRAGMAS)?;
-                // The writer itself copies the WAL, at about the same size as `raft-sqlite`.
-                let wal_bytes = (data_bytes / 2).clamp(16 << 20, 128 << 20) as i64;
-                db.pragma_update(None, "wal_autocheckpoint", wal_bytes / PAGE_BYTES)?;
-                db.pragma_update(None, "journal_size_limit", 2 * wal_bytes)?;
                 db.execute_batch(SQL_SCHEMA)?;
                 Ok(Self::Sqlite(db))
             }
@@ -136,8 +133,7 @@ pub(crate) fn measure(setup: &Setup, workload: Workload, data: &Path) -> Result<
     };
     let puts = &Puts::new(keys, payload, workload.compressible);
     let fill = |node: usize| {
-        let path = folder.path().join(node.to_string());
-        let database = Database::create(setup.state, &path, keys as usize * payload)?;
+        let database = Database::create(setup.state, &folder.path().join(node.to_string()))?;
         for first in (0..keys).step_by(BATCH_SIZE as usize) {
             database.write((first..keys.min(first + BATCH_SIZE)).map(|key| puts.with_key(key)))?;
         }

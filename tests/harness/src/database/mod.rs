@@ -4,7 +4,6 @@
 //! - [`migrations`]: the migrations and plain SQL that these faults interrupt, with SQLite.
 //! - [`read_only`]: SQLite needs no folder other than the data folder.
 //! - [`full_disk`]: a full disk stops one node, even if the command ignores SQLite's error.
-//! - [`large_wal`]: a kill, a power loss and a full disk, each while SQLite's WAL is large.
 //! - [`service`]: a service with default settings on a small disk, and `raftctl sql` while the leader is killed.
 //! - [`transfer`]: a node without data receives a full snapshot, whose transfer is interrupted.
 //! - [`edited`]: a row that was edited on one node is found, and the untouched data survives.
@@ -13,7 +12,6 @@
 mod edited;
 mod faults;
 mod full_disk;
-mod large_wal;
 mod migrations;
 mod read_only;
 mod service;
@@ -47,8 +45,6 @@ pub(crate) enum Scenario {
     ReadOnly,
     /// Only SQLite: a command ignores that one node's disk is full.
     FullDisk,
-    /// Only SQLite: faults hit a large database whose WAL is large.
-    LargeWal,
     /// Only SQLite: a row is edited on one of three or five nodes.
     Edited,
     /// Only SQLite: the log fits a disk of 150 MiB.
@@ -82,12 +78,12 @@ pub(crate) fn run_database_tests(
             let _sweeper = mounts::start_unmounter(&report.dir())?;
             let mut parts = parts.clone();
             if report.is_quick && part.is_none() {
-                // The short form has time for only one transfer with each database, and for no large WAL.
+                // The short form has time for only one transfer with each database.
                 let omitted = match database {
                     Database::Sqlite => Scenario::Late,
                     Database::Rocksdb => Scenario::Emptied,
                 };
-                parts.retain(|part| ![omitted, Scenario::LargeWal].contains(part));
+                parts.retain(|part| *part != omitted);
             }
             report.run_scenarios(&parts, |part, report, random| match part {
                 Scenario::Faults => faults::run(report, random, database, ignore_sync),
@@ -95,7 +91,6 @@ pub(crate) fn run_database_tests(
                 Scenario::Edited => edited::run(report, random),
                 Scenario::ReadOnly => read_only::run(report),
                 Scenario::FullDisk => full_disk::run(report),
-                Scenario::LargeWal => large_wal::run(report, random),
                 Scenario::SmallDisk => service::run_small_disk(report),
                 Scenario::Sql => service::run_killed_leader(report),
             })
