@@ -32,7 +32,7 @@ pub use commands::CommandGenerator;
 pub use figures::{Measurements, Outcome, measurements_folder, write_measurements};
 pub use hosts::{DropDirection, Hosts};
 pub use platform::require_linux;
-pub use ports::free_ports;
+pub use ports::{free_ports, is_free};
 pub use process::{CleanupProcess, Process, ProcessOutput, command, process_exists, run};
 pub use proxy::Proxy;
 pub use random::Random;
