@@ -1,12 +1,12 @@
 //! Runs `demo-chat demo` as processes, and uses it as the page does. Also runs one node as a service.
 #![allow(clippy::unwrap_used)]
 
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
+use test_support::http::{Response, send};
+use test_support::{free_ports, is_free, wait_until};
 
 /// Node 1, which is killed with SIGKILL when this is dropped.
 struct Process(Child);
@@ -18,34 +18,9 @@ impl Drop for Process {
     }
 }
 
-fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
-}
-
-fn request(port: u16, line: &str) -> Option<Value> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    stream
-        .set_read_timeout(Some(Duration::from_secs(60)))
-        .ok()?;
-    write!(stream, "{line} HTTP/1.0\r\nHost: localhost\r\n\r\n").ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out until {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 #[test]
 fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
-    // These are below the ports that the system assigns, so the port of a killed node stays free.
-    let mut ports = (0..100).map(|n| 5000 + 4 * ((std::process::id() + n) % 200) as u16);
-    let port = ports.find(|port| (*port..port + 4).all(is_free)).unwrap();
+    let port = free_ports(4).unwrap()[0];
     let http = port + 3;
     let data = format!("{}/demo-{port}", env!("CARGO_TARGET_TMPDIR"));
     let demo = |http: u16| {
@@ -73,8 +48,11 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
             .spawn()
             .unwrap(),
     );
-    let get = |line: &str| request(http, line).unwrap_or_default();
-    wait_until("node 2 or 3 leads, and has a priority", || {
+    let get = |line: &str| {
+        let response = send(http, line, &[], "");
+        response.and_then(Response::json).unwrap_or_default()
+    };
+    wait_until("node 2 or 3 to lead, and to have a priority", || {
         let report = get("GET /v1/cluster");
         matches!(report["node"]["leader"].as_str(), Some("2" | "3"))
             && report["members"][2]["priority"] == 1
@@ -107,7 +85,7 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
                 nodes["nodes"][place],
                 json!({"id": killed, "running": running, "error": null})
             );
-            wait_until("the cluster has reacted", || {
+            wait_until("the cluster to react", || {
                 let report = get("GET /v1/cluster");
                 match running {
                     true => report["tolerance"]["healthy"] == 3,
@@ -117,7 +95,7 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
         }
     }
 
-    wait_until("node 3 is removed", || {
+    wait_until("the removal of node 3", || {
         get("DELETE /v1/members/3");
         get("GET /v1/cluster")["members"].as_array().map(Vec::len) == Some(2)
     });
@@ -131,7 +109,7 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
         let line = lines.find(|line| line.contains(" /restart 3: ") && line.ends_with('\n'));
         line.map(str::to_owned)
     };
-    wait_until("the terminal answers", || answer().is_some());
+    wait_until("the terminal's answer", || answer().is_some());
     let answer = answer().unwrap();
     assert!(
         answer.starts_with("failed") && answer.contains("node 3 was removed from the cluster"),
@@ -143,18 +121,16 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
     );
 
     drop(node_1);
-    wait_until("nodes 2 and 3 have ended", || {
+    wait_until("the end of nodes 2 and 3", || {
         is_free(port + 1) && is_free(port + 2)
     });
     let _ = std::fs::remove_dir_all(data);
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "needs signals")]
 fn a_node_without_a_terminal_reloads_on_sighup() {
-    if cfg!(windows) {
-        return;
-    }
-    let port = (5800..5900).find(|port| is_free(*port)).unwrap();
+    let port = free_ports(1).unwrap()[0];
     let folder = format!(
         "{}/service-{}",
         env!("CARGO_TARGET_TMPDIR"),
@@ -174,11 +150,11 @@ fn a_node_without_a_terminal_reloads_on_sighup() {
     command.stderr(std::fs::File::create(&log).unwrap());
     let mut node = Process(command.spawn().unwrap());
     let count = |text| std::fs::read_to_string(&log).unwrap().matches(text).count();
-    wait_until("the node serves", || count("serving http") == 1);
+    wait_until("the server", || count("serving http") == 1);
     for reloads in 1..=2 {
         let kill = format!("kill -HUP {}", node.0.id());
         Command::new("sh").args(["-c", &kill]).status().unwrap();
-        wait_until("the node reloads", || {
+        wait_until("the reload", || {
             assert_eq!(node.0.try_wait().unwrap(), None);
             count("received SIGHUP, reloading") == reloads
         });

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::process::{ChildStdin, Stdio};
 use std::time::Duration;
 
-use processes::{Capture, Process, command, wait_for};
+use processes::{Capture, Process, command};
 use raft_sqlite::Connection;
+use test_support::wait_for;
 
 const BANK: &str = env!("CARGO_BIN_EXE_bank");
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -75,7 +76,7 @@ fn imported_rows_and_transfers_reach_all_nodes_and_survive_kills() {
     assert_eq!(write_first_state("old.db").stderr, "");
     assert!(!write_first_state("old.db").status.success());
 
-    let port = processes::free_ports(3).unwrap()[0];
+    let port = test_support::free_ports(3).unwrap()[0];
     let lead = ["--cluster-start=lead", "--first-state=first"];
     let join = format!("--cluster-start=join=127.0.0.1:{port}");
     let start = |n: u16| match n {

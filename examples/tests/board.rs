@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Stdio};
 use std::time::Duration;
 
-use processes::{Capture, Process, Signal, command, free_ports, wait_for};
+use processes::{Capture, Process, Signal, command};
+use test_support::{free_ports, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

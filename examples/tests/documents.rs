@@ -4,14 +4,14 @@
 
 mod small_disks;
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use processes::{Capture, Process, Signal, command, wait_for};
+use processes::{Capture, Process, Signal, command};
 use serde_json::{Value, json};
+use test_support::http;
+use test_support::wait_for;
 
 const DOCUMENTS: &str = env!("CARGO_BIN_EXE_documents");
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,19 +39,8 @@ impl Node {
 
     /// Returns the body of the response, or `None` if the server has not started.
     fn request(&self, method_and_path: &str, body: &str) -> Option<String> {
-        let line = self.output.text();
-        let (host, _) = line.split_once("http://")?.1.split_once('/')?;
-        let mut stream = TcpStream::connect(host).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let request = format!(
-            "{method_and_path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\
-             content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        stream.write_all(request.as_bytes()).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        Some(response.split_once("\r\n\r\n").unwrap().1.to_owned())
+        let port = http::port_in(&self.output.text())?;
+        Some(http::exchange(port, method_and_path, &[], body).unwrap().1)
     }
 
     /// Repeats a request while its status is 503, which means that it had no effect. Returns the body of the response.
@@ -81,7 +70,7 @@ impl Node {
 #[test]
 fn documents_reach_all_nodes_and_survive_kills() {
     let folder = tempfile::tempdir().unwrap();
-    let port = processes::free_ports(3).unwrap()[0];
+    let port = test_support::free_ports(3).unwrap()[0];
     let join = format!("join=127.0.0.1:{port}");
     let start = |n: u16| Node::start(folder.path(), port + n, if n == 0 { "lead" } else { &join });
     let first = start(0);
@@ -109,7 +98,11 @@ fn documents_reach_all_nodes_and_survive_kills() {
 #[test]
 fn unknown_fields_are_refused_and_sighup_reloads() {
     let folder = tempfile::tempdir().unwrap();
-    let node = Node::start(folder.path(), processes::free_ports(1).unwrap()[0], "lead");
+    let node = Node::start(
+        folder.path(),
+        test_support::free_ports(1).unwrap()[0],
+        "lead",
+    );
     assert_eq!(node.put("sky", "blue", None)["response"], 1);
     for (route, body) in [
         (

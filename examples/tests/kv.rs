@@ -1,12 +1,12 @@
 //! Runs three nodes of `kv`, and checks that each of them has the writes of the others while nodes are killed,
 //! restarted and removed.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use processes::{Capture, Process, Signal, command, wait_for};
+use processes::{Capture, Process, Signal, command};
+use test_support::http;
+use test_support::wait_for;
 
 const KV: &str = env!("CARGO_BIN_EXE_kv");
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -14,7 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A process of `kv`, which is killed when this value is dropped.
 struct Node {
     process: Process,
-    http: String,
+    /// The port of the HTTP server.
+    http: u16,
 }
 
 impl Node {
@@ -35,52 +36,30 @@ impl Node {
         let output = Capture::in_memory().unwrap();
         command.stdout(output.stdio().unwrap());
         let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
-        let http = wait_for(TIMEOUT, || {
-            let line = output.text();
-            let (_, rest) = line.split_once("http://")?;
-            rest.split_once('/').map(|(http, _)| http.to_owned())
-        });
+        let http = wait_for(TIMEOUT, || http::port_in(&output.text()));
         let http = http.unwrap_or_else(|| panic!("{}", process.error_with_log("did not start")));
         Self { process, http }
     }
 
     /// Starts a cluster of one node.
     fn alone(folder: &Path) -> Self {
-        Self::start(processes::free_ports(1).unwrap()[0], folder, None)
+        Self::start(test_support::free_ports(1).unwrap()[0], folder, None)
     }
 
     /// Sends a request, and returns the status and the body of the response.
     fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let response = self.exchange(method, path, "host: kv", body);
-        let (head, body) = response.split_once("\r\n\r\n").unwrap();
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+        let (status, body) = self.exchange(&format!("{method} {path}"), &["host: kv"], body);
         (status, body.trim_end().to_owned())
     }
 
-    /// Sends a request with these headers, and returns the whole response.
-    fn exchange(&self, method: &str, path: &str, headers: &str, body: &str) -> String {
-        let mut response = String::new();
-        self.send(method, path, headers, body)
-            .read_to_string(&mut response)
-            .unwrap();
-        response
+    /// Sends a request with these headers, and returns the status and the exact body of the response.
+    fn exchange(&self, line: &str, headers: &[&str], body: impl AsRef<[u8]>) -> (u16, String) {
+        http::exchange(self.http, line, headers, body).unwrap()
     }
 
-    fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> TcpStream {
-        let mut stream = TcpStream::connect(&self.http).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let length = body.len();
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\n{headers}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
-        );
-        stream.write_all((head + body).as_bytes()).unwrap();
-        stream
-    }
-
-    /// Sends JSON to a route of raft-http, and returns the whole response.
+    /// Sends JSON to a route of raft-http, and returns the body of the response.
     fn post(&self, route: &str, json: &str) -> String {
-        let headers = "host: localhost\r\ncontent-type: application/json";
-        self.exchange("POST", &format!("/v1/{route}"), headers, json)
+        self.exchange(&format!("POST /v1/{route}"), &[], json).1
     }
 
     /// Sends SIGHUP, and waits until the node has logged it.
@@ -121,7 +100,7 @@ impl Node {
 #[test]
 fn writes_are_read_on_all_nodes_while_nodes_are_killed_and_removed() {
     let folder = tempfile::tempdir().unwrap();
-    let port = processes::free_ports(3).unwrap()[0];
+    let port = test_support::free_ports(3).unwrap()[0];
     let start = |n: u16, member: Option<u16>| {
         let member = member.map(|n| port + n);
         Node::start(port + n, folder.path(), member)
@@ -191,7 +170,7 @@ fn writes_are_read_on_all_nodes_while_nodes_are_killed_and_removed() {
 
     // With a list, the exit code tells a supervisor that the node was removed, also after a restart.
     second.wait_for_members(one_may_fail);
-    second.exchange("DELETE", "/v1/members/3?force=true", "host: localhost", "");
+    second.exchange("DELETE /v1/members/3?force=true", &[], "");
     assert_eq!(third.process.wait(TIMEOUT).unwrap().code(), Some(3));
     let mut restart = command(KV);
     restart.args(["--http", "127.0.0.1:0", "--at", &list[2], &flag, "--data"]);
@@ -207,7 +186,7 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
     std::fs::write(&tokens, "read token-of-a-reader\nwrite token-of-a-writer").unwrap();
     let flag = format!("--http-tokens={}", tokens.display());
     let node = Node::start_with(
-        processes::free_ports(1).unwrap()[0],
+        test_support::free_ports(1).unwrap()[0],
         folder.path(),
         Some(flag),
     );
@@ -241,20 +220,23 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
             200,
             r#""value":"2""#,
         ),
-        ("reader", "GET", "/kv/a%2Fb", "", 200, "\r\n\r\n2\n"),
+        ("reader", "GET", "/kv/a%2Fb", "", 200, "2\n"),
         ("reader", "DELETE", "/kv/a%2Fb", "", 403, "`write`"),
         ("writer", "GET", "/kv/a%2Fb", "", 403, "`read`"),
         ("writer", "POST", "/leave", "", 403, "`admin`"),
         ("stranger", "GET", "/members", "", 401, ""),
     ] {
-        let headers = format!(
-            "host: kv\r\ncontent-type: application/json\r\nauthorization: Bearer token-of-a-{user}"
-        );
-        let response = node.exchange(method, path, &headers, body);
-        let has_status = response.starts_with(&format!("HTTP/1.1 {status} "));
+        let token = format!("authorization: Bearer token-of-a-{user}");
+        let headers = ["host: kv", "content-type: application/json", &token];
+        let response = node.exchange(&format!("{method} {path}"), &headers, body);
+        // Only a value is compared exactly.
+        let is_expected = match expected.ends_with('\n') {
+            true => response.1 == expected,
+            false => response.1.contains(expected),
+        };
         assert!(
-            has_status && response.contains(expected),
-            "{method} {path}: {response}"
+            response.0 == status && is_expected,
+            "{method} {path}: {response:?}"
         );
     }
 }
@@ -262,7 +244,7 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
 #[test]
 fn a_node_that_waits_for_its_cluster_is_live_and_obeys_signals() {
     let folder = tempfile::tempdir().unwrap();
-    let ports = processes::free_ports(3).unwrap();
+    let ports = test_support::free_ports(3).unwrap();
     let [http, at, absent] = [0, 1, 2].map(|n| format!("127.0.0.1:{}", ports[n]));
     let mut command = command(KV);
     command
@@ -271,8 +253,11 @@ fn a_node_that_waits_for_its_cluster_is_live_and_obeys_signals() {
     // A list from the environment also replaces the default, which is to start a new cluster.
     command.env("RAFT_CLUSTER_START", format!("{at},{absent}"));
     let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
-    wait_for(TIMEOUT, || TcpStream::connect(&at).ok()).unwrap();
-    let node = Node { process, http };
+    wait_for(TIMEOUT, || http::connect(ports[1]).ok()).unwrap();
+    let node = Node {
+        process,
+        http: ports[0],
+    };
     node.reload();
     assert_eq!(node.request("GET", "/livez", ""), (200, "live".into()));
     assert_eq!(node.request("GET", "/readyz", "").0, 503);
@@ -328,20 +313,20 @@ fn writes_with_unknown_fields_or_parameters_are_refused() {
     // The log can have commands of a newer version.
     let newer = serde_json::json!({"Put": {"key": "a", "value": "3", "new": true}});
     let bytes = rmp_serde::to_vec(&newer).unwrap();
-    let mut stream = TcpStream::connect(&node.http).unwrap();
-    let head =
-        "POST /v1/commands HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/octet-stream";
-    write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n", bytes.len()).unwrap();
-    stream.write_all(&bytes).unwrap();
+    node.exchange(
+        "POST /v1/commands",
+        &["content-type: application/octet-stream"],
+        bytes,
+    );
     wait_for(TIMEOUT, || (node.get("a").1 == "3").then_some(())).unwrap();
-    let log = node.exchange("GET", "/v1/log", "host: localhost", "");
+    let (_, log) = node.exchange("GET /v1/log", &[], "");
     assert!(log.contains(r#"{"Put":{"key":"a","value":"3"}}"#), "{log}");
 }
 
 #[test]
 fn a_node_without_a_majority_answers_only_stale_reads() {
     let folder = tempfile::tempdir().unwrap();
-    let ports = processes::free_ports(2).unwrap();
+    let ports = test_support::free_ports(2).unwrap();
     let first = Node::start(ports[0], folder.path(), None);
     let second = Node::start(ports[1], folder.path(), Some(ports[0]));
     second.put("a", "1");
@@ -378,7 +363,11 @@ fn concurrent_reads_share_a_large_value() {
     let before = peak_kib();
     // The paused node finds all requests at once.
     node.process.signal(Signal::STOP);
-    let streams = [(); READS].map(|()| node.send("GET", "/kv/a", "host: kv", ""));
+    let streams = [(); READS].map(|()| {
+        let stream = http::connect(node.http).unwrap();
+        http::write_request(&stream, "GET /kv/a", &["host: kv", "connection: close"], "").unwrap();
+        stream
+    });
     node.process.signal(Signal::CONT);
     for stream in streams {
         let response = std::io::read_to_string(stream).unwrap();
@@ -401,14 +390,13 @@ fn sighup_keeps_the_node_running_with_the_new_tokens() {
     std::fs::write(&tokens, "read token-of-reader-1").unwrap();
     let flag = format!("--http-tokens={}", tokens.display());
     let node = Node::start_with(
-        processes::free_ports(1).unwrap()[0],
+        test_support::free_ports(1).unwrap()[0],
         folder.path(),
         Some(flag),
     );
     let is_accepted = |reader: u8| {
-        let headers = format!("host: kv\r\nauthorization: Bearer token-of-reader-{reader}");
-        node.exchange("GET", "/members", &headers, "")
-            .starts_with("HTTP/1.1 200 ")
+        let token = format!("authorization: Bearer token-of-reader-{reader}");
+        node.exchange("GET /members", &["host: kv", &token], "").0 == 200
     };
     for reader in [2, 3] {
         std::fs::write(&tokens, format!("read token-of-reader-{reader}")).unwrap();
@@ -431,7 +419,7 @@ fn routes_that_are_open_to_other_hosts_cause_a_warning() {
         (&["--http=127.0.0.1:0"], false),
     ] {
         let mut command = command(KV);
-        let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
+        let at = format!("--at=127.0.0.1:{}", test_support::free_ports(1).unwrap()[0]);
         // The node cannot start in a folder that is a file, so the server never serves the routes.
         command
             .args(flags)

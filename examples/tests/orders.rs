@@ -5,10 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use processes::{Capture, Process, Signal, command, free_ports, wait_for};
+use processes::{Capture, Process, Signal, command};
 use raft_http::wire::Json;
 use raft_http::{Client, Method};
 use serde_json::json;
+use test_support::{free_ports, wait_for};
 
 const ORDERS: &str = env!("CARGO_BIN_EXE_orders");
 const TIMEOUT: Duration = Duration::from_secs(180);

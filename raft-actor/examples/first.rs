@@ -1,4 +1,5 @@
-//! Runs one node of a three-node cluster. The command-line argument is the node's number: 1, 2 or 3.
+//! Runs one node of a three-node cluster. The command-line argument is the node's number: 1, 2 or 3. The node listens
+//! on that number plus 7000, or plus an optional second argument.
 
 use raft_actor::{Config, Event, Phase, Position, Raft};
 
@@ -12,7 +13,8 @@ fn main() {
 async fn run_node() -> Result<(), Box<dyn std::error::Error>> {
     let number = std::env::args().nth(1).and_then(|n| n.parse().ok());
     let number = number.ok_or("expected a number: 1, 2 or 3")?;
-    let address = |n: u64| format!("127.0.0.1:{}", 7000 + n);
+    let base: u64 = std::env::args().nth(2).map_or(Ok(7000), |n| n.parse())?;
+    let address = |n: u64| format!("127.0.0.1:{}", base + n);
     let config = Config::at(address(number)).cluster([1, 2, 3].map(address));
 
     eprintln!("waiting for the other nodes");

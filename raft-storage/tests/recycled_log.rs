@@ -19,6 +19,7 @@ use std::{
 
 use raft_core::{Entry, EntryKind, HardState, LogIndex, NodeId, Term};
 use raft_storage::{Batch, LogStore, OpenError, open_rocksdb};
+use test_support::copy_folder_linking_tables;
 
 const NODE: NodeId = NodeId(1);
 const PAGE_BYTES: usize = 4096;
@@ -55,22 +56,6 @@ fn current_wal_file(dir: &Path) -> PathBuf {
     let files = files.map(|file| file.unwrap().path());
     let logs = files.filter(|path| path.extension().is_some_and(|e| e == "log"));
     logs.max().unwrap()
-}
-
-/// Copies a folder. Table files never change, so they are linked.
-fn copy_folder(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for file in fs::read_dir(from).unwrap() {
-        let (from, kind) = file.map(|f| (f.path(), f.file_type())).unwrap();
-        let to = to.join(from.file_name().unwrap());
-        if kind.unwrap().is_dir() {
-            copy_folder(&from, &to);
-        } else if from.extension().is_some_and(|e| e == "sst") {
-            fs::hard_link(&from, &to).unwrap();
-        } else {
-            fs::copy(&from, &to).unwrap();
-        }
-    }
 }
 
 /// Returns the power failures to simulate. Each one is the set of pages that keep their old content.
@@ -140,7 +125,7 @@ fn an_incomplete_write_to_a_recycled_log_file_is_atomic() {
     let mut cases = 0;
     for count in [1, 64, 1_024] {
         let was = temp.path().join("was");
-        copy_folder(&dir, &was);
+        copy_folder_linking_tables(&dir, &was).unwrap();
         let before = last;
         last = append_entries(&mut *store, last, count);
         let old = fs::read(was.join("db").join(log.file_name().unwrap())).unwrap();
@@ -153,7 +138,7 @@ fn an_incomplete_write_to_a_recycled_log_file_is_atomic() {
         for lost in lost_page_sets(changed.len()) {
             let case = format!("{count} entries, pages {lost:?} of {} lost", changed.len());
             let torn = temp.path().join("torn");
-            copy_folder(&was, &torn);
+            copy_folder_linking_tables(&was, &torn).unwrap();
             let file = torn.join("db").join(log.file_name().unwrap());
             let mut file = OpenOptions::new().write(true).open(file).unwrap();
             for (number, page) in changed.iter().enumerate() {
@@ -179,7 +164,7 @@ fn an_incomplete_write_to_a_recycled_log_file_is_atomic() {
             fs::remove_dir_all(&torn).unwrap();
         }
         let whole = temp.path().join("whole");
-        copy_folder(&dir, &whole);
+        copy_folder_linking_tables(&dir, &whole).unwrap();
         assert_eq!(
             check_write_is_atomic(&whole, before, last, "nothing is lost"),
             last

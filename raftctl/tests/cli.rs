@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::common::{run, told};
-use processes::{Capture, Process, Signal, command, wait_for};
+use processes::{Capture, Process, Signal, command};
 use raft_core::{
     ClusterId, Entry, EntryKind, HardState, Incarnation, LogId, LogIndex, NodeId, SnapshotMeta,
     SnapshotWrite, Term, membership::Configuration,
@@ -16,6 +16,7 @@ use raft_core::{
 use raft_storage::{Batch, MetadataUpdate, OpenError, OpenedStore, StoreKind, open_folder, suite};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_support::wait_for;
 
 const NODE: NodeId = NodeId(2);
 

@@ -13,6 +13,7 @@ use raft_actor::{Config, HealthWarning, NodeId, SnapshotPolicy};
 use raft_http::{Api, Server};
 use raft_sqlite::rusqlite::{self, OpenFlags};
 use raft_sqlite::{Connection, Db, Migration};
+use test_support::asynchronous::wait_until;
 
 const PAGE_BYTES: usize = 4096;
 const SCHEMA: &str = "
@@ -23,16 +24,6 @@ const SCHEMA: &str = "
     INSERT INTO users SELECT i, printf('user %04d', i), iif(i % 200 = 0, randomblob(20000), NULL) FROM n;
     CREATE TABLE gone AS SELECT zeroblob(100000);
     DROP TABLE gone";
-
-async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..3000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("timed out waiting for {what}");
-}
 
 fn open(file: &Path) -> rusqlite::Result<Connection> {
     Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)

@@ -1,17 +1,17 @@
 //! What operators see while a node waits for a lock on its database.
 
-use std::io::{Read, Write as _};
-use std::net::TcpStream;
+use std::io::Read;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::common::told;
-use processes::wait_for;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, DiskStateMachine, EntryContext, Fatal, NodeId, OnDisk, Raft, Record, SnapshotWriter,
 };
+use test_support::http::exchange;
+use test_support::wait_for;
 
 static LOCK: Mutex<()> = Mutex::new(());
 
@@ -66,9 +66,7 @@ fn the_status_and_readyz_name_a_locked_database() {
     let apply = |raft: Raft| async move { raft.apply::<OnDisk<Empty>>(&()).await };
     runtime.block_on(apply(raft.clone())).unwrap();
     let texts = || {
-        let mut stream = TcpStream::connect(server.addresses()[0]).unwrap();
-        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
-        let ready = std::io::read_to_string(stream).unwrap();
+        let (_, ready) = exchange(server.addresses()[0].port(), "GET /readyz", &[], "").unwrap();
         [ready, told(&["--node", server.url(), "status"]).1]
     };
     let wait_until = |has_warning| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use crate::common::{run, told};
-use processes::{Capture, Process, Signal, wait_for};
+use processes::{Capture, Process, Signal};
 use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, Role,
@@ -17,6 +17,7 @@ use raft_http::wire::{
 };
 use raft_http::{Access, Api, HttpConfig, Right, Server};
 use serde_json::{Value, json};
+use test_support::wait_for;
 use tokio::runtime::Runtime;
 
 const PATIENCE: Duration = Duration::from_secs(60);

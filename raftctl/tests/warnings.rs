@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use processes::wait_for;
 use raft_actor::testing::TestCluster;
 use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine};
 use raft_http::{Access, Api, HttpConfig};
 use serde_json::Value;
+use test_support::wait_for;
 
 use crate::common::run;
 
@@ -101,7 +101,7 @@ fn all_views_agree_while_the_state_machine_is_blocked() {
     let urls = format!(
         "{},http://127.0.0.1:{}",
         server.url(),
-        processes::free_ports(1).unwrap()[0]
+        test_support::free_ports(1).unwrap()[0]
     );
     let ended = run(
         &format!("export RAFTCTL_TOKEN={TOKEN}"),

@@ -11,6 +11,7 @@ use std::{env, fs};
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const RELEASES: [&str; 4] = ["6500476", "fcc1f02", "bd4b8758", "b72b7981"];
+const BASE_PORT: &str = "std::env::args().nth(2).unwrap().parse::<u64>().unwrap()";
 
 fn main() -> Result<()> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -42,6 +43,8 @@ fn copy_programs(out: &Path) -> Result<String> {
                 // The shared code was the crate `examples`, and is now a module.
                 source = source.replace("use crate::", "use super::");
             } else {
+                // The example `first` has fixed ports, which may be in use.
+                source = source.replace("7000 + n", &format!("{BASE_PORT} + n"));
                 writeln!(source, "use crate::lib_{commit} as examples;")?;
                 source += "pub fn run_main() -> crate::ExitCode { std::process::Termination::report(main()) }\n";
                 writeln!(

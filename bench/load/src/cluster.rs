@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bench_common::{ClientLocation, Operation, Row, UsageSample, Workload, read_proc_field};
-use processes::free_ports;
 use raft_storage::StoreKind;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde::Serialize;
 use tempfile::TempDir;
+use test_support::free_ports;
 
 use crate::certificates::Authority;
 use crate::child::Child;

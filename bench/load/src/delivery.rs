@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result};
-use processes::{CommandGenerator, free_ports};
+use processes::CommandGenerator;
 use raft_actor::testing::TestCluster;
 use raft_actor::{Delivered, NodeId, Propose, RaftActor, Subscribe};
+use test_support::free_ports;
 use tokio::sync::oneshot;
 
 const COMMAND_BYTES: usize = 256;

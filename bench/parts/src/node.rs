@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result, ensure};
-use processes::{CommandGenerator, free_ports};
+use processes::CommandGenerator;
 use raft_actor::{
     Config, DeliveredBatch, GetStatus, MemoryDisk, NodeId, Propose, ProposeBatch, RaftActor, Role,
     Shutdown, Subscribe,
 };
+use test_support::free_ports;
 
 use tokio::sync::watch;
 use tokio::time::timeout;

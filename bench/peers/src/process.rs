@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use processes::{Capture, Signal, wait_for};
+use processes::{Capture, Signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use test_support::wait_for;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 

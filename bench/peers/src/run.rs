@@ -14,7 +14,8 @@ use bench_common::{
     KEY_BYTES, Machine, RetryPolicy, Rounds, Row, Trial, Workload, create_data_folder,
     current_executable, target_folder,
 };
-use processes::{command, free_ports};
+use processes::command;
+use test_support::free_ports;
 
 use crate::comparisons::{COMPARISONS, Group, Subject};
 use crate::load::Job;

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use examples::rocks::write_first_state;
-use processes::{command, wait_for};
+use processes::command;
 use serde_json::json;
+use test_support::wait_for;
 
 use super::{DOCUMENTS, Node, TIMEOUT};
 
@@ -103,7 +104,7 @@ const FIRST_STATE: [&str; 2] = ["--first-state=first", "--store=segments"];
 fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
     let (folder, port) = (
         tempfile::tempdir().unwrap(),
-        processes::free_ports(1).unwrap()[0],
+        test_support::free_ports(1).unwrap()[0],
     );
     if !prepare_small_disks(folder.path()) {
         return;
@@ -137,7 +138,7 @@ fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
 fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
     let (folder, ports) = (
         tempfile::tempdir().unwrap(),
-        processes::free_ports(2).unwrap(),
+        test_support::free_ports(2).unwrap(),
     );
     if !prepare_small_disks(folder.path()) {
         return;
@@ -186,7 +187,7 @@ fn wait_for_reserve(node: &Node, port: u16, mib: u64) {
 fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
     let (folder, port) = (
         tempfile::tempdir().unwrap(),
-        processes::free_ports(1).unwrap()[0],
+        test_support::free_ports(1).unwrap()[0],
     );
     if !prepare_small_disks(folder.path()) {
         return;
@@ -217,7 +218,7 @@ fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
 fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     let (folder, ports) = (
         tempfile::tempdir().unwrap(),
-        processes::free_ports(2).unwrap(),
+        test_support::free_ports(2).unwrap(),
     );
     if !prepare_small_disks(folder.path()) {
         return;

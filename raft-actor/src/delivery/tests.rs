@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raft_core::{Commit, Entry, EntryKind, SnapshotMeta, Term};
 use raft_net::Limits;
 use raft_storage::MemoryDisk;
+use test_support::asynchronous::wait_until;
 
 use super::*;
 use crate::ledger::{EntryOutcome, Request as LedgerRequest};
@@ -161,14 +162,6 @@ fn apply_message(commits: impl Into<Vec<Commit>>) -> ToDelivery<PeerSender> {
     ToDelivery::Apply(Apply::Commits(commits.into()))
 }
 
-async fn wait_until(condition: impl Fn() -> bool) {
-    let since = Instant::now();
-    while !condition() {
-        assert!(since.elapsed() < LONG_TIMEOUT, "timed out");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 fn add_appended_proposals(term: u64, first: u64, proposals: Vec<Proposal>) {
     MEMORY.with(Arc::clone).proposals.add(AppendedProposals {
         first_index: LogIndex(first),
@@ -221,7 +214,10 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
         .unwrap();
     assert_eq!(committed_index(third.1.await.unwrap()), 3);
     // The two superseded proposals are returned to the node, which decides whether to resend them.
-    wait_until(|| node.0.lock().unwrap().len() == 2).await;
+    wait_until("two reports to the node", async || {
+        node.0.lock().unwrap().len() == 2
+    })
+    .await;
     let returned = std::mem::take(&mut *node.0.lock().unwrap());
     let superseded = |returned: &Returned| matches!(returned, Returned::Superseded(_));
     assert!(returned.len() == 2 && returned.iter().all(superseded));
@@ -419,7 +415,7 @@ async fn slow_reads_yield_to_other_tasks() {
     delivery.send(apply_message([])).await.unwrap();
     let before = *done.lock().unwrap();
     assert!((1..READ_COUNT / 2).contains(&before), "{before}");
-    wait_until(|| *done.lock().unwrap() == READ_COUNT).await;
+    wait_until("all reads", async || *done.lock().unwrap() == READ_COUNT).await;
 }
 
 #[actix::test]
@@ -432,7 +428,7 @@ async fn reads_stop_after_the_state_machine_panics() {
     let done = Arc::new(Mutex::new(0));
     delivery.do_send(slow_reads(READ_COUNT, &budget, &done));
     delivery.do_send(apply_message([commit_of_range(1, 1, 1)]));
-    wait_until(|| budget.count() == 0).await;
+    wait_until("an empty budget", async || budget.count() == 0).await;
     let done = *done.lock().unwrap();
     assert!(done < READ_COUNT, "{done}");
 }

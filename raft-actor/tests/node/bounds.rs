@@ -209,7 +209,7 @@ async fn a_node_ends_when_its_folder_is_deleted_or_replaced() {
         |dir| fs::remove_file(dir.join("mark")).unwrap(),
         |dir| {
             let (old, new) = (dir.with_extension("old"), dir.with_extension("new"));
-            copy_folder(dir, &new);
+            copy_folder(dir, &new).unwrap();
             fs::rename(dir, old).unwrap();
             fs::rename(new, dir).unwrap();
         },

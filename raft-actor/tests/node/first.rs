@@ -1,14 +1,11 @@
 //! Runs the example `first` as three processes.
 
 use std::io::{BufRead as _, BufReader};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
 
-/// The ports on which the three nodes of the example listen.
-const PORTS: [u16; 3] = [7001, 7002, 7003];
+use test_support::{TIMEOUT, free_ports};
 
 /// A process of the example, which is killed when this value is dropped.
 struct ExampleProcess {
@@ -24,9 +21,11 @@ impl Drop for ExampleProcess {
 }
 
 impl ExampleProcess {
-    fn start(program: &Path, id: u32, folder: &Path) -> Self {
+    fn start(program: &Path, id: u32, base_port: u16, folder: &Path) -> Self {
         let mut command = Command::new(program);
-        command.arg(id.to_string()).current_dir(folder);
+        command
+            .args([id.to_string(), base_port.to_string()])
+            .current_dir(folder);
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
         let (line, output_lines) = channel();
@@ -48,7 +47,7 @@ impl ExampleProcess {
     fn read_deliveries(&self, count: usize) -> Vec<String> {
         let mut delivered = Vec::new();
         while delivered.len() < count {
-            let line = self.output_lines.recv_timeout(Duration::from_secs(60));
+            let line = self.output_lines.recv_timeout(TIMEOUT);
             let line = line.expect("another line within a minute");
             if !line.starts_with("committed at") {
                 delivered.push(line);
@@ -72,20 +71,10 @@ fn example_path() -> PathBuf {
 
 #[test]
 fn three_example_processes_deliver_the_same_commands() {
-    // Wait until the example's ports are free, because another copy of this test may run on this machine.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while PORTS
-        .iter()
-        .any(|port| TcpListener::bind(("127.0.0.1", *port)).is_err())
-    {
-        assert!(
-            Instant::now() < deadline,
-            "the example's ports {PORTS:?} are in use"
-        );
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    let base_port = free_ports(3).unwrap()[0] - 1;
     let (program, folder) = (example_path(), tempfile::tempdir().unwrap());
-    let start = || [1, 2, 3].map(|id| ExampleProcess::start(&program, id, folder.path()));
+    let start =
+        || [1, 2, 3].map(|id| ExampleProcess::start(&program, id, base_port, folder.path()));
     let texts = |lines: &[String]| {
         let text = |line: &String| line.split_once(' ').unwrap().1.to_owned();
         let mut texts: Vec<_> = lines.iter().map(text).collect();

@@ -35,7 +35,7 @@ impl FirstNode {
     }
 
     fn copy_data_folder(&self) {
-        copy_folder(&self.folder("current"), &self.folder("old"));
+        copy_folder(&self.folder("current"), &self.folder("old")).unwrap();
     }
 
     fn folder(&self, name: &str) -> PathBuf {

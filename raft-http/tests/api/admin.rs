@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use crate::support::{Answer, Counters, Http, Served, eventually, patient, within};
+use crate::support::{Answer, Counters, Http, Served, eventually, in_time, patient};
 
 /// Voters, healthy voters, and how many can fail.
 type Counts = [u64; 3];
@@ -103,7 +103,7 @@ async fn add_spare(served: &Served, asked: u64, counts: Counts) -> Raft {
     assert_eq!(added["added"], id.to_string());
     let member = json!({"id": id.to_string(), "address": address, "before": null, "after": "learner", "priority": 0});
     assert_eq!(added["members"], json!([member]));
-    within(joining).await.unwrap().unwrap()
+    in_time(joining).await.unwrap().unwrap()
 }
 
 #[tokio::test]
@@ -180,7 +180,7 @@ async fn a_follower_changes_the_members_as_the_dry_run_predicts() {
     })
     .await;
     assert!(matches!(
-        within(raft.ended()).await,
+        in_time(raft.ended()).await,
         Err(NodeFailure::Removed { .. })
     ));
     remove(other, "").await.problem(503, "failed", "none");

@@ -11,7 +11,7 @@ use raft_storage::offline::{self, OfflineError, Recovery};
 use serde_json::json;
 use tokio::net::TcpSocket;
 
-use crate::support::{Counters, Http, Served, counters_api, eventually, within};
+use crate::support::{Counters, Http, Served, counters_api, eventually, in_time};
 
 const PATH: &str = "/v1/node/backup";
 
@@ -188,7 +188,7 @@ async fn an_interrupted_download_is_an_error_and_frees_the_node() {
             .open(file.unwrap().path())
             .and_then(|file| file.set_len(0));
     }
-    within(failing.into_body().collect()).await.unwrap_err();
+    in_time(failing.into_body().collect()).await.unwrap_err();
     let damaged = http.get(&format!("{PATH}?stale=true")).await;
     damaged.problem(500, "internal", "none");
 }

@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::limits::{MIB, Padding};
-use crate::support::{Add, Counters, Http, PATIENCE, Served, counters_api, within};
+use crate::support::{Add, Counters, Http, PATIENCE, Served, counters_api, in_time};
 
 fn add(by: u64) -> Value {
     json!({"key": "a", "by": by})
@@ -105,7 +105,7 @@ fn broken() -> Response {
 async fn next_command(
     events: &mut BoxStream<'static, Result<LogEvent, ClientError>>,
 ) -> Result<LogEntry, ClientError> {
-    within(async {
+    in_time(async {
         loop {
             if let LogEvent::Command(entry) = events.next().await.unwrap()? {
                 return Ok(entry);
@@ -433,7 +433,7 @@ async fn events_continue_after_a_connection_falls_silent_within_an_event() {
     let mut events = connect([url.await]).events("last:5");
     assert_eq!(next_command(&mut events).await.unwrap().index, 1);
     assert!(matches!(
-        within(events.next()).await,
+        in_time(events.next()).await,
         Some(Ok(LogEvent::Interrupted(_)))
     ));
     assert_eq!(next_command(&mut events).await.unwrap().index, 2);
@@ -628,7 +628,7 @@ impl Batches {
     }
 
     async fn next(&mut self) -> (Received, oneshot::Sender<Response>) {
-        within(self.0.recv()).await.unwrap()
+        in_time(self.0.recv()).await.unwrap()
     }
 
     /// Forwards all batches until `calls` has ended. Also returns the batches.

@@ -10,7 +10,7 @@ use raft_http::Api;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use crate::support::{Add, Counters, Http, PATIENCE, Served, eventually, patient, within};
+use crate::support::{Add, Counters, Http, PATIENCE, Served, eventually, in_time, patient};
 
 /// Returns the first report that meets `condition`.
 async fn report(http: &Http, condition: impl Fn(&Value) -> bool) -> Value {
@@ -338,7 +338,7 @@ async fn the_stream_continues_without_a_leader_and_ends_with_the_node() {
     let (mut body, mut text) = (response.into_body(), String::new());
     let mut next = async || {
         while !text.contains("\n\n") {
-            let data = within(body.frame()).await?.unwrap().into_data().unwrap();
+            let data = in_time(body.frame()).await?.unwrap().into_data().unwrap();
             text += std::str::from_utf8(&data).unwrap();
         }
         let event: String = text.drain(..text.find("\n\n").unwrap() + 2).collect();
@@ -350,7 +350,7 @@ async fn the_stream_continues_without_a_leader_and_ends_with_the_node() {
     };
     assert_eq!(next().await.unwrap().0, "event: cluster");
     served.nodes.disconnect(NodeId(1));
-    within(async { while !next().await.unwrap().1["node"]["leader"].is_null() {} }).await;
+    in_time(async { while !next().await.unwrap().1["node"]["leader"].is_null() {} }).await;
     for _ in 0..3 {
         assert!(next().await.unwrap().1["node"]["leader"].is_null());
     }

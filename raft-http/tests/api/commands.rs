@@ -369,7 +369,7 @@ async fn a_server_answers_before_its_node_and_ends_with_it() {
     // A 404 would tell a client of `kv` that its key does not exist.
     let first_answer = tokio::spawn({
         let http = http.clone();
-        crate::support::within(async move {
+        crate::support::in_time(async move {
             loop {
                 match http.get("/own").await.status {
                     503 => {}

@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::support::{Http, PATIENCE, Served, eventually, within};
+use crate::support::{Http, PATIENCE, Served, eventually, in_time};
 
 pub(crate) const MIB: usize = 1 << 20;
 
@@ -27,7 +27,7 @@ async fn begin_command(http: &Http, headers: &str, body: &[u8]) -> TcpStream {
 
 async fn status_line(mut stream: TcpStream) -> String {
     let mut line = [0; 12];
-    within(stream.read_exact(&mut line)).await.unwrap();
+    in_time(stream.read_exact(&mut line)).await.unwrap();
     String::from_utf8_lossy(&line).into_owned()
 }
 
@@ -181,7 +181,7 @@ async fn at_the_connection_limit_clients_are_refused_and_operators_are_served() 
         let mut stream =
             begin_command(&http, "content-length: 1\r\nexpect: 100-continue", b"").await;
         // The answer shows that the request has begun.
-        within(stream.read(&mut [0; 100])).await.unwrap();
+        in_time(stream.read(&mut [0; 100])).await.unwrap();
         busy.push(stream);
     }
     http.post("/v1/commands", json!(1))
@@ -194,7 +194,7 @@ async fn at_the_connection_limit_clients_are_refused_and_operators_are_served() 
     for path in ["/livez", "/metrics"] {
         assert_eq!(http.get(path).await.status, 200);
     }
-    assert_eq!(within(silent[0].read(&mut [0])).await.unwrap(), 0);
+    assert_eq!(in_time(silent[0].read(&mut [0])).await.unwrap(), 0);
     drop(busy);
     eventually(async || (http.post("/v1/commands", json!(1)).await.status == 200).then_some(()))
         .await;
@@ -225,7 +225,7 @@ async fn a_new_client_replaces_the_connection_that_has_been_idle_longest() {
             (http.post("/v1/commands", json!(1)).await.status == 200).then_some(())
         })
         .await;
-        let _ = within(idle[0].read_to_end(&mut Vec::new())).await;
+        let _ = in_time(idle[0].read_to_end(&mut Vec::new())).await;
     }
 }
 
@@ -241,7 +241,7 @@ async fn a_new_client_replaces_one_that_has_left_while_it_waited_for_the_log() {
     poll.shutdown().await.unwrap();
     eventually(async || (http.get("/v1/log").await.status == 200).then_some(())).await;
     let mut answer = Vec::new();
-    let _ = within(poll.read_to_end(&mut answer)).await;
+    let _ = in_time(poll.read_to_end(&mut answer)).await;
     assert_eq!(
         answer, b"",
         "the wait has ended before the new client was served"
@@ -275,7 +275,7 @@ async fn a_connection_may_be_idle_for_longer_than_its_headers_may_take() {
             tokio::time::sleep(timeout / 10).await;
         }
     };
-    let _ = within(async { tokio::join!(reader.read_to_string(&mut answers), send_slowly) }).await;
+    let _ = in_time(async { tokio::join!(reader.read_to_string(&mut answers), send_slowly) }).await;
     assert_eq!(answers.matches("200 OK").count(), 2);
 }
 
@@ -298,6 +298,6 @@ async fn a_connection_without_a_complete_request_is_closed() {
     ] {
         let mut stream = TcpStream::connect(&cluster.http(1).address).await.unwrap();
         stream.write_all(sent.as_bytes()).await.unwrap();
-        let _ = within(stream.read_to_end(&mut Vec::new())).await;
+        let _ = in_time(stream.read_to_end(&mut Vec::new())).await;
     }
 }

@@ -11,7 +11,7 @@ use raft_http::Server;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
-use crate::support::{Counters, Http, PATIENCE, Served, eventually, within};
+use crate::support::{Counters, Http, PATIENCE, Served, eventually, in_time};
 
 #[derive(Debug, Default)]
 struct Event {
@@ -62,7 +62,7 @@ impl Events {
                 return Some(line);
             }
             searched = self.buffer.len();
-            let frame = within(self.body.frame()).await?.ok()?;
+            let frame = in_time(self.body.frame()).await?.ok()?;
             self.buffer.extend_from_slice(frame.data_ref()?);
         }
     }
@@ -87,7 +87,7 @@ impl Events {
     }
 
     async fn next_but_progress(&mut self) -> Option<Event> {
-        within(async {
+        in_time(async {
             loop {
                 match self.next().await? {
                     event if event.name == "progress" => {}
@@ -435,7 +435,7 @@ async fn streams_end_when_the_server_or_the_node_stops() {
     }
     let first = Events::open(&served.http(1), "after=now").await;
     let second = Events::open(&served.http(2), "after=now").await;
-    within(served.servers.remove(&1).unwrap().shutdown()).await;
+    in_time(served.servers.remove(&1).unwrap().shutdown()).await;
     first.expect_end("shutting_down").await;
     served.raft(2).shutdown().await.unwrap();
     second.expect_end("shutting_down").await;
@@ -477,7 +477,7 @@ async fn a_node_with_a_blocked_state_machine_ends_its_streams() {
         unblocked.recv()
     });
     served.raft(follower).addr().do_send(read);
-    within(has_entered).await.unwrap();
+    in_time(has_entered).await.unwrap();
     let (http, command) = (served.http(leader), json!({"key": "a", "by": 7}));
     http.post("/v1/commands", command.clone()).await.ok();
 

@@ -10,7 +10,7 @@ use raft_http::Api;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::support::{Answer, Counters, Http, PATIENCE, Served, eventually, within};
+use crate::support::{Answer, Counters, Http, PATIENCE, Served, eventually, in_time};
 
 /// Counts the calls of both closures, and blocks the query `"wait"` until `released` is 1.
 #[derive(Default)]
@@ -100,7 +100,7 @@ async fn a_write_completes_while_a_query_is_blocked() {
     assert!(!blocked.is_finished());
 
     probe.released.store(1, SeqCst);
-    let answer = within(blocked).await.unwrap().ok();
+    let answer = in_time(blocked).await.unwrap().ok();
     assert_eq!(answer["value"], 1);
     assert!(answer["index"].as_u64() < written["index"].as_u64());
 }

@@ -1,6 +1,5 @@
 //! The startup code and the tasks of a `Service`. The example `kv` and `make recipes` test more of its signals.
 
-use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -9,6 +8,7 @@ use raft_actor::testing::TestCluster;
 use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine};
 use raft_http::{Api, Service};
 use serde::{Deserialize, Serialize};
+use test_support::http::{exchange, port_in, send};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Seat {
@@ -36,25 +36,14 @@ fn run(extend: impl FnOnce(Service) -> Service) -> ExitCode {
 /// Returns the statuses of a probe, a report, a command and a query.
 async fn statuses(raft: &Raft, json: &str) -> [u16; 4] {
     let report = raft.report().await.unwrap();
-    let address = report.members[0].labels["url"].trim_start_matches("http://");
+    let port = port_in(&format!("{}/", report.members[0].labels["url"])).unwrap();
     [
         ("GET /readyz", ""),
         ("GET /v1/node", ""),
         ("POST /v1/commands", json),
         ("POST /v1/queries", json),
     ]
-    .map(|(route, body)| {
-        let headers = format!(
-            "host: localhost\r\ncontent-type: application/json\r\ncontent-length: {}",
-            body.len()
-        );
-        let (mut stream, mut start) = (TcpStream::connect(address).unwrap(), [0; 12]);
-        stream
-            .write_all(format!("{route} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes())
-            .unwrap();
-        stream.read_exact(&mut start).unwrap();
-        String::from_utf8_lossy(&start[9..]).parse().unwrap()
-    })
+    .map(|(route, body)| send(port, route, &[], body).unwrap().status)
 }
 
 #[test]
@@ -148,14 +137,7 @@ fn a_request_with_two_writes_finishes_after_sigterm() {
         Service::new(cluster.config(NodeId(1)), "127.0.0.1:0").on_serving(move |_, server| {
             let address = *announced.get_or_init(|| server.addresses()[0]);
             std::thread::spawn(move || {
-                let (mut stream, mut response) =
-                    (TcpStream::connect(address).unwrap(), String::new());
-                stream
-                    .write_all(
-                        b"POST /move HTTP/1.1\r\nhost: localhost\r\ncontent-length: 0\r\n\r\n",
-                    )
-                    .unwrap();
-                stream.read_to_string(&mut response).unwrap();
+                let (_, response) = exchange(address.port(), "POST /move", &[], "").unwrap();
                 sender.send(response).unwrap();
             });
         });

@@ -12,6 +12,8 @@ use raft_actor::{ApplyError, Config, EntryContext, NodeId, Raft, SimpleStateMach
 use raft_http::{Api, HttpConfig, Server};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+pub(crate) use test_support::asynchronous::in_time;
+use test_support::asynchronous::wait_for;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -191,7 +193,7 @@ impl Http {
         body: impl Into<Bytes>,
     ) -> Answer {
         let (parts, body) = self.open_on(stream, method, path, body).await.into_parts();
-        let bytes = within(body.collect()).await.unwrap().to_bytes();
+        let bytes = in_time(body.collect()).await.unwrap().to_bytes();
         let json = serde_json::from_slice(&bytes).unwrap_or_default();
         Answer {
             status: parts.status.as_u16(),
@@ -217,27 +219,14 @@ impl Http {
         let request = self.headers.iter().fold(request, |request, (name, value)| {
             request.header(name, value)
         });
-        within(sender.send_request(request.body(Full::new(body.into())).unwrap()))
+        in_time(sender.send_request(request.body(Full::new(body.into())).unwrap()))
             .await
             .unwrap()
     }
 }
 
-pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future)
-        .await
-        .expect("timed out")
-}
-
-/// Repeats `attempt` until it returns a value.
-pub(crate) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
-    within(async {
-        loop {
-            match attempt().await {
-                Some(value) => break value,
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    })
-    .await
+/// Repeats `attempt` until it returns a value. The panic after a timeout names the caller.
+#[track_caller]
+pub(crate) fn eventually<T>(attempt: impl AsyncFnMut() -> Option<T>) -> impl Future<Output = T> {
+    wait_for(std::panic::Location::caller(), attempt)
 }

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::snapshots::wait_until;
+use test_support::asynchronous::wait_until;
+
 use super::tls::{Pki, tls_node};
 use super::{NODE_1, NODE_2, Node, TEST_TIMEOUT, commit_frame, encode, local_node, long_frame};
 use crate::{Frame, PeerSender, SendError};
@@ -59,7 +60,10 @@ async fn waiting_frames_are_sent_first() {
 async fn a_partly_written_frame_is_completed_first() {
     let (one, mut two, to_two) = connected_nodes().await;
     // No further ping is sent until the first one is answered.
-    wait_until("the first pong", || to_two.stats().round_trip.is_some()).await;
+    wait_until("the first pong", async || {
+        to_two.stats().round_trip.is_some()
+    })
+    .await;
     // The test's timer and the ping timer fire together, and the test runs first. So the connection's task finds both a
     // partly written frame and a ping that is due.
     let block = async { thread::sleep(one.limits.ping_interval) };

@@ -9,14 +9,14 @@ use raft_core::{AppendEntries, Entry, EntryKind, LogId, LogIndex, NodeId, OpenMe
 
 use super::{
     NODE_1, NODE_2, Node, TEST_TIMEOUT, commit_frame, heartbeat_frame, local_node, long_frame,
-    test_limits,
+    test_limits, wait_for_stats,
 };
 use crate::frame::check;
 use crate::frame::field::MAX_NUMBER;
 use crate::{
     Answer, EncodeError, ForwardOutcome, Forwarded, Frame, FrameDecoder, FrameEncoder, ITEMS_MAX,
-    Limits, Listener, MANAGE_LEN_MAX, MANAGED_LEN_MAX, NotApplied, PeerSender, PeerStats,
-    REASON_LEN_MAX, SendError,
+    Limits, Listener, MANAGE_LEN_MAX, MANAGED_LEN_MAX, NotApplied, PeerSender, REASON_LEN_MAX,
+    SendError,
 };
 
 /// Starts two nodes, and opens the main and the urgent connection from the first to the second.
@@ -29,14 +29,6 @@ async fn connected_nodes(address: &str, of_one: Limits) -> (Node, Node, PeerSend
     one.wait_until_connected(NODE_2).await;
     wait_for_stats(&to_two, "both lanes", |stats| stats.urgent_connected).await;
     (one, two, to_two)
-}
-
-async fn wait_for_stats(to: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
-    let since = Instant::now();
-    while !wanted(&to.stats()) {
-        assert!(since.elapsed() < TEST_TIMEOUT, "{what}: {:?}", to.stats());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 fn send(to: &PeerSender, frame: Frame) -> Result<(), SendError> {

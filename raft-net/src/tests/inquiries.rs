@@ -1,9 +1,10 @@
 //! Tests for inquiries (single requests that need no handshake), including invalid ones, and for their answers.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use test_support::asynchronous::wait_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -206,8 +207,7 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
 
 /// Repeats an inquiry until the node has room for it. Then answers the inquiry before its timeout.
 async fn ask_until_answered(node: &mut Node) {
-    let since = Instant::now();
-    loop {
+    wait_until("an answer", async || {
         let mut asked = spawn_inquiry(node.address, vec![], None);
         let answer = tokio::select! {
             inquiry = node.inquiries.recv() => {
@@ -216,12 +216,9 @@ async fn ask_until_answered(node: &mut Node) {
             }
             answer = &mut asked => answer.unwrap(),
         };
-        if answer.is_ok() {
-            return;
-        }
-        assert!(since.elapsed() < TEST_TIMEOUT, "{answer:?}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+        answer.is_ok()
+    })
+    .await;
 }
 
 #[actix_rt::test]

@@ -33,6 +33,7 @@ use bytes::Bytes;
 use raft_core::{
     ClusterId, CommitAdvanced, Heartbeat, Incarnation, LogIndex, NodeId, OpenMessage, Round, Term,
 };
+use test_support::asynchronous::wait_until;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -41,8 +42,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::util::lock;
 use crate::{
     BoundListener, DiskState, EncodedFrame, Forwarded, Frame, FrameEncoder, Inbound, Inquiry,
-    KnownMember, Limits, Listener, LocalNode, PeerConnection, PeerEvent, PeerSender, Recipients,
-    SnapshotArrived, SnapshotSent, StopListener, TlsName,
+    KnownMember, Limits, Listener, LocalNode, PeerConnection, PeerEvent, PeerSender, PeerStats,
+    Recipients, SnapshotArrived, SnapshotSent, StopListener, TlsName,
 };
 use snapshots::{SharedSnapshotStore, SnapshotStore};
 
@@ -428,4 +429,8 @@ pub(super) fn long_frame(len: usize) -> Frame {
 
 pub(super) fn encode(frame: &Frame) -> EncodedFrame {
     FrameEncoder::new(&Limits::default()).encode(frame).unwrap()
+}
+
+async fn wait_for_stats(sender: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
+    wait_until(what, async || wanted(&sender.stats())).await;
 }

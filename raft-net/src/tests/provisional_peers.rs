@@ -1,14 +1,13 @@
 //! Tests for provisional peers: nodes of the same cluster that are not known as members yet.
 
-use std::time::{Duration, Instant};
-
 use raft_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
+use test_support::asynchronous::wait_until;
 use tokio_util::sync::CancellationToken;
 
 use super::tls::{CertificateSpec, Pki};
 use super::{
-    CLUSTER, NODE_1, NODE_2, NODE_3, Node, TEST_TIMEOUT, commit_frame, encode, folder_id,
-    known_member, local_node, members_with_folders, with_folders, without_folders,
+    CLUSTER, NODE_1, NODE_2, NODE_3, Node, commit_frame, encode, folder_id, known_member,
+    local_node, members_with_folders, with_folders, without_folders,
 };
 use crate::local::{MAX_PROVISIONAL_PEERS, Purpose, Side};
 use crate::transport::close::CloseHandle;
@@ -77,11 +76,8 @@ impl Node {
 
 /// Waits until `local` has forgotten node 4.
 async fn wait_until_forgotten(local: &LocalNode) {
-    let began = Instant::now();
-    while local.witness(NODE_4, 1, None) || !local.addresses(NODE_4).is_empty() {
-        assert!(began.elapsed() < TEST_TIMEOUT, "it is remembered");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+    let is_known = || local.witness(NODE_4, 1, None) || !local.addresses(NODE_4).is_empty();
+    wait_until("node 4 to be forgotten", async || !is_known()).await;
 }
 
 #[actix_rt::test]

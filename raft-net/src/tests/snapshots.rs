@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::membership::Configuration;
 use raft_core::{Incarnation, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta, Term};
+use test_support::asynchronous::wait_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -230,14 +231,6 @@ impl Node {
 
     pub(super) fn snapshot_sender(&self) -> SnapshotSender {
         SnapshotSender::new(self.local.clone(), &self.limits)
-    }
-}
-
-pub(super) async fn wait_until(what: &str, done: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(start.elapsed() < TEST_TIMEOUT, "timeout: {what}");
-        sleep(Duration::from_millis(1)).await;
     }
 }
 

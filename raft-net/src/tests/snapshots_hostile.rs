@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::membership::Configuration;
 use raft_core::{LogIndex, NodeId, Term};
+use test_support::asynchronous::wait_until;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::codec::encode_unchecked;
-use super::snapshots::{CHUNK_BYTES, connect_as, offer, snapshot_content, wait_until};
+use super::snapshots::{CHUNK_BYTES, connect_as, offer, snapshot_content};
 use super::{
     NODE_1, NODE_2, Node, TEST_TIMEOUT, encode, heartbeat_frame, local_node, reset_after,
     test_limits,
@@ -449,7 +450,7 @@ async fn snapshot_connections_are_validated_like_others() {
 
     let sender = one.snapshot_sender();
     one.offer_snapshot(&sender, NODE_2, two.address, 8 << 20);
-    wait_until("it runs", || {
+    wait_until("it runs", async || {
         two.snapshot_store.written_chunks.load(Ordering::SeqCst) > 1
     })
     .await;

@@ -9,12 +9,12 @@ use super::codec::encode_unchecked;
 use super::hostile::{connect_as, open_main_connection};
 use super::{
     CLUSTER, NODE_1, NODE_2, Node, TEST_TIMEOUT, commit_frame, encode, folder_id, heartbeat_frame,
-    local_node, long_frame, members_with_folders, reset_after, test_limits,
+    local_node, long_frame, members_with_folders, reset_after, test_limits, wait_for_stats,
 };
 use crate::handshake::read_frame;
 use crate::{
     DisconnectReason, DiskState, FrameDecoder, FrameKind, GetListenerStats, Limits, LocalNode,
-    PeerEvent, PeerSender, PeerStats, SendError,
+    PeerEvent, PeerSender, SendError,
 };
 
 /// Limits with frequent pings and short timeouts.
@@ -23,18 +23,6 @@ fn short_timeouts() -> Limits {
         ping_interval: Duration::from_millis(20),
         idle_timeout: Duration::from_millis(300),
         ..test_limits()
-    }
-}
-
-async fn wait_for_stats(sender: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
-    let since = Instant::now();
-    while !wanted(&sender.stats()) {
-        assert!(
-            since.elapsed() < TEST_TIMEOUT,
-            "{what}: {:?}",
-            sender.stats()
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 

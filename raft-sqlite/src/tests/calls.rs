@@ -4,8 +4,9 @@ use raft_actor::NodeId;
 use raft_actor::testing::TestCluster;
 use rusqlite::Row;
 use rusqlite::functions::FunctionFlags;
+use test_support::asynchronous::wait_until;
 
-use super::cluster::{select, start_with_users, wait_until};
+use super::cluster::{select, start_with_users};
 use super::rows;
 use crate::{Application, Connection, Context, Db, Error, Options, Statement, named_params};
 

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use raft_actor::testing::{Rng, TestCluster, check};
 use raft_actor::{Config, NodeId, OnDisk, Position, ProposeError, SnapshotPolicy};
 use rusqlite::{ffi, functions::FunctionFlags};
+use test_support::asynchronous::wait_until;
 
 use super::rows;
 use crate::{
@@ -14,16 +15,6 @@ use crate::{
 
 const USERS: &str = "CREATE TABLE users (
     id INTEGER PRIMARY KEY, name TEXT UNIQUE, token DEFAULT (hex(randomblob(8))), since DEFAULT (unixepoch()))";
-
-pub(super) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..3000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("timed out waiting for {what}");
-}
 
 pub(super) async fn start<A: Application>(size: u64) -> (TestCluster, Vec<Db<A>>) {
     let policy = SnapshotPolicy {

@@ -1,7 +1,6 @@
 //! Queries over HTTP.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -11,12 +10,15 @@ use raft_actor::testing::TestCluster;
 use raft_actor::{LogIndex, Update};
 use raft_http::{Api, Server};
 use serde_json::{Value, json};
+use test_support::asynchronous::wait_until;
+use test_support::http::{connect, receive_head, write_request};
 use tokio::task::spawn_blocking;
 
-use super::cluster::{select, wait_until};
+use super::cluster::select;
 use super::rows;
 use crate::{Application, Connection, Context, Db, Error, Options, Sqlite};
 
+const QUERY: &str = "POST /v1/queries";
 const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n";
 
@@ -57,38 +59,20 @@ async fn serve(cluster: &TestCluster) -> (Db<LastIndex>, Server, Arc<AtomicUsize
     (db, server, running)
 }
 
-struct Client(BufReader<TcpStream>);
+struct Client(TcpStream);
 
 impl Client {
     fn new(server: &Server) -> Self {
-        let stream = TcpStream::connect(server.addresses()[0]).unwrap();
-        stream
-            .set_read_timeout(Some(Duration::from_secs(60)))
-            .unwrap();
-        Self(BufReader::new(stream))
+        Self(connect(server.addresses()[0].port()).unwrap())
     }
 
     fn send(&mut self, sql: &str) {
-        let body = json!(sql).to_string();
-        let headers = format!(
-            "host: localhost\r\ncontent-type: application/json\r\ncontent-length: {}",
-            body.len()
-        );
-        let request = format!("POST /v1/queries HTTP/1.1\r\n{headers}\r\n\r\n{body}");
-        self.0.get_mut().write_all(request.as_bytes()).unwrap();
+        write_request(&self.0, QUERY, &[], json!(sql).to_string()).unwrap();
     }
 
     fn receive(&mut self) -> Value {
-        let headers = (&mut self.0)
-            .lines()
-            .map(Result::unwrap)
-            .take_while(|line| !line.is_empty());
-        let length = headers
-            .filter_map(|line| line.strip_prefix("content-length: ")?.parse().ok())
-            .last();
-        let mut body = vec![0; length.unwrap()];
-        self.0.read_exact(&mut body).unwrap();
-        serde_json::from_slice(&body).unwrap()
+        let response = receive_head(self.0.try_clone().unwrap(), QUERY);
+        response.unwrap().json().unwrap()
     }
 
     /// Returns the index of an answer, and the index of the last command that the answer contains.
@@ -158,7 +142,7 @@ async fn abandoned_queries_end_and_block_no_other_read() {
     wait_until("the queries", async || running.load(SeqCst) == 9).await;
     assert_eq!(select(&db, "SELECT 1").await, "1");
     let mut half_closed = clients.remove(0);
-    half_closed.0.get_ref().shutdown(Shutdown::Write).unwrap();
+    half_closed.0.shutdown(Shutdown::Write).unwrap();
     drop(clients);
     wait_until("their end", async || running.load(SeqCst) == 0).await;
     assert!(

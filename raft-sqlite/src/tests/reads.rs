@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raft_actor::testing::TestCluster;
 use raft_actor::{Consistency, NodeId, Role};
+use test_support::asynchronous::wait_until;
 
-use super::cluster::wait_until;
 use crate::pool::{MAX_READS, Pool};
 use crate::{Application, Connection, Context, Db, Error, Options};
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use raft_actor::testing::TestCluster;
 use raft_actor::{Config, HealthWarning, NodeId, Propose, ProposeError};
 use serde::{Deserialize, Serialize};
+use test_support::asynchronous::wait_until;
 
 use crate::{Application, Connection, Context, Db, Error, Migration, Options};
 
@@ -77,19 +78,8 @@ async fn value<A: Application>(db: &Db<A>) -> i64 {
         .unwrap()
 }
 
-async fn wait_until(mut holds: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waiting)
-        .await
-        .unwrap();
-}
-
 async fn wait_until_too_old<A: Application>(db: &Db<A>) {
-    wait_until(async || {
+    wait_until("the warning", async || {
         let warnings = db.raft().health_warnings().await.unwrap();
         matches!(warnings[..], [HealthWarning::ProgramTooOld { .. }])
     })
@@ -129,10 +119,16 @@ async fn a_new_variant_waits_for_all_members_and_stops_none() {
     three.raft().shutdown().await.unwrap();
     let (one, two): (Db<New>, Db<New>) =
         tokio::join!(replace(one, config(1)), replace(two, config(2)));
-    wait_until(async || one.apply(&NewCommand::Double).await.is_ok_and(|n| n == 6)).await;
+    wait_until("the new command", async || {
+        one.apply(&NewCommand::Double).await.is_ok_and(|n| n == 6)
+    })
+    .await;
     let three = start::<Old>(config(3)).await;
     wait_until_too_old(&three).await;
-    wait_until(async || one.raft().report().await.unwrap().members[2].is_too_old).await;
+    wait_until("the report of the old node", async || {
+        one.raft().report().await.unwrap().members[2].is_too_old
+    })
+    .await;
     // An old program must not skip the command. The second comparison gives a rebuild the time to begin.
     one.raft().trust(NodeId(1)).await.unwrap();
     one.raft().compare().await.unwrap();
@@ -177,7 +173,10 @@ async fn the_old_release_serves_again_after_a_failed_migration() {
         .await
         .unwrap();
     assert!(new.raft().release_upgrade().await.unwrap());
-    wait_until(async || new.raft().versions().await.unwrap().machine == 1).await;
+    wait_until("the switch", async || {
+        new.raft().versions().await.unwrap().machine == 1
+    })
+    .await;
     new.raft().shutdown().await.unwrap();
 }
 

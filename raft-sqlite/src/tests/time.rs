@@ -7,8 +7,9 @@ use raft_actor::monitoring::HealthWarning;
 use raft_actor::testing::{Rule, TestCluster, check};
 use raft_actor::{Config, NodeId, OnDisk, Position, Update};
 use serde::{Deserialize, Serialize};
+use test_support::asynchronous::wait_until;
 
-use super::cluster::{select, start, wait_until};
+use super::cluster::{select, start};
 use super::{Script, rows};
 use crate::{Application, Connection, Context, Db, Error, Migration, Options, SqlOnly, Sqlite};
 

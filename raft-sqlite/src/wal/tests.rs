@@ -3,6 +3,7 @@
 use std::fs;
 
 use tempfile::TempDir;
+use test_support::wait_until;
 
 use super::*;
 
@@ -42,14 +43,6 @@ impl Database {
     }
 }
 
-#[track_caller]
-fn wait_until(holds: impl Fn() -> bool) {
-    assert!((0..6000).any(|_| {
-        std::thread::sleep(Duration::from_millis(10));
-        holds()
-    }));
-}
-
 /// Lets `worker` fail after a write of `bytes`, and checks that the writer stops and the WAL keeps the write.
 fn assert_failure_keeps_the_wal(mut db: Database, worker: Worker, bytes: u64) {
     let mut copier = worker.spawn().unwrap();
@@ -57,7 +50,9 @@ fn assert_failure_keeps_the_wal(mut db: Database, worker: Worker, bytes: u64) {
     db.insert(bytes);
     copier.after_transaction();
     // The thread must not try again, because a second sync can succeed without the data.
-    wait_until(|| copier.thread.as_ref().unwrap().is_finished());
+    wait_until("the end of the thread", || {
+        copier.thread.as_ref().unwrap().is_finished()
+    });
     let error = copier.before_transaction().unwrap_err();
     assert!(
         error.to_string().contains("cannot move the WAL's pages"),
@@ -138,10 +133,12 @@ fn the_last_pass_includes_the_running_transaction_and_delays_the_next_one() {
     let copier = WalCopier { shared, thread };
     copier.before_transaction().unwrap();
     let pass = std::thread::spawn(move || (worker.copy(0).unwrap(), worker));
-    wait_until(|| copier.shared.lock().max_bytes == Some(0));
+    wait_until("the lowered limit", || {
+        copier.shared.lock().max_bytes == Some(0)
+    });
     db.insert(100_000);
     copier.after_transaction();
-    wait_until(|| pass.is_finished());
+    wait_until("the end of the pass", || pass.is_finished());
     let (has_copied, worker) = pass.join().unwrap();
     assert!(has_copied && db.file_bytes() > 100_000);
 

@@ -168,7 +168,7 @@ mod tests {
         log.push(&first, 4);
         log.push(&entry_slice(5..9), 4);
         log.clear();
-        assert_eq!(indexes(log.iter()), []);
+        assert!(indexes(log.iter()).is_empty());
         assert_eq!(Arc::strong_count(&first), 2);
         log.free_removed(1);
         assert_eq!(Arc::strong_count(&first), 1);

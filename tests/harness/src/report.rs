@@ -11,8 +11,9 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use processes::{Measurements, Outcome, write_measurements};
+use test_support::copy_folder_linking_tables;
 
-use crate::crash::{corruption, mounts};
+use crate::crash::mounts;
 use crate::programs;
 use crate::random::{Random, fresh_seed};
 
@@ -225,7 +226,7 @@ impl Report {
         }
         let kept = self.dir.join(format!("kept-{}", self.kept_folder_count));
         let moved =
-            fs::rename(dir, &kept).is_ok() || corruption::copy_data_folder(dir, &kept).is_ok();
+            fs::rename(dir, &kept).is_ok() || copy_folder_linking_tables(dir, &kept).is_ok();
         moved.then_some(kept)
     }
 

@@ -3,8 +3,9 @@
 
 use harness::chat::cluster::Cluster;
 use harness::chat::node::{Node, NodeArgs};
-use harness::crash::corruption::copy_data_folder;
-use processes::{Signal, free_ports};
+use processes::Signal;
+use test_support::copy_folder_linking_tables;
+use test_support::free_ports;
 
 use crate::recovery::run_raftctl;
 use crate::{TIMEOUT, assert_all_deliver, delivered_texts, new_cluster, start_cluster};
@@ -68,7 +69,7 @@ fn copy_node(cluster: &mut Cluster, id: u64) -> NodeArgs {
     };
     let running = cluster.node(id).ok();
     running.iter().for_each(|node| node.signal(Signal::STOP));
-    copy_data_folder(&original.data_folder, &copy.data_folder).unwrap();
+    copy_folder_linking_tables(&original.data_folder, &copy.data_folder).unwrap();
     running.iter().for_each(|node| node.signal(Signal::CONT));
     copy
 }
@@ -233,7 +234,7 @@ fn a_node_can_move_after_its_host_has_died() {
     dead.signal(Signal::STOP);
     let moved = cluster.node_args_mut(leader).unwrap();
     moved.data_folder.set_extension("moved");
-    copy_data_folder(&dead.args.data_folder, &moved.data_folder).unwrap();
+    copy_folder_linking_tables(&dead.args.data_folder, &moved.data_folder).unwrap();
     moved.address_and_join_list = Some((new_addresses(1).remove(0), None));
     cluster.start(leader).unwrap();
     assert_node_commits(&cluster, leader);

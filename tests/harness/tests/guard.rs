@@ -5,8 +5,8 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use harness::programs::cargo_target_dir;
-use processes::wait_for;
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::wait_for;
 
 use crate::{TIMEOUT, demo_chat_path};
 

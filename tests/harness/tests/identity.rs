@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use harness::chat::cluster::Cluster;
 use harness::chat::node::{Node, NodeArgs};
-use harness::crash::corruption::copy_data_folder;
-use processes::free_ports;
+use test_support::copy_folder_linking_tables;
+use test_support::free_ports;
 
+use crate::membership::{voter_ids, wait_for_members};
 use crate::{TIMEOUT, assert_all_deliver, delivered_texts, start_cluster};
 
 /// Asserts that a refused node has not led, committed or delivered anything. If the node has exited, its exit code must
@@ -47,10 +47,7 @@ fn start_node(cluster: &Cluster, spec: &NodeArgs, name: &str) -> Arc<Node> {
 }
 
 fn use_other_listen_port(spec: &mut NodeArgs) {
-    spec.extra_args = vec![
-        "--listen".into(),
-        format!("127.0.0.1:{}", free_ports(1).unwrap()[0]),
-    ];
+    spec.extra_args = vec!["--listen".into(), test_support::free_address()];
 }
 
 #[test]
@@ -98,19 +95,9 @@ fn rejoin(cluster: &Cluster, refused: &Node) -> Arc<Node> {
 fn assert_replaced(cluster: &Cluster, old: u64, joined: &Node) {
     joined.send_and_wait("again", TIMEOUT).unwrap();
     let member = &cluster.running_nodes()[0];
-    let deadline = Instant::now() + TIMEOUT;
-    let voters = loop {
-        let members = member.query_members(TIMEOUT).unwrap().members;
-        let voters = members
-            .iter()
-            .filter(|m| m.role.as_deref() == Some("voter"));
-        let voters: Vec<_> = voters.map(|member| member.id).collect();
-        if voters.len() == 3 || Instant::now() > deadline {
-            break voters;
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    };
-    assert!(voters.len() == 3 && voters.contains(&4), "{voters:?}");
+    let members = wait_for_members(member, "three voters", |it| voter_ids(it).len() == 3);
+    let voters = voter_ids(&members);
+    assert!(voters.contains(&4), "{voters:?}");
     assert!(!voters.contains(&old), "{voters:?}");
     let all = |node: &Node| {
         node.wait(TIMEOUT, "what was said again", |printed| {
@@ -232,7 +219,7 @@ fn a_copy_of_a_running_nodes_folder_is_refused() {
     cluster.kill(&[3]).unwrap();
     let mut spec = cluster.node_args_mut(3).unwrap().clone();
     let copied = cluster.folder.join("copy");
-    copy_data_folder(&spec.data_folder, &copied).unwrap();
+    copy_folder_linking_tables(&spec.data_folder, &copied).unwrap();
     cluster.start(3).unwrap();
     cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "between");
@@ -255,7 +242,7 @@ fn an_old_copy_of_a_folder_is_refused_and_the_node_can_rejoin() {
     cluster.kill(&[victim]).unwrap();
     let data = cluster.node_args_mut(victim).unwrap().data_folder.clone();
     let copied = cluster.folder.join("copy");
-    copy_data_folder(&data, &copied).unwrap();
+    copy_folder_linking_tables(&data, &copied).unwrap();
     cluster.start(victim).unwrap();
     cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "between");
@@ -288,7 +275,7 @@ fn a_node_that_lost_acknowledged_entries_exits_and_the_others_continue() {
     cluster.wait_converged(TIMEOUT).unwrap();
     cluster.kill(&[victim]).unwrap();
     let whole = cluster.folder.join("whole");
-    copy_data_folder(&data, &whole).unwrap();
+    copy_folder_linking_tables(&data, &whole).unwrap();
     assert_eq!(newest_wal(&data), wal);
     let file = fs::File::options().write(true).open(&wal).unwrap();
     assert!(file.metadata().unwrap().len() > old_len);

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
 
 use harness::chat::node::{Node, NodeArgs, run_until_exit};
 use harness::chat::output::Members;
 use harness::programs;
-use processes::{Signal, free_ports};
+use processes::Signal;
+use test_support::free_ports;
+use test_support::wait_for;
 
 use crate::{TIMEOUT, demo_chat_path};
 
@@ -77,19 +78,17 @@ fn assert_command_succeeds(node: &Node, command: &str, result: &str) {
 }
 
 /// Waits until the node's member list satisfies `is_expected`, and returns it.
-fn wait_for_members(node: &Node, what: &str, is_expected: impl Fn(&Members) -> bool) -> Members {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let members = node.query_members(TIMEOUT).unwrap();
-        if is_expected(&members) {
-            return members;
-        }
-        assert!(Instant::now() < deadline, "not {what}: {members:?}");
-        thread::sleep(Duration::from_millis(50));
-    }
+pub(crate) fn wait_for_members(
+    node: &Node,
+    what: &str,
+    is_expected: impl Fn(&Members) -> bool,
+) -> Members {
+    let members = || node.query_members(TIMEOUT).unwrap();
+    let found = wait_for(TIMEOUT, || Some(members()).filter(&is_expected));
+    found.unwrap_or_else(|| panic!("not {what}: {:?}", members()))
 }
 
-fn voter_ids(members: &Members) -> Vec<u64> {
+pub(crate) fn voter_ids(members: &Members) -> Vec<u64> {
     let voters = members.members.iter();
     let voters = voters.filter(|member| member.role.as_deref() == Some("voter"));
     voters.map(|member| member.id).collect()
@@ -224,11 +223,8 @@ fn a_node_that_lost_its_folder_replaces_itself_by_joining() {
 }
 
 fn wait_until_listening(node: &Node, address: &str) {
-    let deadline = Instant::now() + TIMEOUT;
-    while std::net::TcpStream::connect(address).is_err() {
-        assert!(Instant::now() < deadline, "{}", node.log_tail(15));
-        thread::sleep(Duration::from_millis(20));
-    }
+    let stream = wait_for(TIMEOUT, || std::net::TcpStream::connect(address).ok());
+    assert!(stream.is_some(), "{}", node.log_tail(15));
 }
 
 #[test]

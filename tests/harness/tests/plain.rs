@@ -58,7 +58,7 @@ fn a_membership_change_without_a_quorum_reports_the_missing_nodes() {
     cluster.kill(&others).unwrap();
     // Until it has stepped down, the leader would begin the change, or reject it for another reason.
     let has_no_leader = || node.status(TIMEOUT).unwrap().leader.is_none().then_some(());
-    processes::wait_for(TIMEOUT, has_no_leader).unwrap();
+    test_support::wait_for(TIMEOUT, has_no_leader).unwrap();
     let remove = format!("/remove {}", others[0]);
     node.send_command(&remove);
     let failed = format!("failed {remove}: ");

@@ -11,7 +11,7 @@ use std::time::Duration;
 use harness::chat::cluster::Cluster;
 use harness::chat::node::{Node, NodeArgs, run_until_exit};
 use processes::Signal;
-use processes::free_ports;
+use test_support::free_ports;
 
 use crate::{TIMEOUT, assert_all_deliver, demo_chat_path, new_cluster, start_cluster};
 
@@ -108,10 +108,7 @@ fn an_address_in_use_is_refused() {
 fn a_second_process_on_a_folder_is_refused() {
     let (mut cluster, _) = start_cluster("locked", 3);
     let mut second = node_spec(&mut cluster, 2);
-    second.extra_args = vec![
-        "--listen".into(),
-        format!("127.0.0.1:{}", free_ports(1).unwrap()[0]),
-    ];
+    second.extra_args = vec!["--listen".into(), test_support::free_address()];
     second.log_path = cluster.folder.join("second.log");
     assert_refused(second, &["in use by another process"]);
     assert_all_deliver(&cluster, "after");
@@ -261,7 +258,7 @@ fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>
         id: 1,
         sender_name: "alone".into(),
         peers: String::new(),
-        address_and_join_list: Some((format!("127.0.0.1:{}", free_ports(1).unwrap()[0]), None)),
+        address_and_join_list: Some((test_support::free_address(), None)),
         data_folder: data.to_owned(),
         extra_args: Vec::new(),
         log_path: script.with_extension("log"),

@@ -3,7 +3,6 @@
 //! - [`command`], [`Process`]: a program that is killed when its parent exits for any reason
 //! - [`run`]: a program that is expected to exit on its own
 //! - [`Capture`]: a program's output, in a file or in memory
-//! - [`free_ports`]: ports that are not in use
 //! - [`Proxy`]: the connections from one process to another, which can be blocked
 //! - [`Hosts`]: network namespaces, each of which can be cut off from the others
 //! - [`require_linux`]: the error of a tool that does not run on other systems
@@ -18,39 +17,21 @@ mod commands;
 mod figures;
 mod hosts;
 mod platform;
-mod ports;
 mod process;
 mod proxy;
 mod random;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
 
 pub use capture::{Capture, tail};
 pub use commands::CommandGenerator;
 pub use figures::{Measurements, Outcome, measurements_folder, write_measurements};
 pub use hosts::{DropDirection, Hosts};
 pub use platform::require_linux;
-pub use ports::{free_ports, is_free};
 pub use process::{CleanupProcess, Process, ProcessOutput, command, process_exists, run};
 pub use proxy::Proxy;
 pub use random::Random;
 pub use rustix::process::Signal;
-
-/// Calls `poll` every 10 ms until it returns a value. Returns `None` after `timeout`.
-pub fn wait_for<T>(timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        // Poll once more after the deadline, because this thread may not have run for a while.
-        let timed_out = Instant::now() > deadline;
-        let found = poll();
-        if found.is_some() || timed_out {
-            return found;
-        }
-        thread::sleep(Duration::from_millis(10));
-    }
-}
 
 /// Locks a mutex, even if a thread that held it has panicked.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -16,8 +16,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use test_support::wait_for;
 
-use crate::{Capture, lock, tail, wait_for};
+use crate::{Capture, lock, tail};
 
 static WATCHDOG: LazyLock<CleanupProcess> = LazyLock::new(|| {
     let mut shell = Command::new("/bin/sh");

@@ -12,8 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-
-use crate::free_ports;
+use test_support::free_ports;
 
 /// How often a thread checks whether the proxy was blocked or restored.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

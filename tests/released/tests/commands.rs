@@ -92,7 +92,7 @@ fn every_setting_is_accepted_in_a_file() {
 #[test]
 fn demo_chat_exit_codes_are_unchanged() {
     let folder = tempfile::tempdir().unwrap();
-    let port = processes::free_ports(1).unwrap()[0];
+    let port = test_support::free_ports(1).unwrap()[0];
     let spec = |data: &str| NodeArgs {
         program_path: program("demo-chat"),
         id: 1,
@@ -148,7 +148,7 @@ fn a_data_folder_below_a_literal_tilde_is_still_used() {
     fs::create_dir(path("~")).unwrap();
     fs::rename(path("node1"), path("~/chat")).unwrap();
     fs::write(path("input"), "/quit\n").unwrap();
-    let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
+    let at = format!("--at=127.0.0.1:{}", test_support::free_ports(1).unwrap()[0]);
     let mut command = Command::new(program("demo-chat"));
     command.args(["lead", "--plain", "--data=~/chat", &at]);
     command.current_dir(&folder).env("HOME", home.path());

@@ -14,7 +14,7 @@ use crate::{program, run};
 
 /// The command that restarts the recorded node in `folder`.
 fn node(program: &Path, folder: &Path) -> Command {
-    let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
+    let at = format!("--at=127.0.0.1:{}", test_support::free_ports(1).unwrap()[0]);
     let mut command = Command::new(program);
     command.args([&at, "--data=node1", "--cluster-start=lead"]);
     command.current_dir(folder).env("RUST_LOG", "error");

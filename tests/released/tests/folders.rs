@@ -14,9 +14,9 @@ use harness::chat::node::{Node, NodeArgs};
 use harness::chat::output::Delivery;
 use harness::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use harness::replicas::protocol::{ErrorReply, Reply, Request};
-use processes::free_ports;
 use serde_json::Value;
 use tempfile::TempDir;
+use test_support::free_ports;
 
 use crate::{WAIT, program, run};
 
@@ -153,7 +153,7 @@ fn opens_folder_of_a_single_node() {
     let folder = unpack("folders/lead");
     let folder = folder.path();
     check_before_start(folder, 1);
-    let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+    let at = test_support::free_address();
     let node = start(folder, 1, "", Some((at, None)));
     check_nodes(&[node], &messages(folder));
     check_after_run(folder, [1]);
@@ -231,7 +231,7 @@ fn check_killed_folder(folder: &TempDir) {
         let is_it = |message: &String| message.split('\t').next() == Some(index);
         assert!(messages.iter().any(is_it), "{ack}");
     }
-    let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+    let at = test_support::free_address();
     let node = start(folder, 1, "", Some((at, None)));
     check_nodes(&[node], &messages);
     check_after_run(folder, [1]);
@@ -249,7 +249,7 @@ fn check_backup(folder: &TempDir) {
     raftctl_json(folder, &["recover", "node1", "--voters=1", "--yes"]);
     raftctl_json(folder, &["restore", "backup", "node2"]);
     for number in [1, 2] {
-        let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+        let at = test_support::free_address();
         let node = start(folder, number, "", Some((at, None)));
         check_nodes(&[node], &messages(folder));
     }

@@ -27,8 +27,9 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _};
 use std::path::PathBuf;
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use test_support::wait_for;
 
 /// The timeout for anything that a test waits for.
 const WAIT: Duration = Duration::from_secs(60);
@@ -45,17 +46,10 @@ fn run(command: &mut Command) -> (Option<i32>, String, String) {
     command.stdout(output.try_clone().unwrap());
     command.stderr(error.try_clone().unwrap());
     let mut process = command.spawn().unwrap();
-    let deadline = Instant::now() + 3 * WAIT;
-    let status = loop {
-        if let Some(status) = process.try_wait().unwrap() {
-            break status;
-        }
-        if Instant::now() > deadline {
-            process.kill().unwrap();
-            break process.wait().unwrap();
-        }
-        thread::sleep(Duration::from_millis(2));
-    };
+    let status = wait_for(3 * WAIT, || process.try_wait().unwrap()).unwrap_or_else(|| {
+        process.kill().unwrap();
+        process.wait().unwrap()
+    });
     let text = |file: &mut File| {
         let mut text = String::new();
         file.rewind().unwrap();

@@ -1,13 +1,13 @@
 //! Runs the released examples as their README described, and checks their output.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::{Duration, Instant};
+
+use test_support::http::exchange;
 
 use crate::{WAIT, program, run};
 
@@ -127,7 +127,6 @@ impl Running {
     }
 }
 
-/// Runs the README's first program on its fixed ports.
 #[test]
 fn first() {
     run_first("first-6500476");
@@ -144,7 +143,7 @@ fn locks() {
 
 fn run_locks(name: &str) {
     let folder = tempfile::tempdir().unwrap();
-    let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
+    let at = format!("--at=127.0.0.1:{}", test_support::free_ports(1).unwrap()[0]);
     let mut command = Command::new(example(name));
     command.args([&at, "--data=data", "--cluster-start=lead"]);
     let locks = Running::start(command.current_dir(&folder).stdin(Stdio::piped()));
@@ -156,16 +155,15 @@ fn run_locks(name: &str) {
 }
 
 fn run_first(name: &str) {
-    let deadline = Instant::now() + WAIT;
-    let in_use = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_err();
-    while [7001, 7002, 7003].iter().any(in_use) {
-        assert!(Instant::now() < deadline, "ports 7001 to 7003 are in use");
-        thread::sleep(Duration::from_millis(200));
-    }
+    let base_port = test_support::free_ports(3).unwrap()[0] - 1;
     let (program, folder) = (example(name), tempfile::tempdir().unwrap());
     let start = |id: u64| {
         let mut command = Command::new(&program);
-        Running::start(command.arg(id.to_string()).current_dir(&folder))
+        Running::start(
+            command
+                .args([id.to_string(), base_port.to_string()])
+                .current_dir(&folder),
+        )
     };
     let nodes = [1, 2, 3].map(start);
     let delivered = nodes.each_ref().map(|node| {
@@ -216,7 +214,7 @@ fn current_kv_supports_released_arguments_and_routes() {
 /// Starts two `kv` nodes, of which the second joins and later leaves, and uses every HTTP route.
 fn run_kv(program: &Path, arguments: KvArguments) {
     let folder = tempfile::tempdir().unwrap();
-    let ports = processes::free_ports(3).unwrap();
+    let ports = test_support::free_ports(3).unwrap();
     let [one, two, unused] = [0, 1, 2].map(|n| format!("127.0.0.1:{}", ports[n]));
     let start = |address: &str, members: &[&str]| {
         let mut command = Command::new(program);
@@ -254,20 +252,12 @@ fn run_kv(program: &Path, arguments: KvArguments) {
 
 /// Sends an HTTP request, and returns the status and body of the response.
 pub(crate) fn http_request(http: &str, method: &str, path: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(http).unwrap();
-    stream.set_read_timeout(Some(WAIT)).unwrap();
-    let length = body.len();
-    let headers = match path.starts_with("/v1/") {
-        true => "host: localhost\r\ncontent-type: application/json",
-        false => "host: kv",
+    let port = http.rsplit_once(':').unwrap().1.parse().unwrap();
+    let host = if path.starts_with("/v1/") {
+        "host: localhost"
+    } else {
+        "host: kv"
     };
-    let head = format!(
-        "{method} {path} HTTP/1.1\r\n{headers}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
-    );
-    stream.write_all((head + body).as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+    let (status, body) = exchange(port, &format!("{method} {path}"), &[host], body).unwrap();
     (status, body.trim_end().to_owned())
 }

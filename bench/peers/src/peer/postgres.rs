@@ -16,7 +16,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bench_common::tpcb::{ACCOUNTS_PER_BRANCH, SQL_TOTALS, check_totals};
 use bench_common::{ClientLocation, MeasurementWindow, Operation, Responses, Row, UsageSample};
-use processes::{Signal, command, wait_for};
+use processes::{Signal, command};
+use test_support::wait_for;
 
 use super::{MeasurementFuture, START_TIMEOUT, System, program_version};
 use crate::load::Job;

@@ -52,7 +52,7 @@ async fn the_end_of_a_subscription_records_what_was_handled_since_its_task_last_
         command: Bytes::new(),
     };
     subscriber.send_batch(Arc::new(vec![event]), None, index);
-    wait_until(|| is_handled.get()).await;
+    wait_until("the handler", async || is_handled.get()).await;
     subscriber.end(crate::SubscriptionEnd::Cancelled);
     assert_eq!(cursor.position.get(), index);
 }

@@ -44,7 +44,10 @@ async fn subscribers_receive_everything_once_in_order_from_any_position() {
         .await
         .unwrap();
     for (from, collected) in seen {
-        wait_until(|| collected.lock().unwrap().last() == Some(&1000)).await;
+        wait_until("the last event", async || {
+            collected.lock().unwrap().last() == Some(&1000)
+        })
+        .await;
         assert_eq!(
             *collected.lock().unwrap(),
             (from..=1000).collect::<Vec<_>>()
@@ -98,7 +101,10 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
         }
     };
     actix_rt::spawn(rounds).await.unwrap();
-    wait_until(|| collected.lock().unwrap().len() as u64 == COMMIT_COUNT).await;
+    wait_until("all events", async || {
+        collected.lock().unwrap().len() as u64 == COMMIT_COUNT
+    })
+    .await;
     assert_eq!(
         *collected.lock().unwrap(),
         (1..=COMMIT_COUNT).collect::<Vec<_>>()
@@ -149,7 +155,10 @@ async fn collect_delivered_indexes(delivery: &Addr<Delivery>, from: u64, through
         Subscribe::from_index(LogIndex(from), to.clone().recipient::<crate::Delivered>());
     let subscribe = subscribe.or_compacted(to.recipient());
     delivery.send(subscribe).await.unwrap().unwrap();
-    wait_until(|| collected.lock().unwrap().last() == Some(&through)).await;
+    wait_until("the last event", async || {
+        collected.lock().unwrap().last() == Some(&through)
+    })
+    .await;
     collected.lock().unwrap().clone()
 }
 
@@ -298,7 +307,7 @@ async fn updates_have_the_log_time_even_if_a_leader_wrote_a_lower_timestamp() {
     let to = EventCollector(Arc::clone(&times)).start().recipient();
     let subscribe = Subscribe::updates(Position::Index(LogIndex(2)), to);
     delivery.send(subscribe).await.unwrap().unwrap();
-    wait_until(|| times.lock().unwrap().len() == 3).await;
+    wait_until("three events", async || times.lock().unwrap().len() == 3).await;
     assert_eq!(*times.lock().unwrap(), [50, 50, 60]);
 }
 
@@ -328,7 +337,10 @@ async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() 
     }
     assert!(collected.lock().unwrap().is_empty());
     delivery.do_send(notes(None));
-    wait_until(|| *collected.lock().unwrap() == [1]).await;
+    wait_until("the first event", async || {
+        *collected.lock().unwrap() == [1]
+    })
+    .await;
 }
 
 #[actix::test]

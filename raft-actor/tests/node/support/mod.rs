@@ -13,13 +13,10 @@ pub(crate) mod database;
 mod hosts;
 mod lines;
 mod node;
-mod ports;
 mod proxy;
 mod subscribers;
 pub(crate) mod sums;
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use raft_actor::{Config, SnapshotPolicy};
@@ -30,12 +27,11 @@ pub(crate) use cluster::Cluster;
 pub(crate) use hosts::{Host, three_nodes};
 pub(crate) use lines::CapturedLogs;
 pub(crate) use node::{Node, Requests};
-pub(crate) use ports::free_address;
 pub(crate) use proxy::Proxy;
 pub(crate) use subscribers::{Collector, CompactionEvent, StalledSubscriber};
+pub(crate) use test_support::asynchronous::{in_time, wait_for, wait_until};
+pub(crate) use test_support::{TIMEOUT as LIMIT, copy_folder, free_address};
 
-/// How long a test waits for something that must happen.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 /// An election timeout that is short enough to expire during a test, but longer than the delays on a busy machine.
 pub(crate) const STEADY: Duration = Duration::from_millis(1500);
 /// An election timeout that expires in no test.
@@ -57,43 +53,4 @@ pub(crate) fn election_timeout(min: Duration) -> impl Fn(Config) -> Config {
 pub(crate) fn quick_elections(config: Config) -> Config {
     let config = config.heartbeat_interval(Duration::from_millis(30));
     config.election_timeout(Duration::from_millis(200), Duration::from_millis(400))
-}
-
-/// Calls `check` until it returns a value. Panics after [`LIMIT`].
-pub(crate) async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let poll = async {
-        loop {
-            if let Some(found) = check().await {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let found = tokio::time::timeout(LIMIT, poll).await;
-    found.unwrap_or_else(|_| panic!("waited too long for {what}"))
-}
-
-/// Calls `check` until it returns true. Panics after [`LIMIT`].
-pub(crate) async fn wait_until(what: &str, mut check: impl AsyncFnMut() -> bool) {
-    wait_for(what, async || check().await.then_some(())).await;
-}
-
-/// Awaits `work`. Panics after [`LIMIT`].
-pub(crate) async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    let done = tokio::time::timeout(LIMIT, work).await;
-    done.expect("waited too long")
-}
-
-/// Copies a folder with its permissions and contents.
-pub(crate) fn copy_folder(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    fs::set_permissions(to, fs::metadata(from).unwrap().permissions()).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
-        if from.is_dir() {
-            copy_folder(&from, &to);
-        } else {
-            fs::copy(from, to).unwrap();
-        }
-    }
 }

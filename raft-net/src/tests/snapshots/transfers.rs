@@ -15,7 +15,7 @@ async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
         .await;
     let sender = one.snapshot_sender();
     let returned = one.offer_snapshot(&sender, NODE_2, two.address, SNAPSHOT_BYTES);
-    wait_until("a write begins", || {
+    wait_until("a write begins", async || {
         store.written_chunks.load(Ordering::SeqCst) > 0
     })
     .await;
@@ -72,11 +72,11 @@ async fn an_interrupted_transfer_is_resumed() {
             other => panic!("{other:?} after {broken} breaks; {lens:?}"),
         }
         // The receiver can notice the lost connection later than the sender.
-        let start = Instant::now();
-        while two.reception_stats().await.broken < (broken + 1).min(INTERRUPTION_COUNT) as u64 {
-            assert!(start.elapsed() < TEST_TIMEOUT);
-            sleep(Duration::from_millis(1)).await;
-        }
+        let expected = (broken + 1).min(INTERRUPTION_COUNT) as u64;
+        wait_until("the receiver to notice", async || {
+            two.reception_stats().await.broken >= expected
+        })
+        .await;
     }
     assert!(
         two.snapshot_store.finished_snapshots.lock().unwrap()[..]
@@ -116,18 +116,18 @@ async fn resuming_requires_the_same_file_and_has_a_timeout() {
     let sender = one.snapshot_sender();
     one.offer_snapshot(&sender, NODE_2, address, 1 << 20);
     one.next_transfer_result().await.unwrap_err();
-    wait_until("it is kept", || {
+    wait_until("it is kept", async || {
         two.snapshot_store.written_chunks.load(Ordering::SeqCst) > 0
     })
     .await;
     // A file with a different length counts as a different file.
     one.offer_snapshot(&sender, NODE_2, address, (1 << 20) - 1);
     one.next_transfer_result().await.unwrap_err();
-    wait_until("the first is dropped for the second", || {
+    wait_until("the first is dropped for the second", async || {
         two.snapshot_store.abandoned_count.load(Ordering::SeqCst) >= 1
     })
     .await;
-    wait_until("the second is dropped in time", || {
+    wait_until("the second is dropped in time", async || {
         two.snapshot_store.abandoned_count.load(Ordering::SeqCst) == 2
     })
     .await;
@@ -215,7 +215,7 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
     ];
     one.offer_snapshot(&senders[0], NODE_2, two.address, 2 << 20);
     three.offer_snapshot(&senders[1], NODE_2, two.address, (2 << 20) - 1);
-    wait_until("both have begun", || {
+    wait_until("both have begun", async || {
         two.snapshot_store.begun_count.load(Ordering::SeqCst) == 2
     })
     .await;
@@ -246,7 +246,7 @@ async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
         .store(10, Ordering::SeqCst);
     let sender = one.snapshot_sender();
     one.offer_snapshot(&sender, NODE_2, two.address, 2 << 20);
-    wait_until("it runs", || {
+    wait_until("it runs", async || {
         two.snapshot_store.written_chunks.load(Ordering::SeqCst) > 3
     })
     .await;
@@ -384,7 +384,7 @@ async fn stopping_at_any_point_releases_all_resources() {
         let sender = near.snapshot_sender();
         let returned = near.offer_snapshot(&sender, two, far.address, 4 << 20);
         if round == 0 {
-            wait_until("a thread starts", || all() > 0).await;
+            wait_until("a thread starts", async || all() > 0).await;
         }
         sleep(Duration::from_micros(random_u64() % 60_000)).await;
         // Alternate which side is stopped first.
@@ -405,7 +405,7 @@ async fn stopping_at_any_point_releases_all_resources() {
         if round % 2 == 0 {
             far.listener.send(StopListener).await.unwrap();
         }
-        wait_until("its threads end", || all() == 0).await;
+        wait_until("its threads end", async || all() == 0).await;
         let folder = &far.snapshot_store;
         let ended = folder.abandoned_count.load(Ordering::SeqCst)
             + folder.finished_snapshots.lock().unwrap().len() as u64;

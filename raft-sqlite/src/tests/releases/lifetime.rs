@@ -70,12 +70,12 @@ async fn replace_last_node<A: Application>(cluster: &TestCluster, nodes: &mut [D
 /// Waits until the nodes are three healthy voters with equal replicas, and checks the value on the newest node.
 async fn expect_equal<A: Application>(nodes: &[Db<A>], expected: i64) {
     let raft = nodes[0].raft();
-    wait_until(async || {
+    wait_until("three healthy voters", async || {
         let report = nodes[2].raft().report().await.unwrap();
         (report.healthy_voters, report.members.len()) == (3, 3) && report.health.ready
     })
     .await;
-    wait_until(async || {
+    wait_until("equal replicas", async || {
         raft.compare()
             .await
             .is_ok_and(|it| it.verdict == Verdict::Equal)
@@ -92,7 +92,10 @@ async fn a_node_can_be_replaced_after_every_release() {
     nodes[0].apply(&OldCommand::Add(2)).await.unwrap();
 
     let mut nodes: Vec<Db<New>> = upgrade(cluster, nodes).await;
-    wait_until(async || nodes[0].apply(&NewCommand::Double).await.is_ok()).await;
+    wait_until("the new command", async || {
+        nodes[0].apply(&NewCommand::Double).await.is_ok()
+    })
+    .await;
     replace_last_node(cluster, &mut nodes).await;
     expect_equal(&nodes, 6).await;
 
@@ -103,7 +106,10 @@ async fn a_node_can_be_replaced_after_every_release() {
     expect_equal(&nodes, 7).await;
 
     let mut nodes: Vec<Db<Counting>> = upgrade(cluster, nodes).await;
-    wait_until(async || nodes[0].raft().versions().await.unwrap().machine == 1).await;
+    wait_until("the switch", async || {
+        nodes[0].raft().versions().await.unwrap().machine == 1
+    })
+    .await;
     nodes[0].apply(&NewCommand::Add(1)).await.unwrap();
     replace_last_node(cluster, &mut nodes).await;
     expect_equal(&nodes, 8).await;
@@ -113,7 +119,7 @@ async fn a_node_can_be_replaced_after_every_release() {
     replace_last_node(cluster, &mut nodes).await;
     wait_until_too_old(&nodes[2]).await;
     let raft = nodes[0].raft();
-    wait_until(async || {
+    wait_until("the report of the waiting node", async || {
         raft.report()
             .await
             .unwrap()

@@ -7,7 +7,6 @@ use std::{
         mpsc,
     },
     thread,
-    time::Instant,
 };
 
 use actix::System;
@@ -16,6 +15,7 @@ use raft_core::{
     HardState, Input, LogId, LogIndex, OpenMessage, Raft, Recovered, SnapshotMeta, SnapshotWrite,
     Term,
 };
+use test_support::wait_until;
 
 use super::*;
 use crate::{InvalidWrite, LogReader, LogReads, MemoryDisk, OpenedStore, ReadEntries, Snapshots};
@@ -124,14 +124,6 @@ fn entry(term: u64, index: u64, length: usize) -> Entry {
 
 /// How long a test waits for something that must happen.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let since = Instant::now();
-    while !holds() {
-        assert!(since.elapsed() < TIMEOUT, "never: {what}");
-        thread::sleep(Duration::from_millis(5));
-    }
-}
 
 /// Returns the write that a follower requests when a leader sends it entries.
 fn receive_entries(core: &mut Raft, leader: u64, entries: &[Entry]) -> Persist {

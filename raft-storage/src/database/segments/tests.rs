@@ -3,6 +3,7 @@
 use std::{fs, path::PathBuf, sync::atomic::AtomicBool, thread, time::Instant};
 
 use raft_core::{Entry, EntryKind, LogId, SnapshotMeta, SnapshotWrite, Term};
+use test_support::wait_until;
 
 use super::*;
 use crate::{
@@ -24,14 +25,6 @@ fn files_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
     paths.retain(|path| path.extension().is_some_and(|found| found == extension));
     paths.sort();
     paths
-}
-
-fn wait_until(what: &str, is_true: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !is_true() {
-        assert!(began.elapsed() < Duration::from_secs(60), "{what}");
-        thread::sleep(Duration::from_millis(5));
-    }
 }
 
 /// Returns a store with the entries up to the index `last`, each written as a separate frame.

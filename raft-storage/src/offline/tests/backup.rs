@@ -71,7 +71,7 @@ fn a_backup_overwrites_nothing_and_refuses_damaged_folders() {
         let error = backup(dir.path(), &dir.path().join("copy")).unwrap_err();
         assert!(matches!(error, OfflineError::Inside { .. }), "{error}");
 
-        let damaged = copy_folder(dir.path());
+        let damaged = temporary_copy(dir.path());
         let table = largest_data_file(damaged.path());
         flip_bit(&table, 100);
         let error = backup(damaged.path(), &to).unwrap_err().to_string();

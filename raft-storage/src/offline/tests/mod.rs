@@ -135,13 +135,9 @@ fn file_contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-fn copy_folder(from: &Path) -> TempDir {
+fn temporary_copy(from: &Path) -> TempDir {
     let to = tempfile::tempdir().unwrap();
-    for (path, content) in file_contents(from) {
-        let path = to.path().join(path.strip_prefix(from).unwrap());
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, content).unwrap();
-    }
+    test_support::copy_folder(from, to.path()).unwrap();
     to
 }
 

@@ -245,7 +245,7 @@ fn the_status_reports_the_same_damage_as_a_node() {
                 continue;
             }
             for way in ["flip early", "flip late", "half", "gone"] {
-                let dir = copy_folder(whole.path());
+                let dir = temporary_copy(whole.path());
                 let file = dir.path().join(name);
                 match way {
                     "flip early" => flip_bit(&file, len / 3),

@@ -274,7 +274,7 @@ fn a_lost_write_with_a_vote_and_a_truncation_is_repeated() {
 fn writes_after_an_outdated_mark_file_must_be_intact() {
     for damaged in [None, Some("<7>"), Some("<8>"), Some("<10>")] {
         let dir = folder_of(1, &[Append(3), Append(3)]);
-        let (other, mark) = (copy_folder(dir.path()), dir.path().join("mark"));
+        let (other, mark) = (temporary_copy(dir.path()), dir.path().join("mark"));
         let mut store = open_store(dir.path()).store;
         let outdated = fs::read(&mark).unwrap();
         for index in [7, 8, 9, 10] {
@@ -384,7 +384,7 @@ fn both_stores_are_repaired() {
         store.write(&batch).unwrap();
         store.close().unwrap();
         open_store(dir.path()).store.close().unwrap();
-        let (other, before) = (copy_folder(dir.path()), content(dir.path()));
+        let (other, before) = (temporary_copy(dir.path()), content(dir.path()));
         flip_bit(&largest_data_file(dir.path()), 300_000);
         let snapshot = file_contents(&dir.path().join("snapshots"))
             .pop_first()
@@ -415,7 +415,7 @@ fn a_lost_truncation_does_not_bring_the_old_entries_back() {
             store.close().unwrap();
         };
         write(8, None, 340);
-        let outdated = copy_folder(dir.path());
+        let outdated = temporary_copy(dir.path());
         write(9, Some(LogIndex(301)), 310);
         std::fs::copy(dir.path().join("mark"), outdated.path().join("mark")).unwrap();
         let (to, report) = repaired(&outdated, &[&dir]);

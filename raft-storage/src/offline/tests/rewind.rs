@@ -293,7 +293,7 @@ fn another_nodes_snapshot_makes_an_outvoted_node_a_copy() {
     add_file(&dir, "state/1/db");
     add_file(&dir, "set-aside/entry-3");
     let [bad_entry, bad_snapshot] = ["<18>", "state of"].map(|text| {
-        let damaged = copy_folder(dir.path());
+        let damaged = temporary_copy(dir.path());
         damage(&damaged, text);
         repaired(&damaged, &[&other]).0
     });

@@ -10,7 +10,8 @@ use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Capture, Process, command, free_ports, wait_for};
+use processes::{Capture, Process, command};
+use test_support::{free_ports, wait_for};
 
 use crate::report::{Report, create_empty_folder};
 

@@ -5,7 +5,7 @@
 //! applied once.
 
 use anyhow::{Context as _, Result};
-use processes::{free_ports, wait_for};
+use test_support::{free_ports, wait_for};
 
 use crate::chat::cluster::Cluster;
 use crate::chat::under_load::{LoadedCluster, SendLimits};

@@ -11,7 +11,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use processes::{Signal, free_ports, wait_for};
+use processes::Signal;
+use test_support::{free_ports, wait_for};
 
 use crate::chat::node::{Node, NodeArgs, Transcript};
 use crate::chat::output::Status;

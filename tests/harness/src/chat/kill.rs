@@ -17,8 +17,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use processes::{Signal, free_ports};
+use processes::Signal;
 use raft_storage::StoreKind;
+use test_support::free_ports;
 
 use crate::chat::audit::AuditResult;
 use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use processes::{free_ports, wait_for};
+use test_support::{free_ports, wait_for};
 
 use crate::chat::audit::AuditResult;
 use crate::chat::cluster::Cluster;

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::wait_for;
+use test_support::wait_for;
 
 use crate::chat::audit::DeliveryAudit;
 use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};

@@ -126,24 +126,6 @@ fn replace_file(file: &Path, bytes: &[u8]) -> Result<()> {
     fs::write(file, bytes).with_context(|| format!("write {}", file.display()))
 }
 
-/// Copies a stopped node's folder. Table files are immutable, so they are hard-linked.
-pub fn copy_data_folder(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to).with_context(|| format!("create {}", to.display()))?;
-    for file in fs::read_dir(from).with_context(|| format!("list {}", from.display()))? {
-        let file = file?;
-        let (source, target) = (file.path(), to.join(file.file_name()));
-        if file.file_type()?.is_dir() {
-            copy_data_folder(&source, &target)?;
-        } else if source.extension().is_some_and(|ending| ending == "sst") {
-            fs::hard_link(&source, &target)
-                .with_context(|| format!("link {}", target.display()))?;
-        } else {
-            fs::copy(&source, &target).with_context(|| format!("copy {}", target.display()))?;
-        }
-    }
-    Ok(())
-}
-
 /// Lists the files below a folder recursively, sorted by path.
 pub fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();

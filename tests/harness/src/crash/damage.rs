@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use raft_storage::offline;
+use test_support::copy_folder_linking_tables;
 
 use super::check::{OpenResult, inspect, open_and_read};
-use super::corruption::{copy_data_folder, damage_file, file_checksums, list_files};
+use super::corruption::{damage_file, file_checksums, list_files};
 use super::record_if_faulty;
 use super::store::Store;
 use super::verdict::{Fault, Finding, evaluate};
@@ -132,7 +133,7 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
             .chain([None])
         {
             create_empty_folder(&dir)?;
-            copy_data_folder(&stopped.dir, &dir)?;
+            copy_folder_linking_tables(&stopped.dir, &dir)?;
             let (how, reason) = if let Some(at) = at {
                 let mut bytes = bytes.clone();
                 bytes[at] ^= 1 << random.below(8);
@@ -244,7 +245,7 @@ fn damage_random_file(
     stopped: &StoppedNode,
 ) -> Result<Finding> {
     let dir = report.dir().join("damaged");
-    copy_data_folder(&stopped.dir, &dir)?;
+    copy_folder_linking_tables(&stopped.dir, &dir)?;
     let (file, how) = loop {
         let mut files = list_files(&dir)?;
         let file = files.swap_remove(random.below(files.len() as u64) as usize);

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use processes::free_ports;
+use test_support::free_ports;
 
 use super::TIMEOUT;
 use super::check::run_and_parse_json;

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
-use processes::wait_for;
+use test_support::wait_for;
 
 use super::check::inspect;
 use super::store::Store;

@@ -3,7 +3,7 @@
 //! Neither command may report damage. A backup must contain a state that the folder had while the command ran.
 
 use anyhow::{Context as _, Result};
-use processes::wait_for;
+use test_support::wait_for;
 
 use super::TIMEOUT;
 use super::check::{OpenResult, inspect};

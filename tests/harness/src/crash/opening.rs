@@ -5,7 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use processes::wait_for;
+use test_support::copy_folder_linking_tables;
+use test_support::wait_for;
 
 use super::check::{OpenResult, inspect};
 use super::store::Store;
@@ -50,7 +51,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     expect_refusal(report, found, &strange, what, &["thesis.tex"]);
 
     let newer = report.dir().join("newer");
-    super::corruption::copy_data_folder(&dir, &newer)?;
+    copy_folder_linking_tables(&dir, &newer)?;
     bump_format_version(&newer.join("mark"))?;
     let found = inspect(store, &newer, 1)?;
     let what = "a newer format";

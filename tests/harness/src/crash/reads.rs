@@ -6,10 +6,11 @@
 use std::fs;
 
 use anyhow::Result;
+use test_support::copy_folder_linking_tables;
 
 use super::check::{OpenResult, inspect, run_and_parse_json};
 use super::check_open;
-use super::corruption::{copy_data_folder, list_files};
+use super::corruption::list_files;
 use super::store::Store;
 use super::strace::{strace_command_line, unavailable_reason};
 use super::watch::{Expected, Writer};
@@ -38,7 +39,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         // Opens a fresh copy of the folder while call number `call_number` fails. Returns the result and the trace.
         let start = |call_number: u64| -> Result<(OpenResult, String)> {
             create_empty_folder(&dir)?;
-            copy_data_folder(&stopped, &dir)?;
+            copy_folder_linking_tables(&stopped, &dir)?;
             let mut paths = list_files(&dir)?;
             paths.extend([dir.clone(), dir.join("db"), dir.join("snapshots")]);
             let strace = strace_command_line(

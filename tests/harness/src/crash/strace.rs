@@ -8,7 +8,8 @@ use std::process::{ChildStdin, Command as Program, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use processes::{Capture, Process, wait_for};
+use processes::{Capture, Process};
+use test_support::wait_for;
 
 use crate::crash::node::{Command, now_micros};
 use crate::crash::store::{Store, numbered_paths};

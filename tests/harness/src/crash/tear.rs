@@ -13,9 +13,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
+use test_support::copy_folder_linking_tables;
 
 use super::check::inspect;
-use super::corruption::{TORN_WRITE_KINDS, copy_data_folder, simulate_torn_write};
+use super::corruption::{TORN_WRITE_KINDS, simulate_torn_write};
 use super::record_if_faulty;
 use super::store::{LastRecord, Store};
 use super::verdict::{Finding, evaluate};
@@ -203,7 +204,7 @@ fn check_torn(
     damage_log: impl FnOnce(&Path) -> Result<String>,
 ) -> Result<bool> {
     let dir = report.dir().join("torn");
-    copy_data_folder(&killed.dir, &dir)?;
+    copy_folder_linking_tables(&killed.dir, &dir)?;
     let name = killed.last_record.file.file_name().context("a name")?;
     let how = damage_log(&dir.join("db").join(name))?;
     let mut expected = killed.expected.clone();

@@ -225,7 +225,7 @@ fn raftctl(replicas: &Replicas, args: &str, code: i32, text: &str) -> Result<Str
 
 fn repeat_raftctl(replicas: &Replicas, args: &str, code: i32, text: &str) -> Result<String> {
     let pause = |_: &_| thread::sleep(Duration::from_millis(200));
-    let output = processes::wait_for(WAIT_TIMEOUT, || {
+    let output = test_support::wait_for(WAIT_TIMEOUT, || {
         raftctl(replicas, args, code, text).inspect_err(pause).ok()
     });
     output.map_or_else(|| raftctl(replicas, args, code, text), Ok)

@@ -10,7 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use processes::{lock, wait_for};
+use processes::lock;
+use test_support::wait_for;
 
 use super::migrations::{self, Migrations};
 use super::{

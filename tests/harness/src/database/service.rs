@@ -6,8 +6,9 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Process, Signal, command, free_ports, wait_for};
+use processes::{Process, Signal, command};
 use serde_json::Value;
+use test_support::{free_ports, wait_for};
 
 use crate::crash::mounts;
 use crate::report::Report;

@@ -1,7 +1,7 @@
 //! Replaces the ports in the documents with ports specific to this run, so that two runs do not collide.
 
 use anyhow::Result;
-use processes::free_ports;
+use test_support::free_ports;
 
 /// The number of ports in each range that documents may use: 7000 to 7019, and 8000 to 8019.
 const PORTS_PER_RANGE: u16 = 20;

@@ -177,7 +177,7 @@ impl Terminal {
     /// Waits until the lines of `expected` appear in the output after offset `from`.
     pub(crate) fn wait_for_lines(&self, from: usize, expected: &str) -> Result<()> {
         let has_appeared = || contains_lines(&self.lock_output().text_from(from), expected);
-        processes::wait_for(OUTPUT_TIMEOUT, || has_appeared().then_some(()))
+        test_support::wait_for(OUTPUT_TIMEOUT, || has_appeared().then_some(()))
             .with_context(|| format!("{expected:?} did not appear within {OUTPUT_TIMEOUT:?}"))
     }
 
@@ -293,7 +293,7 @@ impl Terminal {
     }
 
     fn wait_for_exit_code(&mut self, code: &Path, within: Duration) -> Result<i32> {
-        processes::wait_for(within, || self.poll_exit_code(code).transpose())
+        test_support::wait_for(within, || self.poll_exit_code(code).transpose())
             .with_context(|| format!("still running after {within:?}"))?
     }
 

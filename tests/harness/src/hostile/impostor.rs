@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use processes::wait_for;
+use test_support::wait_for;
 
 use super::forge::{Handshake, connect, kind, read_frame, send};
 use crate::replicas::cluster::Replicas;

@@ -16,9 +16,9 @@ use raft_http::wire::Json;
 use raft_http::{LogEvent, SessionState};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use test_support::http::{ACCEPT_EVENTS, Response, call, send};
 
 use super::cluster::{Program, index_and_text};
-use super::request::{ACCEPT_EVENTS, Response, call, send};
 
 /// The pause between two requests, which leaves processor time for the nodes that restart.
 const PAUSE: Duration = Duration::from_millis(3);

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Process, Signal, command, free_ports};
+use processes::{Process, Signal, command};
 use serde_json::{Value, json};
+use test_support::free_ports;
+use test_support::http::{call, get};
 
-use super::request::{call, get};
 use super::{TIMEOUT, eventually};
 use crate::programs;
 use crate::report::create_empty_folder;

@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use processes::{Capture, Process, command};
+use test_support::http::{call, send};
 
 use super::clients::{Record, Role};
 use super::cluster::{Cluster, Program, index_and_text};
-use super::request::{call, send};
 use super::{eventually, python};
 use crate::programs;
 use crate::random::Random;

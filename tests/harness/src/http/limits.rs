@@ -8,9 +8,9 @@ use std::{fs, thread};
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
+use test_support::http::{ACCEPT_EVENTS, call, connect, get, head, receive_head, subscribe};
 
 use super::cluster::{Cluster, Node, Program};
-use super::request::{ACCEPT_EVENTS, call, connect, get, head, receive_head, subscribe};
 use super::{TIMEOUT, add_duration, eventually};
 use crate::replicas::memory::{read_usage, reset_peak_memory};
 use crate::report::Report;

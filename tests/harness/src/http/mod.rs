@@ -18,7 +18,6 @@ mod limits;
 mod ordinary;
 mod probes;
 mod python;
-mod request;
 mod tools;
 
 use std::time::Duration;
@@ -65,7 +64,7 @@ pub(crate) fn run_http_tests(
 /// Calls `attempt` until it succeeds. After [`TIMEOUT`], it returns the last error.
 fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let mut error = anyhow::anyhow!("no attempt was made");
-    let value = processes::wait_for(TIMEOUT, || attempt().map_err(|last| error = last).ok());
+    let value = test_support::wait_for(TIMEOUT, || attempt().map_err(|last| error = last).ok());
     value
         .ok_or(error)
         .with_context(|| format!("timed out waiting for {what}"))

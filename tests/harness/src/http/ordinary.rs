@@ -9,11 +9,12 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{command, free_ports};
+use processes::command;
+use test_support::free_ports;
+use test_support::http::{call, get};
 
 use super::cluster::{Cluster, Program};
 use super::eventually;
-use super::request::{call, get};
 use super::tools::{start_nginx, start_proxy};
 use crate::programs;
 use crate::report::{Report, create_empty_folder};

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use processes::{Process, Signal, command, lock};
 use serde_json::Value;
+use test_support::http::{call, get, send};
 
 use super::cluster::{Cluster, Node, Program};
-use super::request::{call, get, send};
 use super::{TIMEOUT, add_duration, eventually};
 use crate::programs;
 use crate::report::Report;

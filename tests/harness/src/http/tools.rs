@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Capture, Process, command, free_ports};
+use processes::{Capture, Process, command};
+use test_support::free_ports;
+use test_support::http::{call, connect, get, subscribe};
 
 use super::cluster::{Cluster, Program, index_and_text};
-use super::request::{call, connect, get, subscribe};
 use super::{add_duration, eventually, ordinary};
 use crate::report::Report;
 use crate::workers::WorkerThreads;

@@ -6,9 +6,9 @@ use std::fs;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
+use test_support::copy_folder_linking_tables;
 
 use super::{join_two_voters, kill_when_removed, new_cluster, wait_healthy_member};
-use crate::crash::corruption::copy_data_folder;
 use crate::replicas::cluster::Replicas;
 use crate::replicas::program::{EXIT_NOT_STARTED, EXIT_REMOVED};
 use crate::replicas::slot::Slot;
@@ -186,7 +186,7 @@ impl TestCluster<'_> {
         let slot = self.replicas.find_follower()?;
         let [old, new] = ["old", "new"].map(|extension| slot.data_dir.with_extension(extension));
         slot.kill()?;
-        copy_data_folder(&slot.data_dir, &old)?;
+        copy_folder_linking_tables(&slot.data_dir, &old)?;
         // Start the node twice. Each start increments a counter in its folder, so the peers will already have seen the
         // value that the old copy uses next.
         for _ in 0..2 {

@@ -9,7 +9,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Signal, free_ports, wait_for};
+use processes::Signal;
+use test_support::{free_ports, wait_for};
 
 use crate::chat::cluster::Cluster;
 use crate::chat::output::{Member, Status};

@@ -10,7 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use processes::{lock, wait_for};
+use processes::lock;
+use test_support::wait_for;
 
 use super::machine::{Command, Response};
 use super::protocol::{ErrorReply, ProposalKey, Reply, ReplyLine, Request, RequestLine, Status};

@@ -5,7 +5,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use processes::{Hosts, Proxy, wait_for};
+use processes::{Hosts, Proxy};
+use test_support::wait_for;
 
 use super::client::{Link, RequestError};
 use super::protocol::{Membership, Reply, Request, Status};

@@ -9,7 +9,8 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Capture, Hosts, Process, Signal, command, free_ports, lock, tail, wait_for};
+use processes::{Capture, Hosts, Process, Signal, command, lock, tail};
+use test_support::{free_ports, wait_for};
 
 use super::client::Link;
 use super::cluster::WAIT_TIMEOUT;

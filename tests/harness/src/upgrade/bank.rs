@@ -17,7 +17,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Capture, Process, command, free_ports, lock, wait_for};
+use processes::{Capture, Process, command, lock};
+use test_support::{free_ports, wait_for};
 
 use super::{Setup, Version};
 use crate::database::{RESTORED, TOOK_CHECKPOINT, TOOK_FULL_SNAPSHOT};

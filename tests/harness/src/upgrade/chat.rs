@@ -10,7 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{command, free_ports};
+use processes::command;
+use test_support::free_ports;
 
 use super::{Setup, Version};
 use crate::chat::audit::AuditResult;

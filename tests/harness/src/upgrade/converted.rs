@@ -41,7 +41,7 @@ fn expect_old_version_refuses(run: &Setup, dir: &Path) -> Result<()> {
     let before = file_checksums(dir)?;
     let chat = run.demo_chat_path(Version::Released);
     let raftctl = run.released_programs_dir.join("raftctl");
-    let at = format!("127.0.0.1:{}", processes::free_ports(1)?[0]);
+    let at = format!("127.0.0.1:{}", test_support::free_ports(1)?[0]);
     for (program, line) in [
         (&chat, format!("lead --at {at} --name a --plain --data")),
         (

@@ -5,7 +5,8 @@ use std::io::Write as _;
 use std::process::{ChildStdin, Stdio};
 
 use harness::programs;
-use processes::{Capture, Process, command, free_ports, wait_for};
+use processes::{Capture, Process, command};
+use test_support::wait_for;
 
 use crate::{TIMEOUT, demo_chat_path};
 
@@ -23,7 +24,7 @@ impl ChatTerminal {
     fn start(name: &str) -> Self {
         let folder = programs::cargo_target_dir().unwrap().join("harness");
         let data = folder.join(format!("{name}-{}", std::process::id()));
-        let address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+        let address = test_support::free_address();
         let chat = format!(
             "stty rows 24 cols 80; exec '{}' lead --at {address} --data '{}'",
             demo_chat_path().display(),

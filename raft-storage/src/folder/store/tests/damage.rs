@@ -1,6 +1,6 @@
 //! Tests of damage in the log: how a running store finds it and gets rid of it, and which damage prevents a start.
 
-use std::time::{Duration, Instant};
+use test_support::wait_until;
 
 use super::*;
 use crate::{StoreKind, offline, platform::FileExt as _};
@@ -92,14 +92,7 @@ fn compact(store: &mut dyn LogStore, through: u64) {
 }
 
 fn wait_until_deleted(path: &Path) {
-    let began = Instant::now();
-    while path.exists() {
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "{path:?} remains"
-        );
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until(format_args!("the deletion of {path:?}"), || !path.exists());
 }
 
 fn read(store: &dyn LogStore, from: u64) -> Option<usize> {
@@ -307,7 +300,7 @@ fn a_folder_that_was_copied_twice_without_deleting_files_opens() {
         drop(store);
         drop(open_store(dir.path()).unwrap());
         let old_mark = fs::read(copy.path().join(mark::FILE)).unwrap();
-        copy_folder(dir.path(), copy.path());
+        copy_folder(dir.path(), copy.path()).unwrap();
         if kind == StoreKind::Segments {
             // With the old mark file, nothing shows that the second copy is complete.
             let incomplete = copy_as_after_kill(copy.path());

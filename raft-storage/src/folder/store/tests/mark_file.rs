@@ -198,7 +198,7 @@ fn an_old_copy_of_the_database_is_refused() {
     let old = copy_as_after_kill(dir.path());
     drop(open_store(dir.path()).unwrap());
     fs::remove_dir_all(dir.path().join("db")).unwrap();
-    copy_folder(&old.path().join("db"), &dir.path().join("db"));
+    copy_folder(&old.path().join("db"), &dir.path().join("db")).unwrap();
     let error = open_error(dir.path());
     assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
 }

@@ -8,6 +8,7 @@ use std::{
 
 use raft_core::{EntryKind, LogId, NodeId, SnapshotMeta, Term};
 use tempfile::TempDir;
+use test_support::copy_folder;
 
 use super::*;
 use crate::{
@@ -73,23 +74,10 @@ fn populated_folder() -> TempDir {
     dir
 }
 
-fn copy_folder(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for file in fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        let target = to.join(file.file_name());
-        if file.file_type().unwrap().is_dir() {
-            copy_folder(&file.path(), &target);
-        } else {
-            fs::write(target, read_file(&file.path())).unwrap();
-        }
-    }
-}
-
 /// Returns a copy of the files while the store is open, which is what remains after a kill.
 fn copy_as_after_kill(dir: &Path) -> TempDir {
     let copied = tempfile::tempdir().unwrap();
-    copy_folder(dir, copied.path());
+    copy_folder(dir, copied.path()).unwrap();
     copied
 }
 

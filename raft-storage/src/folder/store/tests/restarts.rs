@@ -1,13 +1,9 @@
 //! Tests that many restarts, each with a few entries in the write-ahead log, do not accumulate table files.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use test_support::wait_until;
 
 use super::*;
 
-const MERGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The expected maximum number of table files: eight small files with log entries, which trigger a merge, plus the
 /// files with the other records.
 const MAX_TABLE_FILES: usize = 12;
@@ -33,15 +29,9 @@ fn restarts_do_not_accumulate_table_files() {
         let mut store = open_store(dir.path()).unwrap().store;
         store.write(&suite::batch_of(3, index..=index)).unwrap();
         // The table files are merged in the background while the store is open, so wait for the merge.
-        let began = Instant::now();
-        while count_table_files(dir.path()) > MAX_TABLE_FILES {
-            let tables = count_table_files(dir.path());
-            assert!(
-                began.elapsed() < MERGE_TIMEOUT,
-                "{tables} after {index} starts"
-            );
-            thread::sleep(Duration::from_millis(5));
-        }
+        wait_until(format_args!("the merge after {index} starts"), || {
+            count_table_files(dir.path()) <= MAX_TABLE_FILES
+        });
     }
     let opened = open_store(dir.path()).unwrap();
     assert_eq!(opened.recovered.last, log_id(3, count));

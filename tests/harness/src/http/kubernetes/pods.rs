@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::{Hosts, Process, Signal, command, lock};
+use test_support::http::{Response, send_on};
 
 use super::manifest::{Manifest, NAMESPACE, Probe, TOKEN};
 use crate::http::eventually;
-use crate::http::request::{Response, send_on};
 use crate::programs::programs_dir;
 
 /// Runs in the mount namespace that `ip netns exec` creates. `$0` is the folder of the test.

@@ -1,4 +1,5 @@
-//! A blocking HTTP/1.1 client with one connection for each request.
+//! A blocking HTTP/1.1 client for servers on loopback. Its steps are separate, so that a test can stall, half close or
+//! abandon a connection.
 //!
 //! Invariant: a body that ends early is an error, and an incomplete event is never returned.
 
@@ -8,38 +9,53 @@ use std::net::{Ipv4Addr, TcpStream};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::TIMEOUT;
+use crate::TIMEOUT;
 
-pub(super) const ACCEPT_EVENTS: &str = "Accept: text/event-stream";
+/// The header that asks for server-sent events.
+pub const ACCEPT_EVENTS: &str = "Accept: text/event-stream";
 
 /// A response whose headers have arrived.
-pub(super) struct Response {
-    pub(super) status: u16,
+#[derive(Debug)]
+pub struct Response {
+    /// The status code.
+    pub status: u16,
     stream: BufReader<TcpStream>,
     is_chunked: bool,
+    /// The number of bytes that the body still lacks, if the headers state its length.
+    missing_bytes: Option<usize>,
     /// The part of the body that has arrived and was not returned yet.
     unread: Vec<u8>,
 }
 
 /// A server-sent event.
 #[derive(Debug, Default)]
-pub(super) struct Event {
-    pub(super) name: String,
-    pub(super) id: Option<String>,
-    pub(super) data: Value,
+pub struct Event {
+    /// The field `event`.
+    pub name: String,
+    /// The field `id`.
+    pub id: Option<String>,
+    /// The field `data`.
+    pub data: Value,
 }
 
-/// Returns the text of a request up to its body. `line` is a method and a path, such as `GET /livez`.
-pub(super) fn head(line: &str, headers: &[&str], body_bytes: usize) -> String {
-    let has_host = headers.iter().any(|header| header.starts_with("Host:"));
-    let host = if has_host { "" } else { "Host: 127.0.0.1\r\n" };
-    let headers: String = headers.iter().flat_map(|header| [header, "\r\n"]).collect();
-    format!(
-        "{line} HTTP/1.1\r\n{host}{headers}Content-Type: application/json\r\nContent-Length: {body_bytes}\r\n\r\n"
-    )
+/// Returns the text of a request up to its body. `line` is a method and a path, such as `GET /livez`. Unless `headers`
+/// says otherwise, the host is 127.0.0.1, and a request to a route of raft-actor-http is JSON.
+#[must_use]
+pub fn head(line: &str, headers: &[&str], body_bytes: usize) -> String {
+    let lacks = |name: &str| !headers.iter().any(|it| it.to_lowercase().starts_with(name));
+    let mut lines = headers.to_vec();
+    if lacks("host:") {
+        lines.push("Host: 127.0.0.1");
+    }
+    if lacks("content-type:") && line.contains(" /v1/") {
+        lines.push("Content-Type: application/json");
+    }
+    let lines = lines.join("\r\n");
+    format!("{line} HTTP/1.1\r\n{lines}\r\nContent-Length: {body_bytes}\r\n\r\n")
 }
 
-pub(super) fn connect(port: u16) -> Result<TcpStream> {
+/// Opens a connection whose reads and writes time out.
+pub fn connect(port: u16) -> Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), TIMEOUT);
     let stream = stream.with_context(|| format!("connect to port {port}"))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -48,28 +64,39 @@ pub(super) fn connect(port: u16) -> Result<TcpStream> {
 }
 
 /// Sends a request, and waits for the headers of the response.
-pub(super) fn send(port: u16, line: &str, headers: &[&str], body: &str) -> Result<Response> {
+pub fn send(port: u16, line: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Result<Response> {
     send_on(connect(port)?, line, headers, body)
 }
 
 /// Like [`send`], on a new connection that the caller has opened.
-pub(super) fn send_on(
+pub fn send_on(
     stream: TcpStream,
     line: &str,
     headers: &[&str],
-    body: &str,
+    body: impl AsRef<[u8]>,
 ) -> Result<Response> {
-    let head = head(
+    write_request(
+        &stream,
         line,
         &[headers, &["Connection: close"]].concat(),
-        body.len(),
-    );
-    (&stream).write_all((head + body).as_bytes())?;
+        body,
+    )?;
     receive_head(stream, line)
 }
 
+/// Sends a request without waiting for its response.
+pub fn write_request(
+    mut stream: &TcpStream,
+    line: &str,
+    headers: &[&str],
+    body: impl AsRef<[u8]>,
+) -> Result<()> {
+    let head = head(line, headers, body.as_ref().len());
+    Ok(stream.write_all(&[head.as_bytes(), body.as_ref()].concat())?)
+}
+
 /// Waits for the headers of the response to the request `line`.
-pub(super) fn receive_head(stream: TcpStream, line: &str) -> Result<Response> {
+pub fn receive_head(stream: TcpStream, line: &str) -> Result<Response> {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -78,30 +105,53 @@ pub(super) fn receive_head(stream: TcpStream, line: &str) -> Result<Response> {
             .with_context(|| line.to_owned())?;
         ensure!(read > 0, "{line}: the connection was closed");
     }
+    let head = head.to_lowercase();
+    let length = head
+        .lines()
+        .find_map(|it| it.strip_prefix("content-length: "));
     Ok(Response {
         status: head.split(' ').nth(1).context("no status")?.parse()?,
-        is_chunked: head.to_lowercase().contains("transfer-encoding: chunked"),
+        is_chunked: head.contains("transfer-encoding: chunked"),
+        missing_bytes: length.map(str::parse).transpose()?,
         unread: Vec::new(),
         stream,
     })
 }
 
+/// Sends a request, and returns the status and the body of the response.
+pub fn exchange(
+    port: u16,
+    line: &str,
+    headers: &[&str],
+    body: impl AsRef<[u8]>,
+) -> Result<(u16, String)> {
+    let response = send(port, line, headers, body)?;
+    Ok((response.status, response.text()?))
+}
+
+/// Returns the port in the first `http://` address of a text, such as the line that a server prints.
+#[must_use]
+pub fn port_in(text: &str) -> Option<u16> {
+    let (authority, _) = text.split_once("http://")?.1.split_once('/')?;
+    authority.rsplit_once(':')?.1.parse().ok()
+}
+
 /// Sends a request that must succeed, and returns its JSON.
-pub(super) fn call(port: u16, line: &str, body: &str) -> Result<Value> {
+pub fn call(port: u16, line: &str, body: &str) -> Result<Value> {
     Ok(serde_json::from_str(
         &send(port, line, &[], body)?.successful()?.text()?,
     )?)
 }
 
 /// Gets a path that must answer with success, and returns its text.
-pub(super) fn get(port: u16, path: &str) -> Result<String> {
+pub fn get(port: u16, path: &str) -> Result<String> {
     send(port, &format!("GET {path}"), &[], "")?
         .successful()?
         .text()
 }
 
 /// Opens a stream of the commands after a position.
-pub(super) fn subscribe(port: u16, after: &str) -> Result<Response> {
+pub fn subscribe(port: u16, after: &str) -> Result<Response> {
     send(
         port,
         &format!("GET /v1/log?after={after}"),
@@ -113,7 +163,7 @@ pub(super) fn subscribe(port: u16, after: &str) -> Result<Response> {
 
 impl Response {
     /// Turns a status other than 2xx into an error.
-    pub(super) fn successful(self) -> Result<Self> {
+    pub fn successful(self) -> Result<Self> {
         ensure!(
             self.status / 100 == 2,
             "status {}: {}",
@@ -125,6 +175,14 @@ impl Response {
 
     /// Reads more of the body. Returns `false` at its end.
     fn receive(&mut self) -> Result<bool> {
+        if let Some(missing) = &mut self.missing_bytes {
+            let mut rest = vec![0; std::mem::take(missing)];
+            self.stream
+                .read_exact(&mut rest)
+                .context("the body ended early")?;
+            self.unread.extend(&rest);
+            return Ok(!rest.is_empty());
+        }
         if !self.is_chunked {
             return Ok(self.stream.read_to_end(&mut self.unread)? > 0);
         }
@@ -138,21 +196,23 @@ impl Response {
     }
 
     /// Discards the rest of the connection's data, and returns its length.
-    pub(super) fn discard(mut self) -> Result<u64> {
+    pub fn discard(mut self) -> Result<u64> {
         Ok(std::io::copy(&mut self.stream, &mut std::io::sink())?)
     }
 
-    pub(super) fn text(mut self) -> Result<String> {
+    /// Reads the rest of the body.
+    pub fn text(mut self) -> Result<String> {
         while self.receive()? {}
         Ok(String::from_utf8_lossy(&self.unread).into_owned())
     }
 
-    pub(super) fn json(self) -> Result<Value> {
+    /// Reads the rest of the body as JSON.
+    pub fn json(self) -> Result<Value> {
         Ok(serde_json::from_str(&self.text()?)?)
     }
 
     /// Waits for the next event that has a name.
-    pub(super) fn next_event(&mut self) -> Result<Event> {
+    pub fn next_event(&mut self) -> Result<Event> {
         let mut event = Event::default();
         loop {
             let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') else {
@@ -174,7 +234,7 @@ impl Response {
     }
 
     /// Skips `progress` events, and returns the next other one.
-    pub(super) fn next_after_progress(&mut self) -> Result<Event> {
+    pub fn next_after_progress(&mut self) -> Result<Event> {
         let started = std::time::Instant::now();
         loop {
             let event = self.next_event()?;

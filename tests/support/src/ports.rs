@@ -1,4 +1,4 @@
-//! Finds free TCP ports for processes that are about to be started.
+//! Finds free TCP ports for nodes that are about to start.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -29,6 +29,12 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>> {
         .find(|ports| ports.clone().all(is_free))
         .map(Iterator::collect)
         .with_context(|| format!("no {count} consecutive free ports at or above {FIRST_PORT}"))
+}
+
+/// Returns a loopback address with a free port. Panics if there is none.
+#[must_use]
+pub fn free_address() -> String {
+    format!("127.0.0.1:{}", free_ports(1).expect("a free port")[0])
 }
 
 /// Whether a listener could use this port of the loopback address.

@@ -1,0 +1,16 @@
+//! What the tests of all crates share. The crate `processes` adds what needs Unix.
+//!
+//! - [`wait_for`], [`wait_until`]: wait for a condition; [`asynchronous`] does the same in a task
+//! - [`free_ports`], [`free_address`]: ports that are not in use
+//! - [`copy_folder`]: a copy of a data folder
+//! - [`http`]: a blocking HTTP client
+
+pub mod asynchronous;
+mod folders;
+pub mod http;
+mod ports;
+mod wait;
+
+pub use folders::{copy_folder, copy_folder_linking_tables};
+pub use ports::{free_address, free_ports, is_free};
+pub use wait::{TIMEOUT, wait_for, wait_until};
