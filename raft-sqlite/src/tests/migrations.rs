@@ -30,6 +30,7 @@ async fn single() -> (TestCluster, Db) {
     (cluster, nodes.remove(0))
 }
 
+/// The caller must shut the node down, because RocksDB can abort a process that exits while a database is open.
 async fn adopt(sql: &str) -> (TestCluster, Db) {
     let (folder, cluster) = (tempfile::tempdir().unwrap(), TestCluster::new(1).unwrap());
     let file = folder.path().join("app.db");
@@ -270,6 +271,7 @@ async fn the_records_of_other_tools_are_honoured() {
             "500|0",
             "{table}"
         );
+        db.raft().shutdown().await.unwrap();
     }
 }
 
@@ -304,6 +306,7 @@ async fn records_that_do_not_match_the_list_are_refused() {
     .await;
     db.execute("DROP TABLE _sqlx_migrations", []).await.unwrap();
     assert_eq!(db.migrate(&unnumbered).await.unwrap(), 1);
+    db.raft().shutdown().await.unwrap();
 }
 
 /// Commit e5aaa45f proposed whole files in its own order, and ignored the records of other tools and files with code.
@@ -343,6 +346,7 @@ async fn a_cluster_with_the_mistakes_of_an_earlier_release_starts_unchanged() {
     );
     assert_eq!(select(&db, TABLES).await, "_sqlx_migrations, notes, prices");
     assert_eq!(select(&db, "SELECT n FROM prices").await, "600");
+    db.raft().shutdown().await.unwrap();
 }
 
 #[test]
