@@ -94,19 +94,11 @@ mod shared;
 pub mod simulation;
 pub mod store;
 pub mod testing;
+mod tools;
 
 pub use api::actor::RaftActor;
 pub use api::blocking::block_on;
 pub use api::handle::{CommandError, Raft, TypedRaft, Updates};
-#[doc(hidden)]
-pub use api::log_times::LogTimes;
-#[doc(hidden)]
-pub use api::printable::printable;
-#[doc(hidden)]
-pub use api::sql;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub use api::times;
 pub use config::Config;
 #[cfg(feature = "cli")]
 pub use config::args::ConfigArgs;
@@ -150,6 +142,15 @@ pub use raft_storage::platform::free_bytes;
 /// use this re-export if your application also stores data in RocksDB.
 #[cfg(feature = "rocksdb")]
 pub use raft_storage::rocksdb;
+#[doc(hidden)]
+pub use tools::log_times::LogTimes;
+#[doc(hidden)]
+pub use tools::printable::printable;
+#[doc(hidden)]
+pub use tools::sql;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use tools::times;
 
 // The items of these modules can also be imported from the root, but are not listed there.
 #[doc(no_inline)]
@@ -276,7 +277,6 @@ pub mod subscriptions {
     pub use crate::api::handle::{
         CommandReceiver, CommandSender, Event, Events, RecvAppliedError, TypedEvent, TypedEvents,
     };
-    pub use crate::api::logged::LogEntryData;
     pub use crate::delivery::applied_log::{AppliedLog, GetAppliedLog};
     pub use crate::message::catch_up::CatchUpError;
     pub use crate::message::update::{CommandOutcome, UpdateBatch};
@@ -284,4 +284,5 @@ pub mod subscriptions {
         Compacted, DeliveredBatch, ForgetCursor, SnapshotReader, Subscriber, Subscription,
         SubscriptionEnd,
     };
+    pub use crate::tools::logged::LogEntryData;
 }

@@ -42,14 +42,14 @@ use std::{fmt, io};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
-pub use crate::api::extraction::{ExtractError, Extracted, Extraction};
-#[doc(hidden)]
-pub use crate::api::interrupt::with_cleanup;
-pub use crate::api::times::Before;
 pub use crate::config::args::program::{parse_args, parse_args_from};
 use crate::platform::ReloadSignal;
 #[doc(hidden)]
 pub use crate::platform::shutdown_signal;
+pub use crate::tools::extraction::{ExtractError, Extracted, Extraction};
+#[doc(hidden)]
+pub use crate::tools::interrupt::with_cleanup;
+pub use crate::tools::times::Before;
 use crate::{ConfigArgsError, NodeFailure, StartError};
 
 /// The signals with which an operator or a supervisor stops a program, or makes it reload its files.

@@ -61,7 +61,7 @@ pub struct RaftActor {
     pub(crate) has_own_thread: bool,
     pub(crate) has_database: bool,
     pub(crate) memory: std::sync::Arc<crate::shared::memory::SharedMemory>,
-    pub(crate) sql_hook: Option<super::sql::SqlHook>,
+    pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,
 }
 
 /// A message that stops the actors of a node that has ended. It also stops their thread, unless the application shares

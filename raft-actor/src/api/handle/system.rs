@@ -33,7 +33,7 @@ pub(crate) struct SharedState {
     pub(super) propose_timeout: Duration,
     pub(super) max_command_bytes: usize,
     pub(super) tls_ca: Option<std::path::PathBuf>,
-    pub(crate) sql_hook: Option<crate::api::sql::SqlHook>,
+    pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,
     pub(crate) has_database: bool,
     pub(crate) memory: std::sync::Arc<crate::shared::memory::SharedMemory>,
 }
