@@ -51,6 +51,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, crate::Erro
 
 #[cfg(test)]
 mod tests {
+    use raft_actor::{Propose, sql};
+
     use super::*;
 
     #[test]
@@ -70,5 +72,46 @@ mod tests {
             encode(&decode::<Prefix>(expected).unwrap()).unwrap(),
             expected
         );
+    }
+
+    /// raft-actor reads the prefix too, to show the log.
+    #[test]
+    fn the_log_hides_the_secret_in_any_prefix() {
+        let command = |prefix: &[u8]| Propose::new("typed").with_prefix(prefix).command;
+        let stamp = |byte: Option<u8>| Stamp {
+            unix_time_ms: 300,
+            secret: byte.map(|byte| [byte; 32]),
+        };
+        let known = |byte| {
+            let sql = Some(Sql::Statements(vec![Statement::new("?", [7])]));
+            Prefix {
+                stamp: stamp(byte),
+                sql,
+            }
+            .encode()
+            .unwrap()
+        };
+        let shown = sql::without_secret(command(&known(Some(7))));
+        assert_eq!(shown, command(&known(Some(0))));
+        assert_eq!(sql::describe(&shown).unwrap(), "? [7]");
+        assert_eq!(
+            sql::without_secret(command(&known(None))),
+            command(&known(None))
+        );
+
+        // A later release may add other things after the stamp.
+        let longer = |byte| command(&encode(&(stamp(Some(byte)), "new", "fields")).unwrap());
+        assert_eq!(sql::without_secret(longer(7)), longer(0));
+
+        let secret = serde_bytes::Bytes::new(&[7; 32]);
+        for unknown in [
+            encode(&((300, (), secret), ())).unwrap(),
+            encode(&("first", stamp(Some(7)))).unwrap(),
+            encode(&secret).unwrap(),
+            known(Some(7))[..30].to_vec(),
+        ] {
+            let zeros = command(&vec![0; unknown.len()]);
+            assert_eq!(sql::without_secret(command(&unknown)), zeros);
+        }
     }
 }

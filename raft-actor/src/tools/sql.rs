@@ -79,9 +79,9 @@ impl Raft {
     }
 }
 
-/// The prefix of a command; see `command.rs` in raft-actor-sqlite. It begins with the time and the secret.
+/// The prefix of a command, as far as people read it. `command.rs` in raft-actor-sqlite defines and tests the format.
 #[derive(Deserialize)]
-struct Prefix<'a>(#[serde(borrow)] (IgnoredAny, Option<&'a [u8]>), Option<Sql>);
+struct Prefix(IgnoredAny, Option<Sql>);
 
 #[derive(Deserialize)]
 enum Sql {
@@ -89,10 +89,6 @@ enum Sql {
     Statements(Vec<(String, Vec<Value>, IgnoredAny)>),
     #[serde(rename = "m")]
     Migrations(Vec<(String, IgnoredAny, Option<String>)>),
-}
-
-fn decode(command: &[u8]) -> Option<Prefix<'_>> {
-    rmp_serde::from_slice(prefix::split(command)?.0).ok()
 }
 
 /// Returns the SQL in a command as text for people: the statements with their parameters, or the new migrations.
@@ -108,7 +104,8 @@ pub fn describe(command: &[u8]) -> Option<String> {
             String::from_iter(bytes.iter().map(|it| format!("{it:02x}")))
         ),
     };
-    let (parts, without_parts) = match decode(command)?.1? {
+    let Prefix(_stamp, sql) = rmp_serde::from_slice(prefix::split(command)?.0).ok()?;
+    let (parts, without_parts) = match sql? {
         Sql::Statements(statements) => {
             let parts = statements
                 .into_iter()
@@ -135,16 +132,23 @@ pub fn describe(command: &[u8]) -> Option<String> {
     })
 }
 
-/// Returns `command` with zeros instead of the secret from which SQL's `random()` is computed.
+/// Returns `command` with zeros instead of the secret from which SQL's `random()` is computed. If a prefix does not
+/// begin with a stamp of the known form, the secret could be anywhere in it, so all of it becomes zeros.
 #[must_use]
 pub fn without_secret(command: Bytes) -> Bytes {
-    let Some(Prefix((_, Some(secret)), _)) = decode(&command) else {
+    let Some((prefix, _)) = prefix::split(&command) else {
         return command;
     };
-    let (start, mut bytes) = (
-        secret.as_ptr().addr() - command.as_ptr().addr(),
-        command.to_vec(),
-    );
-    bytes[start..start + secret.len()].fill(0);
+    let stamp = match prefix {
+        // An array of 1 to 15 elements.
+        [0x91..=0x9f, fields @ ..] => rmp_serde::from_slice::<(u64, Option<&[u8]>)>(fields).ok(),
+        _ => None,
+    };
+    let Some(hidden) = stamp.map_or(Some(prefix), |(_, secret)| secret) else {
+        return command;
+    };
+    let start = hidden.as_ptr().addr() - command.as_ptr().addr();
+    let mut bytes = command.to_vec();
+    bytes[start..start + hidden.len()].fill(0);
     bytes.into()
 }
