@@ -1,5 +1,8 @@
 //! The state machine. It applies a batch of commands in one transaction of the [writer](crate::writer).
 //!
+//! A transaction across batches would write fewer pages. But other connections would miss acknowledged writes, an idle
+//! node would need a timer to commit, and a rollback would have to repeat many batches.
+//!
 //! The state folder contains the database `db`, and the folder `copies` for snapshots and temporary files.
 //!
 //! Invariant: a batch keeps its applied commands until the commit. If a later command makes SQLite roll back the whole

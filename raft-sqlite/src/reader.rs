@@ -1,5 +1,8 @@
 //! `Reader`: a state that was pinned between two commands, for queries on another thread.
 //!
+//! An HTTP answer needs that state, because it names its position in the log. Other reads pin a state on their own
+//! thread: the database contains only committed entries, so every state after the read index is linearizable.
+//!
 //! Invariant: pinning never waits for other reads or for the WAL, because it runs on the thread that applies commands.
 
 use std::sync::{Arc, Mutex, PoisonError};

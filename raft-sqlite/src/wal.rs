@@ -1,4 +1,5 @@
-//! The thread that copies the WAL into the database, which SQLite calls a checkpoint.
+//! The thread that copies the WAL into the database, which SQLite calls a checkpoint. So the applying thread rarely
+//! waits for the disk. The WAL stays small even for a large database, because short pauses matter more than throughput.
 //!
 //! SQLite restarts its WAL only if a transaction begins when all pages are copied and no query reads them. Under load,
 //! neither happens by itself:

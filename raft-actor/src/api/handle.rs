@@ -1,7 +1,7 @@
 //! `Raft`: a node for applications without actix.
 //!
-//! The actors of the node run in an actix system on a separate thread. The handle only sends them messages, as any
-//! actor could, and contains none of the node's logic.
+//! The actors of the node run in an actix system on a separate thread. The handle sends them messages, as any actor
+//! could, and contains none of the node's logic. It takes the database for a direct read from shared memory.
 //!
 //! Invariants:
 //! - No method needs a runtime or blocks its thread. Timers run in the actix system.

@@ -4,6 +4,8 @@
 //! [`Applier`](crate::delivery::Applier), or among the [direct reads](crate::shared::direct_reads), until this node has
 //! applied the log up to the read index.
 //!
+//! Leases are a setting of the node, not of a read, because only the operator knows whether the clocks can be trusted.
+//!
 //! Limit: each node holds at most [`MAX_READS`] pending reads. Further reads fail with `Busy`.
 
 use std::collections::BTreeMap;

@@ -5,7 +5,8 @@
 //! waits. It refuses any other command that it cannot decode, as all nodes do.
 //!
 //! The mark is the encoding of the variant's name as `str 32`, which MessagePack otherwise uses only from 64 KiB on. So
-//! every release decodes a marked command.
+//! every release decodes a marked command. A list of variants in the log would instead need a library version, and
+//! would keep a program from removing a variant.
 
 use bytes::Bytes;
 use serde::de::value::MapDeserializer;

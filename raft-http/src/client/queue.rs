@@ -1,7 +1,7 @@
 //! The running calls of [`Client::propose`], and the task that sends them in batches.
 //!
 //! Invariants:
-//! - One request is in flight, and it contains the oldest calls.
+//! - One request is in flight, and it contains the oldest calls. A second one would be faster, but could overtake it.
 //! - All that is known about a call is in the queue. So any caller can replace the task if the task's runtime has
 //!   stopped.
 //! - A call leaves the queue when it has an outcome, times out or is dropped. Its sequence number then counts as done.

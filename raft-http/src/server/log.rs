@@ -1,5 +1,8 @@
 //! The route that reads the log, as pages or as a stream of events.
 //!
+//! A reader fetches entries only when its connection has room. A subscription would keep a command in memory for each
+//! stalled client. A named cursor would exist on only one node, and advance before the client has handled the events.
+//!
 //! Invariants:
 //! - A position that a client receives never lies beyond a command that the client has not received.
 //! - A position that is ahead of this node stays as it is, and the request waits for the node.

@@ -1,4 +1,5 @@
 //! Writes to the standard error on a thread of its own, so that a reader that has stopped cannot block a node.
+//! The lossy queue of `tracing-appender` would also drop the final error and the chat's outcomes.
 //!
 //! Invariants:
 //! - Each line is written whole, and in the order of the calls.

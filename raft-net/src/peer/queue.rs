@@ -1,4 +1,5 @@
-//! The queues of outgoing frames. Each of the two connections to a peer has its own queue.
+//! The queues of outgoing frames. Each of the two connections to a peer has its own queue. Unlike an actor's mailbox,
+//! a queue tells the sender at once that it is full.
 //!
 //! Two threads can write to a connection. The connection's task writes all queued frames. A sender's thread can write
 //! directly ([`PeerSender::try_send_now`](crate::PeerSender::try_send_now)) if the queue is empty.

@@ -1,4 +1,5 @@
-//! The database of a data folder: either RocksDB or segment files. The rest of the folder is the same for both.
+//! The database of a data folder: either RocksDB or segment files. The rest of the folder is the same for both,
+//! so the checks, the snapshots and the offline tools exist only once.
 //!
 //! A database stores a few records by key. It stores the log as runs of consecutive entries, keyed by their first
 //! index. It does not validate the log: those rules are in [`folder::store`](crate::folder::store).

@@ -4,6 +4,7 @@
 //! - A command that this program or a known member lacks still goes through the log, but as an invalid one. So a retry
 //!   with the same id gets the outcome of the first attempt.
 //! - A member counts with its last handshake, also while it is down. A member that was never seen does not count.
+//!   That is safe, because a member that lacks the variant of a marked command waits.
 //! - A member that does not serve is ignored only if the command gets its mark, and a majority can apply it.
 //! - Before the switch to this program's version, no command is marked. The program may refuse it until then, and after
 //!   a rollback, all nodes would wait at a command that had no effect.
