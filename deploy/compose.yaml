@@ -13,7 +13,7 @@ x-node: &node
     context: ..
     dockerfile: deploy/Containerfile
   command:
-    # The same command founds the cluster, restarts a node, and replaces a node that has lost its volume. Each node
+    # The same command creates the cluster, restarts a node, and replaces a node that has lost its volume. Each node
     # finds its own address in RAFT_AT.
     - --cluster-start=kv-1:7001,kv-2:7001,kv-3:7001
     - --cluster-name=${RAFT_CLUSTER_NAME:?choose a name for this cluster in deploy/.env}

@@ -72,7 +72,7 @@ spec:
           image: registry.example/kv:1
           command: [kv]
           args:
-            # The same command founds the cluster, restarts a node, and replaces a node that has lost its volume.
+            # The same command creates the cluster, restarts a node, and replaces a node that has lost its volume.
             - --cluster-start=kv-0.kv-peers:7001,kv-1.kv-peers:7001,kv-2.kv-peers:7001
             - --at=$(POD_NAME).kv-peers:7001
             # The pod's own name may not resolve yet when it starts.
@@ -140,7 +140,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          # Two snapshots and the log: see "Sizing" in docs/operations.md.
+          # Two snapshots and the log: see "Sizing" in docs/deploy.md.
           requests: { storage: 4Gi }
 ---
 # Draining machines takes down one pod at a time, so a majority remains.

@@ -119,7 +119,7 @@ impl Raft {
     /// Starts a node without a state machine; see [`RaftActor::start`].
     ///
     /// This returns when the log is open, which takes about half a second for each million entries. With
-    /// [`Config::cluster`], a node without data also waits, without a timeout, until it has founded or joined the
+    /// [`Config::cluster`], a node without data also waits, without a timeout, until it has created or joined the
     /// cluster. It does not wait for a leader. If the future is dropped before it returns, the node is shut down.
     ///
     /// # Errors

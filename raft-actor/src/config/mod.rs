@@ -181,8 +181,8 @@ impl Config {
     /// - A node without data joins if a listed node belongs to a cluster. It gets a new id, and replaces the silent
     ///   member with its address. A node that is not listed can only join.
     /// - If all listed nodes are running, have no data, and have the same list and [name](Self::cluster_name), they
-    ///   found a cluster. Each node first listens for 1.5 s. Once a member of an existing cluster has tried to connect
-    ///   to a node, that node founds no cluster.
+    ///   create a cluster. Each node first listens for 1.5 s. Once a member of an existing cluster has tried to connect
+    ///   to a node, that node creates no cluster.
     /// - Otherwise, the node waits.
     ///
     /// So there is no second cluster while one listed node keeps its folder. **If all listed nodes lose their folders,
@@ -216,8 +216,8 @@ impl Config {
     }
 
     /// Makes `start` act as [`join`](crate::RaftActor::join), like `--cluster-start join=…`: a node without data joins
-    /// the cluster of the members at `addresses` (`host:port`), and never founds one. Without any address, it waits for
-    /// an [invitation](crate::Raft::add).
+    /// the cluster of the members at `addresses` (`host:port`), and never creates one. Without any address, it waits
+    /// for an [invitation](crate::Raft::add).
     #[must_use]
     pub fn join<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.start_mode = StartMode::Join(addresses.into_iter().map(Into::into).collect());

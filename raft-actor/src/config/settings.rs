@@ -175,11 +175,11 @@ settings! {
     cluster_name: String = String::new() => {
         flag: "NAME", text::parse_string;
         help: "A name that is the same on all nodes of this cluster, and differs from that of your other clusters. A \
-               node with an empty data folder founds or joins a cluster only with nodes that have its name";
+               node with an empty data folder creates or joins a cluster only with nodes that have its name";
         /// Sets the name of the cluster, so that a wrong address cannot make a new node part of another cluster. The
         /// default is the empty string, which means no name.
         ///
-        /// A node with an empty data folder founds a cluster only with nodes that have the same name, and joins only
+        /// A node with an empty data folder creates a cluster only with nodes that have the same name, and joins only
         /// through a member with the same name. If the names differ, the node keeps trying, and logs both names. The
         /// name is not stored, and nodes with data ignore each other's names, so a rolling restart can set or change
         /// the name.
@@ -516,7 +516,7 @@ settings! {
 
     own_tls_name: Option<String> = None => {
         flag: "NAME", text::parse_string;
-        help: "When the node founds or joins a cluster: the DNS name in its certificate, if it differs from node-ID";
+        help: "When the node creates or joins a cluster: the DNS name in its certificate, if it differs from node-ID";
         /// Sets the DNS name in the certificate of this node, for a node that creates or joins a cluster. The default
         /// is `node-<id>`: without this setting, you need a certificate for the id that the cluster will assign, which
         /// is the next free one. A node in the list of [`cluster`](Self::cluster) needs this setting.

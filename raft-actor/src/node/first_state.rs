@@ -66,7 +66,7 @@ impl PreparedNode {
         let (Some(path), None) = (&self.config.first_state, &self.store.recovered.snapshot) else {
             if self.store.recovered.snapshot.is_some() {
                 tracing::warn!(
-                    "completing an interrupted founding with the first state that is already in the data folder"
+                    "completing an interrupted cluster creation with the first state that is already in the data folder"
                 );
             }
             return Ok(self.replica.snapshot_cluster_id);

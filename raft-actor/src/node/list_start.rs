@@ -28,7 +28,7 @@ use crate::{Config, JoinError, StartError};
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 /// The reply to a join request while this node starts.
 const ANSWER_STARTING: &str = "it starts from a list of addresses, and is in no cluster yet";
-/// Why a node founds no cluster during [`CLUSTER_DETECTION_WAIT`].
+/// Why a node creates no cluster during [`CLUSTER_DETECTION_WAIT`].
 const OBSTACLE_LISTENING: &str = "it has just started, and checks whether a cluster expects it";
 
 pub(super) async fn prepare_from_list(
@@ -93,11 +93,11 @@ pub(super) async fn prepare_from_list(
     Ok((prepared, id?))
 }
 
-/// Explains that this node founds no cluster, because a member of `cluster` has tried to connect to it.
+/// Explains that this node creates no cluster, because a member of `cluster` has tried to connect to it.
 fn describe_attempt(attempt: &ConnectionAttempt, cluster: ClusterId) -> String {
     let (from, host, to) = (attempt.from, attempt.remote.ip(), attempt.to);
     format!(
-        "it founds no new cluster, because node {from} (on {host}) of cluster {cluster} expects node {to} at this \
+        "it creates no new cluster, because node {from} (on {host}) of cluster {cluster} expects node {to} at this \
          address: to join that cluster, list the addresses of its members. If that cluster no longer runs, restart the \
          node at this address"
     )
@@ -124,7 +124,7 @@ async fn become_member(
                 let id = record.node.unwrap_or_default();
                 prepared.warn_of_join_settings();
                 prepared.write_metadata(*record)?;
-                tracing::info!("all listed nodes are empty: founding a cluster as node {id}");
+                tracing::info!("all listed nodes are empty: creating a cluster as node {id}");
             }
             StartDecision::Join(members) => match joining.ask_each(&members).await? {
                 NextStep::Admitted(welcome, address) => {

@@ -217,7 +217,7 @@ async fn interrupt_founding(victim: usize, is_emptied: bool, ids: [u64; 3]) {
     first_proxy.is_paused.store(true, SeqCst);
     let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
     let mut starts = Vec::from([0, 1, 2].map(|n| begin(config(n, &hosts[n]))));
-    wait_for_line(&logs, &["it has not recorded the founders yet"]).await;
+    wait_for_line(&logs, &["it has not recorded the initial members yet"]).await;
 
     interrupt(starts.remove(victim), &hosts[victim].address).await;
     if is_emptied {

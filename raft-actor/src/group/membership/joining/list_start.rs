@@ -174,7 +174,7 @@ impl ListStart {
                     return self.record(founders);
                 }
                 Some(_) => {
-                    "it founds a cluster without this data folder, so this node joins afterwards"
+                    "it creates a cluster without this data folder, so this node joins afterwards"
                         .to_owned()
                 }
                 None if !name.is_empty() && !tls_names.insert(name) => {
@@ -188,7 +188,7 @@ impl ListStart {
         }
         let first = self.list.first().filter(|at| **at != self.own.address);
         if let Some(first) = first.filter(|_| awaited.is_empty()) {
-            let why = "it is the first in the sorted list, and founds the cluster when it reaches all listed nodes";
+            let why = "it is the first in the sorted list, and creates the cluster when it reaches all listed nodes";
             awaited.insert(first.clone(), why.to_owned());
         }
         if !awaited.is_empty() {
@@ -227,11 +227,11 @@ fn await_founders(
             Some((node, _)) if Some(node.incarnation()) != founder.incarnation => continue,
             Some((_, Some(theirs))) if theirs.folders() == founders.folders() => continue,
             Some((_, Some(_))) => {
-                "it has recorded other founders: check with `raftctl log status` which of the two data folders has no \
-                 entries, and empty only that one"
+                "it has recorded other initial members: check with `raftctl log status` which of the two data folders \
+                 has no entries, and empty only that one"
             }
-            Some((_, None)) => "it has not recorded the founders yet",
-            None => "it is a founder of the cluster, but not in the list: use the original list",
+            Some((_, None)) => "it has not recorded the initial members yet",
+            None => "it is an initial member, but not in the list: use the original list",
         };
         let why = problems.remove(address).unwrap_or_else(|| why.to_owned());
         awaited.insert(address.clone(), why);
