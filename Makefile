@@ -220,10 +220,11 @@ cluster: programs
 	$(HARNESS) cluster $(PART) $(if $(RUNS),--runs $(RUNS)) $(FORM)
 
 # The released programs are built once from the git history, in the dev profile. CI upgrades only from the newest.
+RELEASES = $(shell awk '/^[0-9a-f]/ { print $$1 }' tests/released/releases.txt)
 .PHONY: upgrade
 upgrade: programs
 	@scripts/setup database
-	for commit in $(or $(PART),$(if $(CHANGED),,6500476 fcc1f02 bd4b8758 b72b7981 e5aaa45f) 848a1f67); do \
+	for commit in $(or $(PART),$(if $(CHANGED),$(lastword $(RELEASES)),$(RELEASES))); do \
 		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
 	done
 

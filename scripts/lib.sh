@@ -17,14 +17,8 @@ target=${CARGO_TARGET_DIR:-$root/target}
 # The C++ compiler for RocksDB. On macOS, cargo links Apple's C++ library.
 if [[ $system == Darwin ]]; then cxx=${CXX:-c++}; else cxx=${CXX:-g++}; fi
 
-# The released commits, oldest first. Programs that were written against them must keep working.
-releases=(
-  65004768d4c93ab694a367f8d12de747041379fc
-  fcc1f028b7bb5c42b72fb5dfac79c76cbc290816
-  bd4b8758ffb8efaadae13c7d0365d9c38fa2671a
-  b72b79817d3646bba2f369098261e4c403c61758
-  e5aaa45f2278225e0b2613e112c94bb29b3fab3f
-)
+# Prints the hashes of the released commits, oldest first.
+releases() { awk '!/^#/ { print $2 }' "$root/tests/released/releases.txt"; }
 
 say() { printf '%s: %s\n' "$name" "$*" >&2; }
 die() { say "$*"; exit 1; }

@@ -10,7 +10,7 @@ use std::{env, fs};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const RELEASES: [&str; 4] = ["6500476", "fcc1f02", "bd4b8758", "b72b7981"];
+const RELEASES: &str = include_str!("releases.txt");
 const BASE_PORT: &str = "std::env::args().nth(2).unwrap().parse::<u64>().unwrap()";
 
 fn main() -> Result<()> {
@@ -30,7 +30,8 @@ fn main() -> Result<()> {
 /// Writes the sources of each release into a subfolder of `out`, and returns the code that declares and runs them.
 fn copy_programs(out: &Path) -> Result<String> {
     let (mut modules, mut arms) = (String::new(), String::new());
-    for commit in RELEASES {
+    let lines = RELEASES.lines().filter(|line| !line.starts_with('#'));
+    for commit in lines.filter_map(|line| line.split(' ').next()) {
         fs::create_dir_all(out.join(commit))?;
         let folders = ["examples/src", "raft-actor/examples"];
         let paths = git(&[&["ls-tree", "-r", "--name-only", commit], &folders[..]].concat())?;

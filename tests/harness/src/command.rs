@@ -9,6 +9,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use raft_storage::StoreKind;
 
+use crate::releases::Release;
 use crate::report::RunOptions;
 use crate::{
     api, catchup, chat, crash, damage, database, docs, failover, hostile, http, membership,
@@ -111,8 +112,8 @@ enum Command {
         #[arg(long)]
         released: PathBuf,
         /// The commit from which the released programs were built.
-        #[arg(long, default_value = "6500476")]
-        commit: upgrade::Release,
+        #[arg(long, value_parser = Release::named)]
+        commit: Release,
         #[command(flatten)]
         options: RunOptions,
     },

@@ -8,7 +8,7 @@
 //! - [`membership`] (`harness cluster`) nodes that join, leave and are replaced
 //! - [`failover`], [`catchup`], [`hostile`] the network between the nodes
 //! - [`http`] clients, probes and proxies that reach the nodes over HTTP; also `kubernetes`
-//! - [`upgrade`] a released version and this one in one cluster
+//! - [`upgrade`] one of the [`releases`] and this version in one cluster
 //! - [`crash`] one data folder at a time, on disks that lose, tear or corrupt data, fail and fill up
 //! - [`damage`] flipped bits that running nodes heal, or that a repair takes from the other nodes
 //! - [`database`] nodes whose state is in SQLite or RocksDB
@@ -38,6 +38,7 @@ pub mod linear;
 pub mod membership;
 pub mod programs;
 pub mod random;
+pub mod releases;
 pub mod replicas;
 pub mod report;
 pub mod upgrade;

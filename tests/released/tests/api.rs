@@ -23,19 +23,19 @@ macro_rules! implement {
 }
 
 mod raft_core_items {
-    include!("../api/raft_core.rs");
+    include!("../6500476/api/raft_core.rs");
 }
 
 mod raft_storage_items {
-    include!("../api/raft_storage.rs");
+    include!("../6500476/api/raft_storage.rs");
 }
 
 mod raft_net_items {
-    include!("../api/raft_net.rs");
+    include!("../6500476/api/raft_net.rs");
 }
 
 mod raft_actor_items {
-    include!("../api/raft_actor.rs");
+    include!("../6500476/api/raft_actor.rs");
 }
 
 /// The items that commit fcc1f02 added. For types that this commit only renamed, the modules above cover the members.

@@ -5,20 +5,17 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use harness::chat::node::{Node, NodeArgs};
+use harness::releases::Release;
 use processes::Signal;
 
-use crate::folders::unpack;
+use crate::archives::{archive_of_first_release, folder_of, unpack};
 use crate::{WAIT, program, run};
 
 /// The recorded lines of all releases: each is a command with all its flags, or the name of a variable.
-fn lines() -> impl Iterator<Item = &'static str> {
-    let files = [
-        include_str!("../commands.txt"),
-        include_str!("../fcc1f02/commands.txt"),
-        include_str!("../bd4b8758/commands.txt"),
-        include_str!("../b72b7981/commands.txt"),
-    ];
-    BTreeSet::from_iter(files.into_iter().flat_map(str::lines)).into_iter()
+fn lines() -> impl Iterator<Item = String> {
+    let read = |release| fs::read_to_string(folder_of(release).join("commands.txt")).unwrap();
+    let text = String::from_iter(Release::all().map(read));
+    BTreeSet::from_iter(text.lines().map(str::to_owned)).into_iter()
 }
 
 #[test]
@@ -59,8 +56,8 @@ fn every_variable_is_read() {
             "RAFT_LISTEN",
             "RAFT_FIRST_STATE",
         ];
-        if !unnoticed.contains(&variable) {
-            assert_ne!(refused(Some(variable)), without, "{variable}");
+        if !unnoticed.contains(&variable.as_str()) {
+            assert_ne!(refused(Some(&variable)), without, "{variable}");
         }
     }
 }
@@ -122,7 +119,7 @@ fn demo_chat_exit_codes_are_unchanged() {
 /// The exit code is 0 on success, 1 for a damaged folder, and 2 for invalid arguments or a missing `--yes`.
 #[test]
 fn raftctl_exit_codes_are_unchanged() {
-    let folder = unpack("folders/lead");
+    let folder = unpack(&archive_of_first_release("lead"));
     let exit_code = |arguments: &[&str]| {
         let mut command = Command::new(program("raftctl"));
         run(command.args(arguments).current_dir(&folder)).0
@@ -143,7 +140,10 @@ fn raftctl_exit_codes_are_unchanged() {
 /// The released programs did not expand `~`, so their data can be in a folder that is literally named `~`.
 #[test]
 fn a_data_folder_below_a_literal_tilde_is_still_used() {
-    let (folder, home) = (unpack("folders/lead"), tempfile::tempdir().unwrap());
+    let (folder, home) = (
+        unpack(&archive_of_first_release("lead")),
+        tempfile::tempdir().unwrap(),
+    );
     let path = |name: &str| folder.path().join(name);
     fs::create_dir(path("~")).unwrap();
     fs::rename(path("node1"), path("~/chat")).unwrap();

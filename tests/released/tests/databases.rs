@@ -3,14 +3,25 @@
 //! contain the effects of the first commands.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use harness::releases::Release;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use crate::folders::{check_before_start, unpack};
+use crate::archives::{archives, unpack};
+use crate::folders::check_before_start;
 use crate::programs::{Running, example, http_request};
 use crate::{program, run};
+
+/// Returns each recorded folder of an example twice: with the source that wrote it, and with the current one.
+fn programs_and_folders(name: &str) -> impl Iterator<Item = (PathBuf, TempDir)> {
+    let archives = archives(name, Release::has_databases).into_iter();
+    archives.flat_map(move |(release, archive)| {
+        [example(name, release), program(name)].map(|program| (program, unpack(&archive)))
+    })
+}
 
 /// The command that restarts the recorded node in `folder`.
 fn node(program: &Path, folder: &Path) -> Command {
@@ -24,8 +35,7 @@ fn node(program: &Path, folder: &Path) -> Command {
 /// The folder has deposits of 1 to 50 for ann, and a transfer of 30 from ann to bob.
 #[test]
 fn bank_opens_its_folder() {
-    for program in [example("bank-b72b7981"), program("bank")] {
-        let folder = unpack("b72b7981/folders/bank");
+    for (program, folder) in programs_and_folders("bank") {
         check_before_start(folder.path(), 1);
         let input = folder.path().join("input");
         fs::write(&input, "balance ann\ntransfer ann bob 5\nreport\n").unwrap();
@@ -47,8 +57,7 @@ fn bank_opens_its_folder() {
 /// The folder has the documents "1" to "50". Each was written once, and contains its number.
 #[test]
 fn documents_opens_its_folder() {
-    for program in [example("documents-b72b7981"), program("documents")] {
-        let folder = unpack("b72b7981/folders/documents-segments");
+    for (program, folder) in programs_and_folders("documents") {
         check_before_start(folder.path(), 1);
         let documents = Running::start(node(&program, folder.path()).arg("--http=127.0.0.1:0"));
         let line = documents.line();

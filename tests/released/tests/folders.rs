@@ -1,8 +1,7 @@
 //! Checks that the current programs can open data folders that the released programs wrote.
 //!
 //! First, `raftctl` must print what the released one printed. Then nodes start on the folders, and must have all
-//! acknowledged data and accept more. The folders of commit fcc1f02 use library version 1, and those of later
-//! commits version 2.
+//! acknowledged data and accept more.
 
 use std::fs;
 use std::path::Path;
@@ -12,23 +11,15 @@ use std::time::Duration;
 
 use harness::chat::node::{Node, NodeArgs};
 use harness::chat::output::Delivery;
+use harness::releases::Release;
 use harness::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use harness::replicas::protocol::{ErrorReply, Reply, Request};
 use serde_json::Value;
 use tempfile::TempDir;
 use test_support::free_ports;
 
+use crate::archives::{archive_of_first_release, archives, unpack};
 use crate::{WAIT, program, run};
-
-/// Unpacks the data folders of one cluster (`node1` and so on), and the output that was recorded for them.
-pub(crate) fn unpack(archive: &str) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let archive = format!("{}/{archive}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    let mut tar = Command::new("tar");
-    let (code, _, error) = run(tar.args(["-xzf", &archive, "-C"]).arg(folder.path()));
-    assert_eq!(code, Some(0), "{error}");
-    folder
-}
 
 /// Runs `raftctl --json` in `folder`, and parses each line of its output.
 fn raftctl_json(folder: &Path, arguments: &[&str]) -> Vec<Value> {
@@ -150,7 +141,7 @@ fn check_nodes(nodes: &[Arc<Node>], then: &[String]) {
 /// The folder belongs to a single node that was started twice.
 #[test]
 fn opens_folder_of_a_single_node() {
-    let folder = unpack("folders/lead");
+    let folder = unpack(&archive_of_first_release("lead"));
     let folder = folder.path();
     check_before_start(folder, 1);
     let at = test_support::free_address();
@@ -162,7 +153,7 @@ fn opens_folder_of_a_single_node() {
 /// Three nodes that were started with a list of peers.
 #[test]
 fn opens_folders_of_a_static_cluster() {
-    let folder = unpack("folders/peers");
+    let folder = unpack(&archive_of_first_release("peers"));
     let folder = folder.path();
     check_before_start(folder, 3);
     let ports = free_ports(3).unwrap();
@@ -173,14 +164,12 @@ fn opens_folders_of_a_static_cluster() {
     check_after_run(folder, 1..=3);
 }
 
-/// Node 1 founded the cluster, and nodes 2 to 5 joined, node 5 as a permanent learner. Node 4 was removed.
+/// Node 1 created the cluster, and nodes 2 to 5 joined, node 5 as a permanent learner. Node 4 was removed.
 #[test]
 fn opens_folders_after_membership_changes() {
-    check_membership_folders(&unpack("folders/members"));
-    check_membership_folders(&unpack("fcc1f02/folders/members"));
-    check_membership_folders(&unpack("bd4b8758/folders/members"));
-    check_membership_folders(&unpack("bd4b8758/folders/members-segments"));
-    check_membership_folders(&unpack("b72b7981/folders/members"));
+    for (_, archive) in archives("members", |_| true) {
+        check_membership_folders(&unpack(&archive));
+    }
 }
 
 fn check_membership_folders(folder: &TempDir) {
@@ -214,11 +203,9 @@ fn check_membership_folders(folder: &TempDir) {
 /// The node was killed with SIGKILL while it wrote.
 #[test]
 fn opens_folder_of_a_killed_node() {
-    check_killed_folder(&unpack("folders/killed"));
-    check_killed_folder(&unpack("fcc1f02/folders/killed"));
-    check_killed_folder(&unpack("bd4b8758/folders/killed"));
-    check_killed_folder(&unpack("bd4b8758/folders/killed-segments"));
-    check_killed_folder(&unpack("b72b7981/folders/killed-segments"));
+    for (_, archive) in archives("killed", |_| true) {
+        check_killed_folder(&unpack(&archive));
+    }
 }
 
 fn check_killed_folder(folder: &TempDir) {
@@ -239,8 +226,10 @@ fn check_killed_folder(folder: &TempDir) {
 
 #[test]
 fn restores_a_backup_file() {
-    check_backup(&unpack("bd4b8758/folders/backup"));
-    check_backup(&unpack("b72b7981/folders/backup"));
+    // Backup files came with the same release as segments.
+    for (_, archive) in archives("backup", Release::has_segments) {
+        check_backup(&unpack(&archive));
+    }
 }
 
 fn check_backup(folder: &TempDir) {
@@ -259,11 +248,9 @@ fn check_backup(folder: &TempDir) {
 /// The test repeats the recorded requests in their sessions, and expects the recorded responses.
 #[test]
 fn opens_folders_with_a_snapshot_and_sessions() {
-    check_snapshot_folders(&unpack("folders/snapshot"));
-    check_snapshot_folders(&unpack("fcc1f02/folders/snapshot"));
-    check_snapshot_folders(&unpack("bd4b8758/folders/snapshot"));
-    check_snapshot_folders(&unpack("bd4b8758/folders/snapshot-segments"));
-    check_snapshot_folders(&unpack("b72b7981/folders/snapshot"));
+    for (_, archive) in archives("snapshot", |_| true) {
+        check_snapshot_folders(&unpack(&archive));
+    }
 }
 
 fn check_snapshot_folders(folder: &TempDir) {

@@ -1,5 +1,5 @@
 //! Compatibility with the released commits: programs written against them compile and work, and their data folders
-//! open without loss. The files of later commits are in folders with their names; all others belong to commit 6500476.
+//! open without loss. `releases.txt` lists them, and each has a folder with its name.
 //!
 //! - [`api`] has the signatures of the first two releases, and those for HTTP, databases and SQLite; `make semver`
 //!   compares with all releases, but does not see types
@@ -8,6 +8,7 @@
 //! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`
 //! - [`folders`] opens data folders that the released programs wrote; `tests/released/record` made them
 //! - [`databases`] does the same for folders with a database and a checkpoint
+//! - [`changelog`] compares the changelog's table with the list of releases
 //!
 //! Do not adapt these tests when the library changes: they represent user applications, which do not change.
 
@@ -17,6 +18,8 @@
 )]
 
 mod api;
+mod archives;
+mod changelog;
 mod commands;
 mod databases;
 mod folders;

@@ -5,7 +5,7 @@ macro_rules! pages {
     ($($page:ident)*) => {
         $(#[allow(clippy::all, clippy::unwrap_used, dead_code, unused_imports, unused_variables)]
         mod $page {
-            include!(concat!("../pages/", stringify!($page), ".rs"));
+            include!(concat!("../6500476/pages/", stringify!($page), ".rs"));
         })*
     };
 }

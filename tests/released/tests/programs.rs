@@ -7,18 +7,19 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
+use harness::releases::Release;
 use test_support::http::exchange;
 
 use crate::{WAIT, program, run};
 
-/// Returns a hard link called `name` to the binary that contains all released examples. The name selects the example.
-pub(crate) fn example(name: &str) -> PathBuf {
+/// Returns a hard link to the binary that contains all released examples. The link's name selects the example.
+pub(crate) fn example(name: &str, release: Release) -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let all = tests.ancestors().nth(2).unwrap().join("examples/released");
     assert!(all.exists(), "cargo build --workspace --example released");
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released");
     fs::create_dir_all(&folder).unwrap();
-    let program = folder.join(name);
+    let program = folder.join(format!("{name}-{}", release.name));
     // Remove the link to an earlier build, if there is one.
     let _ = fs::remove_file(&program);
     fs::hard_link(all, &program).unwrap();
@@ -26,10 +27,20 @@ pub(crate) fn example(name: &str) -> PathBuf {
 }
 
 /// Runs an example, asserts that it succeeds, and returns the lines of its output.
-fn lines(name: &str) -> Vec<String> {
-    let (code, printed, error) = run(&mut Command::new(example(name)));
-    assert_eq!(code, Some(0), "{name}:\n{printed}{error}");
+fn lines(name: &str, release: Release) -> Vec<String> {
+    let (code, printed, error) = run(&mut Command::new(example(name, release)));
+    assert_eq!(code, Some(0), "{name} of {release:?}:\n{printed}{error}");
     printed.lines().map(str::to_owned).collect()
+}
+
+fn first_release() -> Release {
+    Release::all().next().unwrap()
+}
+
+/// The release with this name, and all later ones.
+fn releases_from(name: &str) -> impl Iterator<Item = Release> {
+    let oldest = Release::named(name).unwrap();
+    Release::all().filter(move |release| *release >= oldest)
 }
 
 /// The text after `mark` in each line that contains it.
@@ -44,7 +55,7 @@ fn number(text: &str) -> u64 {
 
 #[test]
 fn dinner() {
-    let lines = lines("dinner-6500476");
+    let lines = lines("dinner", first_release());
     let [agreed] = text_after(&lines, "agreed: ")[..] else {
         panic!("{lines:#?}");
     };
@@ -54,7 +65,7 @@ fn dinner() {
 
 #[test]
 fn counter() {
-    let lines = lines("counter-6500476");
+    let lines = lines("counter", first_release());
     assert_eq!(
         text_after(&lines, " led, and is killed").len(),
         6,
@@ -70,7 +81,7 @@ fn counter() {
 
 #[test]
 fn tail() {
-    let lines = lines("tail-6500476");
+    let lines = lines("tail", first_release());
     assert_eq!(lines.last().unwrap(), "20 orders, 20 mails");
     let again = text_after(&lines, "handed over again, and done already: ");
     assert_eq!(again, ["order 8"], "{lines:#?}");
@@ -79,21 +90,16 @@ fn tail() {
 /// Each of these programs checks its own result, and fails if it is wrong.
 #[test]
 fn programs_that_check_their_own_result() {
-    for (name, last) in [
-        ("dinner-fcc1f02", "all nodes agree on "),
-        ("counter-fcc1f02", " increments, and the counter is "),
-        ("tail-fcc1f02", "20 orders, 20 mails"),
-        ("dinner-bd4b8758", "all nodes agree on "),
-        ("counter-bd4b8758", " increments, and the counter is "),
-        ("tail-bd4b8758", "20 orders, 20 mails"),
-        ("store-bd4b8758", "committed entry "),
-        ("dinner-b72b7981", "all nodes agree on "),
-        ("counter-b72b7981", " increments, and the counter is "),
-        ("tail-b72b7981", "20 orders, 20 mails"),
-        ("store-b72b7981", "committed entry "),
+    for (name, oldest, last) in [
+        ("dinner", "fcc1f02", "all nodes agree on "),
+        ("counter", "fcc1f02", " increments, and the counter is "),
+        ("tail", "fcc1f02", "20 orders, 20 mails"),
+        ("store", "bd4b8758", "committed entry "),
     ] {
-        let lines = lines(name);
-        assert!(lines.last().unwrap().contains(last), "{lines:#?}");
+        for release in releases_from(oldest) {
+            let lines = lines(name, release);
+            assert!(lines.last().unwrap().contains(last), "{lines:#?}");
+        }
     }
 }
 
@@ -129,22 +135,18 @@ impl Running {
 
 #[test]
 fn first() {
-    run_first("first-6500476");
-    run_first("first-fcc1f02");
-    run_first("first-bd4b8758");
-    run_first("first-b72b7981");
+    Release::all().for_each(run_first);
 }
 
 #[test]
 fn locks() {
-    run_locks("locks-bd4b8758");
-    run_locks("locks-b72b7981");
+    releases_from("bd4b8758").for_each(run_locks);
 }
 
-fn run_locks(name: &str) {
+fn run_locks(release: Release) {
     let folder = tempfile::tempdir().unwrap();
     let at = format!("--at=127.0.0.1:{}", test_support::free_ports(1).unwrap()[0]);
-    let mut command = Command::new(example(name));
+    let mut command = Command::new(example("locks", release));
     command.args([&at, "--data=data", "--cluster-start=lead"]);
     let locks = Running::start(command.current_dir(&folder).stdin(Stdio::piped()));
     let mut input = locks.process.stdin.as_ref().unwrap();
@@ -154,9 +156,9 @@ fn run_locks(name: &str) {
     assert!(second.contains("the lock is held"), "{second}");
 }
 
-fn run_first(name: &str) {
+fn run_first(release: Release) {
     let base_port = test_support::free_ports(3).unwrap()[0] - 1;
-    let (program, folder) = (example(name), tempfile::tempdir().unwrap());
+    let (program, folder) = (example("first", release), tempfile::tempdir().unwrap());
     let start = |id: u64| {
         let mut command = Command::new(&program);
         Running::start(
@@ -199,10 +201,10 @@ const KV_FCC1F02: KvArguments = |[http, at, data], members| {
 
 #[test]
 fn kv() {
-    run_kv(&example("kv-6500476"), KV_6500476);
-    run_kv(&example("kv-fcc1f02"), KV_FCC1F02);
-    run_kv(&example("kv-bd4b8758"), KV_FCC1F02);
-    run_kv(&example("kv-b72b7981"), KV_FCC1F02);
+    run_kv(&example("kv", first_release()), KV_6500476);
+    for release in releases_from("fcc1f02") {
+        run_kv(&example("kv", release), KV_FCC1F02);
+    }
 }
 
 #[test]

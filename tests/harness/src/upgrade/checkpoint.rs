@@ -1,4 +1,4 @@
-//! The third release does not know checkpoints. It must reject a folder whose snapshot is a checkpoint, without
+//! Release bd4b8758 does not know checkpoints. It must reject a folder whose snapshot is a checkpoint, without
 //! changing the folder. Otherwise a node would start without its state, and a backup would lack the state.
 
 use std::time::Duration;

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use processes::command;
 use raft_storage::{StoreKind, offline, open_folder};
 
-use super::{Release, Setup, Version};
+use super::{Setup, Version};
 use crate::crash::corruption::file_checksums;
 use crate::programs;
 use crate::replicas::cluster::WAIT_TIMEOUT;
@@ -35,7 +35,7 @@ pub(super) fn convert_folder(run: &Setup, dir: &Path, to: StoreKind) -> Result<(
 }
 
 fn expect_old_version_refuses(run: &Setup, dir: &Path) -> Result<()> {
-    if run.release >= Release::Third {
+    if run.release.has_segments() {
         return Ok(());
     }
     let before = file_checksums(dir)?;

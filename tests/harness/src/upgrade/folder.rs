@@ -8,7 +8,7 @@ use raft_storage::StoreKind::{self, RocksDb, Segments};
 
 use super::converted::convert_folder;
 use super::state::RecordedProposal;
-use super::{Release, Setup, Version, expect_old_version_refuses, switch};
+use super::{Setup, Version, expect_old_version_refuses, switch};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
@@ -61,12 +61,12 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
         }
     }
     let state = read_state_summary(&slot, marks)?;
-    let sequence = match run.release {
-        Release::First | Release::Second => FOLDER_OPEN_SEQUENCE.to_vec(),
-        _ => SEQUENCE_WITH_BOTH_STORES.to_vec(),
+    let sequence = match run.release.has_segments() {
+        false => FOLDER_OPEN_SEQUENCE.to_vec(),
+        true => SEQUENCE_WITH_BOTH_STORES.to_vec(),
     };
     for (version, store, is_switched) in sequence {
-        if is_switched && run.release < Release::Sixth {
+        if is_switched && run.release.needs_switch() {
             switch(run, &members, &members.running())?;
             expect_old_version_refuses(run, &members, &slot)?;
         } else {
@@ -86,7 +86,7 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
             "the {version} version has {now:?}, expected {state:?}"
         );
     }
-    if run.release == Release::First {
+    if !run.release.knows_switches() {
         expect_released_cannot_join(run, &members)?;
     }
     println!(

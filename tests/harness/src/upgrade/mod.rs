@@ -1,15 +1,15 @@
 //! Clusters that are upgraded from a released version to this one, node by node and under load, and back again.
 //!
 //! - [`chat`]: three demo-chat nodes. Every acknowledged message is delivered on every node, in one order and once.
-//! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave. From
-//!   the fourth release on, this is repeated with the state in SQLite and in RocksDB.
-//! - [`bank`]: the fourth release's `bank`, which has its own state machine, moves to raft-actor-sqlite.
+//! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave. If
+//!   the release has databases, this is repeated with the state in SQLite and in RocksDB.
+//! - [`bank`]: the `bank` of b72b7981, which has its own state machine, moves to raft-actor-sqlite.
 //! - [`folder`]: a single node, whose folder is the only copy of its data.
 //! - [`converted`]: that folder is converted to segments, and back.
-//! - [`left_behind`]: a node that is rolled back to the first release after the others have switched versions.
-//! - [`rolled_back`]: a voter that is rolled back to the second release after the switch must not stop the cluster.
-//! - [`checkpoint`]: the third release refuses the folder of a node whose state is in a database.
-//! - [`other_fingerprint`]: the fifth release stays in service beside a program whose fingerprint differs.
+//! - [`left_behind`]: a node that is rolled back to 6500476 after the others have switched versions.
+//! - [`rolled_back`]: a voter that is rolled back to fcc1f02 after the switch must not stop the cluster.
+//! - [`checkpoint`]: bd4b8758 refuses the folder of a node whose state is in a database.
+//! - [`other_fingerprint`]: e5aaa45f stays in service beside a program whose fingerprint differs.
 //!
 //! `scripts/released` builds the released programs.
 
@@ -30,46 +30,12 @@ use std::thread;
 use anyhow::{Result, ensure};
 
 use crate::programs;
+use crate::releases::Release;
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::program::{Database, EXIT_NOT_STARTED};
 use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 use crate::report::{self, Report, RunOptions};
-
-/// An earlier release from which the upgrade is tested, identified by its commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(crate) enum Release {
-    /// This release does not support version switches, and refuses a folder that contains one.
-    #[value(name = "6500476")]
-    First,
-    /// After a switch to a newer version, this release still stores the log and votes, but applies nothing.
-    #[value(name = "fcc1f02")]
-    Second,
-    /// This release has both stores.
-    #[value(name = "bd4b8758")]
-    Third,
-    /// This release can also keep the state in a database.
-    #[value(name = "b72b7981")]
-    Fourth,
-    /// This release compares its replicas, and discards a state that differs from the majority's.
-    #[value(name = "e5aaa45f")]
-    Fifth,
-    /// This release has today's library version, so an upgrade from it has no switch.
-    #[value(name = "848a1f67")]
-    Sixth,
-}
-
-impl Release {
-    /// The highest library version that this release supports.
-    fn library_version(self) -> u64 {
-        match self {
-            Self::First => 0,
-            Self::Second => 1,
-            Self::Third | Self::Fourth | Self::Fifth => 2,
-            Self::Sixth => 3,
-        }
-    }
-}
 
 /// The version of the programs that a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,15 +122,7 @@ impl Setup {
 }
 
 pub(crate) fn run(released: &Path, release: Release, options: RunOptions) -> Result<bool> {
-    let name = match release {
-        Release::First => "upgrade",
-        Release::Second => "upgrade_fcc1f02",
-        Release::Third => "upgrade_bd4b8758",
-        Release::Fourth => "upgrade_b72b7981",
-        Release::Fifth => "upgrade_e5aaa45f",
-        Release::Sixth => "upgrade_848a1f67",
-    };
-    report::run(name, options, |report| {
+    report::run(&format!("upgrade_{}", release.name), options, |report| {
         run_upgrade_scenarios(report, released, release)
     })
 }
@@ -191,15 +149,15 @@ fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release)
         let folder = scope.spawn(|| folder::test_folder_upgrade(&run));
         chat::test_chat_upgrade(&run, report)?;
         state::test_state_machine_upgrade(&run, report, None)?;
-        match release {
-            Release::First => left_behind::test_rollback_before_switch(&run)?,
-            Release::Second => rolled_back::test_rollback_after_switch(&run)?,
-            Release::Third => checkpoint::test_checkpoint_is_refused(&run)?,
-            Release::Fourth => bank::test_bank_upgrade(&run, report)?,
-            Release::Fifth => other_fingerprint::test_upgrade(&run)?,
-            Release::Sixth => {}
+        match release.name {
+            "6500476" => left_behind::test_rollback_before_switch(&run)?,
+            "fcc1f02" => rolled_back::test_rollback_after_switch(&run)?,
+            "bd4b8758" => checkpoint::test_checkpoint_is_refused(&run)?,
+            "b72b7981" => bank::test_bank_upgrade(&run, report)?,
+            "e5aaa45f" => other_fingerprint::test_upgrade(&run)?,
+            _ => {}
         }
-        if release >= Release::Fourth {
+        if release.has_databases() {
             for database in [Database::Sqlite, Database::Rocksdb] {
                 state::test_state_machine_upgrade(&run, report, Some(database))?;
             }
@@ -216,7 +174,7 @@ fn switch(run: &Setup, members: &Replicas, slots: &[Arc<Slot>]) -> Result<()> {
     for slot in slots {
         members.retry_request(slot, &Request::AllowUpgrade)?;
     }
-    wait_for_version(members, slots, run.release.library_version() + 1)
+    wait_for_version(members, slots, u64::from(run.release.library_version) + 1)
 }
 
 /// Waits until each node in `slots` uses library version `wanted` or newer.
@@ -247,7 +205,7 @@ fn roll_back_after_switch(run: &Setup, members: &Replicas, slot: &Slot) -> Resul
 
 /// Checks that the released version in `slot` applies nothing after the version switch, then upgrades the node again.
 fn expect_old_version_refuses(run: &Setup, members: &Replicas, slot: &Slot) -> Result<()> {
-    if run.release >= Release::Second {
+    if run.release.knows_switches() {
         roll_back_after_switch(run, members, slot)?;
         slot.kill()?;
         return run.start(members, slot, Version::Current);

@@ -1,4 +1,4 @@
-//! The fifth release is upgraded to a program whose fingerprint has other parts, as after the removal of a field. That
+//! Release e5aaa45f is upgraded to a program whose fingerprint has other parts, as after the removal of a field. That
 //! release outvotes itself if a majority differs from it twice. No node may go out of service, although the replicas are
 //! compared three times after each upgraded node.
 

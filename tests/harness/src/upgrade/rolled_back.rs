@@ -1,4 +1,4 @@
-//! A cluster of the second release is upgraded and switches versions automatically. Then one voter is rolled back. That
+//! A cluster of release fcc1f02 is upgraded and switches versions automatically. Then one voter is rolled back. That
 //! node votes and stores the log, but could not answer proposals as the leader. So the upgraded voters must prevent it
 //! from becoming the leader, whether their leader is killed or shuts down.
 
@@ -20,7 +20,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) fn test_rollback_after_switch(run: &Setup) -> Result<()> {
     let members = Replicas::new(&run.dir.join("rolled-back"), &[])?;
     let mut slots = start_three_voters(run, &members, Version::Released)?;
-    let version = run.release.library_version();
+    let version = u64::from(run.release.library_version);
     wait_for_version(&members, &slots, version)?;
     let session = Session::open(&members.clients(), WAIT_TIMEOUT)?;
     for slot in &slots {

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Release, Setup, Version, expect_old_version_refuses, switch};
+use super::{Setup, Version, expect_old_version_refuses, switch};
 use crate::random::Random;
+use crate::releases::Release;
 use crate::replicas::client::{ReservedSequence, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::comparisons::{self, EQUAL, INCOMPLETE};
@@ -197,7 +198,7 @@ impl<'a> RollingUpgrade<'a> {
                 self.transfer_to_version(to)?;
                 comparisons::wait_for_next(
                     self.replicas,
-                    if is_mixed && self.settings.release < Release::Fifth {
+                    if is_mixed && self.settings.release < Release::named("e5aaa45f")? {
                         INCOMPLETE
                     } else {
                         EQUAL
@@ -220,7 +221,7 @@ impl<'a> RollingUpgrade<'a> {
 
     /// Switches the cluster to the new library version once all nodes are upgraded. After that, a rollback must fail.
     fn switch_version(&self) -> Result<()> {
-        if self.settings.release >= Release::Sixth {
+        if !self.settings.release.needs_switch() {
             return Ok(());
         }
         self.timeline.start_phase("switch");
