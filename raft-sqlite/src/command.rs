@@ -51,7 +51,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, crate::Erro
 
 #[cfg(test)]
 mod tests {
-    use raft_actor::{Propose, sql};
+    use raft_actor::sql;
 
     use super::*;
 
@@ -77,7 +77,11 @@ mod tests {
     /// raft-actor reads the prefix too, to show the log.
     #[test]
     fn the_log_hides_the_secret_in_any_prefix() {
-        let command = |prefix: &[u8]| Propose::new("typed").with_prefix(prefix).command;
+        let command = |prefix: &[u8]| {
+            let len = (prefix.len() as u32).to_be_bytes();
+            [b"\xc1p", &len[..], prefix, b"typed"].concat()
+        };
+        let hide = |command: Vec<u8>| sql::without_secret(command.into());
         let stamp = |byte: Option<u8>| Stamp {
             unix_time_ms: 300,
             secret: byte.map(|byte| [byte; 32]),
@@ -91,17 +95,14 @@ mod tests {
             .encode()
             .unwrap()
         };
-        let shown = sql::without_secret(command(&known(Some(7))));
+        let shown = hide(command(&known(Some(7))));
         assert_eq!(shown, command(&known(Some(0))));
         assert_eq!(sql::describe(&shown).unwrap(), "? [7]");
-        assert_eq!(
-            sql::without_secret(command(&known(None))),
-            command(&known(None))
-        );
+        assert_eq!(hide(command(&known(None))), command(&known(None)));
 
         // A later release may add other things after the stamp.
         let longer = |byte| command(&encode(&(stamp(Some(byte)), "new", "fields")).unwrap());
-        assert_eq!(sql::without_secret(longer(7)), longer(0));
+        assert_eq!(hide(longer(7)), longer(0));
 
         let secret = serde_bytes::Bytes::new(&[7; 32]);
         for unknown in [
@@ -111,7 +112,7 @@ mod tests {
             known(Some(7))[..30].to_vec(),
         ] {
             let zeros = command(&vec![0; unknown.len()]);
-            assert_eq!(sql::without_secret(command(&unknown)), zeros);
+            assert_eq!(hide(command(&unknown)), zeros);
         }
     }
 }
