@@ -87,7 +87,12 @@ fn check_after_run(folder: &Path, nodes: impl IntoIterator<Item = u64>) {
     for id in nodes {
         let node = format!("node{id}");
         let now = raftctl_json(folder, &["log", "entries", "--data", &node]);
-        assert_contains(&now, &recorded(folder, &format!("{node}.entries")));
+        let mut then = recorded(folder, &format!("{node}.entries"));
+        // An entry's age is counted from the end of the log, which has moved.
+        for entry in &mut then {
+            entry.as_object_mut().unwrap().remove("age_ms");
+        }
+        assert_contains(&now, &then);
     }
 }
 
