@@ -341,3 +341,25 @@ fn undo(db: &Connection) -> rusqlite::Result<()> {
     own!(db, "ROLLBACK TO raft_command")?.raw_execute()?;
     own!(db, "RELEASE raft_command")?.raw_execute().map(drop)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_transaction_is_synced_if_the_node_asks_for_it() {
+        const NORMAL: u8 = 1;
+        const FULL: u8 = 2;
+        let folder = tempfile::tempdir().unwrap();
+        let mut writer = Writer::open(&folder.path().join("db"), |_| Ok(()), "").unwrap();
+        let levels = [true, false, true, true, false].map(|sync| {
+            writer.begin(sync).unwrap();
+            let level = writer
+                .db
+                .query_row("PRAGMA synchronous", [], |row| row.get::<_, u8>(0));
+            writer.roll_back().unwrap();
+            level.unwrap()
+        });
+        assert_eq!(levels, [FULL, NORMAL, FULL, FULL, NORMAL]);
+    }
+}

@@ -133,6 +133,18 @@ async fn down_sections_and_local_statements_do_not_run() {
     assert_eq!(db.migrate(&migrations).await.unwrap(), 0);
 }
 
+/// Otherwise a command would act differently on a node that has restarted since the migration.
+#[tokio::test]
+async fn legacy_alter_table_ends_with_its_migration() {
+    let (_cluster, db) = single().await;
+    let sql =
+        "PRAGMA legacy_alter_table = ON; CREATE TABLE a (x); CREATE VIEW v AS SELECT x FROM a";
+    db.migrate(&list(&[("1_a.sql", sql)])).await.unwrap();
+    db.execute("ALTER TABLE a RENAME TO b", []).await.unwrap();
+    db.execute("INSERT INTO b VALUES (7)", []).await.unwrap();
+    assert_eq!(select(&db, "SELECT x FROM v").await, "7");
+}
+
 #[tokio::test]
 async fn a_list_that_cannot_work_does_not_run_in_part() {
     let (_cluster, db) = single().await;

@@ -41,7 +41,11 @@ pub(crate) fn save(data_dir: &Path, index: LogIndex, state: SavedState<'_>) -> i
     fs::create_dir_all(&folder)?;
     remove_partial();
     let written = match state {
-        SavedState::Snapshot(write) => write_file(&partial, write),
+        SavedState::Snapshot(write) => {
+            let mut options = platform::file_options(0o600);
+            let file = options.write(true).create_new(true).open(&partial);
+            file.and_then(|file| write_and_sync(file, write))
+        }
         SavedState::Files => StateFolders::new(data_dir)
             .copy_current(&partial)
             .map_err(io::Error::other),
@@ -62,12 +66,11 @@ pub(crate) fn save(data_dir: &Path, index: LogIndex, state: SavedState<'_>) -> i
     Ok(())
 }
 
-fn write_file(
-    path: &Path,
+fn write_and_sync(
+    file: fs::File,
     write: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut options = platform::file_options(0o600);
-    let mut file = BufWriter::new(options.write(true).create_new(true).open(path)?);
+    let mut file = BufWriter::new(file);
     write(&mut file)?;
     file.into_inner()?.sync_all()
 }
@@ -89,5 +92,14 @@ mod tests {
         let saved =
             ["entry-7", "entry-7.2"].map(|name| fs::read_to_string(folder.join(name)).unwrap());
         assert!(exists(dir.path()) && saved == ["first", "second"]);
+    }
+
+    /// Linux accepts writes to `/dev/null`, but no sync.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_state_that_cannot_be_synced_is_not_saved() {
+        let file = fs::File::create("/dev/null").unwrap();
+        let error = write_and_sync(file, &mut |to| to.write_all(b"state")).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
     }
 }

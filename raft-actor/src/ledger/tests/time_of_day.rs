@@ -1,4 +1,4 @@
-//! The time of day, and the pause of a failing timer.
+//! The time of day, and when the timer fires.
 
 use super::*;
 
@@ -117,6 +117,17 @@ fn a_switch_to_version_3_sets_the_time() {
     let switch = reading.to_switch(Versions { library, machine });
     log.append(EntryKind::Command, switch, empty_response());
     assert_eq!(log.ledger.unix_time_ms(), Some(NOON_MS));
+}
+
+#[test]
+fn the_timer_fires_exactly_at_its_deadline() {
+    let mut log = log_with_version(3);
+    let deadline_ms = log.time_ms + 100;
+    let is_due = [99, 1].map(|ms| {
+        log.time_after(ms);
+        log.ledger.is_timer_due(deadline_ms)
+    });
+    assert_eq!(is_due, [false, true]);
 }
 
 /// Lets the timer fail seven times, and returns the pauses.

@@ -5,6 +5,7 @@ use raft_net::{Answer, ForwardOutcome, NotApplied};
 use raft_storage::notes::OUTVOTED;
 
 use super::*;
+use crate::config::TICK;
 use crate::group::view::tests::cluster_views;
 use crate::shared::reads::ConfirmedReads;
 use crate::{Consistency, ProposalId, ReadIndex};
@@ -86,6 +87,32 @@ fn a_read_waits_for_its_confirmation_and_for_its_index() {
         });
         assert_eq!(answered, [false, false, true], "{kind:?}");
     }
+}
+
+#[test]
+fn a_confirmation_does_not_count_for_a_later_read() {
+    let _runtime = enter_runtime();
+    for kind in Kind::ALL {
+        let mut node = lone_leader();
+        let reads = [kind.start(&mut node), kind.start(&mut node)];
+        confirm(&mut node, 0, None);
+        run_node_and_applier(&mut node);
+        let answered = reads.map(|mut is_answered| is_answered());
+        assert_eq!(answered, [true, false], "{kind:?}");
+    }
+}
+
+/// Further ticks would count time from before a heartbeat, so a follower could vote during the leader's lease.
+#[test]
+fn with_leases_an_event_advances_the_election_timeout_by_one_tick() {
+    let _runtime = enter_runtime();
+    let with_leases = config().lease_reads(Duration::from_millis(20));
+    let ticks = [config(), with_leases].map(|config| {
+        let mut group = SingleNode::new(config, EmptyMachine).node.group;
+        let later = group.view.now.since_boot + 3 * TICK;
+        group.clock.elapsed_ticks(later).ticks
+    });
+    assert_eq!(ticks, [3, 1]);
 }
 
 /// The process is paused either before the node passes the read on, or before the applier runs it.

@@ -6,6 +6,8 @@ use std::sync::{
 };
 use std::thread;
 
+use raft_core::EntryKind;
+
 use super::*;
 
 #[test]
@@ -38,6 +40,29 @@ fn a_backup_is_complete_and_has_a_start_count_of_zero() {
         assert_eq!(opened.recovered.last, log_id(4, 300));
         assert_eq!(opened.recovered.hard_state.term, Term(4));
         assert!(opened.store.snapshots().open(log_id(4, 250)).is_ok());
+    }
+}
+
+#[test]
+fn a_log_that_is_copied_in_several_batches_is_complete() {
+    for _ in each_store_kind() {
+        let (dir, temp) = (member_folder(), tempfile::tempdir().unwrap());
+        let mut store = open_store(dir.path()).store;
+        let data = snapshot_data(crate::offline::backup::BATCH_BYTES / 2);
+        for index in (301..=304).map(LogIndex) {
+            let entry = Entry::new(Term(4), index, EntryKind::Command, data.clone().into());
+            let mut batch = Batch::new();
+            batch.push(None, None, [entry].into());
+            store.write(&batch).unwrap();
+        }
+        store.close().unwrap();
+        let entries = all_entries(dir.path()).unwrap();
+
+        let [copy, rewound] = ["copy", "rewound"].map(|name| temp.path().join(name));
+        backup(dir.path(), &copy).unwrap();
+        assert!(all_entries(&copy).unwrap() == entries);
+        restore_before(dir.path(), &rewound, LogIndex(304), &[]).unwrap();
+        assert!(all_entries(&rewound).unwrap() == entries[..303]);
     }
 }
 

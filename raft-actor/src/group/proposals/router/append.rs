@@ -232,6 +232,35 @@ mod tests {
         assert_eq!(max_command_bytes_of(Some(abilities)), 9);
     }
 
+    /// The peer may repeat the refused command, and it may fit then.
+    #[cfg(feature = "simulation")]
+    #[actix::test]
+    async fn a_forwarded_command_does_not_overtake_one_that_is_too_large() {
+        let [mut leader, peer, _] = crate::group::view::tests::cluster_views();
+        let mut node = crate::simulation::Node::from_view(&mut leader);
+        let group = node.group();
+        let term = group.view.raft().unwrap().term();
+        let forward = |(request, text): (u64, &'static str)| {
+            let (command, mut data) = (Bytes::from(text), Vec::new());
+            let mark = order::RunMark::new(term, request == 1);
+            crate::ledger::Request::Plain { command }.encode_into(mark.0, &mut data);
+            let data = data.into();
+            Forwarded { request, data }
+        };
+        group.router.add_peer(peer.id);
+        let run = (1..).zip(["a", "too long", "b"]).map(forward);
+        group.receive_forwarded(peer.id, run.collect());
+        let accepted = std::mem::take(&mut group.router.from_peers);
+        assert_eq!(accepted.len(), 3);
+
+        group.router.max_command_bytes = 1;
+        let fitting = group.refuse_too_large(accepted);
+        let [first] = &fitting[..] else {
+            panic!("{} commands would be appended", fitting.len());
+        };
+        assert!(matches!(first.waiter.to, ReplyTo::Peer { request: 1, .. }));
+    }
+
     #[test]
     fn every_entry_fits_a_frame() {
         let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]);
