@@ -220,7 +220,7 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
             200,
             r#""value":"2""#,
         ),
-        ("reader", "GET", "/kv/a%2Fb", "", 200, "2\n"),
+        ("reader", "GET", "/kv/a%2Fb", "", 200, "\r\n\r\n2\n"),
         ("reader", "DELETE", "/kv/a%2Fb", "", 403, "`write`"),
         ("writer", "GET", "/kv/a%2Fb", "", 403, "`read`"),
         ("writer", "POST", "/leave", "", 403, "`admin`"),
@@ -228,15 +228,12 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
     ] {
         let token = format!("authorization: Bearer token-of-a-{user}");
         let headers = ["host: kv", "content-type: application/json", &token];
-        let response = node.exchange(&format!("{method} {path}"), &headers, body);
-        // Only a value is compared exactly.
-        let is_expected = match expected.ends_with('\n') {
-            true => response.1 == expected,
-            false => response.1.contains(expected),
-        };
+        let response = http::send(node.http, &format!("{method} {path}"), &headers, body).unwrap();
+        let has_status = response.status == status;
+        let response = response.head.clone() + &response.text().unwrap();
         assert!(
-            response.0 == status && is_expected,
-            "{method} {path}: {response:?}"
+            has_status && response.contains(expected),
+            "{method} {path}: {response}"
         );
     }
 }

@@ -19,6 +19,8 @@ pub const ACCEPT_EVENTS: &str = "Accept: text/event-stream";
 pub struct Response {
     /// The status code.
     pub status: u16,
+    /// The status line and the headers, in lower case.
+    pub head: String,
     stream: BufReader<TcpStream>,
     is_chunked: bool,
     /// The number of bytes that the body still lacks, if the headers state its length.
@@ -113,6 +115,7 @@ pub fn receive_head(stream: TcpStream, line: &str) -> Result<Response> {
         status: head.split(' ').nth(1).context("no status")?.parse()?,
         is_chunked: head.contains("transfer-encoding: chunked"),
         missing_bytes: length.map(str::parse).transpose()?,
+        head,
         unread: Vec::new(),
         stream,
     })
