@@ -1,5 +1,6 @@
 //! The only connection that writes. It runs each command in a savepoint, under the [guard](crate::guard).
-//! Without the savepoint, each refusal would repeat its whole batch.
+//! Without the savepoint, each refusal would repeat its whole batch. SQLite keeps its default allocator settings: a
+//! larger lookaside, no memory statistics and smaller chunks for the savepoints' journal do not make writes faster.
 //!
 //! Invariant: at the start of a command, the connection is in the same state on every node. That state does not depend
 //! on how the commands were divided into batches, or on when the node last started.

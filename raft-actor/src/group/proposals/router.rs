@@ -5,8 +5,8 @@
 //!   the node's session, waiting for a leader, forwarded, or with the [`Applier`](crate::delivery::Applier).
 //! - A proposal is resent only if the leader did not accept it, or if it has an id that prevents a duplicate. For other
 //!   proposals, the outcome is unknown if the connection breaks before the answer arrives.
-//! - A slow connection never causes a resend, because the copies would congest it. Only three things do: a new leader,
-//!   a broken connection in either direction, or an answer that asks for a retry.
+//! - A slow connection never causes a resend, because the copies would congest it. Only three things cause a resend: a
+//!   new leader, a broken connection in either direction, or an answer that asks for a retry.
 //! - Proposals that a peer has forwarded are never forwarded again.
 //! - Proposals leave the router in the order of their positions; see [`order`].
 
