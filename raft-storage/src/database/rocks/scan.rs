@@ -4,6 +4,7 @@
 //! - An iterator shows the data of a single moment. It keeps its files open, even if they are deleted.
 //! - When an iteration ends, its status is always checked. RocksDB also ends an iteration at a block that it cannot
 //!   read, and reports this only in the status.
+//! - An iterator is not used after an error, because it can repeat that error for an intact block.
 
 use raft_core::LogIndex;
 use rocksdb::DBRawIterator;
@@ -25,9 +26,7 @@ pub(super) fn scan(
     through: LogIndex,
     each: &mut dyn FnMut(ScanItem<'_>) -> bool,
 ) {
-    let bounds = options::iterator_options(through);
-    let mut runs = db.db.raw_iterator_cf_opt(db.family(options::LOG), bounds);
-    seek_run(db, &mut runs, from);
+    let mut runs = seek_run(db, from, through);
     // The first index that has not been passed to `each` yet.
     let mut next = from;
     loop {
@@ -39,7 +38,7 @@ pub(super) fn scan(
             }
             Err(error @ StorageError::Damaged { .. }) => each(ScanItem::Damaged(error)),
             Err(cause) => {
-                let found = skip_unreadable(db, &mut runs, next);
+                let found = skip_unreadable(db, next, through);
                 let unreadable = ScanItem::Unreadable {
                     from: next,
                     through: found.map(LogIndex::prev),
@@ -49,6 +48,7 @@ pub(super) fn scan(
                     return;
                 };
                 next = found;
+                runs = new_iterator(db, through);
                 runs.seek(run::key(found));
                 continue;
             }
@@ -60,24 +60,31 @@ pub(super) fn scan(
     }
 }
 
-/// Moves the iterator to the run that contains `from`, which can start at a lower index, or to a neighbouring run.
-fn seek_run(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) {
-    let key = run::key(from);
+fn new_iterator(db: &RocksDb, through: LogIndex) -> DBRawIterator<'_> {
+    let bounds = options::iterator_options(through);
+    db.db.raw_iterator_cf_opt(db.family(options::LOG), bounds)
+}
+
+/// Returns an iterator at the run that contains `from`, which can start at a lower index, or at a neighbouring run.
+fn seek_run(db: &RocksDb, from: LogIndex, through: LogIndex) -> DBRawIterator<'_> {
+    let (key, mut runs) = (run::key(from), new_iterator(db, through));
     runs.seek_for_prev(key);
     if !runs.valid() && runs.status().is_ok() {
         runs.seek_to_first();
     }
-    if current_run(db, runs).is_ok() {
-        return;
+    if current_run(db, &runs).is_ok() {
+        return runs;
     }
     // Seeking backwards also reads the end of older files, and can fail on damage there that does not affect `from`. So
     // only seek forward.
+    let mut runs = new_iterator(db, through);
     for start in (earliest_run_start(db, from).0..=from.0).rev() {
         runs.seek(run::key(LogIndex(start)));
         if runs.status().is_err() || runs.key().is_some_and(|found| *found <= key[..]) {
-            return;
+            break;
         }
     }
+    runs
 }
 
 /// Returns the lowest index at which the run that contains `index` can start, without reading the log.
@@ -109,21 +116,86 @@ fn current_run<'i>(
 }
 
 /// Returns the index of the first readable run after an unreadable range that starts at or before `from`. The search
-/// seeks forward in growing steps, and then moves back to the end of the unreadable range.
-fn skip_unreadable(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) -> Option<LogIndex> {
-    let mut distance: u64 = 1;
-    let mut first = loop {
-        runs.seek(run::key(LogIndex(from.0.checked_add(distance)?)));
-        if let Ok(found) = current_run(db, runs) {
-            break found?.0.first.index;
-        }
-        distance = distance.checked_mul(2)?;
+/// seeks forward in growing steps, and then bisects the last step, which can pass readable runs and the end of the log.
+fn skip_unreadable(db: &RocksDb, from: LogIndex, through: LogIndex) -> Option<LogIndex> {
+    let seek = |distance: u64| {
+        let mut runs = new_iterator(db, through);
+        runs.seek(run::key(LogIndex(from.0.saturating_add(distance))));
+        current_run(db, &runs).map(|found| found.map(|(run, _)| run.first.index))
     };
-    loop {
-        runs.prev();
-        match current_run(db, runs) {
-            Ok(Some((run, _))) if run.first.index >= from => first = run.first.index,
-            _ => return Some(first),
+    let (mut unreadable, mut readable) = (0_u64, 1_u64);
+    let mut first = loop {
+        match seek(readable) {
+            Ok(found) => break found,
+            Err(_) => (unreadable, readable) = (readable, readable.checked_mul(2)?),
+        }
+    };
+    while readable - unreadable > 1 {
+        let middle = unreadable.midpoint(readable);
+        match seek(middle) {
+            Ok(found) => (readable, first) = (middle, found),
+            Err(_) => unreadable = middle,
+        }
+    }
+    first
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use raft_core::{Entry, EntryKind, Term};
+
+    use super::*;
+    use crate::database::{Change, OpenMode};
+
+    /// Writes runs that start at `indexes`, damages the one at `damaged`, and returns those that a scan finds.
+    fn readable_runs(indexes: [u64; 4], damaged: u64) -> Vec<u64> {
+        let dir = tempfile::tempdir().unwrap();
+        let rocks = RocksDb::open(dir.path(), OpenMode::Create).unwrap();
+        let text = |index: u64| format!("command number {index}").into_bytes();
+        for index in indexes {
+            // Each entry fills a block.
+            let data = [text(index), vec![0; 40 << 10]].concat();
+            let entry = Entry::new(Term(1), LogIndex(index), EntryKind::Command, data.into());
+            let mut change = Change::new();
+            change.put_entries(Term(1), &[&entry]);
+            rocks.write(&mut change).unwrap();
+        }
+        rocks.db.flush_cf(rocks.family(options::LOG)).unwrap();
+        let table = dir.path().join(&rocks.log_tables().unwrap()[0].name);
+        drop(rocks);
+        let (mut bytes, wanted) = (fs::read(&table).unwrap(), text(damaged));
+        let at = bytes.windows(wanted.len()).position(|it| it == wanted);
+        bytes[at.unwrap()] ^= 1;
+        fs::write(&table, bytes).unwrap();
+
+        let rocks = RocksDb::open(dir.path(), OpenMode::ReadWhileInUse).unwrap();
+        let mut readable = Vec::new();
+        rocks.scan(LogIndex::ZERO, LogIndex::MAX, &mut |item| {
+            if let ScanItem::Entries(run, _) = item {
+                readable.push(run.first.index.0);
+            }
+            true
+        });
+        for index in readable.iter().map(|index| LogIndex(*index)) {
+            let mut items = Vec::new();
+            rocks.scan(index, index, &mut |item| {
+                items.push(matches!(item, ScanItem::Entries(..)));
+                false
+            });
+            assert_eq!(items, [true], "a scan from {index}");
+        }
+        readable
+    }
+
+    #[test]
+    fn a_scan_finds_every_run_beside_a_damaged_block() {
+        for indexes in [[9000, 9001, 9002, 9003], [11_130, 11_195, 11_273, 12_290]] {
+            for damaged in indexes {
+                let others = indexes.into_iter().filter(|index| *index != damaged);
+                assert_eq!(readable_runs(indexes, damaged), Vec::from_iter(others));
+            }
         }
     }
 }

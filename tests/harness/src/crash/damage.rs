@@ -187,7 +187,11 @@ fn check_damaged_folder(
             // Only compacted entries are damaged, but RocksDB had to rewrite their file. A repair must lose nothing.
             let copy = dir.with_extension("repaired");
             create_empty_folder(&copy)?;
-            offline::repair(dir, &copy, &[])?;
+            let missing = offline::repair(dir, &copy, &[])?.missing;
+            if !missing.is_empty() {
+                let why = format!("the repair lacks {}", missing.join(", and "));
+                return Ok(Finding::Faulty(Fault::WronglyRefused, why));
+            }
             match evaluate(
                 inspect(stopped.store, &copy, 1)?,
                 &stopped.expected_contents,
