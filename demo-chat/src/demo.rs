@@ -241,6 +241,7 @@ async fn avoid_leading(raft: Addr<RaftActor>) {
 pub(crate) fn end_with_parent() {
     std::thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
-        std::process::exit(0);
+        // `std::process::exit` would destroy RocksDB's global objects, and the running node would then abort.
+        signal_hook::low_level::exit(0);
     });
 }

@@ -35,7 +35,8 @@ pub fn with_cleanup<T, E: From<io::Error>>(
                 "the command was interrupted, and files remain: {error}"
             ),
         };
-        std::process::exit(1);
+        // `std::process::exit` would destroy RocksDB's global objects, and the running command would then abort.
+        signal_hook::low_level::exit(1);
     })?;
     let result = command();
     // The cleanup makes the command fail. That failure must not end the process before the cleanup is complete.
