@@ -89,7 +89,7 @@ mod serialized;
 #[cfg(feature = "cli")]
 pub mod service;
 mod shared;
-#[cfg(feature = "simulation")]
+#[cfg(any(test, feature = "simulation"))]
 #[doc(hidden)]
 pub mod simulation;
 pub mod store;

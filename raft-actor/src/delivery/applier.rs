@@ -192,17 +192,17 @@ impl<P: ApplierPorts> Applier<P> {
         applier
     }
 
-    #[cfg(feature = "simulation")]
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn ports(&self) -> &P {
         &self.ports
     }
 
-    #[cfg(feature = "simulation")]
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn replica(&self) -> std::cell::Ref<'_, Replica> {
         self.replica.borrow()
     }
 
-    #[cfg(feature = "simulation")]
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn ports_mut(&mut self) -> &mut P {
         &mut self.ports
     }

@@ -212,7 +212,6 @@ mod tests {
     use super::*;
 
     impl SpaceMonitor {
-        #[cfg(feature = "simulation")]
         pub(crate) fn with_log_room(bytes: u64) -> Self {
             let monitor = Self::default();
             lock(&monitor.state).log_room_bytes = Some(bytes);

@@ -135,7 +135,6 @@ mod tests {
         assert_eq!(error(&[5000]), Some(5000));
     }
 
-    #[cfg(feature = "simulation")]
     #[actix::test]
     async fn a_leader_writes_a_reading_in_each_term_in_which_the_log_may_have_a_time_of_day() {
         use crate::group::view::log_clock::LogClock;
@@ -177,7 +176,6 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "simulation")]
     #[actix::test]
     async fn a_reading_that_raft_rejects_stays_due() {
         let follower = &mut crate::group::view::tests::cluster_views()[1];

@@ -330,7 +330,6 @@ mod tests {
         assert_eq!(upgrade.encoding_version(&leader, &progress), None);
     }
 
-    #[cfg(feature = "simulation")]
     #[actix::test]
     async fn a_leader_holds_commands_until_it_has_applied_its_own_switch() {
         let (mut leader, progress, _) = leader_ready_to_upgrade();
@@ -350,7 +349,6 @@ mod tests {
         assert!(!group.may_have_unapplied_switch());
     }
 
-    #[cfg(feature = "simulation")]
     #[actix::test]
     async fn nothing_is_appended_while_a_switch_may_be_unapplied() {
         let is_appended = [true, false].map(|is_switching| {

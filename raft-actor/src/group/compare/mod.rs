@@ -16,7 +16,7 @@ mod markers;
 mod rebuild;
 mod request;
 mod status;
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(test)]
 mod tests;
 mod verdict;
 

@@ -358,7 +358,7 @@ impl PendingRequest {
     }
 }
 
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(test)]
 mod tests {
     use tokio::sync::oneshot;
 

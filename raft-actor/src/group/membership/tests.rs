@@ -1,6 +1,5 @@
 //! Unit tests for membership cases that occur too rarely in the tests of whole clusters.
 
-#[cfg(feature = "simulation")]
 mod group;
 
 use std::io::Write;

@@ -13,7 +13,7 @@ pub(crate) mod history;
 mod merge;
 pub(crate) mod progress;
 pub(crate) mod summary;
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(test)]
 mod tests;
 
 pub(crate) use self::merge::with_host;

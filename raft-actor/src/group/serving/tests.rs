@@ -303,7 +303,6 @@ fn a_leader_starts_its_tasks_once_it_serves_in_its_term() {
     }
 }
 
-#[cfg(feature = "simulation")]
 mod group {
     use raft_core::PreVote;
 

@@ -164,5 +164,5 @@ impl<P: Ports> Group<P> {
     }
 }
 
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(test)]
 mod tests;

@@ -233,7 +233,6 @@ mod tests {
     }
 
     /// The peer may repeat the refused command, and it may fit then.
-    #[cfg(feature = "simulation")]
     #[actix::test]
     async fn a_forwarded_command_does_not_overtake_one_that_is_too_large() {
         let [mut leader, peer, _] = crate::group::view::tests::cluster_views();
