@@ -81,12 +81,17 @@ check: setup-lint ## check the format, run clippy and the libraries' quick tests
 	scripts/tests $(LOCKED) $(LIBRARIES) --package raft-actor-http --package raft-actor-sqlite --no-default-features --quiet \
 		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test protocol
 
+TEST = DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
+# The arguments that select the tests that are ignored for the given reason.
+ignored = --tests -- --ignored $$(grep -rhA1 --include='*.rs' '\[ignore = "$(1)' raft* demo-chat examples tests/harness | \
+	sed -n 's/.*fn \([a-z0-9_]*\).*/\1/p')
+
 .PHONY: test
 test: PROFILE := dev
-test: rocksdb ## run the unit and integration tests
-	@mkdir -p $(FIGURES_DIR)
-	$(BUILD) $(ALL_PROGRAMS)
-	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
+test: programs ## run the unit and integration tests
+	$(TEST)
+	@if unshare --mount true 2>/dev/null; then $(TEST) $(call ignored,needs root); \
+	else echo "SKIPPED: the tests that need root on Linux"; fi
 
 # The targets that `verify` runs. They start in this order, so the long ones come first, and those of `verify-ahead` last.
 VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http

@@ -76,21 +76,14 @@ fn numbers(count: u32) -> String {
 }
 
 #[test]
+#[ignore = "needs root on Linux"]
 fn a_sort_leaves_disk_space_for_writes() {
     let folder = tempfile::tempdir().unwrap();
-    let on_small_disk = |program| {
-        let script =
-            r#"mkdir -p data && mount -t tmpfs -o size=300M,mode=700 tmpfs data && exec "$0" "$@""#;
-        let mut shell = command("unshare");
-        shell
-            .args(["--mount", "sh", "-c", script, program])
-            .current_dir(&folder);
-        shell
-    };
-    if !on_small_disk("true").status().is_ok_and(|it| it.success()) {
-        return eprintln!("not tested: only root on Linux can mount a file system");
-    }
-    let node = Node::start(on_small_disk(ORDERS), folder.path());
+    let script =
+        r#"mkdir -p data && mount -t tmpfs -o size=300M,mode=700 tmpfs data && exec "$0" "$@""#;
+    let mut on_small_disk = command("unshare");
+    on_small_disk.args(["--mount", "sh", "-c", script, ORDERS]);
+    let node = Node::start(on_small_disk, folder.path());
     node.write(&format!(
         "CREATE TABLE t AS SELECT i, hex(randomblob(500)) AS name FROM {}",
         numbers(5000)

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, Permissions},
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::PermissionsExt as _,
     path::Path,
     time::Duration,
 };
@@ -266,12 +266,8 @@ fn a_lock_without_access_leaves_open_whether_the_folder_is_in_use() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: unshare")]
+#[ignore = "needs root on Linux"]
 fn a_node_would_not_start_on_a_read_only_file_system() {
-    if fs::metadata("/proc/self").unwrap().uid() != 0 {
-        eprintln!("not tested: only root can mount a file system");
-        return;
-    }
     let dir = member();
     let dir = path(dir.path());
     // Use a separate mount namespace, so that the mount disappears when raftctl exits.

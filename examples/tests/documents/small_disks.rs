@@ -72,16 +72,8 @@ impl Node {
     }
 }
 
-/// Writes a database of 32 MiB to the file `first`. Returns `false` if this process cannot mount a file system.
-fn prepare_small_disks(folder: &Path) -> bool {
-    let mut mount = command("unshare");
-    mount
-        .args(["--mount", "mount", "-t", "tmpfs", "tmpfs"])
-        .arg(folder);
-    if !mount.status().is_ok_and(|status| status.success()) {
-        eprintln!("not tested: only root on Linux can mount a file system");
-        return false;
-    }
+/// Writes a database of 32 MiB to the file `first`.
+fn write_first_database(folder: &Path) {
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::None);
@@ -95,20 +87,18 @@ fn prepare_small_disks(folder: &Path) -> bool {
     rewrite.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
     existing.compact_range_opt(None::<&str>, None::<&str>, &rewrite);
     write_first_state(&existing, &folder.join("first")).unwrap();
-    true
 }
 
 const FIRST_STATE: [&str; 2] = ["--first-state=first", "--store=segments"];
 
 #[test]
+#[ignore = "needs root on Linux"]
 fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
     let (folder, port) = (
         tempfile::tempdir().unwrap(),
         test_support::free_ports(1).unwrap()[0],
     );
-    if !prepare_small_disks(folder.path()) {
-        return;
-    }
+    write_first_database(folder.path());
     let node = Node::start_on_own_disk(folder.path(), port, "lead", "true", &FIRST_STATE);
     assert_eq!(node.put("sky", "blue", None)["response"], 1);
     let take_snapshot = || node.post("node/snapshot", &json!({})).to_string();
@@ -135,14 +125,13 @@ fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
 }
 
 #[test]
+#[ignore = "needs root on Linux"]
 fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
     let (folder, ports) = (
         tempfile::tempdir().unwrap(),
         test_support::free_ports(2).unwrap(),
     );
-    if !prepare_small_disks(folder.path()) {
-        return;
-    }
+    write_first_database(folder.path());
     let leader = Node::start_on_own_disk(folder.path(), ports[0], "lead", "true", &FIRST_STATE);
     assert_eq!(leader.put("sky", "blue", None)["response"], 1);
     // The snapshot would fit, but the database that is built from it would not.
@@ -184,14 +173,13 @@ fn wait_for_reserve(node: &Node, port: u16, mib: u64) {
 }
 
 #[test]
+#[ignore = "needs root on Linux"]
 fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
     let (folder, port) = (
         tempfile::tempdir().unwrap(),
         test_support::free_ports(1).unwrap()[0],
     );
-    if !prepare_small_disks(folder.path()) {
-        return;
-    }
+    write_first_database(folder.path());
     let mut kv = on_own_disk(
         env!("CARGO_BIN_EXE_kv"),
         port,
@@ -215,14 +203,13 @@ fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
 }
 
 #[test]
+#[ignore = "needs root on Linux"]
 fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     let (folder, ports) = (
         tempfile::tempdir().unwrap(),
         test_support::free_ports(2).unwrap(),
     );
-    if !prepare_small_disks(folder.path()) {
-        return;
-    }
+    write_first_database(folder.path());
     let flags = [
         FIRST_STATE[0],
         FIRST_STATE[1],

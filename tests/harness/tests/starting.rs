@@ -275,12 +275,8 @@ fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>
 /// Imitates a Kubernetes volume: root owns the folder, and a group (`fsGroup`) or all users (`emptyDir`) can write to
 /// it.
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: setpriv")]
+#[ignore = "needs root on Linux"]
 fn a_writable_folder_of_another_user_is_accepted() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("not tested: only root can start a node as another user");
-        return;
-    }
     let volume = SharedFolder::new("volume");
     let other = "exec setpriv --reuid=54321 --regid=54321 --groups=2000";
     for bits in [0o2775, 0o2777] {
@@ -331,12 +327,8 @@ fn the_error_for_a_low_open_file_limit_explains_how_to_raise_it() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: prlimit")]
+#[ignore = "needs root on Linux"]
 fn the_error_for_a_low_thread_limit_names_the_limit_to_raise() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("not tested: only root can start a node as another user");
-        return;
-    }
     let volume = SharedFolder::new("threads");
     let data = volume.create_root_owned_folder(54322, 0o2770);
     let limited = |threads: u32| {
