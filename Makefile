@@ -93,8 +93,18 @@ test: programs ## run the unit and integration tests
 	@if unshare --mount true 2>/dev/null; then $(TEST) $(call ignored,needs root); \
 	else echo "SKIPPED: the tests that need root on Linux"; fi
 
+# The tests that `make test` leaves out, and `make verify` runs.
+.PHONY: tool-tests bench-tests
+tool-tests bench-tests: PROFILE := dev
+
+tool-tests: rocksdb
+	PACKAGES='harness model nodes processes sim test-support' $(TEST) --lib
+
+bench-tests: rocksdb
+	PACKAGES='bench bench-common parts' $(TEST) --lib --bin bench --bin instructions
+
 # The targets that `verify` runs. They start in this order, so the long ones come first, and those of `verify-ahead` last.
-VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
+VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions tool-tests bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
 NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
@@ -372,12 +382,6 @@ sequences: rocksdb
 	SEQUENCES=$(or $(SEQUENCES),10000) cargo test $(LOCKED) --package raft-actor-storage --lib model_test
 
 # The other benchmarks.
-
-# The benchmarks' own tests, which `make test` leaves out.
-.PHONY: bench-tests
-bench-tests: rocksdb
-	scripts/tests $(LOCKED) --workspace --bin bench --bin instructions
-	scripts/tests $(LOCKED) --package bench-common --lib
 
 # KEEP=1 records the figures as the new limits. They are those of a build without the feature `simulation`, so this
 # cannot share the build of `nodes`.

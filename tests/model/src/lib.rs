@@ -38,3 +38,6 @@ pub mod models;
 pub mod check;
 
 mod figures;
+
+#[cfg(test)]
+mod tests;

@@ -36,7 +36,7 @@ fn run_script(folder: &Path, script: &str) -> String {
         .env("CARGO_TARGET_DIR", cargo_target_dir())
         .env_remove("ROCKSDB_LIB_DIR")
         .env_remove("ROCKSDB_STATIC")
-        // These variables are inherited from the `make test` that runs this test.
+        // These variables are inherited from the `make` that runs this test.
         .env_remove("MAKEFLAGS")
         .env_remove("MAKELEVEL")
         .output()

@@ -2,7 +2,7 @@
 //! build.
 //!
 //! - `make X` is refused unless X is a target. It runs the quick variant in the repository, with the build profile of
-//!   the harness. Targets that `make test` already runs are skipped.
+//!   the harness. Targets that `make test` or `make verify` already runs are skipped.
 //! - `cargo run -p P --bin B` always runs the existing binary B from that profile, because `--release` would rebuild
 //!   the workspace. `cargo build` does nothing.
 //! - `cargo new` only creates the folder, and `cargo add` does nothing. `make first` tests the real commands.
@@ -157,7 +157,7 @@ impl Repository {
             "{target} is not a make target"
         );
         if self.tested_make_targets().contains(target) {
-            println!("docs: make {target} is run by make test");
+            println!("docs: make {target} is run by make test or make verify");
             return Ok(None);
         }
         // Drop `-C FOLDER`, because the repository is not at the path that the document assumes.

@@ -1,10 +1,10 @@
 //! Runs the models with very small bounds, and checks that they can detect the violations they look for.
 
-use model::check::{Report, check_scenario, check_scenarios};
-use model::invariant::Event;
-use model::models;
-use model::node::NodeOptions;
-use model::scenario::Scenario;
+use crate::check::{Report, check_scenario, check_scenarios};
+use crate::invariant::Event;
+use crate::models;
+use crate::node::NodeOptions;
+use crate::scenario::Scenario;
 
 fn find_scenario(model: &str, name: &str) -> Scenario {
     let mut found = models::select_scenarios(true, Some(model), Some(name));
@@ -39,7 +39,7 @@ fn all_models_pass_with_small_bounds() {
         budget.member_changes_left = budget.member_changes_left.min(1);
         budget.duplicates_left = 0;
         scenario.expected_events.clear();
-        scenario.stale_message_policy = model::scenario::StaleMessagePolicy::DropAll;
+        scenario.stale_message_policy = crate::scenario::StaleMessagePolicy::DropAll;
     }
     for scenario in all {
         let report = check_scenario(scenario);
