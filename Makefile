@@ -94,8 +94,12 @@ test: programs ## run the unit and integration tests
 	else echo "SKIPPED: the tests that need root on Linux"; fi
 
 # The tests that `make test` leaves out, and `make verify` runs.
-.PHONY: tool-tests bench-tests
-tool-tests bench-tests: PROFILE := dev
+.PHONY: released-tests tool-tests bench-tests
+released-tests tool-tests bench-tests: PROFILE := dev
+
+released-tests: programs
+	$(BUILD) --features released/compatibility --example released
+	$(TEST) --features released/compatibility --test released
 
 tool-tests: rocksdb
 	PACKAGES='harness model nodes processes sim test-support' $(TEST) --lib
@@ -104,7 +108,7 @@ bench-tests: rocksdb
 	PACKAGES='bench bench-common parts' $(TEST) --lib --bin bench --bin instructions
 
 # The targets that `verify` runs. They start in this order, so the long ones come first, and those of `verify-ahead` last.
-VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions tool-tests bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
+VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions released-tests tool-tests bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
 NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile

@@ -16,7 +16,7 @@ use crate::{WAIT, program, run};
 pub(crate) fn example(name: &str, release: Release) -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let all = tests.ancestors().nth(2).unwrap().join("examples/released");
-    assert!(all.exists(), "cargo build --workspace --example released");
+    assert!(all.exists(), "run these tests with make released-tests");
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released");
     fs::create_dir_all(&folder).unwrap();
     let program = folder.join(format!("{name}-{}", release.name));
