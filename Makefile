@@ -88,7 +88,9 @@ ignored = --tests -- --ignored $$(grep -rhA1 --include='*.rs' '\[ignore = "$(1)'
 
 .PHONY: test
 test: PROFILE := dev
-test: programs ## run the unit and integration tests
+test: rocksdb ## run the unit and integration tests
+	@mkdir -p $(FIGURES_DIR)
+	$(BUILD) $(ALL_PROGRAMS)
 	$(TEST)
 	@if unshare --mount true 2>/dev/null; then $(TEST) $(call ignored,needs root); \
 	else echo "SKIPPED: the tests that need root on Linux"; fi
@@ -97,8 +99,8 @@ test: programs ## run the unit and integration tests
 .PHONY: released-tests tool-tests bench-tests
 released-tests tool-tests bench-tests: PROFILE := dev
 
-released-tests: programs
-	$(BUILD) --features released/compatibility --example released
+released-tests: rocksdb
+	$(BUILD) $(ALL_PROGRAMS) --features released/compatibility
 	$(TEST) --features released/compatibility --test released
 
 tool-tests: rocksdb
