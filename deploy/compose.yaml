@@ -1,5 +1,5 @@
 # Three nodes of `kv` on one machine, to try them out: they survive the loss of a container, but not of the machine.
-# docs/deploy.md explains how to create the files .env and secrets/server/tokens.
+# docs/deploy.md explains how to create the folder bin and the files .env and secrets/server/tokens.
 #
 # This recipe trusts the network of the containers, which on Linux includes the programs of this machine: nothing is
 # encrypted, and port 7001 has no authentication. Only the HTTP ports are published, and only on loopback.
@@ -10,8 +10,8 @@ x-tokens: &tokens ./secrets/server:/run/secrets:ro
 
 x-node: &node
   build:
-    context: ..
-    dockerfile: deploy/Containerfile
+    context: .
+    dockerfile: Containerfile
   command:
     # The same command creates the cluster, restarts a node, and replaces a node that has lost its volume. Each node
     # finds its own address in RAFT_AT.
