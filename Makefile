@@ -82,7 +82,7 @@ check: setup-lint ## check the format, run clippy and the libraries' quick tests
 		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test protocol
 
 TEST = DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
-# The arguments that select the tests that are ignored for the given reason.
+# The arguments that select the tests that have `#[ignore = "REASON…"]` as their last attribute.
 ignored = --tests -- --ignored $$(grep -rhA1 --include='*.rs' '\[ignore = "$(1)' raft* demo-chat examples tests/harness | \
 	sed -n 's/.*fn \([a-z0-9_]*\).*/\1/p')
 
@@ -96,8 +96,11 @@ test: rocksdb ## run the unit and integration tests
 	else echo "SKIPPED: the tests that need root on Linux"; fi
 
 # The tests that `make test` leaves out, and `make verify` runs.
-.PHONY: released-tests tool-tests bench-tests
-released-tests tool-tests bench-tests: PROFILE := dev
+.PHONY: slow-tests released-tests tool-tests bench-tests
+slow-tests released-tests tool-tests bench-tests: PROFILE := dev
+
+slow-tests: rocksdb
+	$(TEST) $(call ignored,slow)
 
 released-tests: rocksdb
 	$(BUILD) $(ALL_PROGRAMS) --features released/compatibility
@@ -110,7 +113,7 @@ bench-tests: rocksdb
 	PACKAGES='bench bench-common parts' $(TEST) --lib --bin bench --bin instructions
 
 # The targets that `verify` runs. They start in this order, so the long ones come first, and those of `verify-ahead` last.
-VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions released-tests tool-tests bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
+VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions released-tests slow-tests tool-tests bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
 NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile

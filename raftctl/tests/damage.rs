@@ -304,6 +304,7 @@ async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so `make slow-tests` runs it"]
 async fn a_flipped_bit_in_any_kind_of_page_is_harmless_or_reported_and_does_not_spread() {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first = number("SEED", 1);

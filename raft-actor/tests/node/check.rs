@@ -333,12 +333,13 @@ fn a_correct_upgrade_passes() {
 }
 
 #[test]
+#[ignore = "slow, so `make slow-tests` runs it"]
 fn a_correct_database_passes() {
     check_database(Mistake::None).run();
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn a_correct_database_passes_a_thousand_seeds() {
+fn a_thousand_seeds_find_no_mistake_in_a_correct_database() {
     check_database(Mistake::None).seeds(1_000).run();
 }

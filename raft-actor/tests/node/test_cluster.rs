@@ -142,7 +142,7 @@ async fn a_leader_without_a_majority_is_not_named() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "waits for the timeout of 30 s"]
+#[ignore = "slow, so `make slow-tests` runs it"]
 async fn the_timeout_describes_each_node() -> Result<()> {
     let mut cluster = TestCluster::new(3)?.start().await?;
     cluster.kill(NodeId(1)).await?;

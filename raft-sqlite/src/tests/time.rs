@@ -224,6 +224,7 @@ async fn timer_warning<A: Application>(db: &Db<A>) -> Option<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow, so `make slow-tests` runs it"]
 async fn a_timer_with_too_much_work_blocks_no_writes_is_reported_and_is_cured_by_an_index() {
     let cluster = TestCluster::new(1).unwrap();
     let config = cluster
