@@ -154,7 +154,7 @@ impl Raft {
     /// # use raft_actor::{Config, MemoryDisk, Raft};
     /// # futures_executor::block_on(async {
     /// let config = Config::at("127.0.0.1:7001"); // Outside tests, also set a data_dir.
-    /// # let config = Config::at("127.0.0.1:27381").memory(MemoryDisk::new());
+    /// # let config = config.listen("127.0.0.1:0").memory(MemoryDisk::new());
     /// let raft = Raft::lead(config).await?;
     /// raft.propose("alone, for now").await?;
     /// # raft.shutdown().await?;
@@ -621,7 +621,7 @@ impl Raft {
     /// ```
     /// # use raft_actor::{Config, MemoryDisk, Raft};
     /// # futures_executor::block_on(async {
-    /// # let raft = Raft::lead(Config::at("127.0.0.1:27382").memory(MemoryDisk::new())).await?;
+    /// # let raft = Raft::lead(Config::at("127.0.0.1:7001").listen("127.0.0.1:0").memory(MemoryDisk::new())).await?;
     /// let versions = raft.versions().await?;
     /// if versions.machine >= 2 {
     ///     // Commands of version 2 may be proposed.

@@ -128,7 +128,7 @@ impl Health {
 /// # use raft_actor::{Config, GetHealthWarnings, MemoryDisk, NodeId, RaftActor};
 /// # #[actix::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:12347")]).memory(MemoryDisk::new());
+/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]).listen("127.0.0.1:0").memory(MemoryDisk::new());
 /// let raft = RaftActor::spawn(config)?;
 /// for warning in raft.send(GetHealthWarnings).await? {
 ///     eprintln!("warning: {warning}");

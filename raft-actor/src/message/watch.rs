@@ -55,7 +55,7 @@ impl NodeView {
 /// # use raft_actor::{Config, MemoryDisk, NodeId, RaftActor, Watch};
 /// # #[actix::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:12345")]).memory(MemoryDisk::new());
+/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]).listen("127.0.0.1:0").memory(MemoryDisk::new());
 /// let raft = RaftActor::spawn(config)?;
 /// let mut node = raft.send(Watch).await?;
 /// let view = node.wait_for(|view| view.leader.is_some()).await?.clone();
