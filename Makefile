@@ -107,10 +107,10 @@ released-tests: rocksdb
 	$(TEST) --features released/compatibility --test released
 
 tool-tests: rocksdb
-	PACKAGES='harness model nodes processes sim test-support' $(TEST) --lib
+	TESTED_PACKAGES='harness model nodes processes sim test-support' $(TEST) --lib
 
 bench-tests: rocksdb
-	PACKAGES='bench bench-common parts' $(TEST) --lib --bin bench --bin instructions
+	TESTED_PACKAGES='bench bench-common parts' $(TEST) --lib --bin bench --bin instructions
 
 # The targets that `verify` runs. They start in this order, so the long ones come first, and those of `verify-ahead` last.
 VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions released-tests slow-tests tool-tests bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
