@@ -82,9 +82,11 @@ check: setup-lint ## check the format, run clippy and the libraries' quick tests
 		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test protocol
 
 TEST = DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
-# The arguments that select the tests that have `#[ignore = "REASON…"]` as their last attribute.
-ignored = --tests -- --ignored $$(grep -rhA1 --include='*.rs' '\[ignore = "$(1)' raft* demo-chat examples tests/harness | \
+# The arguments that select the tests that have `#[ignore = "…WORDS…"]` as their last attribute.
+ignored = --tests -- --ignored $$(grep -rhA1 --include='*.rs' '\[ignore = ".*$(1)' raft* demo-chat examples tests/harness | \
 	sed -n 's/.*fn \([a-z0-9_]*\).*/\1/p')
+# Runs those tests if a command shows that this user has the privilege.
+test_privileged = if $(2) 2>/dev/null; then $(TEST) $(call ignored,$(1)); else echo "SKIPPED: the tests that need root $(1)"; fi
 
 .PHONY: test
 test: PROFILE := dev
@@ -92,8 +94,8 @@ test: rocksdb ## run the unit and integration tests
 	@mkdir -p $(FIGURES_DIR)
 	$(BUILD) $(ALL_PROGRAMS)
 	$(TEST)
-	@if unshare --mount true 2>/dev/null; then $(TEST) $(call ignored,needs root); \
-	else echo "SKIPPED: the tests that need root on Linux"; fi
+	@$(call test_privileged,to change the user,setpriv --reuid=54321 true)
+	@$(call test_privileged,to mount,unshare --mount true)
 
 # The tests that `make test` leaves out, and `make verify` runs.
 .PHONY: slow-tests released-tests tool-tests bench-tests

@@ -76,7 +76,7 @@ fn numbers(count: u32) -> String {
 }
 
 #[test]
-#[ignore = "needs root on Linux"]
+#[ignore = "needs root on Linux, to mount"]
 fn a_sort_leaves_disk_space_for_writes() {
     let folder = tempfile::tempdir().unwrap();
     let script =

@@ -266,7 +266,7 @@ fn a_lock_without_access_leaves_open_whether_the_folder_is_in_use() {
 }
 
 #[test]
-#[ignore = "needs root on Linux"]
+#[ignore = "needs root on Linux, to mount"]
 fn a_node_would_not_start_on_a_read_only_file_system() {
     let dir = member();
     let dir = path(dir.path());

@@ -92,7 +92,7 @@ fn write_first_database(folder: &Path) {
 const FIRST_STATE: [&str; 2] = ["--first-state=first", "--store=segments"];
 
 #[test]
-#[ignore = "needs root on Linux"]
+#[ignore = "needs root on Linux, to mount"]
 fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
     let (folder, port) = (
         tempfile::tempdir().unwrap(),
@@ -125,7 +125,7 @@ fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
 }
 
 #[test]
-#[ignore = "needs root on Linux"]
+#[ignore = "needs root on Linux, to mount"]
 fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
     let (folder, ports) = (
         tempfile::tempdir().unwrap(),
@@ -173,7 +173,7 @@ fn wait_for_reserve(node: &Node, port: u16, mib: u64) {
 }
 
 #[test]
-#[ignore = "needs root on Linux"]
+#[ignore = "needs root on Linux, to mount"]
 fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
     let (folder, port) = (
         tempfile::tempdir().unwrap(),
@@ -203,7 +203,7 @@ fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
 }
 
 #[test]
-#[ignore = "needs root on Linux"]
+#[ignore = "needs root on Linux, to mount"]
 fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     let (folder, ports) = (
         tempfile::tempdir().unwrap(),

@@ -275,7 +275,7 @@ fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>
 /// Imitates a Kubernetes volume: root owns the folder, and a group (`fsGroup`) or all users (`emptyDir`) can write to
 /// it.
 #[test]
-#[ignore = "needs root on Linux"]
+#[ignore = "needs root on Linux, to change the user"]
 fn a_writable_folder_of_another_user_is_accepted() {
     let volume = SharedFolder::new("volume");
     let other = "exec setpriv --reuid=54321 --regid=54321 --groups=2000";
@@ -327,7 +327,7 @@ fn the_error_for_a_low_open_file_limit_explains_how_to_raise_it() {
 }
 
 #[test]
-#[ignore = "needs root on Linux"]
+#[ignore = "needs root on Linux, to change the user"]
 fn the_error_for_a_low_thread_limit_names_the_limit_to_raise() {
     let volume = SharedFolder::new("threads");
     let data = volume.create_root_owned_folder(54322, 0o2770);
