@@ -52,7 +52,7 @@ impl<P: Ports> Group<P> {
                 "this node's disk has not finished a write: until it does, the node acknowledges nothing"
             );
         }
-        let folder = self.admissions.data_folder.as_deref();
+        let folder = view.config.data_folder();
         let addresses = |id| view.peer_addresses(id, self.ports.local().addresses(id));
         *shared.missing_leader.borrow_mut() = health.leaderless.check(view, folder, addresses);
         shared.is_outnumbered.set(self.search.is_outnumbered(view));

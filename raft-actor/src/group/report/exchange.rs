@@ -117,7 +117,7 @@ impl<P: Ports> Group<P> {
             let snapshot = self.view.raft().and_then(|raft| raft.snapshot());
             let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
             self.ports.start(Task::MeasureResources {
-                folder: self.admissions.data_folder.clone(),
+                folder: self.view.config.data_folder().map(Into::into),
                 snapshot: snapshot.map(|snapshot| snapshot.last),
                 first: log_start.unwrap_or_default().next(),
                 log_time_ms: self.view.log_clock.read(now).ms,

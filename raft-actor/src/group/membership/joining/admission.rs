@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use raft_core::membership::{Configuration, Member, MemberChange};
@@ -20,7 +19,6 @@ use super::message::{
     self, InquiryAnswer, InquiryRequest, JoinRequest, Welcome, unknown_request_refusal,
 };
 use super::rules::{JoinDecision, JoinObstacle};
-use crate::config::Store;
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
@@ -53,8 +51,6 @@ pub(crate) struct Admissions {
     pub(super) admitted_at: BTreeMap<NodeId, Instant>,
     /// The admitted nodes that have not connected since their admission.
     pub(super) never_connected: BTreeSet<NodeId>,
-    /// This node's data folder, if it has one.
-    pub(crate) data_folder: Option<PathBuf>,
     pub(super) last_member_check: Instant,
     pub(super) last_address_update: Option<Instant>,
     /// For each joining node that has stopped responding, when the leader first noticed this.
@@ -74,10 +70,6 @@ impl Admissions {
             waiting_nodes: BTreeMap::new(),
             admitted_at: BTreeMap::new(),
             never_connected: BTreeSet::new(),
-            data_folder: match &config.store {
-                Store::Folder(folder) => Some(folder.clone()),
-                Store::NotConfigured | Store::Memory(_) | Store::Custom(_) => None,
-            },
             last_member_check: now,
             last_address_update: None,
             silent_since: BTreeMap::new(),
