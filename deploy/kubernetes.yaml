@@ -115,8 +115,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
-          # No limit for the processor: a throttled leader misses heartbeats. `kv` keeps all its data in memory, and
-          # copies it for a snapshot.
+          # No limit for the processor: a throttled leader misses heartbeats. docs/deploy.md says how much memory a
+          # node needs.
           resources:
             requests: { cpu: 500m, memory: 1Gi }
             limits: { memory: 1Gi }
