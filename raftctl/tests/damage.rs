@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_actor::testing::{Rng, TestCluster};
-use raft_actor::{Config, HealthWarning, NodeId, SnapshotPolicy};
+use raft_actor::{Config, HealthWarning, NodeId, NodeResources, SnapshotPolicy};
 use raft_http::{Api, Server};
 use raft_sqlite::rusqlite::{self, OpenFlags};
 use raft_sqlite::{Connection, Db, Migration};
@@ -275,10 +275,15 @@ async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: 
     let is_harmless = content(&victim.file) == expected;
 
     cluster.compare().await;
+    // If one node's fingerprint arrives late, the other two first see a tie, in which any node may give the backup.
+    let blames_victim = |warning: &HealthWarning| match warning {
+        HealthWarning::ReplicasDiffer { is_in_minority, .. } => *is_in_minority,
+        _ => true,
+    };
     wait_until("a warning", async || {
         let report = victim.db.raft().report().await.ok();
-        is_harmless
-            || report.is_none_or(|it| it.resources.is_some_and(|it| !it.warnings.is_empty()))
+        let is_blamed = |it: NodeResources| it.warnings.iter().any(blames_victim);
+        is_harmless || report.is_none_or(|it| it.resources.is_some_and(is_blamed))
     })
     .await;
     assert!(cluster.backup().await.0 == expected);
