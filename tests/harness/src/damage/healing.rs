@@ -179,7 +179,7 @@ impl Flip {
                 let place = region.flip_bit(random).ok()?;
                 Some((region, place))
             })?;
-        let [last_index] = read_metrics(&slot, ["raft_last_index"])?;
+        let last_index = slot.status()?.last_index;
         let role = if slot.number == leader.number {
             "leader"
         } else {
@@ -206,7 +206,12 @@ impl Flip {
             let [damaged, found, log_start] = read_metrics(&self.slot, names)?;
             let is_found = found > self.found_before;
             let is_compacted = !is_found && self.last_index.is_some_and(|last| last <= log_start);
-            let is_gone = damaged == 0 && (is_deleted || is_compacted);
+            // The node still needs the frames of its newest segment after their entries are compacted. It can
+            // also find the damage during the verification.
+            let is_harmless = is_compacted
+                && verify(&self.slot).is_ok()
+                && read_metrics(&self.slot, ["raft_damage_found_total"])? == [found];
+            let is_gone = damaged == 0 && (is_deleted || is_harmless);
             Ok((is_gone && count_open_deleted_files(&self.slot)? == 0).then_some(is_found))
         };
         let what = format!("the repair of {}", self.description);

@@ -66,7 +66,7 @@ fn read_metrics<const N: usize>(slot: &Slot, names: [&str; N]) -> Result<[u64; N
     Ok(values)
 }
 
-/// Fails if the folder of a stopped node has a problem.
+/// Fails if the folder of a node has a problem.
 fn verify(slot: &Slot) -> Result<()> {
     let problems = offline::verify(&slot.data_dir)?.problems;
     ensure!(problems.is_empty(), "{slot} is damaged: {problems:?}");

@@ -9,7 +9,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use processes::lock;
 use test_support::wait_for;
 
@@ -330,8 +330,7 @@ impl FaultTest<'_> {
     /// before it was noticed.
     fn start_restore(&self, node: &MountedReplica) -> Result<Option<u64>> {
         node.slot.kill()?;
-        let needed = self.replicas.wait_leader()?.link.metrics()?;
-        let needed = needed.get("raft_last_index").context("no last index")? + 1;
+        let needed = self.replicas.wait_leader()?.status()?.last_index + 1;
         wait_compacted(self.replicas, needed)?;
         let before = count_in_log(&node.slot, RESTORED);
         self.replicas.start(&node.slot, &[])?;

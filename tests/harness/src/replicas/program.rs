@@ -589,6 +589,7 @@ impl Replica {
             is_leader: status.role == Role::Leader,
             leader: status.leader.map(|leader| leader.0),
             term: status.term.0,
+            last_index: status.last.index.0,
             commit: status.commit.0,
             applied: status.applied.0,
             snapshot: status.snapshot.0,

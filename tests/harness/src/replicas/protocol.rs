@@ -231,6 +231,10 @@ pub struct Status {
     pub leader: Option<u64>,
     /// The node's current term.
     pub term: u64,
+    /// The index of the last entry in the node's log, or 0 from an older release. Unlike the metric `raft_last_index`,
+    /// which is sampled, it is current.
+    #[serde(default)]
+    pub last_index: u64,
     /// The node's commit index.
     pub commit: u64,
     /// The index of the last entry that the node has applied.
