@@ -82,9 +82,9 @@ check: setup-lint ## check the format, run clippy and the libraries' quick tests
 		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test protocol
 
 TEST = DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
-# The arguments that select the tests that have `#[ignore = "…WORDS…"]` as their last attribute.
-ignored = --tests -- --ignored $$(grep -rhA1 --include='*.rs' '\[ignore = ".*$(1)' raft* demo-chat examples tests/harness | \
-	sed -n 's/.*fn \([a-z0-9_]*\).*/\1/p')
+# The arguments that select the tests that have `#[ignore = "…WORDS…"]`.
+ignored = --tests -- --ignored $$(find raft* demo-chat examples tests/harness -name '*.rs' -exec \
+	sed -n '/\[ignore = ".*$(1)/,/^[ a-z]*fn /s/^[ a-z]*fn \([a-z0-9_]*\).*/\1/p' {} +)
 # Runs those tests if a command shows that this user has the privilege.
 test_privileged = if $(2) 2>/dev/null; then $(TEST) $(call ignored,$(1)); else echo "SKIPPED: the tests that need root $(1)"; fi
 
