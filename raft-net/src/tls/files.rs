@@ -81,9 +81,11 @@ pub enum TlsFileProblem {
         /// The length of the file, in bytes.
         len: u64,
     },
-    /// Every user of the host has access to the private key. Restrict the access with `chmod 600`. Windows does not
-    /// report this problem.
-    #[error("every user of this host can access it (mode {mode:04o}): run `chmod 600` on it")]
+    /// Every user of the host has access to the private key. Make the node's user its owner, and run `chmod 600`.
+    /// Windows does not report this problem.
+    #[error(
+        "every user of this host can access it (mode {mode:04o}): make sure that the node's user owns it, and run `chmod 600` on it"
+    )]
     Exposed {
         /// The permissions of the file, as in `chmod`.
         mode: u32,
