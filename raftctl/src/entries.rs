@@ -99,7 +99,8 @@ fn show(
     let (id, size) = (entry.id, entry.data.len());
     let kind = kind(entry.kind);
     if out.is_json() {
-        let (words, (name, data)) = (in_words(entry), unwrapped(entry));
+        let (words, (name, raw)) = (in_words(entry), unwrapped(entry));
+        let data = sql::without_secret(raw.clone());
         let is_command = entry.kind == EntryKind::Command && words.is_none();
         let decoded = is_command.then(|| Command::decode(&data)).flatten();
         return out.json(|| {
@@ -108,7 +109,7 @@ fn show(
                 "term": id.term.0,
                 "kind": kind,
                 "bytes": size,
-                "preview": text::json_preview(&sql::without_secret(data.clone()), PREVIEW_BYTES),
+                "preview": text::json_preview(&data, PREVIEW_BYTES),
             });
             if let Some(id) = name {
                 value["session"] = id.session.0.into();
@@ -131,7 +132,7 @@ fn show(
                 value["time"] = times::format(ms).into();
             }
             if whole {
-                value["data_hex"] = text::hex(&data).into();
+                value["data_hex"] = text::hex(&raw).into();
             }
             value
         });
@@ -165,7 +166,7 @@ pub(crate) fn describe(entry: &Entry, whole: bool) -> anyhow::Result<String> {
     if let Some((words, _)) = in_words(entry) {
         return Ok(words);
     }
-    let (_, data) = unwrapped(entry);
+    let data = sql::without_secret(unwrapped(entry).1);
     // A node puts this byte before a command whose variant some member lacks.
     if let Some(refused) = data.strip_prefix(&[0xc1]).and_then(Command::decode) {
         let json = text::printable_json(&serde_json::to_string(&refused)?);
@@ -283,5 +284,26 @@ fn in_words(entry: &Entry) -> Option<(String, Value)> {
             let words = format!("the cluster is now: {configuration}");
             Some((words, text::json_configuration(&configuration)))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::Term;
+
+    use super::*;
+
+    #[test]
+    fn a_command_that_is_too_deep_for_json_is_shown_without_the_secret() {
+        let command = |secret: &[u8; 6]| {
+            let prefix = [&b"\xc1p\0\0\0\x0c\x92\x92\x01\xc4\x06"[..], secret, b"\xc0"];
+            [prefix.concat(), vec![0x91; 200], vec![1]].concat()
+        };
+        let data = command(b"secret").into();
+        let entry = Entry::new(Term(1), LogIndex(1), EntryKind::Command, data);
+        assert_eq!(
+            describe(&entry, true).unwrap(),
+            text::preview(&command(&[0; 6]), None)
+        );
     }
 }
