@@ -283,6 +283,8 @@ fn host(address: &str) -> &str {
 mod tests {
     use std::sync::mpsc;
 
+    use test_support::asynchronous::wait_until;
+
     use super::*;
 
     /// Returns a resolver whose lookups block until the test sends their result.
@@ -307,9 +309,8 @@ mod tests {
 
     /// Waits until no lookup of `name` is running.
     async fn wait_until_idle(names: &Resolver, name: &str) {
-        while names.lock_names()[name].running_lookup.is_some() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        let is_idle = async || names.lock_names()[name].running_lookup.is_none();
+        wait_until("the end of the lookup", is_idle).await;
     }
 
     #[actix_rt::test]

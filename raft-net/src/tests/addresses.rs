@@ -6,6 +6,7 @@ use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use socket2::{Domain, SockRef, Socket, Type};
+use test_support::asynchronous::wait_until;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -70,9 +71,10 @@ async fn only_a_refusal_at_the_last_address_indicates_a_dead_process() {
     let _to_two = one.dial(NODE_2, two.address);
     let _to_one = two.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
-    while one.local.addresses(NODE_2).len() < 2 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_until("both addresses", async || {
+        one.local.addresses(NODE_2).len() >= 2
+    })
+    .await;
     two.listener.send(StopListener).await.unwrap();
     let mut seen = [false; 2];
     while seen != [true; 2] {
@@ -217,9 +219,10 @@ async fn every_socket_is_configured() {
     let mut two = Node::new(local_node(NODE_2));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
-    while !to_two.stats().urgent_connected {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_until("the urgent connection", async || {
+        to_two.stats().urgent_connected
+    })
+    .await;
     to_two.try_send(encode(&long_frame(1))).unwrap();
     two.next_batch().await;
     let ends = CONFIGURED.with_borrow(Clone::clone);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use test_support::asynchronous::wait_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, channel};
@@ -136,14 +137,10 @@ async fn dropping_the_listener_releases_all_resources() {
     drop(joiner.listener);
     let ended = tokio::time::timeout(TEST_TIMEOUT, other.read(&mut [0])).await;
     assert!(!matches!(ended.expect("it is cut"), Ok(1..)));
-    let rebound = async {
-        while Listener::bind(joiner.address).is_err() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(TEST_TIMEOUT, rebound)
-        .await
-        .expect("the socket is closed");
+    wait_until("a free port", async || {
+        Listener::bind(joiner.address).is_ok()
+    })
+    .await;
 }
 
 #[actix_rt::test]

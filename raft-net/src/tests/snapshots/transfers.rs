@@ -327,9 +327,10 @@ async fn a_panic_ends_one_transfer_and_is_reported() {
         Err(TransferError::Panicked)
     ));
     // The receiver may still be writing.
-    while two.reception_stats().await.broken == 0 {
-        sleep(Duration::from_millis(1)).await;
-    }
+    wait_until("the broken transfer", async || {
+        two.reception_stats().await.broken > 0
+    })
+    .await;
 
     two.snapshot_store
         .panics_on_write

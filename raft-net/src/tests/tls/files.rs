@@ -1,5 +1,7 @@
 //! Checking and reloading the TLS files.
 
+use test_support::asynchronous::wait_until;
+
 use super::*;
 
 #[test]
@@ -121,13 +123,10 @@ async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
     one.wait_until_connected(NODE_2).await;
     two.wait_until_connected(NODE_1).await;
     let urgent = |sender: &crate::PeerSender| sender.stats().urgent_connected;
-    let connected = async {
-        while !urgent(&to_one) || !urgent(&to_two) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let connected = tokio::time::timeout(Duration::from_secs(60), connected);
-    connected.await.unwrap();
+    wait_until("the urgent connections", async || {
+        urgent(&to_one) && urgent(&to_two)
+    })
+    .await;
     let (files, replacements) = (
         old.file_paths(NODE_1),
         new.write_files(NODE_1, &CertificateSpec::for_names(&["node-1"])),
