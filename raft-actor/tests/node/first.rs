@@ -64,7 +64,7 @@ fn example_path() -> PathBuf {
     let program = folder.join(format!("examples/first{}", std::env::consts::EXE_SUFFIX));
     assert!(
         program.exists(),
-        "cargo build -p raft-actor --example first"
+        "the example is not built: run `cargo build -p raft-actor --example first`"
     );
     program
 }
