@@ -5,12 +5,15 @@
 use std::time::Duration;
 
 use raft_core::{LogId, LogIndex, NodeId};
+use raft_net::Abilities;
 
 use super::{ReplicaStatus, STATUS_INTERVAL};
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::ledger::empty::MARKER_SESSION;
 
+/// How long a comparison waits for the next status of a member.
+const MAX_WAIT_FOR_STATUS: Duration = STATUS_INTERVAL.saturating_mul(2);
 /// How long a comparison waits for a member that is behind and cannot serve.
 const MAX_WAIT_FOR_MARKER: Duration = Duration::from_secs(10);
 /// How long a comparison waits for a fingerprint. Without a limit, a fingerprint that never finishes would prevent all
@@ -30,12 +33,20 @@ impl<P: Ports> Group<P> {
             }
             let report = view.peers.get(&id).and_then(|peer| peer.report());
             let is_behind = report.map_or(view.serving.progress.index, |it| it.applied) < marker;
-            waited < 2 * STATUS_INTERVAL
+            waited < MAX_WAIT_FOR_STATUS
                 || is_behind && (view.can_serve(id) || waited < MAX_WAIT_FOR_MARKER)
         };
+        // A node ignores the statuses that arrive before its cluster is created, so it may not have one from each peer.
+        let lacks_status = view.peers.values().any(|peer| {
+            peer.connected
+                && !peer.is_provisional
+                && peer.abilities.has(Abilities::COMPARISONS)
+                && peer.record.replica.is_none()
+        });
         marker > LogIndex::ZERO
             && waited < MAX_WAIT_FOR_FINGERPRINT
-            && self.live_statuses().any(is_awaited)
+            && (lacks_status && waited < MAX_WAIT_FOR_STATUS
+                || self.live_statuses().any(is_awaited))
     }
 
     /// Returns the index after which this node needs a comparison.

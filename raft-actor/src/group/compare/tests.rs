@@ -114,6 +114,25 @@ async fn a_late_result_changes_the_verdict_but_a_forgotten_one_does_not() {
 }
 
 #[actix::test]
+async fn a_comparison_waits_briefly_for_the_first_status_of_a_connected_peer() {
+    for (features, is_connected, is_provisional, waits) in [
+        (THIS_RELEASE, true, false, true),
+        (THIS_RELEASE, false, false, false),
+        (THIS_RELEASE, true, true, false),
+        (Abilities::PROGRESS_REPORTS, true, false, false),
+    ] {
+        let (mut node, ids) = leader_with(features);
+        report(&mut node, ids, MARKER, [1, 2, 0]);
+        let peer = node.group().view.peers.get_mut(&ids[2]).unwrap();
+        (peer.connected, peer.is_provisional) = (is_connected, is_provisional);
+        peer.record.replica = None;
+        assert_eq!(node.group().is_comparing(), waits);
+        node.group().view.now.instant += 2 * STATUS_INTERVAL;
+        assert!(!node.group().is_comparing());
+    }
+}
+
+#[actix::test]
 async fn each_late_result_becomes_part_of_the_comparison() {
     let (mut node, ids) = leader();
     for (count, states) in (1..).zip([[1, 0, 0], [1, 2, 0], [1, 2, 3]]) {
