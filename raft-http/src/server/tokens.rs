@@ -154,7 +154,7 @@ impl TokenFile {
         let path = self.path.display();
         if super::platform::is_readable_by_all(&self.path) {
             tracing::warn!(
-                "every user of this machine can read the tokens in {path}: make sure that the node's user owns that file, and run `chmod o-r` on it"
+                "every user of this machine can read the tokens in {path}: make sure that the node's user owns that file, and run `chmod o-rw` on it"
             );
         }
         for (count, token) in tokens.iter().enumerate() {
