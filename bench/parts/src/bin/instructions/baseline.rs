@@ -16,11 +16,12 @@ use crate::measured::NODE_WITH_SERVER;
 
 /// The fraction by which an instruction or allocation count may exceed its baseline.
 const RELATIVE_TOLERANCE: f64 = 0.03;
-/// The relative tolerance for the benchmark of a whole node, which has threads and timers. Its instruction count varied
-/// by 2% on a busy machine.
-const NODE_TOLERANCE: f64 = 0.05;
+/// The relative tolerance for the node with a server. Its baseline comes from the same run, so both counts vary.
+const SERVER_TOLERANCE: f64 = 0.05;
 /// An additional tolerance in instructions or allocations per commit, which matters for counts close to zero.
 const ABSOLUTE_TOLERANCE: f64 = 0.02;
+/// The additional tolerance for a whole node. It allocates for each batch, and scheduling decides the size of a batch.
+const NODE_ABSOLUTE_TOLERANCE: f64 = 0.06;
 /// The tolerance if the baseline was recorded with a different toolchain.
 const OTHER_TOOLCHAIN_TOLERANCE: f64 = 0.25;
 
@@ -127,6 +128,10 @@ pub(crate) fn compare_with_baseline(
     for cost in costs {
         let part = cost.component;
         let tolerance = tolerance_for(part, other_toolchain);
+        let absolute_tolerance = match part {
+            "node" | NODE_WITH_SERVER => NODE_ABSOLUTE_TOLERANCE,
+            _ => ABSOLUTE_TOLERANCE,
+        };
         let without_server = costs
             .iter()
             .find(|other| part == NODE_WITH_SERVER && other.component == "node");
@@ -146,7 +151,7 @@ pub(crate) fn compare_with_baseline(
             let recorded = of_this_run
                 .or(baseline.count_per_commit(part, what))
                 .unwrap_or_default();
-            let limit = recorded * (1.0 + tolerance) + ABSOLUTE_TOLERANCE;
+            let limit = recorded * (1.0 + tolerance) + absolute_tolerance;
             let verdict = if value <= limit { "ok" } else { "missed" };
             // Writing to a string cannot fail.
             let _ = writeln!(
@@ -155,7 +160,7 @@ pub(crate) fn compare_with_baseline(
             );
             missed |= value > limit;
             improved |=
-                value < recorded * (1.0 - tolerance) - ABSOLUTE_TOLERANCE && !other_toolchain;
+                value < recorded * (1.0 - tolerance) - absolute_tolerance && !other_toolchain;
         }
     }
     print!("{lines}");
@@ -175,9 +180,8 @@ pub(crate) fn compare_with_baseline(
 
 fn tolerance_for(part: &str, other_toolchain: bool) -> f64 {
     match part {
-        NODE_WITH_SERVER => NODE_TOLERANCE,
+        NODE_WITH_SERVER => SERVER_TOLERANCE,
         _ if other_toolchain => OTHER_TOOLCHAIN_TOLERANCE,
-        "node" => NODE_TOLERANCE,
         _ => RELATIVE_TOLERANCE,
     }
 }

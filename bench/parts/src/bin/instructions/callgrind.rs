@@ -45,18 +45,29 @@ pub(crate) struct ComponentCost {
     pub(crate) allocations_per_commit: f64,
 }
 
-/// Reads the callgrind dump of each component. The odd-numbered dumps cover setup and warm-up, and are skipped.
+/// Reads the cost of each component. A component has three dumps: its warm-up, its run, and an idle interval of the
+/// same length. The cost is the difference between the last two.
 pub(crate) fn read_dumps(folder: &Path, parts: &[&'static str]) -> Result<Vec<ComponentCost>> {
+    let per_commit = |run: u64, idle| run.saturating_sub(idle) as f64 / MEASURED_COMMITS as f64;
     let part = |(at, part): (usize, &&'static str)| {
-        let path = folder.join(format!("{DUMP_PREFIX}.{}", 2 * (at + 1)));
-        let text = fs::read_to_string(&path)
-            .with_context(|| format!("cannot read the dump of {part}, {}", path.display()))?;
-        let (instructions, allocations) =
-            parse_dump(&text).with_context(|| format!("the dump of {part}"))?;
+        let read = |number: usize| {
+            let path = folder.join(format!("{DUMP_PREFIX}.{}", 3 * at + number));
+            let text = fs::read_to_string(&path)
+                .with_context(|| format!("cannot read the dump of {part}, {}", path.display()))?;
+            parse_dump(&text).with_context(|| format!("the dump of {part}"))
+        };
+        let (instructions, allocations) = read(2)?;
+        let (idle_instructions, idle_allocations) = read(3)?;
+        // Without this check, the subtraction would hide a thread that never waits.
+        ensure!(
+            idle_instructions < instructions / 4,
+            "{part} ran {idle_instructions} instructions while idle, at least a quarter of the {instructions} of its \
+             run: use --dumps to find the cause"
+        );
         Ok(ComponentCost {
             component: part,
-            instructions_per_commit: instructions as f64 / MEASURED_COMMITS as f64,
-            allocations_per_commit: allocations as f64 / MEASURED_COMMITS as f64,
+            instructions_per_commit: per_commit(instructions, idle_instructions),
+            allocations_per_commit: per_commit(allocations, idle_allocations),
         })
     };
     parts.iter().enumerate().map(part).collect()
@@ -118,6 +129,37 @@ mod tests {
     #[test]
     fn the_counts_in_a_dump_are_summed() {
         assert_eq!(parse_dump(SAMPLE_DUMP).unwrap(), (50_050, 9));
+    }
+
+    /// Writes dumps with the given instructions and allocations per commit, and reads the costs of `parts` from them.
+    fn read_costs(parts: &[&'static str], dumps: &[(u64, u64)]) -> Result<Vec<ComponentCost>> {
+        let folder = tempfile::tempdir()?;
+        for (number, (instructions, allocations)) in (1..).zip(dumps) {
+            let dump = format!(
+                "desc: Trigger: boundary\nsummary: {}\ncfn=malloc\ncalls={} 0\n",
+                instructions * MEASURED_COMMITS,
+                allocations * MEASURED_COMMITS
+            );
+            fs::write(folder.path().join(format!("{DUMP_PREFIX}.{number}")), dump)?;
+        }
+        read_dumps(folder.path(), parts)
+    }
+
+    #[test]
+    fn the_work_of_an_idle_component_is_subtracted() {
+        let dumps = [(900, 9), (100, 2), (0, 0), (900, 9), (350, 4), (50, 1)];
+        let counts: Vec<_> = read_costs(&["protocol", "node"], &dumps)
+            .unwrap()
+            .iter()
+            .map(|cost| (cost.instructions_per_commit, cost.allocations_per_commit))
+            .collect();
+        assert_eq!(counts, [(100.0, 2.0), (300.0, 3.0)]);
+    }
+
+    #[test]
+    fn a_component_that_stays_busy_without_commits_is_rejected() {
+        let error = read_costs(&["node"], &[(900, 9), (350, 4), (300, 0)]).unwrap_err();
+        assert!(error.to_string().contains("while idle"), "{error}");
     }
 
     #[test]

@@ -29,7 +29,8 @@ struct Arguments {
     /// Save the counts as the new baseline instead of comparing them.
     #[arg(long)]
     keep: bool,
-    /// Save callgrind's dumps in this folder, for callgrind_annotate: `callgrind.2`, `.4` and so on are the parts.
+    /// Save callgrind's dumps in this folder, for callgrind_annotate. Each part has three: its warm-up, its run, and
+    /// the idle interval that is subtracted.
     #[arg(long)]
     dumps: Option<PathBuf>,
     /// If valgrind is missing, print a notice and exit successfully.
@@ -90,10 +91,10 @@ fn count_instructions(arguments: &Arguments) -> Result<bool> {
         .status()
         .context("cannot run valgrind")?;
     ensure!(status.success(), "the run under valgrind failed: {status}");
-    let costs = callgrind::read_dumps(folder.path(), &measured::COMPONENTS)?;
     if let Some(dumps) = &arguments.dumps {
         callgrind::copy_dumps(folder.path(), dumps)?;
     }
+    let costs = callgrind::read_dumps(folder.path(), &measured::COMPONENTS)?;
     if arguments.keep {
         baseline::save_baseline(&arguments.kept, &toolchain, &costs)?;
     }
