@@ -61,7 +61,8 @@ pub struct Limits {
     /// The connection is closed if writing makes no progress, or the other host acknowledges nothing, for this long.
     pub stall_timeout: Duration,
     /// The maximum number of concurrent handshakes. At the limit, the oldest handshake from the address with the most
-    /// handshakes is closed.
+    /// handshakes is closed. A flood from a peer's own address, or from many addresses, can therefore keep that peer
+    /// from connecting.
     pub handshakes_max: usize,
     /// The maximum number of accepted connections. At the limit, a new connection evicts one that is still in its
     /// handshake. If all connections are established, the new one is refused.

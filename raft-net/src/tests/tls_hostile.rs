@@ -1,5 +1,6 @@
 //! Tests with TLS clients and servers that have no valid certificate.
 
+use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::tls::{CertificateSpec, Pki, tls_node};
-use super::{NODE_1, NODE_2, Node, local_node, test_limits};
+use super::{NODE_1, NODE_2, Node, TEST_TIMEOUT, local_node, test_limits};
 use crate::handshake::read_frame;
 use crate::tls::files::crypto_provider;
 use crate::transport::stream::MAX_HANDSHAKE_LEN;
@@ -301,6 +302,40 @@ async fn a_long_tls_handshake_is_refused() {
     assert!(sent >= MAX_HANDSHAKE_LEN, "{sent}");
 }
 
+fn client_hello() -> Vec<u8> {
+    let mut hello = Vec::new();
+    let name = ServerName::try_from("node-2").unwrap();
+    let config = Arc::clone(tls_connector(None).config());
+    let mut connection = rustls::ClientConnection::new(config, name).unwrap();
+    connection.write_tls(&mut hello).unwrap();
+    hello
+}
+
+#[actix_rt::test]
+async fn other_tasks_run_during_a_flood_of_tls_handshakes() {
+    const CLIENTS: usize = 32;
+    let pki = Pki::new();
+    let two = tls_node(NODE_2, &pki.tls(NODE_2));
+    let hello = client_hello();
+    // The node runs on this thread, so blocking calls make it receive all hellos at once.
+    let connect = |_| {
+        let mut client = std::net::TcpStream::connect(two.address).unwrap();
+        client.write_all(&hello).unwrap();
+        client.set_nonblocking(true).unwrap();
+        client
+    };
+    let mut waiting: Vec<_> = (0..CLIENTS).map(connect).collect();
+    let began = Instant::now();
+    while !waiting.is_empty() {
+        assert!(began.elapsed() < TEST_TIMEOUT, "some clients got no answer");
+        let before = waiting.len();
+        tokio::task::yield_now().await;
+        waiting.retain(|client| !matches!(client.peek(&mut [0]), Ok(1)));
+        let answered = before - waiting.len();
+        assert!(answered < CLIENTS / 2, "{answered} handshakes ran in a row");
+    }
+}
+
 #[actix_rt::test]
 async fn an_incomplete_tls_handshake_times_out() {
     let pki = Pki::new();
@@ -310,11 +345,7 @@ async fn an_incomplete_tls_handshake_times_out() {
         ..test_limits()
     };
     let mut two = Node::with_limits(local_node(NODE_2).with_tls(pki.tls(NODE_2)), narrow);
-    let mut hello = Vec::new();
-    let name = ServerName::try_from("node-2").unwrap();
-    let config = Arc::clone(tls_connector(None).config());
-    let mut connection = rustls::ClientConnection::new(config, name).unwrap();
-    connection.write_tls(&mut hello).unwrap();
+    let hello = client_hello();
     let began = Instant::now();
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     stream.write_all(&hello[..hello.len() / 2]).await.unwrap();
