@@ -78,8 +78,6 @@ pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> 
     Ok(())
 }
 
-/// The limit for the median commit latency during a flood, in percent of the latency without one.
-const MAX_LATENCY_PERCENT: u64 = 200;
 /// How many times the latency is measured before exceeding the limit fails the test.
 const MAX_MEASUREMENTS: usize = 3;
 
@@ -91,6 +89,8 @@ pub(super) struct ConnectionFlood<'a> {
     pub(super) memory_test_bytes: &'a [u8],
     /// Returns the bytes sent on the n-th connection of the latency test.
     pub(super) latency_test_bytes: &'a dyn Fn(usize) -> &'a [u8],
+    /// The limit for the median commit latency during the flood, in percent of the latency without it.
+    pub(super) max_latency_percent: u64,
 }
 
 impl ConnectionFlood<'_> {
@@ -148,14 +148,14 @@ impl ConnectionFlood<'_> {
             ));
             failed += before.failed_count + during.failed_count + after.failed_count;
             latency = latency.min(during.median_micros().saturating_mul(100) / calm);
-            if latency <= MAX_LATENCY_PERCENT {
+            if latency <= self.max_latency_percent {
                 break;
             }
         }
         let name = |what| format!("{}_crowd_{what}", self.measurement_prefix);
         let figures = &mut report.metrics;
         figures.add_exactly(&name("failed_proposals"), failed, "count", 0);
-        figures.add_at_most(&name("latency"), latency, "%", MAX_LATENCY_PERCENT);
+        figures.add_at_most(&name("latency"), latency, "%", self.max_latency_percent);
         Ok(())
     }
 

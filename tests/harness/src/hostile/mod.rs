@@ -57,6 +57,7 @@ fn run_attacks(report: &mut Report) -> Result<()> {
         measurement_prefix: "hostile",
         memory_test_bytes: &half,
         latency_test_bytes: &|number| &b"rAFt"[number % 4..][..1],
+        max_latency_percent: 200,
     };
     crowd.measure_memory(report, &replicas, leader)?;
     floods::test_slow_handshakes(report, &replicas)?;

@@ -149,6 +149,8 @@ pub(super) fn run_tls_attacks(report: &mut Report) -> Result<()> {
         measurement_prefix: "hostile_tls",
         memory_test_bytes: &hello,
         latency_test_bytes: &|_| &hello,
+        // The P-384 signatures for this flood keep two cores busy, so commits must share the processor with them.
+        max_latency_percent: 1_000,
     };
     crowd.measure_memory(report, &replicas, leader)?;
     crowd.measure_latency(report, &replicas)?;
