@@ -1,5 +1,7 @@
 //! An operator's script does what it does in plain SQLite, or is refused without effect.
 
+use std::sync::Barrier;
+
 use fastrand::Rng;
 use raft_actor::Consistency;
 use raft_actor::sql::SqlError;
@@ -7,7 +9,7 @@ use rusqlite::limits::Limit;
 
 use super::cluster::{select, start};
 use super::rows;
-use crate::{Connection, Db, SqlOnly, schema};
+use crate::{Application, Connection, Context, Db, Error, SqlOnly, schema};
 
 const SCHEMA: &str = "
     CREATE TABLE p (id INTEGER PRIMARY KEY, v UNIQUE);
@@ -19,7 +21,7 @@ const REBUILD: &str = "CREATE TABLE n (id INTEGER PRIMARY KEY, v UNIQUE); INSERT
 const RENAME_FIRST: &str = "ALTER TABLE p RENAME TO o; CREATE TABLE P (id INTEGER PRIMARY KEY, v);
     INSERT INTO p SELECT * FROM o; DROP TABLE o";
 
-async fn write(db: &Db, script: &str) -> Result<(), String> {
+async fn write<A: Application>(db: &Db<A>, script: &str) -> Result<(), String> {
     match (db.raft().sql_hook().unwrap().write)(db.raft().clone(), script.to_owned(), None).await {
         Ok(_) => Ok(()),
         Err(SqlError::Rejected(why)) => Err(why),
@@ -28,7 +30,7 @@ async fn write(db: &Db, script: &str) -> Result<(), String> {
 }
 
 /// Returns the schema and the rows.
-fn content(db: &Connection) -> Result<Vec<String>, crate::Error> {
+fn content(db: &Connection) -> Result<Vec<String>, Error> {
     let tables = schema::tables(db)?
         .into_iter()
         .filter(|it| !it.starts_with("raft_"));
@@ -116,7 +118,18 @@ async fn dumps_and_ordinary_cascades_work() {
 
 #[tokio::test]
 async fn an_expected_total_is_exact_even_if_another_write_follows_the_trial() {
-    let (_cluster, nodes) = start::<SqlOnly>(1).await;
+    static ALL_PROPOSED: Barrier = Barrier::new(2);
+    struct Blocking;
+    impl Application for Blocking {
+        type Command = ();
+        type Response = ();
+
+        fn apply(_: &Connection, _: Context, (): &()) -> Result<(), Error> {
+            ALL_PROPOSED.wait();
+            Ok(())
+        }
+    }
+    let (_cluster, nodes) = start::<Blocking>(1).await;
     let db = &nodes[0];
     write(db, "CREATE TABLE t (v); INSERT INTO t VALUES (0)")
         .await
@@ -126,8 +139,15 @@ async fn an_expected_total_is_exact_even_if_another_write_follows_the_trial() {
         (db.raft().sql_hook().unwrap().write)(db.raft().clone(), script.to_owned(), Some(rows))
     };
     expect(3).await.unwrap_err();
-    let (written, inserted) =
-        tokio::join!(biased; expect(2), db.execute("INSERT INTO t VALUES (0)", []));
+    // The first command keeps the trial from ending before the insert is proposed.
+    let (blocked, written, inserted, _) = tokio::join!(
+        biased;
+        db.apply(&()),
+        expect(2),
+        db.execute("INSERT INTO t VALUES (0)", []),
+        async { blocking::unblock(|| ALL_PROPOSED.wait()).await },
+    );
+    blocked.unwrap();
     inserted.unwrap();
     assert!(
         matches!(&written, Err(SqlError::Rejected(why)) if why.contains("2 rows instead of 1")),
