@@ -1,9 +1,10 @@
-# `make help` lists the everyday commands. tests/README.md describes the targets that run one verification tool each.
+# `make help` lists the everyday commands. tests/README.md describes the tiers of checks, and their targets.
 #
 # CARGO_TARGET_DIR   cargo's target folder (default: target)
-# RAFT_ACTOR_CACHE   the cache for the RocksDB archive, tools and released programs (default: ~/.cache/raft-actor)
+# RAFT_ACTOR_CACHE   the cache for RocksDB, tools and released programs (default: ~/.cache/raft-actor)
 # PROFILE            the profile of the nodes and the harness: release (default) or dev, which has debug assertions
-# STORE=segments     demo, chat and build without RocksDB; kill, crash and the benchmarks with this store only
+# ROCKSDB=source     compile RocksDB, even if ROCKSDB_LIB_DIR or conda-forge has a build
+# STORE=segments     demo, chat, test and build without RocksDB; kill, crash and the benchmarks with this store only
 # QUICK=1            the short form of a verification tool or benchmark
 
 # The options are part of SHELL, because macOS has make 3.81, which has no variable for them.
@@ -22,11 +23,18 @@ export CARGO_TARGET_DIR := $(TARGET)
 export FIGURES_DIR := $(TARGET)/figures
 # The recipes pass these as arguments, so they are kept out of the environment.
 unexport PROFILE SEED
+# This variable would override the choice in .cargo/config.toml.
+ifdef ROCKSDB
+unexport ROCKSDB_LIB_DIR
+endif
+
+$(if $(filter-out rocksdb segments,$(STORE)),$(error STORE= must be rocksdb or segments; it is $(STORE)))
 
 # Cargo.lock is committed, so a build never changes the versions of the dependencies.
 LOCKED := $(if $(wildcard Cargo.lock),--locked)
 # The tests build the whole workspace. A part of it would select other features, and recompile the dependencies.
-BUILD = cargo build $(LOCKED) --workspace --profile $(PROFILE)
+PACKAGES = --workspace
+BUILD = cargo build $(LOCKED) $(PACKAGES) --profile $(PROFILE)
 # With a test or an example, the dependencies get the same features as in `make test`, so they are compiled only once.
 AS_FOR_TESTS = $(if $(filter dev,$(PROFILE)),--test demo)
 EXAMPLES = $(basename $(notdir $(wildcard examples/src/bin/*.rs)))
@@ -38,6 +46,21 @@ LIBRARIES = $(addprefix --package ,raft-actor-core raft-actor-storage raft-actor
 PRODUCTS = $(addprefix --package ,demo-chat raftctl examples)
 # The packages that are left out always need RocksDB.
 WITHOUT_ROCKSDB = --workspace $(addprefix --exclude ,released bench parts) --no-default-features
+
+# Links the RocksDB from source into the build that follows, so that the programs need nothing from the cache. A short
+# form keeps the RocksDB of the checkout.
+STATIC_ROCKSDB = $(if $(QUICK),scripts/rocksdb;,settings=$$(scripts/rocksdb-archive --env); eval "$$settings";)
+
+# The targets of the tiers, apart from `lint` and `test`. They start in this order, so the long ones come first.
+CI_CHECKS := crash database upgrade slow-tests released-tests tool-tests simulations api kill
+VERIFY := docs-check recipes dashboard damage order kubernetes first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes model semver audit
+RELEASE_ONLY := long-tests sequences checkers
+
+# On systems other than Linux, `verify` skips these targets, and make refuses to run them.
+NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
+NEED_LINUX += kubernetes first bench-tests $(if $(PART),,api http) bench peers ci-checks verify-release
+SKIPPED := $(if $(filter Linux,$(shell uname -s)),,$(NEED_LINUX))
+$(foreach goal,$(filter $(SKIPPED),$(MAKECMDGOALS)),$(error make $(goal) needs Linux))
 
 .PHONY: help
 help: ## this list
@@ -52,57 +75,88 @@ demo chat: PROGRAMS = $(TARGET)/segments/$(PROFILE_FOLDER)
 demo chat: BUILD = cargo build $(LOCKED) --package demo-chat --package harness --no-default-features \
 	--profile $(PROFILE) --config profile.dev.incremental=false --config profile.dev.debug=false \
 	--config profile.dev.package.raft-actor-core.opt-level=0
+test: PACKAGES = $(WITHOUT_ROCKSDB)
+test: EXAMPLES := $(filter-out documents,$(EXAMPLES))
 endif
+STORE_SETUP = $(if $(filter segments,$(STORE)),setup,rocksdb)
 
-.PHONY: store
-store: $(if $(filter-out rocksdb,$(STORE)),,rocksdb)
-	$(if $(filter-out rocksdb segments,$(STORE)),$(error STORE= must be rocksdb or segments; it is $(STORE)))
-	@scripts/setup rust
+TEST = DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) $(PACKAGES) --no-fail-fast
+# Runs the ignored tests in the modules with this name, if a command shows that this user has the privilege.
+test_privileged = if $(2) 2>/dev/null; then $(TEST) --tests -- --ignored $(1)::; else echo "SKIPPED: the tests in the modules $(1) need root"; fi
 
+.PHONY: demo test
+demo test: PROFILE := dev
+ifeq ($(STORE),)
+# Only these two targets fall back to segments. The exit code 3 means that a tool is missing.
+FALLBACK = make $@ uses the store segments, because the tools for RocksDB are missing. `make rocksdb` names them.
+demo test: setup
+	@code=0; scripts/rocksdb || code=$$?; \
+	case $$code in \
+		0) store=rocksdb ;; \
+		3) store=segments; notice='$(FALLBACK)'; echo "$$notice" >&2; trap 'echo "$$notice" >&2' EXIT ;; \
+		*) exit $$code ;; \
+	esac; \
+	$(MAKE) $@ STORE=$$store --old-file=rocksdb
+else
 # With QUICK=1, as in `docs-check`, the scripted conversation reuses the programs of `make test`.
-.PHONY: demo
-demo: PROFILE := dev
-demo: store ## run three nodes, and chat on the first one (PORT=7001: the first of three ports; STORE=segments: no C++)
+demo: $(STORE_SETUP) ## run three nodes, and chat on the first one (PORT=7001: the first of three ports; STORE=segments: no RocksDB)
 	@$(DEMO_ENV) if [[ -t 0 && -t 1 ]]; then \
 		$(BUILD) --bin demo-chat $(AS_FOR_TESTS); PROGRAMS=$(PROGRAMS) PORT=$(PORT) scripts/demo; \
 	else \
 		$(BUILD) $(if $(QUICK),$(ALL_PROGRAMS),--bin demo-chat --bin harness $(AS_FOR_TESTS)); $(PROGRAMS)/harness demo --port $(PORT); \
 	fi
 
+test: $(STORE_SETUP) ## run the unit and integration tests (STORE=segments: no RocksDB)
+	@mkdir -p $(FIGURES_DIR)
+	$(BUILD) $(ALL_PROGRAMS)
+	$(TEST)
+	@$(call test_privileged,needs_setuid,setpriv --reuid=54321 true)
+	@$(call test_privileged,needs_mount,unshare --mount true)
+endif
+
 .PHONY: chat
 chat: PROFILE := dev
-chat: store ## run node ID=1, 2 or 3 of a chat in this terminal
+chat: $(STORE_SETUP) ## run node ID=1, 2 or 3 of a chat in this terminal
 	@$(DEMO_ENV) $(BUILD) --bin demo-chat $(AS_FOR_TESTS); PROGRAMS=$(PROGRAMS) PORT=$(PORT) ID=$(ID) scripts/chat
 
 .PHONY: check
-check: setup-lint ## check the format, run clippy and the libraries' quick tests; needs no RocksDB
+check: ## check the format, run clippy and the libraries' quick tests; needs no RocksDB
+	@scripts/setup lint
 	cargo fmt --all --check
 	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
 	scripts/tests $(LOCKED) $(LIBRARIES) --package raft-actor-http --package raft-actor-sqlite --no-default-features --quiet \
 		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test protocol
 
-TEST = DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
-# The arguments that select the tests that have `#[ignore = "…WORDS…"]`.
-ignored = --tests -- --ignored $$(find raft* demo-chat examples tests/harness -name '*.rs' -exec \
-	sed -n '/\[ignore = ".*$(1)/,/^[ a-z]*fn /s/^[ a-z]*fn \([a-z0-9_]*\).*/\1/p' {} +)
-# Runs those tests if a command shows that this user has the privilege.
-test_privileged = if $(2) 2>/dev/null; then $(TEST) $(call ignored,$(1)); else echo "SKIPPED: the tests that need root $(1)"; fi
+# What .ci/run runs after `lint` and `test`.
+.PHONY: ci-checks
+ci-checks: rocksdb
+	@SEED=1 scripts/verify short $(CI_CHECKS)
 
-.PHONY: test
-test: PROFILE := dev
-test: rocksdb ## run the unit and integration tests
-	@mkdir -p $(FIGURES_DIR)
-	$(BUILD) $(ALL_PROGRAMS)
-	$(TEST)
-	@$(call test_privileged,to change the user,setpriv --reuid=54321 true)
-	@$(call test_privileged,to mount,unshare --mount true)
+.PHONY: verify
+verify: rocksdb ## run the short forms of the checks that CI leaves out, with new seeds
+	@for tool in $(filter $(SKIPPED),$(VERIFY)); do echo "SKIPPED: make $$tool needs Linux"; done
+	@scripts/verify short $(filter-out $(SKIPPED),$(VERIFY))
 
-# The tests that `make test` leaves out, and `make verify` runs.
-.PHONY: slow-tests released-tests tool-tests bench-tests
-slow-tests released-tests tool-tests bench-tests: PROFILE := dev
+.PHONY: verify-release
+verify-release: ## run the long form of every check, with the limits on time; needs root and an idle machine
+	$(if $(STORE)$(PART)$(DATABASE),$(error make $@ skips nothing, so STORE=, PART= and DATABASE= must be empty))
+	$(MAKE) rocksdb ROCKSDB=source
+	@STORE=segments scripts/verify long test
+	@ROCKSDB=source PROPTEST_RNG_SEED=$$RANDOM scripts/verify long lint test $(CI_CHECKS) $(VERIFY) $(RELEASE_ONLY)
 
-slow-tests: rocksdb
-	$(TEST) $(call ignored,slow)
+# The tests that `make test` leaves out.
+.PHONY: slow-tests long-tests released-tests tool-tests bench-tests
+slow-tests long-tests released-tests tool-tests bench-tests: PROFILE := dev
+
+slow-tests: programs
+	@scripts/setup docs
+	$(TEST) --tests -- --ignored slow::
+
+long-tests: programs
+	@scripts/setup faketime
+	$(TEST) --lib --tests -- --ignored release_only:: --test-threads 1
+	$(TEST) --test node --config 'target."cfg(unix)".runner = ["faketime", "--exclude-monotonic", "-f", "+0 i25h"]' \
+		-- --ignored needs_faketime::
 
 released-tests: rocksdb
 	$(BUILD) $(ALL_PROGRAMS) --features released/compatibility
@@ -114,49 +168,38 @@ tool-tests: rocksdb
 bench-tests: rocksdb
 	TESTED_PACKAGES='bench bench-common parts' $(TEST) --lib --bin bench --bin instructions
 
-# The targets that `verify` runs. They start in this order, so the long ones come first, and those of `verify-ahead` last.
-VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions released-tests slow-tests tool-tests bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
-
-# On systems other than Linux, `verify` skips these targets, and make refuses to run them.
-NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
-NEED_LINUX += kubernetes first bench-tests $(if $(PART),,api http) verify-ahead bench peers
-SKIPPED := $(if $(filter Linux,$(shell uname -s)),,$(NEED_LINUX))
-$(foreach goal,$(filter $(SKIPPED),$(MAKECMDGOALS)),$(error make $(goal) needs Linux))
-
-# The tools of `verify CHANGED=1` that only need processor time, and have no timeouts. Only `semver` needs cargo's lock on
-# the dev profile, so it comes last, when `make test` has compiled.
-.PHONY: verify-ahead
-verify-ahead: rocksdb
-	-scripts/verify --changed nodes sim model platforms
-	-scripts/verify --changed semver
-
-# With CHANGED=1, as in CI, a slow tool is skipped if it has passed with the same code.
-.PHONY: verify
-verify: ## run the short form of every verification tool (after make test)
-	@for tool in $(filter $(SKIPPED),$(VERIFY)); do echo "SKIPPED: make $$tool needs Linux"; done
-	@scripts/verify $(if $(CHANGED),--changed) $(filter-out $(SKIPPED),$(VERIFY))
-
 .PHONY: lint
-lint: setup-lint types lint-python rocksdb ## check format, clippy, JavaScript, Python, API documentation, licences, the layers, and that raft-core does no I/O
+lint: rocksdb lint-scripts ## check format, clippy, the scripts, API documentation, the layers, and that raft-core does no I/O
+	@scripts/setup lint
 	for folder in $(WORKSPACES); do cargo fmt --all --check --manifest-path $$folder/Cargo.toml; done
-	@for file in scripts/* .ci/run; do bash -n "$$file"; done
-	scripts/test-verify
-	scripts/portability
 	scripts/purity
 	scripts/layers
 	cargo clippy $(LOCKED) --workspace --all-targets --all-features -- -D warnings
 	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
-	scripts/verify $(if $(CHANGED),--changed) lint-workspaces
-	$(MAKE) doc
-	scripts/cargo-deny licenses bans sources
-
-.PHONY: lint-workspaces
-lint-workspaces: setup-lint rocksdb
+	@scripts/setup c++
 	cargo clippy $(LOCKED) --manifest-path tests/fuzz/Cargo.toml -- -D warnings
 	scripts/peers --lint
+	$(MAKE) doc
+
+# Checks the shell scripts, the types in the JSDoc comments of the JavaScript, and the Python client with its tests.
+TSC = tests/dashboard/node_modules/.bin/tsc --allowJs --checkJs --strict --noEmit --target es2023
+PYTHON_FILES = examples/raft_client.py $(wildcard tests/harness/src/http/python_*.py)
+RUFF_FLAGS = --no-cache --line-length 120 --target-version py39
+.PHONY: lint-scripts
+lint-scripts:
+	@scripts/setup types python
+	@for file in scripts/* .ci/run; do bash -n "$$file"; done
+	scripts/portability
+	$(TSC) raft-http/src/dashboard/*.js $$(find demo-chat/src -name '*.js')
+	$(TSC) --module nodenext --typeRoots tests/dashboard/node_modules/@types --types node tests/dashboard/*.mjs
+	source scripts/lib.sh; PATH=$$cache/tools/http/clients/bin:$$PATH; \
+	ruff format --check $(RUFF_FLAGS) $(PYTHON_FILES); \
+	ruff check $(RUFF_FLAGS) --select E,F,W,B,UP,SIM $(PYTHON_FILES); \
+	mypy --strict --cache-dir $(TARGET)/mypy $(PYTHON_FILES)
 
 .PHONY: fmt
-fmt: setup-lint ## format the code
+fmt: ## format the code
+	@scripts/setup lint
 	for folder in $(WORKSPACES); do cargo fmt --all --manifest-path $$folder/Cargo.toml; done
 
 .PHONY: doc
@@ -166,113 +209,84 @@ doc: rocksdb ## build the API documentation
 
 # ONLY=small,slow selects the groups whose names contain these words. An unknown word lists all groups.
 .PHONY: bench
-bench: rocksdb ## measure throughput, latency and CPU time of clusters
+bench: setup ## measure throughput, latency and CPU time of clusters
 	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
+	$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
 	$(PROGRAMS)/bench matrix $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
 
 # PWD is the folder from which make was called, not the one given with -C.
 .PHONY: archive-toml
-archive-toml: setup ## print the lines with which your own project links the compiled RocksDB
+archive-toml: ## print the lines with which your own project links the compiled RocksDB
 	@scripts/rocksdb-archive --toml --for "$(PWD)"
 
 # Prints the same settings as exports for one shell: eval "$(make -s archive-env)"
 .PHONY: archive-env
-archive-env: setup
+archive-env:
 	@scripts/rocksdb-archive --env
 
 .PHONY: setup
 setup:
 	@scripts/setup
 
-.PHONY: setup-lint
-setup-lint:
-	@scripts/setup lint
-
 .PHONY: rocksdb
-rocksdb: setup ## compile RocksDB once, into the cache
-	@scripts/rocksdb-archive
+rocksdb: ## download or compile RocksDB once, and make cargo use it in this checkout
+	@scripts/rocksdb
 
 # With QUICK=1, as in `docs-check`, it reuses the programs of `make test`.
 .PHONY: build
-build: store ## build demo-chat, raftctl and the examples into target/release (STORE=segments: no C++)
-	$(if $(QUICK),$(BUILD) $(ALL_PROGRAMS),cargo build $(LOCKED) --profile $(PROFILE) $(PRODUCTS) $(if $(filter segments,$(STORE)),--no-default-features))
+build: setup ## build demo-chat, raftctl and the examples into target/release (STORE=segments: no RocksDB)
+ifdef QUICK
+	$(MAKE) programs
+else ifeq ($(STORE),segments)
+	cargo build $(LOCKED) --profile $(PROFILE) $(PRODUCTS) --no-default-features
+else
+	$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) $(PRODUCTS)
+endif
 
 .PHONY: programs
 programs: rocksdb
 	@mkdir -p $(FIGURES_DIR)
 	$(BUILD) $(ALL_PROGRAMS)
 
-# The verification tools. PART= selects a part, SEED= repeats an earlier run.
+# The checks with real processes. PART= selects a part, SEED= repeats an earlier run. Some parts need root, or the
+# TOOLS of scripts/setup. Without them, the short form lists the parts that it skips.
 HARNESS = $(PROGRAMS)/harness
 FORM = $(if $(QUICK),--quick) $(if $(SEED),--seed $(SEED))
+ROUNDS_FLAG = $(if $(ROUNDS),--rounds $(ROUNDS))
 
-.PHONY: order
-order: programs
-	$(HARNESS) order $(FORM)
+api damage: ARGUMENTS = $(PART)
+catchup: ARGUMENTS = $(if $(GIB),--mib $$(($(GIB) * 1024)))
+cluster: ARGUMENTS = $(PART) $(if $(RUNS),--runs $(RUNS))
+crash: ARGUMENTS = $(PART) $(STORE_FLAG)
+database: ARGUMENTS = $(PART) $(if $(DATABASE),--database $(DATABASE))
+failover: ARGUMENTS = $(ROUNDS_FLAG)
+http: ARGUMENTS = $(PART) $(ROUNDS_FLAG)
+kill: ARGUMENTS = $(STORE_FLAG) $(ROUNDS_FLAG)
+hostile kubernetes order: ARGUMENTS =
 
-.PHONY: kill
-kill: programs
-	$(HARNESS) kill $(STORE_FLAG) $(if $(ROUNDS),--rounds $(ROUNDS)) $(FORM)
+TOOLS =
+crash database: TOOLS = $@
+failover kubernetes: TOOLS = failover
+http: TOOLS = $(if $(filter-out tools,$(PART)),,http)
 
-# Mounting needs root, and injecting faults needs strace. Without them, the short form lists the parts it skips.
-.PHONY: crash
-crash: programs
-	@scripts/setup crash$(if $(QUICK), || true)
-	$(HARNESS) crash $(PART) $(STORE_FLAG) $(FORM)
-
-.PHONY: damage
-damage: programs
-	$(HARNESS) damage $(PART) $(FORM)
-
-# Mounting and resetting connections need root. Without it, the short form lists the parts it skips.
-# DATABASE=sqlite or DATABASE=rocksdb selects one database.
-.PHONY: database
-database: programs
-	@scripts/setup database$(if $(QUICK), || true)
-	$(HARNESS) database $(PART) $(if $(DATABASE),--database $(DATABASE)) $(FORM)
-
-.PHONY: api
-api: programs
-	$(HARNESS) api $(PART) $(FORM)
+.PHONY: api catchup cluster crash damage database failover hostile http kill kubernetes order
+api catchup cluster crash damage database failover hostile http kill kubernetes order: programs
+	@scripts/setup $(TOOLS) $(if $(QUICK),|| true)
+	$(HARNESS) $@ $(ARGUMENTS) $(FORM)
 
 # Builds and runs the README's program, without a C++ compiler.
 .PHONY: first
 first: programs
 	$(HARNESS) api first $(FORM)
 
-.PHONY: cluster
-cluster: programs
-	$(HARNESS) cluster $(PART) $(if $(RUNS),--runs $(RUNS)) $(FORM)
-
-# The released programs are built once from the git history, in the dev profile. CI upgrades only from the newest.
+# The released programs are built once from the git history. The short form upgrades only from the newest release.
 RELEASES = $(shell awk '/^[0-9a-f]/ { print $$1 }' tests/released/releases.txt)
 .PHONY: upgrade
 upgrade: programs
 	@scripts/setup database
-	for commit in $(or $(PART),$(if $(CHANGED),$(lastword $(RELEASES)),$(RELEASES))); do \
+	for commit in $(or $(PART),$(if $(QUICK),$(lastword $(RELEASES)),$(RELEASES))); do \
 		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
 	done
-
-# Network namespaces and resetting connections need root. Without it, the short form lists the parts it skips.
-.PHONY: failover
-failover: programs
-	@scripts/setup failover$(if $(QUICK), || true)
-	$(HARNESS) failover $(if $(ROUNDS),--rounds $(ROUNDS)) $(FORM)
-
-.PHONY: catchup
-catchup: programs
-	$(HARNESS) catchup $(if $(GIB),--mib $$(($(GIB) * 1024))) $(FORM)
-
-.PHONY: hostile
-hostile: programs
-	$(HARNESS) hostile $(FORM)
-
-# The part `tools` needs programs from Debian, PyPI and npm. Without them, the short form lists what it skips.
-.PHONY: http
-http: programs
-	$(if $(filter-out tools,$(PART)),,@scripts/setup http$(if $(QUICK), || true))
-	$(HARNESS) http $(PART) $(if $(ROUNDS),--rounds $(ROUNDS)) $(FORM)
 
 # Drives the page in Chromium (CHROMIUM= if it is not in PATH). Without the tools, the short form is skipped.
 # PART= selects the tests whose names match. SCREENSHOTS= is a folder for pictures of the states that the tests reach.
@@ -288,35 +302,9 @@ picture: programs
 	@scripts/setup dashboard
 	DEMO_CHAT=$(PROGRAMS)/demo-chat node tests/dashboard/picture.mjs docs/dashboard.png
 
-# Checks the types in the JSDoc comments of the JavaScript.
-TSC = tests/dashboard/node_modules/.bin/tsc --allowJs --checkJs --strict --noEmit --target es2023
-.PHONY: types
-types:
-	@scripts/setup types
-	$(TSC) raft-http/src/dashboard/*.js $$(find demo-chat/src -name '*.js')
-	$(TSC) --module nodenext --typeRoots tests/dashboard/node_modules/@types --types node tests/dashboard/*.mjs
-
-# Checks the Python client and its tests.
-PYTHON_FILES = examples/raft_client.py $(wildcard tests/harness/src/http/python_*.py)
-RUFF_FLAGS = --no-cache --line-length 120 --target-version py39
-.PHONY: lint-python
-lint-python:
-	@scripts/setup python
-	source scripts/lib.sh; PATH=$$cache/tools/http/clients/bin:$$PATH; \
-	ruff format --check $(RUFF_FLAGS) $(PYTHON_FILES); \
-	ruff check $(RUFF_FLAGS) --select E,F,W,B,UP,SIM $(PYTHON_FILES); \
-	mypy --strict --cache-dir $(TARGET)/mypy $(PYTHON_FILES)
-
-# Network namespaces need root. Without it, the short form lists what it skips.
-.PHONY: kubernetes
-kubernetes: programs
-	@scripts/setup failover$(if $(QUICK), || true)
-	$(HARNESS) kubernetes $(FORM)
-
 .PHONY: docs-check
 docs-check: programs
 	@scripts/setup docs
-	scripts/tests $(LOCKED) --workspace --test commands -- --ignored recipes::
 	$(HARNESS) docs $(if $(QUICK),--quick) $(DOCS)
 
 # Needs programs from Debian and PyPI. Without them, the short form lists what it skips.
@@ -334,50 +322,46 @@ platforms: ## check the code for macOS, Windows, arm64 and musl, and run it in e
 	scripts/platforms $(if $(QUICK),--quick) $(PART)
 
 .PHONY: semver
-semver: rocksdb
+semver:
 	scripts/semver
 
-# The simulation and the model need only raft-core: without RocksDB and actix they build in seconds. CI also needs
-# `nodes`, and builds all three together, so that their dependencies get the same features and are compiled once.
-BUILD_SIMULATION = cargo build $(LOCKED) --release $(addprefix --package ,$(if $(CHANGED),sim nodes model,$@))
+# Runs the three simulators with fixed seeds, from the build of `make test`.
+.PHONY: simulations
+simulations: PROFILE := dev
+simulations: programs
+	$(BUILD) --bin sim --bin nodes --bin model $(AS_FOR_TESTS)
+	$(PROGRAMS)/sim --quick
+	$(PROGRAMS)/sim --twice 5
+	$(PROGRAMS)/nodes --seeds 100
+	$(PROGRAMS)/model check --quick
+
+# On their own, the simulators are optimised, and need no RocksDB. Their short forms begin with a random seed.
+SIMULATOR = cargo run $(LOCKED) --release --package $@ --
+SEED_FLAGS = $(if $(SEED),--seed $(SEED),$(if $(QUICK),--quick --from $$((RANDOM * 1000)),$(if $(SEEDS),--seeds $(SEEDS))))
 
 .PHONY: sim
 sim: setup
-	@mkdir -p $(FIGURES_DIR)
-	$(BUILD_SIMULATION)
-ifdef SEED
-	$(TARGET)/release/sim --seed $(SEED)
-else ifdef QUICK
-	$(TARGET)/release/sim --quick
-	$(TARGET)/release/sim --twice 5
-else
-	$(TARGET)/release/sim --seeds $(or $(SEEDS),2000)
-	$(TARGET)/release/sim --twice 50
-endif
+	$(SIMULATOR) $(SEED_FLAGS)
+	$(if $(SEED),,$(SIMULATOR) --twice $(if $(QUICK),5,50))
 
-# Simulates whole nodes with in-memory storage, so it builds without RocksDB.
 .PHONY: nodes
 nodes: setup
-	$(BUILD_SIMULATION)
-	$(TARGET)/release/nodes $(if $(SEED),--seed $(SEED),$(if $(QUICK),--quick,--seeds $(or $(SEEDS),10000)))
+	$(SIMULATOR) $(SEED_FLAGS)
 
 .PHONY: model
 model: setup
-	@mkdir -p $(FIGURES_DIR)
-	$(BUILD_SIMULATION)
-	$(TARGET)/release/model check $(if $(QUICK),--quick)
+	$(SIMULATOR) check $(if $(QUICK),--quick)
 
 .PHONY: explore
 explore: setup
-	cargo build $(LOCKED) --release --package model
-	$(TARGET)/release/model explore $(or $(MODEL),election) --port $(PORT)
+	cargo run $(LOCKED) --release --package model -- explore $(or $(MODEL),election) --port $(PORT)
 
 .PHONY: mutants
 mutants: setup
 	scripts/mutants $(if $(QUICK),--in-diff)
 
 .PHONY: fuzz
-fuzz: setup
+fuzz:
 	@scripts/fuzz $(if $(QUICK),--quick) $(TARGETS)
 
 .PHONY: script
@@ -397,10 +381,10 @@ sequences: rocksdb
 # KEEP=1 records the figures as the new limits. They are those of a build without the feature `simulation`, so this
 # cannot share the build of `nodes`.
 .PHONY: instructions
-instructions: rocksdb
+instructions:
 	@scripts/setup bench$(if $(QUICK), || true)
 	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --release --package parts --bin instructions
+	$(STATIC_ROCKSDB) cargo build $(LOCKED) --release --package parts --bin instructions
 	$(TARGET)/release/instructions $(if $(QUICK),--quick) $(if $(KEEP),--keep)
 
 # bench/peers is a separate workspace with its own target subfolder. An interrupted run continues where it stopped.
@@ -408,13 +392,12 @@ instructions: rocksdb
 # the groups that scripts/peers lists. QUICK=1 also runs the runner's tests.
 PEERS_FLAGS = --profile $(PROFILE) $(if $(PEERS),--peers $(PEERS))
 .PHONY: peers
-peers: rocksdb
+peers: setup
 	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
+	$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
 	$(if $(QUICK),scripts/peers --test $(PEERS_FLAGS))
 	scripts/peers $(PEERS_FLAGS) --bench $(PROGRAMS)/bench $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
 
-# Checks the dependencies for known vulnerabilities, if the advisory database can be downloaded.
 .PHONY: audit
 audit: setup
 	scripts/audit

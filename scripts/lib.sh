@@ -7,12 +7,15 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 name=${0##*/}
 system=$(uname -s)
 
-# The cache that builds and checkouts share: the RocksDB archive, tools and released programs.
+# The cache that builds and checkouts share: RocksDB, tools and released programs.
 cache=${RAFT_ACTOR_CACHE:-${XDG_CACHE_HOME:-${HOME:?neither RAFT_ACTOR_CACHE nor HOME is set}/.cache}/raft-actor}
 
 # Cargo's target folder, absolute.
 target=${CARGO_TARGET_DIR:-$root/target}
 [[ $target == /* ]] || target=$root/$target
+
+# Names the RocksDB that scripts/rocksdb has chosen. Builds outside the checkout pass this file to cargo.
+cargo_config=$root/.cargo/config.toml
 
 # The C++ compiler for RocksDB. On macOS, cargo links Apple's C++ library.
 if [[ $system == Darwin ]]; then cxx=${CXX:-c++}; else cxx=${CXX:-g++}; fi
