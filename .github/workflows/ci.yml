@@ -4,62 +4,71 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
+env:
+  # A fixed version, because each new one has new lints, and warnings are errors.
+  RUSTUP_TOOLCHAIN: 1.95.0
+
 jobs:
+  # Runs .ci/run for each change, and `make verify` every night and on request.
   linux:
-    runs-on: ubuntu-latest
-    timeout-minutes: 120
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
     env:
-      TOOLS: |
-        ~/.cache/raft-actor/*
-        !~/.cache/raft-actor/ci-*
-        !~/.cache/raft-actor/rocksdb-*
+      CHECKS: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 'make verify' || '.ci/run' }}
+      CARGO_INCREMENTAL: 0
+      CARGO_PROFILE_RELEASE_DEBUG: false
+      # Chromium's sandbox fails on Ubuntu 24.04.
+      CHROMIUM: /usr/bin/google-chrome
     steps:
       - uses: actions/checkout@v6
         with:
           # The compatibility checks build the released commits.
           fetch-depth: 0
-      - run: rustup update stable
-      # RocksDB is saved as soon as it is compiled. The name of its folder changes with its version and the compiler.
-      - id: restored-rocksdb
-        uses: actions/cache/restore@v5
+      - name: Free disk space for the build folders
+        run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: mamba-org/setup-micromamba@v2
         with:
-          path: ~/.cache/raft-actor/rocksdb-*
-          key: rocksdb
-          restore-keys: rocksdb-
-      - id: rocksdb
+          init-shell: none
+      # RocksDB, the tools and the released programs. The target folder is too large for GitHub's cache.
+      - uses: actions/cache@v5
+        with:
+          path: |
+            ~/.cache/raft-actor/*
+            !~/.cache/raft-actor/ci-*
+          key: ${{ env.CHECKS }}-${{ hashFiles('Cargo.lock', 'scripts/*', 'tests/released/releases.txt') }}
+      # Without root, the power cuts, the full disks and the network namespaces would be skipped.
+      - name: Run the checks as root
         run: |
-          make rocksdb
-          eval "$(make -s archive-env)"
-          echo "key=${ROCKSDB_LIB_DIR##*/}" >>"$GITHUB_OUTPUT"
-      - if: steps.rocksdb.outputs.key != steps.restored-rocksdb.outputs.cache-matched-key
-        uses: actions/cache/save@v5
+          git config --global --add safe.directory '*'
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash -c "$CHECKS"
+          sudo chown -R "$USER" ~/.cache/raft-actor
+
+  oldest-rust:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    env:
+      # The `rust-version` of Cargo.toml.
+      RUSTUP_TOOLCHAIN: 1.89.0
+    steps:
+      - uses: actions/checkout@v6
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: mamba-org/setup-micromamba@v2
         with:
-          path: ~/.cache/raft-actor/rocksdb-*
-          key: ${{ steps.rocksdb.outputs.key }}
-      # The tools and the released programs. The target folder is too large for GitHub's cache.
-      - id: restored-tools
-        uses: actions/cache/restore@v5
-        with:
-          path: ${{ env.TOOLS }}
-          key: tools-${{ hashFiles('Cargo.lock', 'scripts/*') }}-success
-          restore-keys: tools-
-      # Without root, CI lists the checks that it skips because they need mounts or network namespaces.
-      - id: ci
-        run: .ci/run
-      # A failed run may lack some tools, so it has its own key, and the next successful run saves them again.
-      - if: ${{ !cancelled() && steps.ci.outcome != 'skipped' && steps.restored-tools.outputs.cache-hit != 'true' }}
-        uses: actions/cache/save@v5
-        with:
-          path: ${{ env.TOOLS }}
-          key: tools-${{ hashFiles('Cargo.lock', 'scripts/*') }}-${{ steps.ci.outcome }}
+          init-shell: none
+      - run: make demo STORE=rocksdb
+      - run: cargo check --locked --workspace --all-targets --all-features
 
   without-rocksdb:
     strategy:
@@ -73,7 +82,7 @@ jobs:
         shell: bash
     steps:
       - uses: actions/checkout@v6
-      - run: rustup update stable
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: >-
           scripts/tests --locked --no-fail-fast --no-default-features
           --features raft-actor/cli,raft-actor-http/server,raft-actor-http/client
