@@ -48,6 +48,8 @@ pub mod suite;
 /// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of it in a program.
 #[cfg(feature = "rocksdb")]
 pub use ::rocksdb;
+#[doc(hidden)]
+pub use actors::run_periodically;
 pub use actors::{
     Close, DurableWrites, LogReads, LogStorage, LogStorageHandle, ReadEntries, Write,
     WriteListener, WriteResult,

@@ -77,7 +77,7 @@ impl Actor for RaftActor {
         // `ProposalQueue` has limits, so the mailbox needs none. A bounded mailbox would not refuse messages. It would
         // only make senders wait, at the cost of two allocations for every proposal.
         ctx.set_mailbox_capacity(0);
-        ctx.run_interval(LIVENESS_CHECK_INTERVAL, |actor, _| {
+        raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, |actor, _| {
             actor.check_node_alive();
             actor.status_watchers.remove_stopped();
         });
@@ -351,17 +351,16 @@ mod tests {
 
     #[actix::test]
     async fn the_health_of_a_dead_node_is_reported() {
-        let port = 11_000 + std::process::id() % 1_000;
         let config = crate::Config::new(NodeId(1))
-            .peers([(NodeId(1), format!("127.0.0.1:{port}"))])
+            .peers([(NodeId(1), test_support::free_address())])
             .memory(crate::MemoryDisk::new());
         let raft = RaftActor::spawn(config).unwrap();
         let mut views = raft.send(crate::Watch).await.unwrap();
-        views.wait_for(|view| view.leader.is_some()).await.unwrap();
-        assert!(raft.send(GetHealth).await.unwrap().ready);
+        let is_ready = async || raft.send(GetHealth).await.unwrap().ready;
+        test_support::asynchronous::wait_until("readiness", is_ready).await;
         raft.do_send(PanicRequest);
         let failed = |view: &crate::NodeView| matches!(view.phase, Phase::Failed(_));
-        let seen = tokio::time::timeout(std::time::Duration::from_secs(10), views.wait_for(failed));
+        let seen = tokio::time::timeout(test_support::TIMEOUT, views.wait_for(failed));
         seen.await.expect("the failure was not shown").unwrap();
         let health = raft.send(GetHealth).await.unwrap();
         assert!(

@@ -9,7 +9,7 @@ impl Actor for Delivery {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(PERIODIC_TASK_INTERVAL, |delivery, ctx| {
+        raft_storage::run_periodically(ctx, PERIODIC_TASK_INTERVAL, |delivery, ctx| {
             delivery.run_periodic_tasks(ctx);
             if delivery.is_node_gone() {
                 ctx.stop();

@@ -130,7 +130,7 @@ impl Actor for Node {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(TICK, |node, ctx| node.handle_event(Event::Tick, ctx));
+        raft_storage::run_periodically(ctx, TICK, |node, ctx| node.handle_event(Event::Tick, ctx));
         self.handle_event(Event::Started, ctx);
     }
 }

@@ -298,7 +298,7 @@ impl Actor for LogStorage {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(PERIODIC_SYNC_INTERVAL, |actor, ctx| {
+        super::run_periodically(ctx, PERIODIC_SYNC_INTERVAL, |actor, ctx| {
             actor.run_periodic_sync();
             actor.stop_if_unneeded(ctx);
         });

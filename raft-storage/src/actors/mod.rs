@@ -2,8 +2,10 @@
 
 mod log_reads;
 mod log_storage;
+mod periodic;
 
 pub use log_reads::{LogReads, ReadEntries};
 pub use log_storage::{
     Close, DurableWrites, LogStorage, LogStorageHandle, Write, WriteListener, WriteResult,
 };
+pub use periodic::run_periodically;
