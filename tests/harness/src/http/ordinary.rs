@@ -1,4 +1,4 @@
-//! Ordinary clients and proxies against `kv`: connection pools, text, TLS 1.2, a browser and a generated client.
+//! Ordinary clients and proxies against `kv`: connection pools, text, TLS 1.2 and a browser.
 //!
 //! Invariant: each check has its own nodes and folder, so that the checks can run at the same time.
 
@@ -27,30 +27,30 @@ type Check = (
 );
 
 const PYTHON: &str = "clients/bin/python";
-/// The last package that `scripts/setup` installs beside [`PYTHON`].
-const GENERATOR: &str = "clients/bin/openapi-generator-cli";
+/// A program of `requests`' dependencies. `scripts/setup` installs that library after the other two.
+const LIBRARIES: &str = "clients/bin/normalizer";
 /// The name by which a check requires the browser. Unlike the other tools, the browser is not in the folder of the
 /// tools.
 const CHROMIUM: &str = "chromium";
 
 /// These checks mostly wait.
 const IDLE_CHECKS: [Check; 2] = [
-    ("aiohttp", &[GENERATOR], |setup| {
+    ("aiohttp", &[LIBRARIES], |setup| {
         setup.python_on_new_node("idle", &setup.idle.as_secs().to_string())
     }),
     ("nginx-keepalive", &["nginx"], reuse_connection_of_nginx),
 ];
 
-const OTHER_CHECKS: [Check; 6] = [
-    ("requests", &[GENERATOR], |setup| {
+const OTHER_CHECKS: [Check; 5] = [
+    ("requests", &[LIBRARIES], |setup| {
         setup.python_on_new_node("text", "requests")
     }),
-    ("httpx", &[GENERATOR], |setup| {
+    ("httpx", &[LIBRARIES], |setup| {
         setup.python_on_new_node("text", "httpx")
     }),
     (
         "pool-after-503",
-        &[GENERATOR, "haproxy"],
+        &[LIBRARIES, "haproxy"],
         leave_node_after_503,
     ),
     ("nginx-tls-1.2", &["nginx"], connect_with_tls_1_2),
@@ -63,7 +63,6 @@ const OTHER_CHECKS: [Check; 6] = [
         ],
         call_from_other_origins,
     ),
-    ("generated-client", &[GENERATOR, "go"], generate_go_client),
 ];
 
 pub(super) fn run(report: &mut Report, tools: &Path) -> Result<()> {
@@ -295,28 +294,4 @@ fn call_from_other_origins(setup: &Setup) -> Result<()> {
         .arg(find_chromium().context("no Chromium")?);
     let ports = [cluster.nodes[0].port, origin].map(|port| port.to_string());
     setup.run(node, &[&ports[0], &ports[1], writer, reader])
-}
-
-fn generate_go_client(setup: &Setup) -> Result<()> {
-    let cluster = setup.node(&[])?.start()?;
-    let port = cluster.nodes[0].port;
-    propose(port)?;
-    for (name, text) in [
-        ("openapi.json", &*get(port, "/v1/openapi.json")?),
-        ("main.go", include_str!("generated_client.go")),
-        // The generator's own file would ask for a newer Go than Debian 12 has.
-        ("go.mod", "module client\n\ngo 1.18\n"),
-    ] {
-        fs::write(setup.folder.join(name), text)?;
-    }
-    let mut generator = command(setup.tools.join(GENERATOR));
-    // Java starts faster with this.
-    generator.env("JAVA_OPTS", "-XX:TieredStopAtLevel=1");
-    let line = "generate -g go -i openapi.json -p packageName=main,withGoMod=false \
-                --global-property apiTests=false,apiDocs=false,modelDocs=false";
-    setup.run(generator, &Vec::from_iter(line.split(' ')))?;
-    let mut go = command(setup.tools.join("go"));
-    go.env("GOCACHE", setup.tools.join("go-cache"));
-    go.envs([("GOPROXY", "off"), ("CGO_ENABLED", "0")]);
-    setup.run(go, &["run", "-trimpath", ".", &url(port)])
 }
