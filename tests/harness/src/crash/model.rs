@@ -266,9 +266,12 @@ pub fn generate_entry(term: u64, index: u64) -> Entry {
 }
 
 fn bytes(random: &mut Random, length: usize) -> Vec<u8> {
-    let words =
-        std::iter::repeat_with(|| (random.next_u64() | 0x0101_0101_0101_0101).to_le_bytes());
-    let mut bytes: Vec<u8> = words.take(length.div_ceil(8)).flatten().collect();
+    // An iterator over single bytes would take most of the tests' time without optimisation.
+    let mut bytes = Vec::with_capacity(length + 8);
+    while bytes.len() < length {
+        let word = random.next_u64() | 0x0101_0101_0101_0101;
+        bytes.extend_from_slice(&word.to_le_bytes());
+    }
     bytes.truncate(length);
     bytes
 }

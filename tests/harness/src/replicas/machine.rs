@@ -273,13 +273,21 @@ impl FnvHasher {
     /// Feeds `bytes` into the hash. The result depends on how the input is split, unless all pieces but the last are
     /// multiples of 8 bytes.
     pub fn update(&mut self, bytes: &[u8]) {
-        for piece in bytes.chunks(8) {
-            let mut word = [0; 8];
-            word[..piece.len()].copy_from_slice(piece);
-            let word = u64::from_le_bytes(word) ^ (piece.len() as u64) << 56;
-            self.0 = (self.0 ^ word).wrapping_mul(0x0000_0100_0000_01b3);
-            self.0 ^= self.0 >> 29;
+        let (words, rest) = bytes.as_chunks();
+        for word in words {
+            self.mix(*word, 8);
         }
+        if !rest.is_empty() {
+            let mut word = [0; 8];
+            word[..rest.len()].copy_from_slice(rest);
+            self.mix(word, rest.len() as u64);
+        }
+    }
+
+    fn mix(&mut self, word: [u8; 8], length: u64) {
+        let word = u64::from_le_bytes(word) ^ length << 56;
+        self.0 = (self.0 ^ word).wrapping_mul(0x0000_0100_0000_01b3);
+        self.0 ^= self.0 >> 29;
     }
 
     /// Hashes `bytes` in one call.
