@@ -212,7 +212,7 @@ mod tests {
         let start = UsageSample::take(&pids).unwrap();
         // Other processes may get most of the CPU, so the loop is limited by CPU time, not by elapsed time.
         let used_us = || process_cpu_us(pids[0]).unwrap() - start.processes[0].cpu_us;
-        while used_us() < 100_000 && start.taken_at.elapsed() < Duration::from_secs(20) {}
+        while used_us() < 100_000 && start.taken_at.elapsed() < Duration::from_secs(60) {}
         std::thread::sleep(Duration::from_millis(5));
         let mut end = UsageSample::take(&pids).unwrap();
         assert!(end.busy_us > start.busy_us && end.processes[0].voluntary_switches >= 1);

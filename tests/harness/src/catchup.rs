@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use test_support::wait_for;
 
 use crate::replicas::client::propose;
 use crate::replicas::cluster::{Network, Replicas};
@@ -29,9 +30,8 @@ const INTERRUPTION_COUNT: u64 = 3;
 const DISK_TIMEOUT: Duration = Duration::from_secs(600);
 /// The limit both on a node's extra memory use and on the amount of snapshot data that is sent twice.
 const MAX_EXTRA_MIB: u64 = 64;
-/// The limit on the p99 latency during the transfer, in percent of the p99 without it: (full run, `--quick` run). A
-/// `--quick` run measures for only a few seconds, so other activity on the machine affects it more.
-const MAX_P99_PERCENT: (u64, u64) = (200, 400);
+/// The limit on the p99 latency during the transfer, in percent of the p99 without it.
+const MAX_P99_PERCENT: u64 = 200;
 /// How often the byte counts of the connections are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -42,6 +42,8 @@ pub(crate) fn run_catchup_test(
 ) -> Result<bool> {
     report::run("wire catchup", options, |report| {
         let mib = mib.unwrap_or(report.full_or_quick(2048, 128));
+        // A small snapshot is sent more slowly, which leaves time to interrupt it.
+        let mib_per_s = mib_per_s.or(report.full_or_quick(None, Some(8)));
         measure_catchup(report, mib, mib_per_s.map(|mib| mib << 20))
     })
 }
@@ -56,6 +58,7 @@ fn measure_catchup(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<(
         rate.map(|rate| rate.to_string()),
     );
     let mut args = vec!["--margin", &margin];
+    args.extend(report.stable_leader_args());
     if let Some(rate) = &rate {
         args.extend(["--snapshot-bytes-per-s", rate]);
     }
@@ -68,20 +71,20 @@ fn measure_catchup(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<(
     fill_state(&replicas, leader, mib)?;
     report.print_progress(&format!("a state of {mib} MiB on two nodes"));
 
+    let filled = replicas.replica(leader).status()?.commit;
     let load = BackgroundLoad::start(&replicas, &[1, 2], &WORKLOAD);
     // Warm up until the caches are filled and the log is longer than `RETAINED_ENTRIES`.
     thread::sleep(Duration::from_secs(report.full_or_quick(5, 2)));
-    take_snapshot(&replicas, leader)?;
+    load.wait_for_commits(&replicas, 2 * RETAINED_ENTRIES as usize)?;
+    compact_log(&replicas, leader, filled)?;
     let quiet = measure_baseline(report, &replicas, &load, leader)?;
     let taken = measure_transfer(report, &replicas, &load, leader, mib, port)?;
-    let (long, short) = MAX_P99_PERCENT;
-    let percent_max = report.full_or_quick(long, short);
     let percent_of = |quiet: BaselineStats| {
         (100 * taken.p99_latency.as_micros() / quiet.p99_latency.as_micros().max(1)) as u64
     };
     let mut percent = percent_of(quiet);
     // Measure the latency without a transfer again, because the speed of the machine may have changed.
-    if !report.is_quick || percent > percent_max {
+    if !report.is_quick {
         let after = measure_baseline(report, &replicas, &load, leader)?;
         percent = percent.min(percent_of(after));
     }
@@ -113,7 +116,7 @@ fn measure_catchup(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<(
     );
     figures.add_at_most("catchup_sent_again", again, "MiB", MAX_EXTRA_MIB);
     figures.add_exactly("catchup_elections", taken.election_count, "elections", 0);
-    figures.add_at_most("catchup_p99_of_quiet", percent, "percent", percent_max);
+    figures.add_at_most("catchup_p99_of_quiet", percent, "percent", MAX_P99_PERCENT);
     figures.add_at_most("catchup_sender_extra", sender, "MiB", MAX_EXTRA_MIB);
     figures.add_at_most("catchup_receiver_extra", receiver, "MiB", MAX_EXTRA_MIB);
     Ok(())
@@ -142,12 +145,19 @@ fn fill_state(replicas: &Replicas, leader: u64, mib: u64) -> Result<()> {
     })
 }
 
-fn take_snapshot(replicas: &Replicas, id: u64) -> Result<()> {
-    let taken = replicas
-        .client(id)
-        .call_u64(Request::Snapshot, DISK_TIMEOUT);
-    taken.with_context(|| format!("a snapshot of node {id}"))?;
-    Ok(())
+/// Takes snapshots until the log of node `id` no longer has the entry at `index`. A leader keeps the entries that a
+/// stopped follower needs for up to two election timeouts.
+fn compact_log(replicas: &Replicas, id: u64, index: u64) -> Result<()> {
+    let link = replicas.client(id);
+    let attempt = || {
+        link.call_u64(Request::Snapshot, DISK_TIMEOUT)
+            .with_context(|| format!("a snapshot of node {id}"))?;
+        Ok(wait_for(Duration::from_secs(5), || {
+            let start = *link.metrics().ok()?.get("raft_log_start_index")?;
+            (start >= index).then_some(())
+        }))
+    };
+    replicas.wait_until("the compaction of the log", || attempt().transpose())?
 }
 
 /// The latency and memory use under load while no snapshot is being transferred.

@@ -130,7 +130,7 @@ enum Command {
         /// The snapshot size in MiB [default: 2048, with --quick: 128].
         #[arg(long)]
         mib: Option<u64>,
-        /// The maximum transfer rate in MiB per second [default: the library's default].
+        /// The maximum transfer rate in MiB per second [default: the library's default, with --quick: 8].
         #[arg(long)]
         mib_per_s: Option<u64>,
         #[command(flatten)]

@@ -16,11 +16,10 @@ use crate::report::{self, Report, RunOptions};
 
 /// The default minimum election timeout.
 const ELECTION_TIMEOUT_MS: u64 = 500;
-/// The limit on the median failover time after a kill: (full run, `--quick` run). A `--quick` run shares a busy machine
-/// with other tests, so it only has to be faster than the election timeout.
-const MAX_MEDIAN_FAILOVER_MS: (u64, u64) = (100, 400);
-/// How long the three nodes may take to agree on a leader and catch up.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit on the median failover time after a kill.
+const MAX_MEDIAN_FAILOVER_MS: u64 = 100;
+/// The limit on any failover without early elections.
+const MAX_WAITING_FAILOVER_MS: u64 = 10_000;
 /// The pause between the repair of one fault and the next fault. It lets connections become over a second old, as they
 /// are in normal operation.
 const ROUND_PAUSE: Duration = Duration::from_millis(1200);
@@ -37,10 +36,13 @@ fn measure_failovers(report: &mut Report, rounds: u64) -> Result<()> {
     let early = measure_kills(report, "early", &[], rounds)?;
     let rounds = report.full_or_quick(rounds, rounds.min(3));
     let waiting = measure_kills(report, "waiting", &["--no-early-campaign"], rounds)?;
-    let (long, short) = MAX_MEDIAN_FAILOVER_MS;
-    let median_max = report.full_or_quick(long, short);
     let figures = &mut report.metrics;
-    figures.add_at_most("failover_median_ms", early.median_ms(), "ms", median_max);
+    figures.add_at_most(
+        "failover_median_ms",
+        early.median_ms(),
+        "ms",
+        MAX_MEDIAN_FAILOVER_MS,
+    );
     figures.add_at_most(
         "failover_worst_ms",
         early.max_ms(),
@@ -54,6 +56,12 @@ fn measure_failovers(report: &mut Report, rounds: u64) -> Result<()> {
         waiting.median_ms(),
         "ms",
         least,
+    );
+    figures.add_at_most(
+        "failover_by_the_clock_worst_ms",
+        waiting.max_ms(),
+        "ms",
+        MAX_WAITING_FAILOVER_MS,
     );
     match Hosts::new(3) {
         Ok(hosts) => measure_partitions(report, &hosts)?,
@@ -126,7 +134,7 @@ fn time_failovers(
 /// Waits until all three nodes follow one leader and have nearly caught up. Returns the leader's id.
 fn wait_caught_up(replicas: &Replicas) -> Result<u64> {
     const MAX_LAG_ENTRIES: u64 = 100;
-    replicas.wait_within(RECOVERY_TIMEOUT, "three up-to-date nodes", || {
+    replicas.wait_until("three up-to-date nodes", || {
         let statuses: Option<Vec<_>> = replicas
             .ids()
             .map(|id| replicas.client(id).status().ok())

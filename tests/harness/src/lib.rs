@@ -69,6 +69,7 @@ mod documents {
     struct SqliteDoctests;
     #[doc = include_str!("../../../docs/sqlite-move.md")]
     struct SqliteMoveDoctests;
+    #[cfg(feature = "rocksdb")]
     #[doc = include_str!("../../../docs/database.md")]
     struct DatabaseDoctests;
     #[doc = include_str!("../../../docs/groups.md")]

@@ -1,9 +1,9 @@
 //! Locates the built programs: cargo puts all of them into one folder.
 
-use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -58,9 +58,15 @@ fn build_workspace() -> Result<()> {
         Some("debug") | None => "dev",
         Some(other) => other,
     };
+    let selection = if cfg!(feature = "rocksdb") {
+        "--workspace"
+    } else {
+        "--workspace --exclude released --exclude bench --exclude parts --no-default-features"
+    };
     // Build the whole workspace, like `make programs`. A subset would get other features and recompile dependencies.
     let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["build", "--workspace", "--bins", "--profile", profile])
+        .args(["build", "--bins", "--profile", profile])
+        .args(selection.split(' '))
         .arg("--target-dir")
         .arg(cargo_target_dir()?)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
@@ -72,4 +78,29 @@ fn build_workspace() -> Result<()> {
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(())
+}
+
+/// Copies the shared libraries of `program` that are not part of the system, such as a prebuilt RocksDB, into `folder`.
+/// Returns the names of the copies. With them in `LD_PRELOAD`, the program needs no access to the originals.
+pub fn copy_private_libraries(program: &Path, folder: &Path) -> Result<Vec<String>> {
+    let output = Command::new("ldd")
+        .arg(program)
+        .output()
+        .context("run ldd")?;
+    let mut names = Vec::new();
+    // A library is listed as `NAME => PATH (ADDRESS)` or `PATH (ADDRESS)`.
+    for line in String::from_utf8_lossy(&output.stdout).lines() {
+        let Some((library, _)) = line.trim().rsplit_once(" (") else {
+            continue;
+        };
+        let path = library.split_once(" => ").map_or(library, |(_, path)| path);
+        if path.starts_with("/lib") || path.starts_with("/usr/lib") {
+            continue;
+        }
+        if let Some((_, name)) = path.rsplit_once('/') {
+            fs::copy(path, folder.join(name)).with_context(|| format!("copy {path}"))?;
+            names.push(name.to_owned());
+        }
+    }
+    Ok(names)
 }

@@ -2,6 +2,9 @@
 //!
 //! Each run has its own folder under the target folder. After a failure, the folder is kept until the same subcommand
 //! runs again.
+//!
+//! Invariant: the short form (`--quick`) prints times without comparing them with their limits. It checks only safety
+//! and progress.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,14 +20,13 @@ use crate::crash::mounts;
 use crate::programs;
 use crate::random::{Random, fresh_seed};
 
-/// How many times a `--quick` run repeats something that was too slow. A busy machine is slow temporarily, but a
-/// regression is slow every time.
-const MAX_RETRIES: u32 = 2;
+/// The maximum number of rounds that a test adds while it waits for a situation that arises only by chance.
+pub(crate) const MAX_EXTRA_ROUNDS: u64 = 20;
 
 /// The options that all test subcommands have.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct RunOptions {
-    /// Runs a shorter version of the test.
+    /// Runs a shorter version of the test, without limits on time.
     #[arg(long)]
     quick: bool,
     /// Repeats the random choices of the earlier run that printed this seed.
@@ -52,11 +54,10 @@ pub(crate) struct Report {
     fault_counts: BTreeMap<&'static str, u64>,
     kept_folder_count: u64,
     skipped_count: u64,
-    retries_left: u32,
     started_at: Instant,
 }
 
-/// Runs a subcommand, and returns whether all checks passed. A `--quick` run is retried if it only missed time limits.
+/// Runs a subcommand, and returns whether all checks passed.
 ///
 /// The first word of `name` is the prefix of the measurements' names. Subcommands that share a prefix add a second
 /// word.
@@ -66,24 +67,16 @@ pub(crate) fn run(
     work: impl Fn(&mut Report) -> Result<()>,
 ) -> Result<bool> {
     let seed = options.seed.unwrap_or_else(fresh_seed);
-    let mut retries_left = if options.quick { MAX_RETRIES } else { 0 };
-    loop {
-        let mut report = Report::new(name, options.quick, seed, retries_left)?;
-        let worked = work(&mut report);
-        worked.with_context(|| {
-            let dir = report.dir.display();
-            format!("{}, seed {seed}; logs and data are in {dir}", report.title)
-        })?;
-        retries_left = report.retries_left;
-        let outcome = report.finish()?;
-        if !take_retry(outcome, &mut retries_left) {
-            return Ok(outcome == Outcome::Ok);
-        }
-    }
+    let mut report = Report::new(name, options.quick, seed)?;
+    work(&mut report).with_context(|| {
+        let dir = report.dir.display();
+        format!("{}, seed {seed}; logs and data are in {dir}", report.title)
+    })?;
+    Ok(report.finish()? == Outcome::Ok)
 }
 
 impl Report {
-    fn new(name: &str, is_quick: bool, seed: u64, retries_left: u32) -> Result<Self> {
+    fn new(name: &str, is_quick: bool, seed: u64) -> Result<Self> {
         let (area, part) = name.split_once(' ').unwrap_or((name, ""));
         let folder = programs::cargo_target_dir()?.join("harness");
         let own = format!("{}-", name.replace(' ', "-"));
@@ -104,7 +97,11 @@ impl Report {
             is_quick,
             seed,
             rounds_override: None,
-            metrics: Measurements::new(area),
+            metrics: if is_quick {
+                Measurements::without_time_limits(area)
+            } else {
+                Measurements::new(area)
+            },
             printed_bytes: 0,
             title: name.to_owned(),
             measurement_prefix: if part.is_empty() {
@@ -116,13 +113,11 @@ impl Report {
             fault_counts: BTreeMap::from([("faults", 0)]),
             kept_folder_count: 0,
             skipped_count: 0,
-            retries_left,
             started_at: Instant::now(),
         })
     }
 
-    /// Runs the test scenarios in order, each with its own folder and random number generator. A `--quick` run repeats
-    /// only the scenario that was too slow.
+    /// Runs the test scenarios in order, each with its own folder and random number generator.
     pub(crate) fn run_scenarios<P: ValueEnum>(
         &mut self,
         parts: &[P],
@@ -133,27 +128,16 @@ impl Report {
             let name = part.to_possible_value().context("a part has a name")?;
             let name = name.get_name();
             let started = Instant::now();
-            let (faults, metrics) = (self.fault_counts.clone(), self.metrics.clone());
+            let faults = self.fault_counts.clone();
+            let outcome = self.metrics.overall_result();
             self.title = format!("{title} {name}");
             self.dir = dir.join(name);
             let letters = name.bytes().fold(0, |n, byte| n << 8 | u64::from(byte));
-            loop {
-                create_empty_folder(&self.dir)?;
-                run(part, self, Random::new(self.seed ^ letters))?;
-                self.print_new_measurements();
-                let outcome = self.metrics.overall_result();
-                if self.fault_counts.values().any(|count| *count > 0)
-                    || !take_retry(outcome, &mut self.retries_left)
-                {
-                    break;
-                }
-                self.metrics = metrics.clone();
-                self.printed_bytes = metrics.text().len();
-            }
+            create_empty_folder(&self.dir)?;
+            run(part, self, Random::new(self.seed ^ letters))?;
+            self.print_new_measurements();
             self.print_progress(&format!("{:.0} s", started.elapsed().as_secs_f64()));
-            if self.fault_counts == faults
-                && self.metrics.overall_result() == metrics.overall_result()
-            {
+            if self.fault_counts == faults && self.metrics.overall_result() == outcome {
                 let _ = fs::remove_dir_all(&self.dir);
             }
         }
@@ -174,6 +158,12 @@ impl Report {
     /// Returns `short` with `--quick`, and `long` otherwise.
     pub(crate) fn full_or_quick<T>(&self, long: T, short: T) -> T {
         if self.is_quick { short } else { long }
+    }
+
+    /// The arguments for replicas whose leader must not change. In the short form, a stall of the machine then causes
+    /// no election. The long form keeps the default timeouts.
+    pub(crate) fn stable_leader_args(&self) -> &'static [&'static str] {
+        self.full_or_quick(&[], &["--election-timeout-ms", "3000"])
     }
 
     /// The number of rounds: the value of `--rounds` if given, otherwise `short` with `--quick` and `long` without.
@@ -264,45 +254,25 @@ pub(crate) fn create_empty_folder(folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
-/// Returns whether an attempt with this `outcome` is repeated, and counts the retry.
-fn take_retry(outcome: Outcome, retries_left: &mut u32) -> bool {
-    let is_repeated = outcome == Outcome::TooSlow && *retries_left > 0;
-    if is_repeated {
-        *retries_left -= 1;
-        println!("too slow: retrying, the machine may be busy");
-    }
-    is_repeated
-}
-
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-
     use super::*;
-    use crate::api::ApiScenario::{Once, Slow};
 
     #[test]
-    fn a_quick_run_repeats_only_the_scenario_that_is_too_slow() {
-        // The attempts of `Slow` miss limits with these `units`, and then pass.
-        let attempt = |quick, units: &[&str]| {
-            let (units, parts) = (RefCell::new(units.iter()), RefCell::new(Vec::new()));
-            let passed = run("retries", RunOptions { quick, seed: None }, |report| {
-                report.run_scenarios(&[Once, Slow], |part, report, _| {
-                    parts.borrow_mut().push(*part);
-                    if *part == Slow
-                        && let Some(unit) = units.borrow_mut().next()
-                    {
-                        report.metrics.add_at_most("value", 1, unit, 0);
-                    }
-                    Ok(())
-                })
+    fn only_the_long_form_has_limits_on_time() {
+        let passes = |quick, unit| {
+            let options = RunOptions {
+                quick,
+                seed: Some(1),
+            };
+            let passed = run("limits", options, |report| {
+                report.metrics.add_at_most("value", 1, unit, 0);
+                Ok(())
             });
-            (passed.unwrap(), parts.into_inner().len())
+            passed.unwrap()
         };
-        assert_eq!(attempt(true, &["ms", "ms", "ms"]), (false, 4));
-        assert_eq!(attempt(true, &["ms", "count"]), (false, 3));
-        assert_eq!(attempt(false, &["ms"]), (false, 2));
-        assert_eq!(attempt(true, &["ms", "ms"]), (true, 4));
-        assert_eq!(attempt(true, &[]), (true, 2));
+        assert!(!passes(false, "ms"));
+        assert!(!passes(true, "count"));
+        assert!(passes(true, "ms"));
     }
 }

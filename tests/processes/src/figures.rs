@@ -8,18 +8,15 @@ use std::{env, fs};
 
 use anyhow::{Context as _, Result};
 
-/// The units of measurements that get worse on a busy machine: everything takes longer, and a leader that gets no CPU
-/// time steps down. Elections with other causes are counted in a different unit.
-const LOAD_SENSITIVE_UNITS: [&str; 4] = ["ms", "%", "percent", "elections"];
+/// The units of measurements that depend on the machine's speed: times, and percentages of other times.
+const TIME_UNITS: [&str; 4] = ["s", "ms", "%", "percent"];
 
 /// The overall result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Every measurement is within its limit.
     Ok,
-    /// The only measurements that missed their limits are those that get worse on a busy machine.
-    TooSlow,
-    /// At least one measurement missed its limit, and a busy machine cannot explain it.
+    /// At least one measurement missed its limit.
     Failed,
 }
 
@@ -27,7 +24,6 @@ impl Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Ok => "ok",
-            Self::TooSlow => "too slow",
             Self::Failed => "failed",
         })
     }
@@ -39,6 +35,7 @@ pub struct Measurements {
     name_prefix: String,
     report_text: String,
     overall_result: Outcome,
+    has_time_limits: bool,
 }
 
 impl Measurements {
@@ -49,6 +46,17 @@ impl Measurements {
             name_prefix: area.to_owned(),
             report_text: String::new(),
             overall_result: Outcome::Ok,
+            has_time_limits: true,
+        }
+    }
+
+    /// Like [`new`](Self::new), but ignores the limits of measurements in `s`, `ms`, `%` and `percent`, so that the
+    /// result does not depend on the machine's speed.
+    #[must_use]
+    pub fn without_time_limits(area: &str) -> Self {
+        Self {
+            has_time_limits: false,
+            ..Self::new(area)
         }
     }
 
@@ -143,16 +151,15 @@ impl Measurements {
         ok: bool,
     ) {
         self.add_without_limit(name, value, unit);
+        if !self.has_time_limits && TIME_UNITS.contains(&unit) {
+            return;
+        }
+
         self.report_text.pop();
         let verdict = if ok { "ok" } else { "missed" };
         let _ = writeln!(self.report_text, " {floor} {verdict}");
-        if !ok && self.overall_result != Outcome::Failed {
-            let is_slow = LOAD_SENSITIVE_UNITS.contains(&unit);
-            self.overall_result = if is_slow {
-                Outcome::TooSlow
-            } else {
-                Outcome::Failed
-            };
+        if !ok {
+            self.overall_result = Outcome::Failed;
         }
     }
 
@@ -189,12 +196,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_takes_precedence_over_too_slow() {
+    fn only_limits_on_time_can_be_ignored() {
         let mut figures = Measurements::new("area");
         figures.add_at_most("gap", 3, "ms", 2);
-        assert_eq!(figures.overall_result(), Outcome::TooSlow);
-        figures.add_exactly("lost", 1, "count", 0);
+        assert_eq!(figures.overall_result(), Outcome::Failed);
+
+        let mut figures = Measurements::without_time_limits("area");
         figures.add_at_most("gap", 3, "ms", 2);
+        assert_eq!(figures.text(), "FIGURE area.gap 3 ms\n");
+        assert_eq!(figures.overall_result(), Outcome::Ok);
+        figures.add_exactly("lost", 1, "count", 0);
         assert_eq!(figures.overall_result(), Outcome::Failed);
     }
 

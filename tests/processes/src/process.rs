@@ -203,11 +203,10 @@ impl Drop for CleanupProcess {
 mod tests {
     use std::io::Read as _;
     use std::thread;
-    use std::time::Instant;
+
+    use test_support::{TIMEOUT, wait_until};
 
     use super::*;
-
-    const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[test]
     fn running_a_program_returns_its_output_or_times_out() {
@@ -217,12 +216,12 @@ mod tests {
         assert_eq!(ended.status.code(), Some(3));
         assert_eq!((&*ended.stdout, &*ended.stderr), ("out\n", "err\n"));
 
-        let started = Instant::now();
         let mut sleep = command("sleep");
-        sleep.arg("60");
-        let error = run("sleep", sleep, Duration::from_millis(100)).unwrap_err();
+        sleep.arg("600");
+        let runner = thread::spawn(|| run("sleep", sleep, Duration::from_millis(100)));
+        wait_until("the timeout", || runner.is_finished());
+        let error = runner.join().unwrap().unwrap_err();
         assert!(error.to_string().contains("has not ended"), "{error}");
-        assert!(started.elapsed() < 5 * TIMEOUT, "the program was awaited");
     }
 
     /// The parent is a second run of this test. Its descendants inherit a pipe, which closes when all have exited.
@@ -230,7 +229,10 @@ mod tests {
     fn running_and_paused_programs_and_their_children_die_with_a_killed_parent() {
         const IS_PARENT: &str = "PROCESSES_TEST_IS_PARENT";
         if std::env::var_os(IS_PARENT).is_some() {
-            let scripts = ["trap '' HUP; kill -s STOP $$; sleep 60", "sleep 60 & wait"];
+            let scripts = [
+                "trap '' HUP; kill -s STOP $$; sleep 600",
+                "sleep 600 & wait",
+            ];
             let _children = scripts.map(|script| {
                 let mut shell = command("sh");
                 shell.args(["-c", script]);
@@ -245,10 +247,10 @@ mod tests {
         parent.stdout(Stdio::piped());
         let parent = Process::start("the parent", parent, None).unwrap();
         assert!(process_exists(parent.pid()));
-        let started = Instant::now();
         let mut output = parent.stdout().unwrap();
-        output.read_to_end(&mut Vec::new()).unwrap();
-        assert!(started.elapsed() < 5 * TIMEOUT, "a child has survived");
+        let reader = thread::spawn(move || output.read_to_end(&mut Vec::new()));
+        wait_until("the end of all children", || reader.is_finished());
+        reader.join().unwrap().unwrap();
         assert_eq!(parent.wait(TIMEOUT).unwrap().code(), None);
         assert!(!process_exists(parent.pid()));
     }
@@ -257,7 +259,7 @@ mod tests {
     fn a_process_outlives_the_thread_that_started_it() {
         let start = || {
             let mut sleep = command("sleep");
-            sleep.arg("60");
+            sleep.arg("600");
             Process::start("sleep", sleep, None).unwrap()
         };
         let process = thread::spawn(start).join().unwrap();

@@ -11,11 +11,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use test_support::TIMEOUT;
 
 use super::create_replicas;
+use crate::database::wait_compacted;
 use crate::random::Random;
 use crate::replicas::client::Session;
-use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
+use crate::replicas::cluster::Replicas;
 use crate::replicas::load::{LoadStats, Workload, with_load};
 use crate::replicas::protocol::Request;
 use crate::replicas::sink::{self, Event};
@@ -25,7 +27,6 @@ use crate::report::Report;
 const KILLED_NODE: u64 = 3;
 /// The node with the reference subscriber.
 const REFERENCE_NODE: u64 = 1;
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Result<()> {
     let kills = report.full_or_quick(50, 8);
@@ -39,10 +40,7 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
     subscribe(&replicas, REFERENCE_NODE, reference.clone())?;
     subscribe(&replicas, KILLED_NODE, killed.clone())?;
     let mut workload = Workload::new(6, Duration::from_millis(1));
-    workload.duplicate_session = Some(Arc::new(Session::open(
-        &replicas.clients(),
-        RECOVERY_TIMEOUT,
-    )?));
+    workload.duplicate_session = Some(Arc::new(Session::open(&replicas.clients(), TIMEOUT)?));
     let (done, seen) = with_load(&replicas, &[1, 2], &workload, || -> Result<()> {
         for kill in 0..kills {
             thread::sleep(Duration::from_millis(100 + random.below(400)));
@@ -52,6 +50,11 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
             if kill % 2 == 0 {
                 replicas.replica(KILLED_NODE).kill()?;
                 thread::sleep(away);
+                if kill == 0 {
+                    // This outage always requires a snapshot.
+                    let needed = replicas.wait_leader()?.status()?.last_index + 1;
+                    wait_compacted(&replicas, needed)?;
+                }
                 replicas.start_node(KILLED_NODE)?;
             } else {
                 let ask = Request::Unsubscribe {
@@ -71,12 +74,15 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
         Ok(())
     });
     done?;
-    replicas.wait_all_applied(RECOVERY_TIMEOUT)?;
+    replicas.wait_all_applied(TIMEOUT)?;
+    let acknowledged = seen.committed.iter().map(|one| one.index).max();
+    let acknowledged = acknowledged.context("no command was acknowledged")?;
     let last = |events: &[Event]| events.iter().rev().find_map(event_index);
-    replicas.wait_within(TIMEOUT, "the subscribers to receive everything", || {
+    replicas.wait_until("the subscribers to receive everything", || {
         let [untouched, killed] = [&reference, &killed].map(|file| sink::read_events(file).ok());
-        let (untouched, killed) = (last(&untouched?), last(&killed?));
-        (untouched.is_some() && untouched <= killed).then_some(())
+        let untouched = last(&untouched?)?;
+        let killed = last(&killed?)?;
+        (acknowledged <= untouched && untouched <= killed).then_some(())
     })?;
     let reference = sink::read_events(&reference)?;
     let delivered = sink::read_events(&killed)?;
@@ -121,7 +127,7 @@ fn event_file_path(replicas: &Replicas, id: u64) -> PathBuf {
 
 /// Starts a subscriber on node `id`. The request is retried until it succeeds, because the node may still be starting.
 fn subscribe(replicas: &Replicas, id: u64, file: PathBuf) -> Result<()> {
-    replicas.wait_within(TIMEOUT, "a subscription to begin", || {
+    replicas.wait_until("a subscription to begin", || {
         let ask = Request::Subscribe {
             cursor: cursor_name(),
             file: file.clone(),

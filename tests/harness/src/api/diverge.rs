@@ -7,17 +7,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use test_support::TIMEOUT;
 
 use super::create_replicas;
 use crate::replicas::client::{RequestError, propose};
-use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
+use crate::replicas::cluster::Replicas;
 use crate::replicas::comparisons::states_set_aside;
 use crate::replicas::load::{Workload, with_load};
 use crate::replicas::machine::Command;
 use crate::replicas::protocol::{ProposalKey, Request};
 use crate::report::Report;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum time that a node may take to detect its divergence.
 const MAX_DETECTION_TIME: Duration = Duration::from_secs(1);
 
@@ -48,7 +48,7 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
                     .ok()
                     .filter(|s| s.is_diverged)
             };
-            let status = replicas.wait_within(TIMEOUT, &what, diverged);
+            let status = replicas.wait_until(&what, diverged);
             Ok(status.map(|status| (flipped.elapsed(), status)))
         });
         let (after, status) = match after? {
@@ -70,7 +70,7 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
             served += 1;
             report.record_fault(&format!("{of}, node {victim}, diverged but serves"));
         }
-        let goes_on = replicas.wait_within(RECOVERY_TIMEOUT, "the others to continue", || {
+        let goes_on = replicas.wait_until("the others to continue", || {
             let proposed = |id: &u64| {
                 propose(
                     &replicas.client(*id),
@@ -134,12 +134,7 @@ fn expect_return(replicas: &Replicas, victim: u64, right: u64) -> Result<()> {
 fn is_serving(replicas: &Replicas, id: u64) -> bool {
     let link = replicas.client(id);
     let counter = |stale| link.call(Request::Counter { stale }, TIMEOUT);
-    let proposed = propose(
-        &link,
-        &Command::Add(1),
-        ProposalKey::Node,
-        Duration::from_secs(2),
-    );
+    let proposed = propose(&link, &Command::Add(1), ProposalKey::Node, TIMEOUT);
     let is_refused =
         |trouble: Option<RequestError>| matches!(trouble, Some(RequestError::Refused(_)));
     !(is_refused(counter(true).err())

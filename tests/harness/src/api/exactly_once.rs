@@ -10,18 +10,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use test_support::TIMEOUT;
 
 use super::create_replicas;
 use crate::random::Random;
-use crate::replicas::client::{RequestError, ReservedSequence, Session, propose};
-use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
+use crate::replicas::client::{RequestError, ReservedSequence, Session, attempt_timeout, propose};
+use crate::replicas::cluster::Replicas;
 use crate::replicas::faults::{NodeFault, fail_leader};
 use crate::replicas::machine::Command;
 use crate::replicas::protocol::{ProposalKey, Request};
-use crate::report::Report;
+use crate::report::{MAX_EXTRA_ROUNDS, Report};
 
-/// The maximum number of times that the test runs without client sessions while it tries to provoke a duplicate.
-const MAX_SESSIONLESS_RUNS: u64 = 6;
 const CLIENT_COUNT: u64 = 3;
 const IN_FLIGHT_PER_CLIENT: u64 = 8;
 /// The number of increments in a run without sessions. It is high enough that some are applied twice.
@@ -31,7 +30,14 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn test_exactly_once(report: &mut Report, mut random: Random) -> Result<()> {
     let (increments, faults) = report.full_or_quick((10_000, 50), (1_000, 6));
-    let totals = run_clients(report, increments, faults, true, &mut random)?;
+    let mut totals = run_clients(report, increments, faults, true, &mut random)?;
+    // A correct run proves little if the faults happened to cause too few retries.
+    for _ in 0..MAX_EXTRA_ROUNDS {
+        if totals.retries >= faults || totals.final_counter_value != increments {
+            break;
+        }
+        totals = run_clients(report, increments, faults, true, &mut random)?;
+    }
     if totals.final_counter_value != increments {
         report.record_fault(&format!(
             "{increments} increments counted as {}",
@@ -46,7 +52,7 @@ pub(crate) fn test_exactly_once(report: &mut Report, mut random: Random) -> Resu
     // Duplicates occur by chance, so there must be enough increments that some are in flight at each fault.
     let (increments, faults) = (SESSIONLESS_INCREMENTS, faults.div_ceil(3));
     let mut loose = run_clients(report, increments, faults, false, &mut random)?;
-    for _ in 1..MAX_SESSIONLESS_RUNS {
+    for _ in 0..MAX_EXTRA_ROUNDS {
         if loose.final_counter_value > increments {
             break;
         }
@@ -79,7 +85,7 @@ fn run_clients(
     let replicas = create_replicas(report, if sessions { "sessions" } else { "none" }, &[])?;
     replicas.start_all()?;
     let opened: Vec<_> = (0..CLIENT_COUNT)
-        .map(|_| Session::open(&replicas.clients(), RECOVERY_TIMEOUT))
+        .map(|_| Session::open(&replicas.clients(), TIMEOUT))
         .collect::<Result<_>>()?;
     let (taken, allowed, attempts) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let (replicas, taken, allowed, attempts) = (&replicas, &taken, &allowed, &attempts);
@@ -149,12 +155,12 @@ fn increment_with_retries(
     random: &mut Random,
     attempts: &AtomicU64,
 ) -> Result<()> {
-    let deadline = Instant::now() + RETRY_TIMEOUT;
+    let started = Instant::now();
     loop {
         attempts.fetch_add(1, Ordering::Relaxed);
         let link = replicas.client(1 + random.below(3));
         let name = named.map_or(ProposalKey::Nothing, ReservedSequence::to_id);
-        let timeout = Duration::from_millis(40 + random.below(400));
+        let timeout = attempt_timeout(Duration::from_millis(40 + random.below(400)), started);
         let trouble = match propose(&link, &Command::Add(1), name, timeout) {
             Ok(_) => return Ok(()),
             Err(trouble) => trouble,
@@ -167,7 +173,7 @@ fn increment_with_retries(
             );
         }
         ensure!(
-            Instant::now() < deadline,
+            started.elapsed() < RETRY_TIMEOUT,
             "no outcome in {RETRY_TIMEOUT:?}: {trouble}"
         );
         thread::sleep(Duration::from_millis(random.below(10)));
@@ -177,12 +183,12 @@ fn increment_with_retries(
 /// Reads the counter on all nodes, and checks that they agree.
 fn read_counter(replicas: &Replicas) -> Result<u64> {
     replicas.wait_leader()?;
-    replicas.wait_all_applied(RECOVERY_TIMEOUT)?;
+    replicas.wait_all_applied(TIMEOUT)?;
     let mut final_count = Vec::new();
     for id in replicas.ids() {
         for stale in [false, true] {
             let ask = Request::Counter { stale };
-            final_count.push(replicas.client(id).call_u64(ask, Duration::from_secs(10))?);
+            final_count.push(replicas.client(id).call_u64(ask, TIMEOUT)?);
         }
     }
     let first = final_count[0];

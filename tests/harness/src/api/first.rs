@@ -62,17 +62,9 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
     ensure!(!printed.contains("clang-sys"), "the build needs libclang");
     let times = printed.lines().last().unwrap_or_default().split(' ');
     let seconds = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
-    // A `--quick` run does not check the build time, which depends on the machine and its load. Such a run must pass on
-    // any machine.
-    if report.is_quick {
-        report
-            .metrics
-            .add_without_limit("first_build_cpu", seconds, "s");
-    } else {
-        report
-            .metrics
-            .add_at_most("first_build_cpu", seconds, "s", MAX_BUILD_CPU_SECONDS);
-    }
+    report
+        .metrics
+        .add_at_most("first_build_cpu", seconds, "s", MAX_BUILD_CPU_SECONDS);
 
     let cargo_run = || {
         let mut cargo = isolated_command("cargo", &tools);

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use test_support::TIMEOUT;
 
 use super::create_replicas;
 use crate::replicas::client::propose;
@@ -15,7 +16,6 @@ use crate::replicas::protocol::{ProposalKey, Request};
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for steps whose duration depends on the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(300);
 /// How much memory a node may use in addition to the state itself.

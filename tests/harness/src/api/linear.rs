@@ -10,20 +10,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use processes::lock;
+use test_support::TIMEOUT;
 
 use super::create_replicas;
 use crate::linear::{Answer, Call, INITIAL_VALUE, Limits, Operation, Outcome, check};
 use crate::random::Random;
 use crate::replicas::client::{RequestError, Session, propose};
-use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
+use crate::replicas::cluster::Replicas;
 use crate::replicas::faults::{NodeFault, fail_leader};
 use crate::replicas::machine::{Command, Response};
 use crate::replicas::protocol::{ProposalKey, Reply, Request};
-use crate::report::Report;
+use crate::report::{MAX_EXTRA_ROUNDS, Report};
 
 const CLIENT_COUNT: u64 = 9;
 /// The number of registers in use. Clients switch to new ones after each fault, which keeps each history short.
 const REGISTER_COUNT: u64 = 4;
+/// The minimum number of answered operations before each fault, and after the last one.
+const OPERATIONS_PER_FAULT: usize = 200;
 /// How long a client retries a proposal.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -56,10 +59,9 @@ pub(crate) fn test_linearizability(report: &mut Report, mut random: Random) -> R
             }
         }
     }
-    let floor = report.full_or_quick(10_000, 500);
     report
         .metrics
-        .add_at_least("linear_operations", operations, "count", floor);
+        .add_without_limit("linear_operations", operations, "count");
     report
         .metrics
         .add_exactly("linear_violations", violations, "count", 0);
@@ -73,12 +75,16 @@ pub(crate) fn test_linearizability(report: &mut Report, mut random: Random) -> R
         uses_stale_reads: true,
         fault_count: 2,
     };
-    let history = record_history(report, &scenario, &mut random)?;
-    let verdict = check_history(report, "stale", &history);
-    if let Outcome::Violated(violation) = &verdict {
-        report.print_progress(&format!("stale read detected: {violation}"));
+    let mut found = 0;
+    // It depends on chance whether a read returns an old value.
+    for _ in 0..=MAX_EXTRA_ROUNDS {
+        let history = record_history(report, &scenario, &mut random)?;
+        if let Outcome::Violated(violation) = check_history(report, "stale", &history) {
+            report.print_progress(&format!("stale read detected: {violation}"));
+            found = 1;
+            break;
+        }
     }
-    let found = u64::from(matches!(verdict, Outcome::Violated(_)));
     report
         .metrics
         .add_exactly("stale_reads_found", found, "bool", 1);
@@ -132,7 +138,7 @@ fn record_history(
         history: Mutex::new(Vec::new()),
     };
     let sessions: Vec<_> = (0..CLIENT_COUNT)
-        .map(|_| Session::open(&replicas.clients(), RECOVERY_TIMEOUT))
+        .map(|_| Session::open(&replicas.clients(), TIMEOUT))
         .collect::<Result<_>>()?;
     thread::scope(|scope| -> Result<()> {
         let shared = &shared;
@@ -147,7 +153,7 @@ fn record_history(
             scope.spawn(move || client.run_until_stopped());
         }
         let failed = (0..scenario.fault_count).try_for_each(|id| {
-            thread::sleep(Duration::from_millis(300));
+            shared.wait_for_operations()?;
             // A stale read is most likely on a leader that is partitioned and has not noticed yet.
             let fault = if scenario.uses_stale_reads {
                 NodeFault::Partition
@@ -166,9 +172,9 @@ fn record_history(
             }
             Ok(())
         });
-        thread::sleep(Duration::from_millis(300));
+        let result = failed.and_then(|()| shared.wait_for_operations());
         shared.should_stop.store(true, Ordering::Relaxed);
-        failed
+        result
     })?;
     let history = shared.history.into_inner();
     Ok(history.unwrap_or_else(PoisonError::into_inner))
@@ -194,6 +200,15 @@ struct Client<'w> {
 }
 
 impl SharedState<'_> {
+    fn wait_for_operations(&self) -> Result<()> {
+        let before = lock(&self.history).len();
+        self.replicas.wait_until("more operations", || {
+            let history = lock(&self.history);
+            let answered = history[before..].iter().filter(|it| it.answer.is_some());
+            (answered.count() >= OPERATIONS_PER_FAULT).then_some(())
+        })
+    }
+
     fn elapsed_nanos(&self) -> u64 {
         self.started_at.elapsed().as_nanos() as u64
     }

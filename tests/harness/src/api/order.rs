@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use test_support::{free_ports, wait_for};
 
 use crate::chat::cluster::Cluster;
+use crate::chat::output::Status;
 use crate::chat::under_load::{LoadedCluster, SendLimits};
 use crate::programs;
 use crate::random::Random;
@@ -18,6 +19,8 @@ const SEND_LIMITS: SendLimits = SendLimits {
     max_in_flight: 1_000,
     max_per_second: 0,
 };
+/// A leader change begins only while all nodes together have this many commands in flight.
+const MIN_IN_FLIGHT: usize = 300;
 /// A chat node replays its whole log when it restarts, so a new cluster takes over after this many leader changes.
 const CHANGES_PER_CLUSTER: usize = 4;
 
@@ -45,13 +48,7 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
             LoadedCluster::start_with_limits(&mut cluster, random, u64::MAX, Some(SEND_LIMITS))?;
         for change in changes {
             load.wait_recovered()?;
-            let leader = load.cluster.wait_leader(WAIT_TIMEOUT)?;
-            // The statuses that named the leader also tell how many commands each node is working on.
-            let mut statuses = Vec::new();
-            for node in load.cluster.running_nodes() {
-                let latest = node.output.lock().recent_statuses.pop_back();
-                statuses.extend(latest.map(|(status, _)| status));
-            }
+            let (leader, statuses) = wait_for_commands_in_flight(load.cluster)?;
             in_flight.extend(statuses.iter().map(|status| status.proposals_waiting));
             // A node that is still replaying its log after a restart does not accept a transfer.
             let followers = statuses.iter().filter(|status| status.id != leader);
@@ -72,20 +69,30 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
         acks += found.acks;
     }
     let mean_in_flight = in_flight.iter().sum::<usize>() / in_flight.len();
-    let is_loaded = |nodes: &&[usize]| !nodes.contains(&0);
-    let loaded = in_flight.chunks(3).filter(is_loaded).count();
     let figures = &mut report.metrics;
-    // A node can be idle for a moment, when it has just answered a whole batch.
-    figures.add_at_least(
-        "order_changes_with_all_in_flight",
-        loaded,
-        "count",
-        count / 2,
-    );
-    figures.add_at_least("order_in_flight_mean", mean_in_flight, "count", 100);
+    figures.add_without_limit("order_in_flight_mean", mean_in_flight, "count");
     figures.add_without_limit("order_acks", acks, "count");
     figures.add_exactly("order_reorderings", reorderings, "count", 0);
     Ok(())
+}
+
+/// Waits until there is a leader, and every node has commands in flight. Returns the leader and the nodes' statuses.
+fn wait_for_commands_in_flight(cluster: &Cluster) -> Result<(u64, Vec<Status>)> {
+    let poll = || {
+        let leader = cluster.wait_leader(WAIT_TIMEOUT)?;
+        // The statuses that named the leader also tell how many commands each node is working on.
+        let mut statuses = Vec::new();
+        for node in cluster.running_nodes() {
+            let latest = node.output.lock().recent_statuses.pop_back();
+            statuses.extend(latest.map(|(status, _)| status));
+        }
+
+        // A node can be idle for a moment, when it has just answered a whole batch.
+        let counts: Vec<_> = statuses.iter().map(|it| it.proposals_waiting).collect();
+        let is_loaded = !counts.contains(&0) && counts.iter().sum::<usize>() >= MIN_IN_FLIGHT;
+        Ok(is_loaded.then_some((leader, statuses)))
+    };
+    wait_for(WAIT_TIMEOUT, || poll().transpose()).context("too few commands are in flight")?
 }
 
 /// Replaces `leader`, in a transfer with `successor`. Afterwards, all nodes are running again.

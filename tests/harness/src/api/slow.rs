@@ -2,12 +2,13 @@
 //! the subscriber must have lost nothing when it resumes.
 //!
 //! The workload alternates every half second between two clusters, one with a stalled subscriber and one without, so
-//! that other activity on the machine affects both equally. The clusters then swap roles.
+//! that other activity on the machine affects both equally. In the long form, the clusters then swap roles.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use test_support::TIMEOUT;
 
 use super::create_replicas;
 use crate::replicas::cluster::Replicas;
@@ -17,7 +18,6 @@ use crate::replicas::protocol::Request;
 use crate::replicas::sink::{self, Event};
 use crate::report::Report;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a command in bytes, large enough that buffering for the subscriber would be visible in the memory use.
 const COMMAND_BYTES: usize = 16 << 10;
 /// How much additional memory a node with a stalled subscriber may use.
@@ -43,8 +43,9 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
     alternate_clusters(phase / 4, |which| drop(drive(which)));
     let (mut with, mut without) = (LoadStats::default(), LoadStats::default());
     let (mut most_kib, mut lost, mut withheld) = (0, 0, 0);
+    let max_stalls = report.full_or_quick(2 * MAX_LATENCY_COMPARISONS, 1);
     // Other activity on the machine may slow down just one cluster. If the limit is exceeded, take more samples.
-    for slow in [0, 1].into_iter().cycle().take(2 * MAX_LATENCY_COMPARISONS) {
+    for slow in [0, 1].into_iter().cycle().take(max_stalls) {
         if slow == 0
             && latency_percent(&with, &without)
                 .is_some_and(|latency_percent| latency_percent <= MAX_LATENCY_PERCENT)
@@ -90,7 +91,7 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
         ));
         link.call(Request::GoOn { cursor: cursor() }, TIMEOUT)
             .context("go on")?;
-        let delivered = replicas.wait_within(TIMEOUT, "the subscriber to catch up", || {
+        let delivered = replicas.wait_until("the subscriber to catch up", || {
             let delivered = command_indexes(&sink::read_events(&file).ok()?);
             (delivered.last() >= held_back.iter().max()).then_some(delivered)
         })?;

@@ -74,6 +74,15 @@ impl DeliveryAudit {
         self.history.len()
     }
 
+    /// Returns the number of messages that the exited processes have acknowledged.
+    pub(crate) fn ack_count(&self) -> usize {
+        self.transcripts
+            .iter()
+            .flat_map(|(transcript, _)| &transcript.sent_messages)
+            .filter(|(_, outcome)| matches!(outcome, Some(Outcome::Ack(_))))
+            .count()
+    }
+
     /// Records a violation if node `name` has delivered a different number of messages (`delivered`) than the longest
     /// history contains.
     pub(crate) fn check_all_delivered(&mut self, name: &str, delivered: usize) {

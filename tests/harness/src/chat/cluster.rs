@@ -12,18 +12,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::Signal;
-use test_support::{free_ports, wait_for};
+use test_support::{TIMEOUT, free_ports, wait_for};
 
 use crate::chat::node::{Node, NodeArgs, Transcript};
 use crate::chat::output::Status;
 use crate::programs;
 use crate::report::create_empty_folder;
 
-/// The timeout of operations that normally complete immediately.
-pub const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a cluster may take to recover, including elections, reconnections and replay.
-pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The flags with which a stall of the machine causes no election and no failed proposal. A leader that is killed or
+/// stopped is still replaced at once.
+pub const PATIENT_FLAGS: [&str; 3] = [
+    "--election-timeout-min=2s",
+    "--election-timeout-max=3s",
+    "--propose-timeout=60s",
+];
 
 /// A set of demo-chat nodes, which can be started and stopped individually.
 #[derive(Debug)]
@@ -82,6 +84,13 @@ impl Cluster {
             .with_context(|| format!("there is no node {id}"))
     }
 
+    /// Adds [`PATIENT_FLAGS`] to the arguments of all nodes.
+    pub fn use_patient_flags(&mut self) {
+        for args in self.node_args.values_mut() {
+            args.extra_args.extend(PATIENT_FLAGS.map(str::to_owned));
+        }
+    }
+
     /// The ids of all nodes.
     #[must_use]
     pub fn ids(&self) -> Vec<u64> {
@@ -101,7 +110,7 @@ impl Cluster {
         for id in self.ids() {
             self.start(id)?;
         }
-        self.wait_leader(RECOVERY_TIMEOUT)
+        self.wait_leader(TIMEOUT)
     }
 
     /// Returns node `id`, or an error if it is not running.
@@ -126,7 +135,7 @@ impl Cluster {
             node.kill();
         }
         for node in &nodes {
-            node.wait_exit(SHORT_TIMEOUT)?;
+            node.wait_exit(TIMEOUT)?;
             self.running_nodes.remove(&node.args.id);
         }
         Ok(nodes)
@@ -167,7 +176,12 @@ impl Cluster {
                 Ok(answered) => statuses = answered,
                 Err(error) => return Some(Err(error)),
             }
-            agreed_leader(&statuses).map(Ok)
+            let leader = agreed_leader(&statuses);
+            if leader.is_none() {
+                // Constant requests would take the processor from the election.
+                thread::sleep(timeout.min(Duration::from_millis(40)));
+            }
+            leader.map(Ok)
         });
         leader.unwrap_or_else(|| {
             let mut details = String::new();
@@ -178,9 +192,17 @@ impl Cluster {
         })
     }
 
-    /// Waits until all running nodes have delivered the same number of messages, and that number has not changed for
-    /// 300 ms.
+    /// Waits until all running nodes have delivered the messages that they have acknowledged, have delivered the same
+    /// number of messages, and that number has not changed for 300 ms.
     pub fn wait_converged(&self, timeout: Duration) -> Result<()> {
+        for node in self.running_nodes.values() {
+            let acknowledged = node.output.lock().ack_indexes().max().unwrap_or(0);
+            node.wait(timeout, "the acknowledged messages", |printed| {
+                let delivered = printed.deliveries.last().map_or(0, |last| last.index);
+                (delivered >= acknowledged).then_some(())
+            })?;
+        }
+
         let counts = || -> Vec<usize> {
             let delivered = |node: &Arc<Node>| node.output.lock().deliveries.len();
             self.running_nodes.values().map(delivered).collect()
@@ -228,7 +250,7 @@ impl Drop for Cluster {
 
 /// Waits for a node that was sent SIGTERM to exit, and expects exit code 0.
 fn expect_clean_exit(node: &Node) -> Result<()> {
-    let status = node.wait_exit(RECOVERY_TIMEOUT)?;
+    let status = node.wait_exit(TIMEOUT)?;
     ensure!(
         status.code() == Some(0),
         "node {} was sent SIGTERM and exited with {status}\n{}",

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use test_support::TIMEOUT;
 
-use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT, SHORT_TIMEOUT};
+use crate::chat::cluster::Cluster;
 use crate::chat::output::Delivery;
 use crate::programs;
 use crate::report::create_empty_folder;
@@ -56,6 +57,7 @@ pub(crate) fn run_demo(port: u16, data: Option<PathBuf>) -> Result<bool> {
     };
     let ports = [port, port + 1, port + 2];
     let mut cluster = Cluster::new(&programs::demo_chat_path()?, &folder, &ports)?;
+    cluster.use_patient_flags();
     run_script(&mut cluster, port).inspect_err(|_| {
         cluster.write_statuses();
         println!("demo: failed; logs and data are in {}", folder.display());
@@ -87,7 +89,7 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
     );
     let killed = cluster.kill(&[leader])?;
     let started = Instant::now();
-    let next = cluster.wait_leader(RECOVERY_TIMEOUT)?;
+    let next = cluster.wait_leader(TIMEOUT)?;
     println!(
         "demo: {} (node {next}) is elected leader {} ms later",
         user_name(next),
@@ -99,7 +101,7 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
     }
 
     cluster.start(leader)?;
-    cluster.wait_leader(RECOVERY_TIMEOUT)?;
+    cluster.wait_leader(TIMEOUT)?;
     wait_for_deliveries(cluster, expected.len())?;
     println!(
         "demo: {} (node {leader}) is back and has all {} messages",
@@ -146,9 +148,7 @@ fn send_and_wait(
     text: &str,
     expected: &mut Vec<Delivery>,
 ) -> Result<()> {
-    let index = cluster
-        .node(id)?
-        .send_and_wait(text, SHORT_TIMEOUT + SHORT_TIMEOUT)?;
+    let index = cluster.node(id)?.send_and_wait(text, TIMEOUT)?;
     println!("  {index:>4}  {:<5} {text}", user_name(id));
     expected.push(Delivery {
         index,
@@ -161,7 +161,7 @@ fn send_and_wait(
 fn wait_for_deliveries(cluster: &Cluster, count: usize) -> Result<()> {
     for node in cluster.running_nodes() {
         let what = format!("{count} deliveries");
-        node.wait(RECOVERY_TIMEOUT, &what, |printed| {
+        node.wait(TIMEOUT, &what, |printed| {
             (printed.deliveries.len() >= count).then_some(())
         })?;
     }

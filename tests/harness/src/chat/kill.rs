@@ -19,14 +19,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use processes::Signal;
 use raft_storage::StoreKind;
-use test_support::free_ports;
+use test_support::{TIMEOUT, free_ports};
 
 use crate::chat::audit::AuditResult;
-use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
+use crate::chat::cluster::Cluster;
 use crate::chat::under_load::LoadedCluster;
 use crate::programs;
 use crate::random::Random;
 use crate::report::{self, Report, RunOptions};
+
+/// The check for lost messages proves nothing without acknowledged messages.
+const MIN_ACKS_PER_ROUND: usize = 50;
+const MAX_RECOVERY_MS: u128 = 20_000;
 
 pub(crate) fn run_kill_test(
     stores: &[StoreKind],
@@ -53,15 +57,19 @@ fn test_kills(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<
     let mut done = 0;
     let run = KillTest::start(&mut cluster, report.seed);
     let found = run.and_then(|run| run.run_rounds(rounds, &mut done));
-    let found = found.with_context(|| {
+    let (found, slowest) = found.with_context(|| {
         cluster.write_statuses();
         format!("round {} of {rounds}", done + 1)
     })?;
     found.add_to_report(report);
     let figures = &mut report.metrics;
-    // Require a minimum number of acknowledged messages, because the check for lost messages would otherwise prove
-    // nothing.
-    figures.add_at_least("acks", found.acks, "count", 50 * rounds);
+    figures.add_without_limit("acks", found.acks, "count");
+    figures.add_at_most(
+        "recovery_worst_ms",
+        slowest.as_millis(),
+        "ms",
+        MAX_RECOVERY_MS,
+    );
     Ok(())
 }
 
@@ -82,16 +90,19 @@ impl<'a> KillTest<'a> {
 
     /// Pauses the current leader for up to 1.5 s.
     fn pause_leader(&mut self) {
+        let pause = Duration::from_millis(self.cluster.random.below(1500));
         let cluster = &self.cluster.cluster;
         let leader = cluster.wait_leader(Duration::from_millis(1)).ok();
         if let Some(node) = leader.and_then(|id| cluster.node(id).ok()) {
             node.signal(Signal::STOP);
-            self.sleep_randomly(1500);
+            thread::sleep(pause);
             node.signal(Signal::CONT);
         }
     }
 
-    fn run_rounds(mut self, rounds: u64, done: &mut u64) -> Result<AuditResult> {
+    /// Returns the result of the audit, and the duration of the slowest recovery.
+    fn run_rounds(mut self, rounds: u64, done: &mut u64) -> Result<(AuditResult, Duration)> {
+        let mut slowest = Duration::ZERO;
         let started = Instant::now();
         for round in 1..=rounds {
             self.sleep_randomly(600);
@@ -108,6 +119,7 @@ impl<'a> KillTest<'a> {
                 "did not wait".to_owned()
             } else {
                 self.cluster.wait_recovered()?;
+                slowest = slowest.max(restarted.elapsed());
                 format!("recovered in {} ms", restarted.elapsed().as_millis())
             };
             *done = round;
@@ -117,7 +129,9 @@ impl<'a> KillTest<'a> {
                 self.cluster.sent_count(),
             );
         }
-        Ok(self.cluster.finish()?.finish())
+        self.cluster
+            .wait_for_acks(MIN_ACKS_PER_ROUND * rounds as usize)?;
+        Ok((self.cluster.finish()?.finish(), slowest))
     }
 
     /// Kills random nodes, restarts them, and returns a description for the progress line.
@@ -137,7 +151,7 @@ impl<'a> KillTest<'a> {
     /// Pauses the followers and then kills all nodes, so that the followers never read the leader's last messages. The
     /// followers restart first and elect a new leader, so anything acknowledged without a majority is lost.
     fn isolate_and_kill_leader(&mut self) -> Result<String> {
-        let leader = self.cluster.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+        let leader = self.cluster.cluster.wait_leader(TIMEOUT)?;
         let ids = self.cluster.cluster.ids();
         let others: Vec<_> = ids.iter().copied().filter(|id| *id != leader).collect();
         for id in &others {
@@ -149,7 +163,7 @@ impl<'a> KillTest<'a> {
         for id in &others {
             self.cluster.restart(*id)?;
         }
-        self.cluster.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+        self.cluster.cluster.wait_leader(TIMEOUT)?;
         self.cluster.restart(leader)?;
         Ok(format!(
             "the leader [{leader}] with its followers paused, then all nodes"

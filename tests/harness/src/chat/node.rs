@@ -188,11 +188,29 @@ impl Node {
         })
     }
 
+    /// Sends `command`, and waits until `poll` finds its answer. demo-chat has shorter timeouts of its own, so the
+    /// command is sent again if it fails.
+    fn query<T>(
+        &self,
+        command: &str,
+        timeout: Duration,
+        poll: impl Fn(&ParsedOutput) -> Option<T>,
+    ) -> Result<T> {
+        let mut failed_count = self.output.lock().failed_query_count;
+        self.send_command(command);
+        self.wait(timeout, &format!("the answer to {command}"), |printed| {
+            if printed.failed_query_count > failed_count {
+                failed_count = printed.failed_query_count;
+                self.send_command(command);
+            }
+            poll(printed)
+        })
+    }
+
     /// Sends `/status` and waits for the answer.
     pub fn status(&self, timeout: Duration) -> Result<Status> {
         let before = self.output.lock().status_count;
-        self.send_command("/status");
-        self.wait(timeout, "the answer to /status", |printed| {
+        self.query("/status", timeout, |printed| {
             let (status, _) = printed.recent_statuses.back()?;
             (printed.status_count > before).then(|| status.clone())
         })
@@ -201,10 +219,7 @@ impl Node {
     /// Sends `/members` and waits for the answer. After a timeout, the error shows what the node logged instead.
     pub fn query_members(&self, timeout: Duration) -> Result<Members> {
         self.output.lock().members = None;
-        self.send_command("/members");
-        self.wait(timeout, "the answer to /members", |printed| {
-            printed.members.clone()
-        })
+        self.query("/members", timeout, |printed| printed.members.clone())
     }
 
     /// Sends a slash command and waits for its result line, `done …` or `failed …`. Use each command only once per

@@ -54,6 +54,9 @@ fn test_order(report: &mut Report, messages: u64) -> Result<()> {
         report.print_progress(&format!("{messages} messages from three nodes; {title}"));
         let folder = report.dir().join(name);
         let mut cluster = Cluster::new(&demo_chat, &folder, &free_ports(3)?)?;
+        if report.is_quick {
+            cluster.use_patient_flags();
+        }
         let found =
             run_scenario(&mut cluster, messages, victims).inspect_err(|_| cluster.write_statuses());
         let found = found?;
@@ -98,7 +101,6 @@ fn run_scenario(cluster: &mut Cluster, messages: u64, victims: Targets) -> Resul
             load.restart(*id)?;
         }
     }
-    // Every proposal has an outcome within 10 s, so this much longer timeout only expires if a node is stuck.
     load.wait_all_sent(send_timeout(messages))?;
     let mut audit = load.finish()?;
     check_replay(cluster, &mut audit)?;

@@ -146,6 +146,8 @@ pub struct ParsedOutput {
     pub status_count: usize,
     /// The latest answer to `/members`.
     pub members: Option<Members>,
+    /// How often `/status` or `/members` has failed, for example because of a timeout inside demo-chat.
+    pub(crate) failed_query_count: usize,
     /// The most recent log lines, which are the lines of standard error other than message outcomes and command
     /// responses.
     pub log_lines: VecDeque<String>,
@@ -160,6 +162,14 @@ impl ParsedOutput {
     /// Returns whether standard output and standard error have both been closed, so that nothing more will be printed.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed_stream_count == 2
+    }
+
+    /// The log indexes of the acknowledged messages.
+    pub(crate) fn ack_indexes(&self) -> impl Iterator<Item = u64> {
+        self.outcomes.values().filter_map(|outcome| match outcome {
+            Outcome::Ack(index) => Some(*index),
+            _ => None,
+        })
     }
 
     /// Returns the log lines that are in memory as a single string.
@@ -195,6 +205,10 @@ impl ParsedOutput {
         {
             self.members = Some(members);
         } else {
+            if line == "demo-chat: the node does not answer" || line.starts_with("failed /members")
+            {
+                self.failed_query_count += 1;
+            }
             self.log_lines.push_back(line.to_owned());
             if self.log_lines.len() > MAX_LOG_LINES {
                 self.log_lines.pop_front();

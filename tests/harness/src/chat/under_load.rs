@@ -9,10 +9,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for};
 
 use crate::chat::audit::DeliveryAudit;
-use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
+use crate::chat::cluster::Cluster;
 use crate::chat::node::Node;
 use crate::chat::output::Outcome;
 use crate::random::Random;
@@ -150,14 +150,10 @@ impl<'a> LoadedCluster<'a> {
 
     /// Waits until every running node has acknowledged a message that was sent after this call began.
     pub(crate) fn wait_recovered(&self) -> Result<()> {
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         for node in self.cluster.running_nodes() {
             let sent = node.sent_count();
-            let left = deadline
-                .saturating_duration_since(Instant::now())
-                .max(Duration::from_millis(100));
             let what = "a message to be acknowledged after a restart";
-            node.wait(left, what, |printed| {
+            node.wait(TIMEOUT, what, |printed| {
                 let mut later = printed.outcomes.range(sent as u64 + 1..);
                 later
                     .any(|(_, outcome)| matches!(outcome, Outcome::Ack(_)))
@@ -165,6 +161,19 @@ impl<'a> LoadedCluster<'a> {
             })?;
         }
         Ok(())
+    }
+
+    /// Waits until all processes together, including those that have exited, have acknowledged `count` messages.
+    pub(crate) fn wait_for_acks(&self, count: usize) -> Result<()> {
+        let earlier = self.audit.ack_count();
+        let nodes = self.cluster.running_nodes();
+        let reached = wait_for(TIMEOUT, || {
+            let counts = nodes
+                .iter()
+                .map(|node| node.output.lock().ack_indexes().count());
+            (earlier + counts.sum::<usize>() >= count).then_some(())
+        });
+        reached.with_context(|| format!("fewer than {count} messages were acknowledged"))
     }
 
     /// Waits until all messages were sent.
@@ -189,11 +198,11 @@ impl<'a> LoadedCluster<'a> {
         for node in self.cluster.running_nodes() {
             let sent = node.sent_count();
             // A timeout is not an error here: the audit reports unanswered messages.
-            let _ = node.output.wait(RECOVERY_TIMEOUT, |printed| {
+            let _ = node.output.wait(TIMEOUT, |printed| {
                 (printed.outcomes.len() >= sent).then_some(())
             });
         }
-        self.cluster.wait_converged(RECOVERY_TIMEOUT)?;
+        self.cluster.wait_converged(TIMEOUT)?;
         let ended = shut_down_all(self.cluster, &mut self.audit)?;
         ensure!(
             ended == self.cluster.ids().len(),
@@ -209,7 +218,7 @@ pub(crate) fn check_replay(cluster: &mut Cluster, audit: &mut DeliveryAudit) -> 
     cluster.start_all()?;
     for node in cluster.running_nodes() {
         // A timeout is not an error here: the audit reports an incomplete replay.
-        let _ = node.output.wait(RECOVERY_TIMEOUT, |printed| {
+        let _ = node.output.wait(TIMEOUT, |printed| {
             (printed.deliveries.len() >= total).then_some(())
         });
     }

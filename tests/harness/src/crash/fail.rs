@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use test_support::free_ports;
@@ -47,7 +46,7 @@ const MAX_FAILING_CALL_NUMBER: u64 = 50;
 /// After this many runs, the next node starts with an empty folder.
 const RUNS_PER_FOLDER: u64 = 5;
 /// The maximum time from a failed call to the exit of the node.
-const MAX_EXIT_MICROS: u64 = 1_000_000;
+const MAX_EXIT_MS: u64 = 1000;
 
 const fn injection(
     syscall: &'static str,
@@ -70,6 +69,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     // A `--quick` run fails only a few of the system calls, beginning with those that the node makes at startup.
     let each = report.round_count(MAX_FAILING_CALL_NUMBER, 5);
     let (mut failed, mut stalled) = (0, 0);
+    let mut slowest_exit_ms = 0;
     let kinds = if store.has_segments() {
         SEGMENT_FAULTS
     } else {
@@ -98,9 +98,10 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
                     ..kind
                 },
             )? {
-                Some(end) => {
+                Some(exit) => {
+                    slowest_exit_ms = slowest_exit_ms.max(exit.delay_ms);
                     failed += 1;
-                    starts += u64::from(end == EXIT_NOT_STARTED);
+                    starts += u64::from(exit.code == EXIT_NOT_STARTED);
                 }
                 None => node = Node::new(report, small_store, &format!("{name}-{nth}-next"))?,
             }
@@ -121,16 +122,14 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             store.with_segment_bytes(1024),
             &format!("start-{call_number}"),
         )?;
-        extra += u64::from(
-            node.test_failed_call(
-                report,
-                Injection {
-                    call_number,
-                    ..STARTUP_FSYNC_FAULT
-                },
-            )?
-            .is_some(),
-        );
+        let injection = Injection {
+            call_number,
+            ..STARTUP_FSYNC_FAULT
+        };
+        if let Some(exit) = node.test_failed_call(report, injection)? {
+            slowest_exit_ms = slowest_exit_ms.max(exit.delay_ms);
+            extra += 1;
+        }
     }
     report.print_progress(&format!("fsync: {extra} calls failed"));
     // A stall takes ten seconds, and both stores share the code that waits for a sync, so `--quick` stalls only
@@ -151,6 +150,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         Node::new(report, store.with_segment_bytes(64 << 10), "spares")?
             .test_failing_spare_writes(report)?;
     }
+    report
+        .metrics
+        .add_at_most("exit_worst_ms", slowest_exit_ms, "ms", MAX_EXIT_MS);
     let kinds = kinds.len() as u64;
     report
         .metrics
@@ -159,6 +161,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         .metrics
         .add_exactly("stalled_calls", stalled, "count", stalls);
     Ok(())
+}
+
+/// How a node has ended after a failed system call.
+struct Exit {
+    code: i32,
+    /// The time from the failed call to the exit.
+    delay_ms: u64,
 }
 
 /// A node's folder, and the commands that were acknowledged in it.
@@ -201,7 +210,9 @@ impl Node {
             "error=ENOSPC",
             TargetFiles::SpareSegments,
         ))?;
-        let is_done = |traced: &mut TracedNode| traced.acks().len() >= 300;
+        let is_done = |traced: &mut TracedNode| {
+            traced.acks().len() >= 300 && matches!(traced.first_injected_call(), Ok(Some(_)))
+        };
         traced.wait_until(TIMEOUT, is_done);
         let has_continued = is_done(&mut traced);
         let ended = traced.stop()?;
@@ -214,12 +225,12 @@ impl Node {
         Ok(())
     }
 
-    /// Runs the node with one failing system call. Returns the node's exit code if all checks pass.
+    /// Runs the node with one failing system call. Returns how the node has ended, if all checks pass.
     fn test_failed_call(
         &mut self,
         report: &mut Report,
         injection: Injection,
-    ) -> Result<Option<i32>> {
+    ) -> Result<Option<Exit>> {
         let mut traced = self.start(injection)?;
         traced.wait_until(TIMEOUT, |_| false);
         let ended = traced.stop()?;
@@ -236,9 +247,8 @@ impl Node {
         };
         let what = format!("{what}: {}", injected.trace_line);
         let late = ended.exited_at_micros.saturating_sub(injected.start_us);
-        let is_prompt = ended.status.is_some() && late <= MAX_EXIT_MICROS;
-        let message = format!("{what}: after {late} µs");
-        right &= self.check(report, is_prompt, "ended_late", &message);
+        let message = format!("{what}: still running after {late} µs");
+        right &= self.check(report, ended.status.is_some(), "ended_late", &message);
         // Only one command is in flight. It may be acknowledged after the failed call only if it was already durable,
         // which is impossible if the failed call was part of writing that command. The first command is an exception,
         // because the node writes its cluster metadata at the same time.
@@ -267,7 +277,9 @@ impl Node {
             by_name && (aborted || matches!(code, Some(EXIT_FAILED | EXIT_NOT_STARTED)));
         let message = format!("{what}: {:?}: {:?}", ended.status, ended.stderr);
         right &= self.check(report, is_reported, "nameless_refusals", &message);
-        Ok(code.or(aborted.then_some(EXIT_FAILED)).filter(|_| right))
+        let code = code.or(aborted.then_some(EXIT_FAILED)).filter(|_| right);
+        let delay_ms = late.div_ceil(1000);
+        Ok(code.map(|code| Exit { code, delay_ms }))
     }
 
     /// Runs the node with one stalled system call. Returns whether all checks pass.
@@ -279,7 +291,7 @@ impl Node {
             let last = traced.acks().last().map_or(0, |(_, at)| *at);
             injected.is_some_and(|injected| last > injected.start_us + length)
         };
-        traced.wait_until(Duration::from_secs(40), has_resumed);
+        traced.wait_until(2 * TIMEOUT, has_resumed);
         let resumed = has_resumed(&mut traced);
         let ended = traced.stop()?;
         let what = format!("a stall at fdatasync {}", injection.call_number);

@@ -44,11 +44,11 @@ pub mod watch;
 pub mod writer;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Subcommand, ValueEnum};
 use raft_storage::StoreKind;
+use test_support::TIMEOUT;
 
 use crate::report::{self, Report, RunOptions};
 use check::OpenResult;
@@ -56,9 +56,6 @@ use store::Store;
 use verdict::{Fault, Finding, evaluate};
 use watch::Expected;
 use writer::WriterOptions;
-
-/// How long to wait for a child process, such as a writer or `raftctl`, to exit or make progress.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The kinds of faults that every crash scenario counts. The test fails unless each count is zero.
 const FAULT_KINDS: [&str; 9] = [

@@ -13,7 +13,7 @@ use super::store::Store;
 use super::watch::{Expected, Writer};
 use super::{TIMEOUT, check_open};
 use crate::random::Random;
-use crate::report::Report;
+use crate::report::{MAX_EXTRA_ROUNDS, Report};
 
 /// The size in bytes of each of the two records in the durability mark file. A record holds a magic string, a version,
 /// a checksum and a body.
@@ -86,6 +86,12 @@ fn test_many_segments(report: &mut Report, random: &mut Random, store: Store) ->
     let steps = format!("--steps={}", wanted * 3 / 2);
     let arguments = [&steps, "--full", "--batch=24", "--snapshot-every=0"];
     let mut expected = Writer::complete(store, &dir, Expected::default(), random, &arguments)?;
+    for _ in 0..MAX_EXTRA_ROUNDS {
+        if store.log_files(&dir)?.len() >= wanted {
+            break;
+        }
+        expected = Writer::complete(store, &dir, expected, random, &arguments)?;
+    }
     let found = inspect(store, &dir, 1)?;
     check_open(report, found, &mut expected, &dir, "128 open files");
     let verify = store.run_raftctl(&["log", "verify"], &[&dir])?;

@@ -33,7 +33,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let nodes: Result<Vec<_>> = nodes.map(MountedReplica::mount).collect();
     let mut nodes = nodes?;
     replicas.start_all()?;
-    let stats = with_exactly_once_load(&replicas, &mut random, |_, random| {
+    let stats = with_exactly_once_load(&replicas, &mut random, |timeline, random| {
         for round in 1..=rounds {
             let (node, commit) = cut_power_of_slow_leader(&replicas, &mut nodes)?;
             node.slot.kill()?;
@@ -42,18 +42,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             replicas.wait_status(&node.slot, "to catch up", |status| status.applied > commit)?;
             report.print_progress(&format!("{round} of {rounds}: {} ({lost})", node.slot));
         }
-        Ok(())
+        timeline.wait_for_responses(&replicas, rounds)
     })?;
     for node in &nodes {
         node.slot.kill()?;
     }
     let figures = &mut report.metrics;
-    figures.add_at_least(
-        "slow_leader_commands",
-        stats.proposed_count,
-        "count",
-        rounds,
-    );
+    figures.add_without_limit("slow_leader_commands", stats.proposed_count, "count");
     figures.add_exactly("slow_leader_lost", stats.lost_count, "count", 0);
     figures.add_exactly("slow_leader_twice", stats.twice, "count", 0);
     Ok(())

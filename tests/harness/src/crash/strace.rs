@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use processes::{Capture, Process};
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for};
 
 use crate::crash::node::{Command, now_micros};
 use crate::crash::store::{Store, numbered_paths};
@@ -206,7 +206,7 @@ impl TracedNode {
         let exited_at_micros = now_micros();
         let injected_call = self.first_injected_call()?;
         self.stdin = None;
-        self.process.wait(Duration::from_secs(20))?;
+        self.process.wait(TIMEOUT)?;
         Ok(StoppedNode {
             acks: self.acks().to_vec(),
             status,

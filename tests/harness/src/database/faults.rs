@@ -30,15 +30,13 @@ use crate::replicas::marks::with_exactly_once_load;
 use crate::replicas::program::Database;
 use crate::replicas::protocol::{Reply, Request};
 use crate::replicas::slot::Slot;
-use crate::report::Report;
+use crate::report::{MAX_EXTRA_ROUNDS, Report};
 
 /// The pause must outlast Raft's delay after failed transfers. Otherwise a checkpoint replaces each full snapshot before
 /// it is sent.
 const ARGS: &str = "--every-entries 20 --margin 0 --snapshot-pause-ms 1000 --compare-every-ms 1000";
 /// A power loss comes within this many calls that change or sync the disk.
 const MAX_CALLS_TO_POWER_LOSS: u64 = 30;
-/// The maximum number of extra rounds for a kind of fault that has not hit a restore or a migration yet.
-const MAX_EXTRA_ROUNDS: u64 = 20;
 /// Faults interrupt most comparisons, so the test waits for a complete comparison after this many rounds.
 const ROUNDS_PER_AGREEMENT: u64 = 3;
 
@@ -101,7 +99,7 @@ pub(super) fn run(
     let has_sql = database == Database::Sqlite;
     let mut migrations = has_sql.then(|| Migrations::start(&replicas)).transpose()?;
     let (kills, losses) = report.full_or_quick((100, 30), (3, 3));
-    let stats = with_exactly_once_load(&replicas, &mut random, |_, random| {
+    let stats = with_exactly_once_load(&replicas, &mut random, |timeline, random| {
         for round in 0..kills + losses {
             // Spread the power losses evenly among the kills.
             let is_loss = round * losses % (kills + losses) < losses;
@@ -132,7 +130,7 @@ pub(super) fn run(
                 }
             }
         }
-        Ok(())
+        timeline.wait_for_responses(&replicas, 10 * kills)
     })?;
     for node in &test.nodes {
         test.expect_first_responses(&node.slot, &test.recorded)?;
@@ -192,7 +190,7 @@ pub(super) fn run(
         .iter()
         .flat_map(|node| lines.map(|line| count_in_log(&node.slot, line)));
     figures.add_at_least("restores", restores.sum::<u64>(), "count", 2);
-    figures.add_at_least("commands", stats.proposed_count, "count", 10 * kills);
+    figures.add_without_limit("commands", stats.proposed_count, "count");
     figures.add_exactly("lost", stats.lost_count, "count", 0);
     figures.add_exactly("twice", stats.twice, "count", 0);
     Ok(())
@@ -377,7 +375,7 @@ impl FaultTest<'_> {
         let proposal = Request::Propose {
             command,
             name: self.session.reserve().to_id(),
-            timeout_ms: 2000,
+            timeout_ms: 10_000,
         };
         let leader = self.replicas.wait_leader()?;
         let response = self.replicas.retry_request(&leader, &proposal)?;

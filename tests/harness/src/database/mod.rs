@@ -106,7 +106,7 @@ fn count_in_log(slot: &Slot, text: &str) -> u64 {
 
 /// Waits until the log of every running node has compacted the entry at `index`. Only a full snapshot can then replace
 /// that entry.
-fn wait_compacted(replicas: &Replicas, index: u64) -> Result<()> {
+pub(crate) fn wait_compacted(replicas: &Replicas, index: u64) -> Result<()> {
     replicas.wait_until(&format!("the compaction of entry {index}"), || {
         let starts = replicas.running().into_iter().map(|slot| {
             let metrics = slot.link.metrics().ok()?;

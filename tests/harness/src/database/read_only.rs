@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::tables;
 use crate::crash::mounts;
+use crate::programs;
 use crate::replicas::client::propose;
 use crate::replicas::cluster::{Network, Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
@@ -15,17 +16,21 @@ use crate::replicas::protocol::{ProposalKey, Reply, Request};
 use crate::report::Report;
 
 /// The script that starts a replica with a read-only root. Its arguments are an empty folder for the new root, the data
-/// folder, and the replica's command line.
+/// folder, a folder with shared libraries to preload, and the replica's command line.
 const LAUNCHER: &str = r#"
     set -eu
-    root=$1 data=$2 program=$3
-    shift 3
+    root=$1 data=$2 libraries=$3 program=$4
+    shift 4
     mount -t tmpfs root "$root"
     for folder in /usr /lib /lib64 /dev /proc; do
         if [ -d $folder ]; then mkdir "$root$folder"; mount --rbind -o ro $folder "$root$folder"; fi
     done
     mkdir "$root/data"
     mount --bind "$data" "$root/data"
+    mkdir "$root/libraries"
+    mount --bind -o ro "$libraries" "$root/libraries"
+    preload=
+    for name in $(ls "$libraries"); do preload="$preload /libraries/$name"; done
     touch "$root/harness"
     mount --bind -o ro "$program" "$root/harness"
     mount -o remount,bind,ro "$root"
@@ -35,7 +40,7 @@ const LAUNCHER: &str = r#"
         set -- "$@" "$argument"
     done
     unset TMPDIR SQLITE_TMPDIR
-    exec chroot "$root" /harness "$@"
+    exec chroot "$root" /usr/bin/env LD_PRELOAD="$preload" /harness "$@"
 "#;
 
 /// The number of rows, each of which has 1,000 bytes.
@@ -51,6 +56,9 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
         Replicas::with_three_nodes(&folder, &["--database", "sqlite"], Network::Loopback)?;
     let root = folder.join("root");
     fs::create_dir(&root)?;
+    let libraries = folder.join("libraries");
+    fs::create_dir(&libraries)?;
+    programs::copy_private_libraries(&programs::harness_path()?, &libraries)?;
     for slot in replicas.ids().map(|id| replicas.replica(id)) {
         fs::create_dir(&slot.data_dir)?;
         let shell = [
@@ -63,7 +71,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
             "launcher",
         ]
         .map(Into::into);
-        let folders = [root.clone().into(), slot.data_dir.clone().into()];
+        let folders = [&root, &slot.data_dir, &libraries].map(Into::into);
         slot.set_launcher([&shell[..], &folders].concat());
     }
     let leader = replicas.replica(replicas.start_all()?);

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use processes::{Process, Signal, command};
 use serde_json::Value;
-use test_support::{free_ports, wait_for};
+use test_support::{TIMEOUT, free_ports, wait_for};
 
 use crate::crash::mounts;
 use crate::report::Report;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const DISK_BYTES: u64 = 150 << 20;
 /// Each write has almost 1 MiB, so these fill the disk twice.
 const WRITES: usize = 330;
@@ -87,8 +85,8 @@ impl Orders {
 
     /// Runs a statement that cannot be compressed and changes no row.
     fn write_to_log(&self, count: usize) -> Result<()> {
-        let text =
-            String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(1_000_000));
+        let mut random = fastrand::Rng::with_seed(1);
+        let text: String = (0..1_000_000).map(|_| random.alphanumeric()).collect();
         fs::write(
             self.dir.join("large.sql"),
             format!("DELETE FROM orders WHERE item = '{text}'"),

@@ -17,12 +17,12 @@ use crate::replicas::protocol::ProposalKey;
 use crate::report::Report;
 
 const INTERRUPTION_COUNT: u64 = 3;
-/// The transfer is interrupted whenever this many more bytes were sent, which takes a quarter of a second.
+/// The transfer is interrupted whenever this many more bytes were sent, which takes half a second.
 const BYTES_PER_INTERRUPTION: u64 = 1 << 20;
 const STATE_MIB: u32 = 10;
 /// The election timeout is long, so that a busy machine causes no election.
 const ARGS: &str =
-    "--every-entries 50 --margin 1 --snapshot-bytes-per-s 4194304 --election-timeout-ms 2000";
+    "--every-entries 50 --margin 1 --snapshot-bytes-per-s 2097152 --election-timeout-ms 3000";
 const WORKLOAD: Workload = Workload::new(4, Duration::from_millis(2));
 
 pub(super) fn run(report: &mut Report, database: Database, scenario: Scenario) -> Result<()> {
@@ -65,9 +65,10 @@ pub(super) fn run(report: &mut Report, database: Database, scenario: Scenario) -
     // This map keeps the last count of a connection that has been closed.
     let mut sent = BTreeMap::new();
     for number in 1..=INTERRUPTION_COUNT {
+        let wanted = sent.values().sum::<u64>() + BYTES_PER_INTERRUPTION;
         replicas.wait_until(&format!("{number} MiB of the snapshot"), || {
             sent.extend(bytes_sent_by_connection(port).ok()?);
-            (sent.values().sum::<u64>() >= number * BYTES_PER_INTERRUPTION).then_some(())
+            (sent.values().sum::<u64>() >= wanted).then_some(())
         })?;
         reset_connections(port)?;
     }

@@ -2,7 +2,7 @@
 
 use std::net::TcpStream;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
 use super::forge::{Handshake, connect, kind, read_to_eof, send};
 use super::impostor::{Impostor, refusal_metric, sum_metric, wait_for_metric};
@@ -91,8 +91,7 @@ impl Case {
 
     fn send_repeatedly(&self, impostor: &Impostor<'_>, times: u64) -> Result<Option<TcpStream>> {
         let replicas = impostor.replicas;
-        let leader_id = replicas.leader(Some(super::impostor::IMPERSONATED_ID));
-        let leader_id = leader_id.context("no leader")?.number;
+        let leader_id = replicas.wait_leader()?.number;
         let status = replicas.replica(leader_id).status()?;
         let state = LeaderState {
             term: status.term,

@@ -1,17 +1,21 @@
 //! Connection floods: clients that send slowly, hold connections open, or connect ten thousand times.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::ErrorKind::{ConnectionRefused, ConnectionReset};
+use std::io::{self, Read as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use socket2::{Domain, Socket, Type};
+use test_support::TIMEOUT;
 
-use super::WORKLOAD;
 use super::forge::{connect, encode, kind};
 use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
+use super::workload;
 use crate::replicas::cluster::Replicas;
-use crate::replicas::load::with_load;
+use crate::replicas::load::{BackgroundLoad, with_load};
 use crate::replicas::memory::read_usage;
 use crate::report::Report;
 
@@ -24,6 +28,11 @@ const MAX_SLOW_CONNECTIONS_PER_NODE: usize = 33;
 const CONNECT_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of connections that a flood keeps open.
 const OPEN_CONNECTION_COUNT: usize = 1_000;
+/// The loopback address from which a flood comes. It differs from the nodes' address, because a node at its limit closes
+/// the handshakes of the address that has the most.
+const FLOOD_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+/// The number of commits that show that a cluster makes progress during a flood.
+const COMMITS_DURING_FLOOD: usize = 100;
 
 /// Sends a handshake at one byte per second, and measures how long the nodes keep such connections open.
 pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> Result<()> {
@@ -55,7 +64,7 @@ pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> 
                 match stream.read(&mut bytes) {
                     Ok(0) => break false,
                     Ok(_) => {}
-                    Err(error) => break error.kind() == std::io::ErrorKind::WouldBlock,
+                    Err(error) => break error.kind() == io::ErrorKind::WouldBlock,
                 }
             };
             if !is_open {
@@ -77,9 +86,6 @@ pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> 
         .add_exactly("hostile_slow_refused", named.min(times), "count", times);
     Ok(())
 }
-
-/// How many times the latency is measured before exceeding the limit fails the test.
-const MAX_MEASUREMENTS: usize = 3;
 
 /// A flood of connections that never complete their handshake.
 pub(super) struct ConnectionFlood<'a> {
@@ -127,31 +133,26 @@ impl ConnectionFlood<'_> {
     pub(super) fn measure_latency(&self, report: &mut Report, replicas: &Replicas) -> Result<()> {
         let nodes: Vec<u64> = replicas.ids().collect();
         let rest = Duration::from_secs(report.full_or_quick(20, 1));
-        let quiet = || with_load(replicas, &nodes, &WORKLOAD, || thread::sleep(rest)).1;
+        let workload = workload(report);
+        let quiet = || with_load(replicas, &nodes, &workload, || thread::sleep(rest)).1;
         let attempts = report.full_or_quick(10_000, 3_000);
-        let (mut failed, mut latency) = (0, u64::MAX);
-        // Other load on the machine can spoil one measurement, but a real slowdown appears in all of them.
-        for _ in 0..MAX_MEASUREMENTS {
-            let before = quiet();
-            let (flooded, during) = with_load(replicas, &nodes, &WORKLOAD, || {
-                self.open_connections(replicas, attempts)
-            });
-            flooded?;
-            let after = quiet();
-            // The machine's speed may have changed, so compare with the slower of the two phases without a flood.
-            let calm = before.median_micros().max(after.median_micros()).max(1);
-            report.print_progress(&format!(
-                "median commit latency: {} µs before, {} µs during {attempts} attempts, {} µs after",
-                before.median_micros(),
-                during.median_micros(),
-                after.median_micros()
-            ));
-            failed += before.failed_count + during.failed_count + after.failed_count;
-            latency = latency.min(during.median_micros().saturating_mul(100) / calm);
-            if latency <= self.max_latency_percent {
-                break;
-            }
-        }
+
+        let before = quiet();
+        let (flooded, during) = with_load(replicas, &nodes, &workload, || {
+            self.open_connections(replicas, |count| count >= attempts)
+        });
+        flooded?;
+        let after = quiet();
+        // The machine's speed may have changed, so compare with the slower of the two phases without a flood.
+        let calm = before.median_micros().max(after.median_micros()).max(1);
+        report.print_progress(&format!(
+            "median commit latency: {} µs before, {} µs during {attempts} attempts, {} µs after",
+            before.median_micros(),
+            during.median_micros(),
+            after.median_micros()
+        ));
+        let failed = before.failed_count + during.failed_count + after.failed_count;
+        let latency = during.median_micros().saturating_mul(100) / calm;
         let name = |what| format!("{}_crowd_{what}", self.measurement_prefix);
         let figures = &mut report.metrics;
         figures.add_exactly(&name("failed_proposals"), failed, "count", 0);
@@ -159,23 +160,76 @@ impl ConnectionFlood<'_> {
         Ok(())
     }
 
-    fn open_connections(&self, replicas: &Replicas, attempts: usize) -> Result<()> {
+    /// Checks that commits continue during the flood, and that a restarted follower connects to both peers and commits.
+    pub(super) fn check_progress(&self, report: &Report, replicas: &Replicas) -> Result<()> {
+        let follower = replicas.find_follower()?;
+        let workload = workload(report);
+        let commit = || {
+            let load = BackgroundLoad::start(replicas, &[follower.number], &workload);
+            load.wait_for_commits(replicas, COMMITS_DURING_FLOOD)
+        };
+        let attempts = AtomicUsize::new(0);
+        thread::scope(|scope| {
+            let check = scope.spawn(|| {
+                replicas.wait_until("the flood to reach its full size", || {
+                    (attempts.load(Ordering::Relaxed) >= OPEN_CONNECTION_COUNT).then_some(())
+                })?;
+                commit()?;
+                follower.kill()?;
+                replicas.start(&follower, &[])?;
+                replicas.wait_status(&follower, "to connect", |status| status.connected == 2)?;
+                commit()
+            });
+            self.open_connections(replicas, |count| {
+                attempts.store(count, Ordering::Relaxed);
+                check.is_finished()
+            })?;
+            check
+                .join()
+                .ok()
+                .context("the check panicked")?
+                .context("during a flood")
+        })?;
+        report.print_progress(&format!(
+            "commits continued, and a restarted peer connected, during {} attempts",
+            attempts.into_inner()
+        ));
+        Ok(())
+    }
+
+    /// Connects to the nodes in turn, until `is_done` accepts the number of attempts.
+    fn open_connections(&self, replicas: &Replicas, is_done: impl Fn(usize) -> bool) -> Result<()> {
         let nodes: Vec<u64> = replicas.ids().collect();
         let mut held: Vec<TcpStream> = Vec::new();
         let mut next = Instant::now();
-        for number in 0..attempts {
+        for number in (0..).take_while(|count| !is_done(*count)) {
+            thread::sleep(next.saturating_duration_since(Instant::now()));
+            next += CONNECT_INTERVAL;
+
             let address = replicas.replica(nodes[number % nodes.len()]).address;
-            let stream = TcpStream::connect_timeout(&address, Duration::from_secs(30));
-            let mut stream = stream.with_context(|| format!("attempt {number}"))?;
+            let mut stream = match connect_from_flood_source(address) {
+                // The node is restarting. A node that has crashed fails the later checks.
+                Err(error) if matches!(error.kind(), ConnectionRefused | ConnectionReset) => {
+                    continue;
+                }
+                connected => connected.with_context(|| format!("attempt {number}"))?,
+            };
             let _ = stream.write_all((self.latency_test_bytes)(number));
             if held.len() < OPEN_CONNECTION_COUNT {
                 held.push(stream);
             } else {
                 held[number % OPEN_CONNECTION_COUNT] = stream;
             }
-            next += CONNECT_INTERVAL;
-            thread::sleep(next.saturating_duration_since(Instant::now()));
         }
         Ok(())
     }
+}
+
+fn connect_from_flood_source(node: SocketAddr) -> io::Result<TcpStream> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    // Closed connections must not keep their ports, or a long flood would use up all of them.
+    socket.set_linger(Some(Duration::ZERO))?;
+    socket.bind(&SocketAddr::from((FLOOD_SOURCE, 0)).into())?;
+    socket.connect_timeout(&node.into(), TIMEOUT)?;
+    Ok(socket.into())
 }

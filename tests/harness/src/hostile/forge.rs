@@ -29,8 +29,9 @@ pub mod kind {
 
 /// The length of a frame's header in bytes.
 pub const HEADER_LEN: usize = 24;
-/// The timeout for network operations that a node should complete immediately.
-const IO_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout for network operations that a node should complete immediately. It is below the 30 s after which a
+/// node closes an idle connection, so that this does not count as a refusal.
+const IO_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A builder for a MessagePack frame body.
 #[derive(Clone, Debug, Default)]

@@ -23,8 +23,7 @@ const MEMORY_MARGIN_MIB: u64 = 32;
 
 pub(crate) fn test_hung_peer(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
     let replicas = impostor.replicas;
-    let leader = replicas.leader(Some(IMPERSONATED_ID));
-    let leader = leader.context("no leader")?.number;
+    let leader = replicas.wait_leader()?.number;
     let pid = replicas.replica(leader).pid()?;
     let length = Duration::from_secs(report.full_or_quick(300, 20));
     let nodes = [leader];

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for};
 
 use super::forge::{Handshake, connect, kind, read_frame, send};
 use crate::replicas::cluster::Replicas;
@@ -16,8 +16,6 @@ pub(crate) const IMPERSONATED_ID: u64 = 3;
 /// The number of node starts that the harness reports in its forged handshakes. It is higher than any count that the
 /// real node reached.
 const FAKE_START_COUNT: u64 = 1_000_000;
-/// How long to wait for a metric to reach the expected value.
-const METRIC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Impersonates the stopped node when communicating with the other two.
 pub(crate) struct Impostor<'r> {
@@ -53,7 +51,7 @@ pub(crate) fn refusal_metric(what: &str, reason: &str) -> String {
 /// Waits until the sum of the metric `name` reaches `minimum` or the timeout expires. Returns the last sum.
 pub(crate) fn wait_for_metric(replicas: &Replicas, name: &str, minimum: u64) -> Result<u64> {
     let sum = || sum_metric(replicas, name);
-    let enough = wait_for(METRIC_TIMEOUT, || match sum() {
+    let enough = wait_for(TIMEOUT, || match sum() {
         Ok(now) => (now >= minimum).then_some(Ok(now)),
         failed => Some(failed),
     });
@@ -69,7 +67,7 @@ impl<'r> Impostor<'r> {
             TcpListener::bind(replicas.replica(IMPERSONATED_ID).address).context("its address")?;
         listener.set_nonblocking(true)?;
         let mut received = BTreeMap::new();
-        let until = Instant::now() + Duration::from_secs(10);
+        let until = Instant::now() + TIMEOUT;
         while received.len() < 2 {
             match listener.accept() {
                 Ok((mut stream, _)) => {

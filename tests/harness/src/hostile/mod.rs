@@ -27,7 +27,8 @@ mod tls;
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
+use test_support::TIMEOUT;
 
 use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::{Workload, with_load};
@@ -36,8 +37,6 @@ use floods::ConnectionFlood;
 use forge::{encode, kind};
 use impostor::{IMPERSONATED_ID, Impostor, sum_metric};
 
-/// The background load while invalid input is sent.
-const WORKLOAD: Workload = Workload::new(4, Duration::from_millis(2)).with_payload(256);
 /// How many times each invalid input is sent.
 const REPEATS: u64 = 100;
 /// How many times a `--quick` run sends each invalid input in the tests without TLS.
@@ -46,7 +45,10 @@ const QUICK_SENDS_PER_CASE: u64 = 20;
 const MAX_CLUSTER_STARTS: usize = 20;
 
 pub(crate) fn run_hostile_tests(options: RunOptions) -> Result<bool> {
-    report::run("wire hostile", options, run_attacks)
+    report::run("wire hostile", options, |report| {
+        tls::run_tls_attacks(report)?;
+        run_attacks(report)
+    })
 }
 
 fn run_attacks(report: &mut Report) -> Result<()> {
@@ -71,7 +73,7 @@ fn run_attacks(report: &mut Report) -> Result<()> {
     }
     let leadership = ElectionBaseline::capture(&replicas)?;
     let nodes = impostor.target_ids();
-    let (tried, seen) = with_load(&replicas, &nodes, &WORKLOAD, || {
+    let (tried, seen) = with_load(&replicas, &nodes, &workload(report), || {
         run_cases(report, &impostor)
     });
     let (refused, sent) = tried?;
@@ -90,16 +92,16 @@ fn run_attacks(report: &mut Report) -> Result<()> {
     let leadership = ElectionBaseline::capture(&replicas)?;
     hung::test_hung_peer(report, &impostor)?;
     leadership.check(report, &replicas, "hostile_hung_elections")?;
-    check_health(report, &replicas, &nodes, "hostile_hurt")?;
-    drop(impostor);
-    drop(replicas);
-    tls::run_tls_attacks(report)
+    check_health(report, &replicas, &nodes, "hostile_hurt")
 }
 
-/// The nodes' timeout arguments. `--quick` runs on busy machines, so it uses a longer election timeout. This does not
-/// weaken the test: a message that deposes the leader does so regardless of the timeout.
-fn timeout_args(report: &Report) -> &'static [&'static str] {
-    report.full_or_quick(&[], &["--election-timeout-ms", "2000"])
+/// The background load while invalid input is sent. No proposal may fail, so its timeout is a limit on time.
+fn workload(report: &Report) -> Workload {
+    let mut workload = Workload::new(4, Duration::from_millis(2)).with_payload(256);
+    if report.is_quick {
+        workload.timeout = TIMEOUT;
+    }
+    workload
 }
 
 /// Runs all cases. Returns how many inputs were refused for the expected reason, and how many were sent.
@@ -127,18 +129,24 @@ fn run_cases(report: &mut Report, impostor: &Impostor<'_>) -> Result<(u64, u64)>
 fn start_cluster(report: &Report) -> Result<(Replicas, u64)> {
     let dir = report.dir().join("cluster");
     for _ in 0..MAX_CLUSTER_STARTS {
-        let replicas = Replicas::with_three_nodes(&dir, timeout_args(report), Network::Loopback)?;
+        let replicas =
+            Replicas::with_three_nodes(&dir, report.stable_leader_args(), Network::Loopback)?;
         let leader = replicas.start_all()?;
         if leader != IMPERSONATED_ID {
-            replicas.wait_until("all to follow the leader", || {
-                let status = |id| replicas.client(id).status().ok();
-                let follows = |id| status(id).is_some_and(|status| status.leader == Some(leader));
-                replicas.ids().all(follows).then_some(())
-            })?;
+            wait_all_follow(&replicas, leader)?;
             return Ok((replicas, leader));
         }
     }
     bail!("node {IMPERSONATED_ID} leads every new cluster")
+}
+
+fn wait_all_follow(replicas: &Replicas, leader: u64) -> Result<()> {
+    for slot in replicas.running() {
+        replicas.wait_status(&slot, "to follow the leader", |status| {
+            status.leader == Some(leader)
+        })?;
+    }
+    Ok(())
 }
 
 /// The nodes' terms and their count of leader changes at the start of a test.
@@ -197,8 +205,7 @@ fn check_health(
             hurt += 1;
         }
     }
-    let stopped = replicas.ids().find(|id| !nodes.contains(id));
-    ensure!(replicas.leader(stopped).is_some(), "no leader");
+    replicas.wait_leader()?;
     report.metrics.add_exactly(figure, hurt, "count", 0);
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Three nodes with mutual TLS must refuse each unauthorized peer for the right reason and at a bounded cost.
 //!
 //! Any peer can make a node compute a signature and a key exchange for a TLS handshake. The flood in this test does so,
-//! and measures memory and latency again, as `hostile_tls_connection_memory` and `hostile_tls_crowd_latency`.
+//! and measures memory and latency again, as `hostile_tls_connection_memory` and `hostile_tls_crowd_latency`. During the
+//! flood, commits must continue, and a restarted peer must connect.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
@@ -23,7 +24,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use super::floods::ConnectionFlood;
 use super::forge::{Handshake, connect, kind, read_to_eof, send};
 use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
-use super::{ElectionBaseline, REPEATS, WORKLOAD, timeout_args};
+use super::{ElectionBaseline, REPEATS, wait_all_follow, workload};
 use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::with_load;
 use crate::report::Report;
@@ -131,17 +132,17 @@ enum Input {
     TlsClient(Arc<ClientConfig>),
 }
 
-/// Runs the connection floods and all refusal cases against a cluster with TLS. The cluster without TLS must already be
-/// stopped.
+/// Runs the connection floods and all refusal cases against a cluster with TLS.
 pub(super) fn run_tls_attacks(report: &mut Report) -> Result<()> {
     let ca = CertAuthority::new()?;
     let dir = report.dir().join("tls");
     let (certs, cluster) = (dir.join("certs"), dir.join("cluster"));
     ca.write_pem_files(&certs)?;
     let certs = certs.display().to_string();
-    let args = [&["--tls", &certs], timeout_args(report)].concat();
+    let args = [&["--tls", &certs], report.stable_leader_args()].concat();
     let replicas = Replicas::with_three_nodes(&cluster, &args, Network::Loopback)?;
     let leader = replicas.start_all()?;
+    wait_all_follow(&replicas, leader)?;
 
     let leadership = ElectionBaseline::capture(&replicas)?;
     let hello = client_hello(&ca)?;
@@ -154,10 +155,13 @@ pub(super) fn run_tls_attacks(report: &mut Report) -> Result<()> {
     };
     crowd.measure_memory(report, &replicas, leader)?;
     crowd.measure_latency(report, &replicas)?;
+    leadership.check(report, &replicas, "hostile_tls_crowd_elections")?;
+    crowd.check_progress(report, &replicas)?;
 
+    let leadership = ElectionBaseline::capture(&replicas)?;
     let cases = build_refusal_cases(&ca)?;
     let nodes: Vec<u64> = replicas.ids().collect();
-    let (tried, seen) = with_load(&replicas, &nodes, &WORKLOAD, || {
+    let (tried, seen) = with_load(&replicas, &nodes, &workload(report), || {
         let tried = cases.iter().map(|case| case.run(&replicas, report));
         tried.sum::<Result<u64>>()
     });

@@ -11,7 +11,7 @@ use socket2::{Domain, Socket, Type};
 use test_support::http::{ACCEPT_EVENTS, call, connect, get, head, receive_head, subscribe};
 
 use super::cluster::{Cluster, Node, Program};
-use super::{TIMEOUT, add_duration, eventually};
+use super::{TIMEOUT, add_duration, eventually, stable_leader_flags};
 use crate::replicas::memory::{read_usage, reset_peak_memory};
 use crate::report::Report;
 
@@ -21,9 +21,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
 
-    // In the short form, other programs can keep the processors from a leader for a second.
-    let patient = ["--election-timeout-min=2s", "--election-timeout-max=3s"];
-    let mut flags = report.full_or_quick(vec![], patient.to_vec());
+    let mut flags = stable_leader_flags(report).to_vec();
     // A reader whose page fits into its buffers has an idle connection.
     flags.push("--http-keep-alive=10s");
     let mut cluster =

@@ -4,7 +4,7 @@
 //! - [`limits`] slow and idle connections
 //! - [`probes`] what supervisors and operators see when nodes are behind, frozen or dead
 //! - [`tools`] proxies, a client and a fuzzer from other projects
-//! - [`ordinary`] connection pools, HTTP libraries, a browser and a generated client
+//! - [`ordinary`] connection pools, HTTP libraries and a browser
 //! - [`kubernetes`] the StatefulSet of the recipes, as a subcommand of its own
 //! - [`cluster`] the nodes, and [`request`] an HTTP client that shares no code with raft-http
 //!
@@ -24,11 +24,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
+use test_support::TIMEOUT;
 
+use crate::chat::cluster::PATIENT_FLAGS;
 use crate::report::{self, Report, RunOptions};
-
-/// The timeout of every wait whose duration is not the subject of the test.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A part of `harness http`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -39,7 +38,7 @@ pub(crate) enum HttpScenario {
     Limits,
     /// Checks health, status and backups while nodes are behind, frozen or killed, and that no token is logged.
     Probes,
-    /// Runs proxies, HTTP libraries, Chromium, a generated client and schemathesis against `kv`.
+    /// Runs proxies, HTTP libraries, Chromium and schemathesis against `kv`.
     Tools,
 }
 
@@ -70,10 +69,14 @@ fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T
         .with_context(|| format!("timed out waiting for {what}"))
 }
 
-/// Reports a duration that may be at most `limit_ms`. The short form runs on busy machines, and allows five times that.
+/// Reports a duration that may be at most `limit_ms` in the long form.
 fn add_duration(report: &mut Report, name: &str, duration: Duration, limit_ms: u128) {
-    let limit_ms = limit_ms * report.full_or_quick(1, 5);
     report
         .metrics
         .add_at_most(name, duration.as_millis(), "ms", limit_ms);
+}
+
+/// The flags for nodes whose leader must not change by itself. The long form keeps the default timeouts.
+fn stable_leader_flags(report: &Report) -> &'static [&'static str] {
+    report.full_or_quick(&[], &PATIENT_FLAGS)
 }

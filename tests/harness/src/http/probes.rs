@@ -87,6 +87,11 @@ fn restart_one_by_one(report: &mut Report, cluster: &mut Cluster) -> Result<()> 
         node.start()?;
         node.wait_for("/readyz")?;
     }
+    let before = lock(&commits).len();
+    eventually("a commit after the restarts", || {
+        ensure!(lock(&commits).len() > before, "there is none");
+        Ok(())
+    })?;
     drop(writer);
     let mut commits = lock(&commits);
     commits.push(Instant::now());

@@ -8,10 +8,10 @@ use std::{env, fs, thread};
 use anyhow::{Context as _, Result, ensure};
 use processes::{Capture, Process, command};
 use test_support::free_ports;
-use test_support::http::{call, connect, get, subscribe};
+use test_support::http::{call, connect, subscribe};
 
 use super::cluster::{Cluster, Program, index_and_text};
-use super::{add_duration, eventually, ordinary};
+use super::{add_duration, eventually, ordinary, stable_leader_flags};
 use crate::report::Report;
 use crate::workers::WorkerThreads;
 
@@ -20,7 +20,13 @@ type Check = fn(&mut Report, &mut Cluster, &Path) -> Result<()>;
 pub(super) fn run(report: &mut Report) -> Result<()> {
     let tools = tools_folder().context("neither RAFT_ACTOR_CACHE nor HOME is set")?;
     ordinary::run(report, &tools)?;
-    let mut cluster = Cluster::new(Program::Kv, &report.dir().join("kv"), 3, &[])?.start()?;
+    let mut cluster = Cluster::new(
+        Program::Kv,
+        &report.dir().join("kv"),
+        3,
+        stable_leader_flags(report),
+    )?
+    .start()?;
     // schemathesis comes last, because it can remove members.
     for (name, path, check) in [
         ("nginx", "nginx", stream_through_nginx as Check),
@@ -283,7 +289,8 @@ fn compare_with_schemathesis(
     });
     let (examples, mut cases) = (report.full_or_quick("50", "5"), 0);
     for filter in ["--exclude-path-regex", "--include-path-regex"] {
-        get(port, "/readyz").context("the cluster is unusable before all routes were tested")?;
+        node.wait_for("/readyz")
+            .context("the cluster is unusable before all routes were tested")?;
         let mut run = command(schemathesis);
         run.args([
             "run",

@@ -50,7 +50,8 @@ pub(crate) fn run_membership_tests(
 /// Creates a cluster without members in the subfolder `name`.
 fn new_cluster(report: &Report, name: &str) -> Result<Replicas> {
     // Snapshot often, so that a node that joins late needs a snapshot.
-    let args = ["--every-entries", "1000", "--margin", "100"];
+    let mut args = vec!["--every-entries", "1000", "--margin", "100"];
+    args.extend(report.stable_leader_args());
     Replicas::new(&report.dir().join(name), &args)
 }
 

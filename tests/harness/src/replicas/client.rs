@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use processes::lock;
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for};
 
 use super::machine::{Command, Response};
 use super::protocol::{ErrorReply, ProposalKey, Reply, ReplyLine, Request, RequestLine, Status};
@@ -84,6 +84,10 @@ impl Link {
             }
             let connection = open.as_mut().ok_or(RequestError::Disconnected)?;
             lock(&connection.pending_replies).insert(number, answer);
+            // The reader may have ended just before the insertion, and would then never report the end.
+            if connection.is_closed.load(Ordering::Relaxed) {
+                return Err(RequestError::Disconnected);
+            }
             let written = connection.stream.write_all((line + "\n").as_bytes());
             if written.is_err() {
                 *open = None;
@@ -100,9 +104,13 @@ impl Link {
         }
     }
 
-    /// Requests the node's status.
+    /// Polls the node's status. The timeout is short, because the node may be paused or still starting.
     pub fn status(&self) -> Result<Status, RequestError> {
-        match self.call(Request::Status, Duration::from_secs(2))? {
+        self.status_within(Duration::from_secs(2))
+    }
+
+    pub(super) fn status_within(&self, timeout: Duration) -> Result<Status, RequestError> {
+        match self.call(Request::Status, timeout)? {
             Reply::Status(status) => Ok(status),
             _ => Err(RequestError::Disconnected),
         }
@@ -110,7 +118,7 @@ impl Link {
 
     /// Requests the node's metrics, keyed by name and labels.
     pub fn metrics(&self) -> Result<BTreeMap<String, u64>, RequestError> {
-        match self.call(Request::Metrics, Duration::from_secs(2))? {
+        match self.call(Request::Metrics, TIMEOUT)? {
             Reply::Metrics(metrics) => Ok(metrics),
             _ => Err(RequestError::Disconnected),
         }
@@ -190,8 +198,8 @@ impl Session {
     }
 
     /// Opens a session at this replica, with a single attempt.
-    pub fn open_at(link: &Link) -> Result<Self, RequestError> {
-        match link.call(Request::OpenSession, Duration::from_secs(2))? {
+    fn open_at(link: &Link) -> Result<Self, RequestError> {
+        match link.call(Request::OpenSession, TIMEOUT)? {
             Reply::Session(id) => Ok(Self {
                 id,
                 sequences: Mutex::new(SequenceNumbers {
@@ -238,6 +246,12 @@ impl Drop for ReservedSequence<'_> {
             .outstanding
             .remove(&self.sequence);
     }
+}
+
+/// Returns the timeout for the next attempt of a proposal. It grows beyond `usual` if the attempts keep failing, so that
+/// a slow machine also makes progress.
+pub(crate) fn attempt_timeout(usual: Duration, first_attempt_at: Instant) -> Duration {
+    usual.max(first_attempt_at.elapsed() / 5)
 }
 
 /// Sends one proposal of `command` to the replica behind `link`, and returns the command's log index and response.

@@ -14,9 +14,7 @@ use super::slot::Slot;
 use crate::report::create_empty_folder;
 
 /// The default timeout when waiting for an expected condition.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a cluster may take to elect a leader and to catch up.
-pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = test_support::TIMEOUT;
 /// The timeout of one request that the node may have to forward to the leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// An address on which nothing listens.

@@ -8,15 +8,11 @@ use anyhow::{Result, bail};
 use processes::lock;
 
 use super::client::{Link, Session, propose};
-use super::cluster::Replicas;
+use super::cluster::{Replicas, WAIT_TIMEOUT};
 use super::machine::Command;
 use super::protocol::ProposalKey;
 use crate::workers::WorkerThreads;
 
-/// How long a client waits for the outcome of one proposal.
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest time that a cluster may go without a commit.
-const MAX_COMMIT_GAP: Duration = Duration::from_secs(10);
 /// The timeout of the duplicate proposal that a client deliberately sends to a second node. Its outcome is ignored.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_millis(2);
 /// The pause after a failed proposal.
@@ -29,6 +25,8 @@ pub struct Workload {
     pub client_count: usize,
     /// The pause between a response and the client's next proposal.
     pub pause: Duration,
+    /// How long a client waits for the outcome of one proposal. The default is 5 s.
+    pub timeout: Duration,
     /// The payload size of each command in bytes. If it is 0, each command increments the counter instead.
     pub payload_bytes: usize,
     /// If set, each command is proposed in this session at two nodes, so that most commands are in the log twice.
@@ -42,6 +40,7 @@ impl Workload {
         Self {
             client_count: clients,
             pause,
+            timeout: Duration::from_secs(5),
             payload_bytes: 0,
             duplicate_session: None,
         }
@@ -166,7 +165,7 @@ impl BackgroundLoad {
                 });
             }
         }
-        while since.elapsed() < MAX_COMMIT_GAP {
+        while since.elapsed() < WAIT_TIMEOUT {
             let stats = lock(&self.stats);
             let later = stats.committed.iter().filter(|one| one.sent_at >= since);
             if let Some(first) = later.map(|one| one.answered_at).min() {
@@ -175,7 +174,16 @@ impl BackgroundLoad {
             drop(stats);
             thread::sleep(Duration::from_millis(1));
         }
-        bail!("nothing was committed within {MAX_COMMIT_GAP:?}")
+        bail!("nothing was committed within {WAIT_TIMEOUT:?}")
+    }
+
+    /// Waits until `count` more proposals are committed.
+    pub fn wait_for_commits(&self, replicas: &Replicas, count: usize) -> Result<()> {
+        let committed = || lock(&self.stats).committed.len();
+        let wanted = committed() + count;
+        replicas.wait_until(&format!("{count} commits"), || {
+            (committed() >= wanted).then_some(())
+        })
     }
 
     /// Takes the results that were recorded since the last call.
@@ -215,7 +223,7 @@ fn propose_once([link, other]: [&Link; 2], workload: &Workload, stats: &Mutex<Lo
         // The duplicate's outcome does not matter.
         let _ = propose(other, &command, name(), DUPLICATE_TIMEOUT);
     }
-    let proposed = propose(link, &command, name(), PROPOSAL_TIMEOUT);
+    let proposed = propose(link, &command, name(), workload.timeout);
     let answered_at = Instant::now();
     let mut stats = lock(stats);
     match &proposed {

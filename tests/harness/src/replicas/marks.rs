@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::lock;
 
-use super::client::{RequestError, Session, propose};
+use super::client::{RequestError, Session, attempt_timeout, propose};
 use super::cluster::{Replicas, WAIT_TIMEOUT};
 use super::machine::{Command, ExactlyOnceCheck};
 use super::protocol::{Reply, Request};
@@ -44,6 +44,13 @@ impl Timeline {
     /// Records that all nodes are being killed. The gap until the next response is not counted.
     pub fn record_outage(&self) {
         lock(&self.outage_times).push(Instant::now());
+    }
+
+    /// Waits until the clients have received `count` responses since their start.
+    pub fn wait_for_responses(&self, replicas: &Replicas, count: u64) -> Result<()> {
+        replicas.wait_until(&format!("{count} responses"), || {
+            (lock(&self.response_times).len() as u64 >= count).then_some(())
+        })
     }
 
     /// Returns the longest gap between two responses for each phase. A gap belongs to the phase in which it began.
@@ -111,7 +118,8 @@ pub fn with_exactly_once_load(
     let timeline = Timeline::default();
     timeline.start_phase("start");
     let leader = replicas.wait_leader()?;
-    let opened = (0..CLIENT_COUNT).map(|_| Session::open_at(&leader.link));
+    let opened =
+        (0..CLIENT_COUNT).map(|_| Session::open(std::slice::from_ref(&leader.link), WAIT_TIMEOUT));
     let sessions = opened
         .collect::<Result<Vec<_>, _>>()
         .context("open a session")?;
@@ -168,7 +176,7 @@ fn run_client(
     while !timeline.should_stop.load(Ordering::Relaxed) {
         let number = timeline.next_number.fetch_add(1, Ordering::Relaxed);
         let named = session.reserve();
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let started = Instant::now();
         loop {
             let running = replicas.running();
             let error = match running.len() {
@@ -179,7 +187,7 @@ fn run_client(
                         &slot.link,
                         &Command::Mark(number),
                         named.to_id(),
-                        ATTEMPT_TIMEOUT,
+                        attempt_timeout(ATTEMPT_TIMEOUT, started),
                     ) {
                         Ok(_) => break,
                         Err(error) => error,
@@ -190,7 +198,7 @@ fn run_client(
                 ensure!(!refused.for_good, "mark refused for good: {}", refused.why);
             }
             ensure!(
-                Instant::now() < deadline,
+                started.elapsed() < WAIT_TIMEOUT,
                 "mark {number} was not answered in {WAIT_TIMEOUT:?}: {error}"
             );
             thread::sleep(Duration::from_millis(5));

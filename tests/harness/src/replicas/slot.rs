@@ -179,9 +179,9 @@ impl Slot {
         status
     }
 
-    /// Requests the node's status. An error includes the replica's number.
+    /// Requests the status of a node that must answer. An error includes the replica's number.
     pub fn status(&self) -> Result<Status> {
-        let status = self.link.status();
+        let status = self.link.status_within(WAIT_TIMEOUT);
         status.with_context(|| format!("the status of {self}"))
     }
 

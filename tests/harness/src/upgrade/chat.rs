@@ -11,14 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use processes::command;
-use test_support::free_ports;
+use test_support::{TIMEOUT, free_ports};
 
 use super::{Setup, Version};
 use crate::chat::audit::AuditResult;
-use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
+use crate::chat::cluster::Cluster;
 use crate::chat::under_load::{LoadedCluster, check_replay};
 use crate::random::Random;
-use crate::replicas::cluster::WAIT_TIMEOUT;
 use crate::report::Report;
 
 /// How long a node leads a mixed-version cluster before it is killed.
@@ -30,10 +29,9 @@ pub(super) fn test_chat_upgrade(run: &Setup, report: &mut Report) -> Result<()> 
     let mut cluster = Cluster::new(&released, &run.dir.join("chat"), &free_ports(3)?)?;
     let found = run_rolling_upgrade(run, &mut cluster).inspect_err(|_| cluster.write_statuses())?;
     found.add_to_report(report);
-    // Require a minimum number of acknowledged messages, because otherwise the delivery checks would prove nothing.
     report
         .metrics
-        .add_at_least("acks", found.acks, "count", 1000);
+        .add_without_limit("acks", found.acks, "count");
     Ok(())
 }
 
@@ -56,6 +54,8 @@ fn run_rolling_upgrade(settings: &Setup, cluster: &mut Cluster) -> Result<AuditR
     for to in &targets[..settings.full_or_quick(3, 2)] {
         rolling.change_all_versions(*to)?;
     }
+    // Without acknowledged messages, the audit would prove nothing.
+    rolling.load.wait_for_acks(1000)?;
     let mut audit = rolling.load.finish()?;
     for id in ids {
         // Start without `--automatic-upgrade off`, so that the cluster switches to the new version.
@@ -72,7 +72,7 @@ fn make_certificates(run: &Setup, folder: &Path, ids: &[u64]) -> Result<()> {
     let cert = |args: &[&str]| -> Result<()> {
         let mut raftctl = command(run.released_programs_dir.join("raftctl"));
         raftctl.arg("cert").args(args).arg("--out").arg(&certs);
-        let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
+        let ended = processes::run("raftctl", raftctl, TIMEOUT)?;
         ensure!(ended.status.success(), "raftctl cert {args:?}: {ended:?}");
         Ok(())
     };
@@ -106,7 +106,7 @@ impl RollingUpgrade<'_> {
     /// Changes all nodes to version `to`, one at a time and the leader last.
     fn change_all_versions(&mut self, to: Version) -> Result<()> {
         for changed in 1..=self.versions.len() {
-            let leader = self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+            let leader = self.load.cluster.wait_leader(TIMEOUT)?;
             let mut left = self.versions.iter().filter(|(_, version)| **version != to);
             let next = left.clone().find(|(id, _)| **id != leader);
             let (&id, _) = next.or_else(|| left.next()).context("a node")?;
@@ -157,7 +157,7 @@ impl RollingUpgrade<'_> {
                 .full_or_quick(LEADERSHIP_DURATION, QUICK_LEADERSHIP_DURATION),
         );
         self.load.kill(&[leader])?;
-        self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+        self.load.cluster.wait_leader(TIMEOUT)?;
         self.load.restart(leader)?;
         self.load.wait_recovered()?;
         self.print_progress(&format!("leader {leader} ({version} version) was killed"));
@@ -166,16 +166,16 @@ impl RollingUpgrade<'_> {
 
     /// Transfers the leadership to a node of this version, and returns its id.
     fn transfer_to_version(&self, version: Version) -> Result<u64> {
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let leader = self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+            let leader = self.load.cluster.wait_leader(TIMEOUT)?;
             if self.versions[&leader] == version {
                 return Ok(leader);
             }
             let node = self.load.cluster.node(leader)?;
             ensure!(
                 Instant::now() < deadline,
-                "timed out after {RECOVERY_TIMEOUT:?} waiting for a leader of the {version} version\n{}",
+                "timed out after {TIMEOUT:?} waiting for a leader of the {version} version\n{}",
                 node.log_tail(15)
             );
             let target = self.versions.iter().find(|(_, of)| **of == version);

@@ -33,7 +33,7 @@ pub(super) fn test_rollback_before_switch(run: &Setup) -> Result<()> {
         let name = session.reserve();
         propose(&other.link, &Command::Add(1), name.to_id(), WAIT_TIMEOUT)?;
     }
-    let applied = behind.link.status()?.applied;
+    let applied = behind.status()?.applied;
     ensure!(
         applied <= before,
         "{behind} (released version) applied entry {applied}, but the switch came after entry {before}"

@@ -74,14 +74,14 @@ pub(super) fn test_state_machine_upgrade(
         if !settings.is_quick {
             state.switch_version()?;
         }
-        Ok(())
+        timeline.wait_for_responses(&members, 500)
     })?;
     comparisons::expect_no_alarm(&members)?;
     report.print_progress(&format!("{name}: {joined} joined and left, {stats}"));
     let figures = &mut report.metrics;
     figures.add_exactly(&format!("{name}_lost"), stats.lost_count, "count", 0);
     figures.add_exactly(&format!("{name}_twice"), stats.twice, "count", 0);
-    figures.add_at_least(&format!("{name}_marks"), stats.proposed_count, "count", 500);
+    figures.add_without_limit(&format!("{name}_marks"), stats.proposed_count, "count");
     figures.add_at_least(
         &format!("{name}_joined"),
         joined,
@@ -254,7 +254,7 @@ impl<'a> RollingUpgrade<'a> {
         if by_snapshot {
             // `last_index` is an upper bound on the stopped node's last log index, because each client has at most one
             // uncommitted entry.
-            let last_index = self.replicas.wait_leader()?.link.status()?.commit + 20;
+            let last_index = self.replicas.wait_leader()?.status()?.commit + 20;
             self.replicas
                 .wait_until("the missed entries to be compacted", || {
                     let metrics = self.replicas.leader(None)?.link.metrics().ok()?;
@@ -279,7 +279,7 @@ impl<'a> RollingUpgrade<'a> {
 
     /// Waits until the node has applied what is committed now.
     fn wait_caught_up(&self, slot: &Slot) -> Result<()> {
-        let commit = self.replicas.wait_leader()?.link.status()?.commit;
+        let commit = self.replicas.wait_leader()?.status()?.commit;
         let members = self.replicas;
         members.wait_status(slot, &format!("to apply {commit}"), |status| {
             status.is_running && status.applied >= commit

@@ -76,6 +76,10 @@ fn run_scenarios(set: &mut StatefulSet, report: &mut Report) -> Result<()> {
             })?);
         }
     }
+    set.run_until("ten writes", |_| {
+        ensure!(lock(&writes).count >= 10, "fewer were acknowledged");
+        Ok(())
+    })?;
     drop(writers);
     let writes = lock(&writes);
     let lost = find_lost_writes(set, &writes)?;
@@ -84,7 +88,7 @@ fn run_scenarios(set: &mut StatefulSet, report: &mut Report) -> Result<()> {
     }
     report
         .metrics
-        .add_at_least("acknowledged_writes", writes.count, "count", 10);
+        .add_without_limit("acknowledged_writes", writes.count, "count");
     add_duration(report, "rolling_restart_pause", restart_pause, 2000);
     add_duration(report, "lost_volume_pause", loss_pause, 2000);
     Ok(())
