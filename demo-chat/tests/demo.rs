@@ -58,9 +58,12 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
             && report["members"][2]["priority"] == 1
     });
 
-    let second = demo(0).output().unwrap();
-    let error = String::from_utf8_lossy(&second.stderr);
-    assert_eq!(second.status.code(), Some(2));
+    let mut second = Process(demo(0).stderr(Stdio::piped()).spawn().unwrap());
+    wait_until("the end of a second demo", || {
+        second.0.try_wait().unwrap().is_some()
+    });
+    let error = std::io::read_to_string(second.0.stderr.take().unwrap()).unwrap();
+    assert_eq!(second.0.wait().unwrap().code(), Some(2));
     assert!(
         error.contains(&format!("cannot listen on port {port}")),
         "{error}"

@@ -6,11 +6,16 @@ use harness::chat::node::Node;
 use harness::chat::output::Outcome;
 use processes::Signal;
 
-use crate::{TIMEOUT, assert_all_deliver, delivered_texts, start_cluster, wait_delivery};
+use crate::{
+    TIMEOUT, assert_all_deliver, delivered_texts, new_cluster, start_cluster, use_default_timeout,
+    wait_delivery,
+};
 
 #[test]
 fn a_single_node_commits_before_and_after_a_restart() {
-    let (mut cluster, leader) = start_cluster("single", 1);
+    let mut cluster = new_cluster("single", 1);
+    use_default_timeout(cluster.node_args_mut(1).unwrap(), "--election-timeout");
+    let leader = cluster.start_all().unwrap();
     assert_eq!(leader, 1);
     assert_all_deliver(&cluster, "alone");
     cluster.kill(&[1]).unwrap();
@@ -79,7 +84,11 @@ fn a_paused_leader_is_replaced_and_resumes_as_a_follower() {
 
 #[test]
 fn a_minority_acknowledges_nothing_and_recovers() {
-    let (mut cluster, leader) = start_cluster("minority", 3);
+    let mut cluster = new_cluster("minority", 3);
+    for id in cluster.ids() {
+        use_default_timeout(cluster.node_args_mut(id).unwrap(), "--propose-timeout");
+    }
+    let leader = cluster.start_all().unwrap();
     assert_all_deliver(&cluster, "before");
     let others: Vec<_> = cluster
         .ids()

@@ -48,12 +48,12 @@ fn use_tls(cluster: &mut Cluster) {
     for id in cluster.ids() {
         let name = format!("n{id}.example");
         create(&["node", "--ca", &certs, "--name", &name]);
-        cluster.node_args_mut(id).unwrap().extra_args = vec![
+        cluster.node_args_mut(id).unwrap().extra_args.extend([
             format!("--own-tls-name={name}"),
             format!("--tls-ca={certs}/ca.pem"),
             format!("--tls-cert={certs}/{name}.pem"),
             format!("--tls-key={certs}/{name}.key"),
-        ];
+        ]);
     }
 }
 
@@ -154,10 +154,10 @@ fn a_copy_of_the_leader_or_a_follower_that_advertises_another_address_exits() {
     cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "between");
     for (mut copy, address) in copies.into_iter().zip(new_addresses(2)) {
-        copy.extra_args = vec![
+        copy.extra_args.extend([
             format!("--listen={address}"),
             format!("--advertise={address}"),
-        ];
+        ]);
         assert_exits_with_advice(&start_copy(&copy));
     }
     assert_undisturbed(&mut cluster);
@@ -173,7 +173,7 @@ fn copies_of_the_only_voter_and_of_its_learner_exit() {
     voter.address_and_join_list = Some((addresses[0].clone(), None));
     let learner = cluster.node_args_mut(2).unwrap();
     learner.address_and_join_list = Some((addresses[1].clone(), Some(addresses[0].clone())));
-    learner.extra_args = vec!["--learner".into()];
+    learner.extra_args.extend(["--learner".into()]);
     cluster.start_all().unwrap();
     assert_all_deliver(&cluster, "before");
     for (id, address) in [(1, &addresses[2]), (2, &addresses[3])] {

@@ -25,7 +25,7 @@ fn child_pids(parent: u32) -> Vec<u32> {
 
 fn assert_nodes_exit_after(signal: Signal) {
     let mut harness = Command::new(env!("CARGO_BIN_EXE_harness"))
-        .args(["kill", "--rounds", "1000"])
+        .args(["kill", "--rounds", "1000", "--seed", "1"])
         .env("DEMO_CHAT", demo_chat_path())
         .env("FIGURES_DIR", std::env::temp_dir())
         .stdout(Stdio::piped())

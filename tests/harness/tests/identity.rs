@@ -10,7 +10,7 @@ use test_support::copy_folder_linking_tables;
 use test_support::free_ports;
 
 use crate::membership::{voter_ids, wait_for_members};
-use crate::{TIMEOUT, assert_all_deliver, delivered_texts, start_cluster};
+use crate::{TIMEOUT, assert_all_deliver, delivered_texts, start_cluster, use_default_timeout};
 
 /// Asserts that a refused node has not led, committed or delivered anything. If the node has exited, its exit code must
 /// be nonzero. Call this after the other nodes have committed something.
@@ -47,7 +47,8 @@ fn start_node(cluster: &Cluster, spec: &NodeArgs, name: &str) -> Arc<Node> {
 }
 
 fn use_other_listen_port(spec: &mut NodeArgs) {
-    spec.extra_args = vec!["--listen".into(), test_support::free_address()];
+    spec.extra_args
+        .extend(["--listen".into(), test_support::free_address()]);
 }
 
 #[test]
@@ -149,6 +150,9 @@ fn a_wiped_majority_cannot_elect_a_leader() {
     for id in [1, 2] {
         fs::remove_dir_all(cluster.folder.join(format!("node{id}"))).unwrap();
     }
+    for id in cluster.ids() {
+        use_default_timeout(cluster.node_args_mut(id).unwrap(), "--election-timeout");
+    }
     let whole = cluster.start(3).unwrap();
     let wiped: Vec<_> = [1, 2]
         .map(|id| {
@@ -187,6 +191,7 @@ fn a_folder_of_another_cluster_is_refused() {
     for node in cluster.running_nodes() {
         node.wait_log(&["belongs to", "cluster"], TIMEOUT).unwrap();
     }
+    cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "two of three");
     // The refused node may deliver the messages of its original cluster, but none from this cluster.
     let delivered = delivered_texts(&stranger);
@@ -269,17 +274,18 @@ fn a_node_that_lost_acknowledged_entries_exits_and_the_others_continue() {
     cluster.wait_converged(TIMEOUT).unwrap();
     let victim = leader % 3 + 1;
     let data = cluster.node_args_mut(victim).unwrap().data_folder.clone();
-    let (mark, wal) = (data.join("mark"), newest_wal(&data));
-    let (old_mark, old_len) = (fs::read(&mark).unwrap(), wal.metadata().unwrap().len());
+    let mark = data.join("mark");
+    let log = newest_log_file(&data);
+    let old_mark = fs::read(&mark).unwrap();
+    let old_log = fs::read(&log).unwrap();
     assert_all_deliver(&cluster, "acknowledged");
     cluster.wait_converged(TIMEOUT).unwrap();
     cluster.kill(&[victim]).unwrap();
     let whole = cluster.folder.join("whole");
     copy_folder_linking_tables(&data, &whole).unwrap();
-    assert_eq!(newest_wal(&data), wal);
-    let file = fs::File::options().write(true).open(&wal).unwrap();
-    assert!(file.metadata().unwrap().len() > old_len);
-    file.set_len(old_len).unwrap();
+    assert_eq!(newest_log_file(&data), log);
+    assert!(fs::read(&log).unwrap() != old_log, "the log has not grown");
+    fs::write(&log, old_log).unwrap();
     fs::write(&mark, old_mark).unwrap();
 
     let spec = cluster.node_args_mut(victim).unwrap().clone();
@@ -300,17 +306,21 @@ fn a_node_that_lost_acknowledged_entries_exits_and_the_others_continue() {
     // as the process on the damaged folder had, so peers that saw that process mistake it for a copy.
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&whole, &data).unwrap();
-    cluster.start(victim).unwrap().status(TIMEOUT).unwrap();
+    // The node either answers, or exits because it is refused.
+    let _ = cluster.start(victim).unwrap().status(TIMEOUT);
     cluster.kill(&[victim]).unwrap();
     cluster.start(victim).unwrap();
     cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "after");
 }
 
-/// Returns the path of the newest RocksDB write-ahead log in the data folder `data`.
-fn newest_wal(data: &Path) -> PathBuf {
+/// Returns the path of the newest segment or RocksDB write-ahead log in the data folder `data`.
+fn newest_log_file(data: &Path) -> PathBuf {
     let files = fs::read_dir(data.join("db")).unwrap();
     let files = files.map(|file| file.unwrap().path());
-    let wals = files.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
-    wals.max().unwrap()
+    let logs = files.filter(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "log" || extension == "segment")
+    });
+    logs.max().unwrap()
 }

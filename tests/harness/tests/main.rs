@@ -16,6 +16,7 @@
 )]
 
 mod clusters;
+mod concurrency;
 mod copies;
 mod dialing;
 mod guard;
@@ -27,20 +28,28 @@ mod starting;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use harness::chat::cluster::Cluster;
-use harness::chat::node::Node;
+use harness::chat::node::{Node, NodeArgs};
 use harness::chat::output::Delivery;
+use test_support::TIMEOUT;
 
 /// The path of `demo-chat`: the value of `DEMO_CHAT`, or else a fresh build.
 fn demo_chat_path() -> PathBuf {
     harness::programs::built_demo_chat().unwrap()
 }
 
-/// Creates a cluster of `count` nodes without starting them.
+/// Creates a cluster of `count` nodes without starting them. A busy machine causes no election in it.
 fn new_cluster(name: &str, count: usize) -> Cluster {
-    Cluster::temporary(&demo_chat_path(), name, count).unwrap()
+    concurrency::wait_for_turn();
+    let mut cluster = Cluster::temporary(&demo_chat_path(), name, count).unwrap();
+    cluster.use_patient_flags();
+    cluster
+}
+
+/// Removes the flags that begin with `prefix`, for a test that waits until a timeout expires.
+fn use_default_timeout(args: &mut NodeArgs, prefix: &str) {
+    args.extra_args.retain(|flag| !flag.starts_with(prefix));
 }
 
 /// Starts a cluster, and returns it with the id of its leader.
@@ -95,6 +104,3 @@ fn delivered_texts(node: &Node) -> Vec<String> {
         .map(|delivery| delivery.text.clone())
         .collect()
 }
-
-/// How long a test waits for something that must happen.
-const TIMEOUT: Duration = Duration::from_secs(60);

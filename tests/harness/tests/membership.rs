@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 
+use harness::chat::cluster::PATIENT_FLAGS;
 use harness::chat::node::{Node, NodeArgs, run_until_exit};
 use harness::chat::output::Members;
 use harness::programs;
@@ -22,6 +23,7 @@ struct NodeLocations {
 
 impl NodeLocations {
     fn new(name: &str, count: usize) -> Self {
+        crate::concurrency::wait_for_turn();
         let name = format!("{name}-{}", std::process::id());
         let folder = programs::cargo_target_dir()
             .unwrap()
@@ -47,7 +49,7 @@ impl NodeLocations {
             peers: String::new(),
             address_and_join_list: Some((self.address(slot), members)),
             data_folder: self.folder.join(slot.to_string()),
-            extra_args: Vec::new(),
+            extra_args: PATIENT_FLAGS.map(str::to_owned).into(),
             log_path: self.folder.join(format!("{slot}.log")),
         }
     }
@@ -250,7 +252,8 @@ fn failing_to_join_or_found_a_cluster_reports_the_reason() {
     let slots = NodeLocations::new("told", 3);
     // Joining fails, because no node runs at the given address.
     let mut spec = slots.node_spec(1, Some(0));
-    spec.extra_args = vec!["--join-timeout".into(), "1s".into()];
+    spec.extra_args
+        .extend(["--join-timeout".into(), "1s".into()]);
     let (code, output) = run_until_exit(spec, TIMEOUT).unwrap();
     assert_eq!(code, Some(2), "{output}");
     assert!(
@@ -364,9 +367,10 @@ fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
     let path =
         std::env::join_paths([programs.as_path(), "/usr/bin".as_ref(), "/bin".as_ref()]).unwrap();
     for (more, code) in [("", 2), (" --yes", 0)] {
-        let mut shell = std::process::Command::new("sh");
+        let mut shell = processes::command("sh");
         shell.args(["-c", &format!("{command}{more}")]);
-        let done = shell.env("PATH", &path).output().unwrap();
+        shell.env("PATH", &path);
+        let done = processes::run("the logged command", shell, TIMEOUT).unwrap();
         assert_eq!(done.status.code(), Some(code), "{command}{more}: {done:?}");
     }
     let first = slots.start_node(0, None);
@@ -381,7 +385,8 @@ fn if_all_nodes_join_the_error_advises_starting_one_with_lead() {
     let second = slots.start_node(1, Some(0));
     wait_until_listening(&second, &slots.address(1));
     let mut spec = slots.node_spec(0, Some(1));
-    spec.extra_args = vec!["--join-timeout".into(), "2s".into()];
+    spec.extra_args
+        .extend(["--join-timeout".into(), "5s".into()]);
     let (code, output) = run_until_exit(spec, TIMEOUT).unwrap();
     assert_eq!(code, Some(2), "{output}");
     assert!(

@@ -2,7 +2,6 @@
 //! majority.
 
 use std::path::Path;
-use std::process::Command;
 
 use harness::chat::cluster::Cluster;
 
@@ -10,14 +9,10 @@ use crate::{TIMEOUT, assert_all_deliver, delivered_texts, demo_chat_path, start_
 
 /// Runs the `raftctl` binary that is next to the `demo-chat` binary. Returns its exit code and its combined output.
 pub(crate) fn run_raftctl(args: &[&str]) -> (Option<i32>, String) {
-    let program = demo_chat_path().with_file_name("raftctl");
-    let output = Command::new(&program).args(args).output();
-    let output = output.unwrap_or_else(|error| panic!("{}: {error}", program.display()));
-    let text = [output.stdout, output.stderr].concat();
-    (
-        output.status.code(),
-        String::from_utf8_lossy(&text).into_owned(),
-    )
+    let mut raftctl = processes::command(demo_chat_path().with_file_name("raftctl"));
+    raftctl.args(args);
+    let output = processes::run("raftctl", raftctl, TIMEOUT).unwrap();
+    (output.status.code(), output.stdout + &output.stderr)
 }
 
 fn run_raftctl_recover(folder: &Path, voters: &str) -> String {

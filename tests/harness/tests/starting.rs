@@ -11,7 +11,7 @@ use std::time::Duration;
 use harness::chat::cluster::Cluster;
 use harness::chat::node::{Node, NodeArgs, run_until_exit};
 use processes::Signal;
-use test_support::free_ports;
+use test_support::{free_ports, wait_for};
 
 use crate::{TIMEOUT, assert_all_deliver, demo_chat_path, new_cluster, start_cluster};
 
@@ -41,14 +41,12 @@ fn a_new_cluster_waits_for_a_missing_node_and_logs_it() {
     }
     for node in cluster.running_nodes() {
         node.wait_log(&["wait", "3"], TIMEOUT).unwrap();
-        let status = node
-            .wait(TIMEOUT, "a status that waits for node 3 alone", |printed| {
-                node.send_command("/status");
-                let (status, _) = printed.recent_statuses.back()?;
-                let others = status.members.iter().filter(|m| m.connected).count();
-                (others == 2).then(|| status.clone())
-            })
-            .unwrap();
+        let status = wait_for(TIMEOUT, || {
+            let status = node.status(TIMEOUT).unwrap();
+            let connected = status.members.iter().filter(|m| m.connected).count();
+            (connected == 2).then_some(status)
+        })
+        .expect("a status that waits for node 3 alone");
         assert_eq!(status.phase, "forming");
         let waiting_for = status.waiting_for.to_string();
         assert!(waiting_for.contains('3'), "{waiting_for}");
@@ -100,7 +98,7 @@ fn an_address_in_use_is_refused() {
     let listener = TcpListener::bind(("127.0.0.1", free_ports(1).unwrap()[0])).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let mut spec = node_spec(&mut cluster, 1);
-    spec.extra_args = vec!["--listen".into(), address.clone()];
+    spec.extra_args.extend(["--listen".into(), address.clone()]);
     assert_refused(spec, &[&address, "in use"]);
 }
 
@@ -108,7 +106,9 @@ fn an_address_in_use_is_refused() {
 fn a_second_process_on_a_folder_is_refused() {
     let (mut cluster, _) = start_cluster("locked", 3);
     let mut second = node_spec(&mut cluster, 2);
-    second.extra_args = vec!["--listen".into(), test_support::free_address()];
+    second
+        .extra_args
+        .extend(["--listen".into(), test_support::free_address()]);
     second.log_path = cluster.folder.join("second.log");
     assert_refused(second, &["in use by another process"]);
     assert_all_deliver(&cluster, "after");
@@ -193,47 +193,6 @@ fn an_incomplete_folder_is_refused_and_the_others_continue() {
     assert_all_deliver(&cluster, "with it");
 }
 
-/// A folder that all users can access, with a copy of demo-chat. It is removed on drop.
-struct SharedFolder {
-    folder: PathBuf,
-    demo_chat: PathBuf,
-}
-
-impl SharedFolder {
-    fn new(name: &str) -> Self {
-        let folder = std::env::temp_dir().join(format!("raft-{name}-{}", std::process::id()));
-        fs::create_dir(&folder).unwrap();
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
-        let demo_chat = folder.join("demo-chat");
-        // Copy in a child process. If this process wrote the file, a concurrent fork could inherit the open handle,
-        // and running the file would fail with ETXTBSY.
-        let copied = Command::new("cp")
-            .args([&crate::demo_chat_path(), &demo_chat])
-            .status();
-        assert!(copied.unwrap().success());
-        Self { folder, demo_chat }
-    }
-
-    /// Creates a subfolder that root owns, with this group and mode.
-    fn create_root_owned_folder(&self, group: u32, mode: u32) -> PathBuf {
-        let dir = self.folder.join(format!("{mode:o}"));
-        fs::create_dir(&dir).unwrap();
-        chown(&dir, Some(0), Some(group)).unwrap();
-        fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
-        dir
-    }
-}
-
-impl Drop for SharedFolder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.folder);
-    }
-}
-
-fn permission_bits(path: &Path) -> u32 {
-    fs::metadata(path).unwrap().permissions().mode() & 0o7777
-}
-
 /// Runs a single-node cluster in the folder `data`, through a shell script in which the text `prepare` precedes the
 /// `demo-chat` command. If the node starts, it is shut down cleanly. Returns the exit code and the log.
 fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>, String) {
@@ -272,35 +231,6 @@ fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>
     (code, log)
 }
 
-/// Imitates a Kubernetes volume: root owns the folder, and a group (`fsGroup`) or all users (`emptyDir`) can write to
-/// it.
-#[test]
-#[ignore = "needs root on Linux, to change the user"]
-fn a_writable_folder_of_another_user_is_accepted() {
-    let volume = SharedFolder::new("volume");
-    let other = "exec setpriv --reuid=54321 --regid=54321 --groups=2000";
-    for bits in [0o2775, 0o2777] {
-        let data = volume.create_root_owned_folder(2000, bits);
-        let (code, log) = run_single_node(other, &volume.demo_chat, &data);
-        assert_eq!(code, Some(0), "{log}");
-        let warning = format!("its mode stays {bits:o}");
-        assert_eq!(log.matches(&warning).count(), 1, "{log}");
-        assert_eq!(permission_bits(&data), bits);
-        // Other users cannot access the files in the folder.
-        for file in fs::read_dir(&data).unwrap() {
-            let path = file.unwrap().path();
-            assert_eq!(permission_bits(&path) & 0o077, 0, "{}", path.display());
-        }
-        let (code, log) = run_single_node(other, &volume.demo_chat, &data);
-        assert_eq!(code, Some(0), "{log}");
-        assert!(!log.contains(&warning), "said once: {log}");
-    }
-    let data = volume.create_root_owned_folder(2000, 0o2755);
-    let (code, log) = run_single_node(other, &volume.demo_chat, &data);
-    assert_eq!(code, Some(2), "{log}");
-    assert!(log.contains("give this user write access"), "{log}");
-}
-
 #[test]
 fn the_error_for_a_low_open_file_limit_explains_how_to_raise_it() {
     let mut cluster = new_cluster("files", 1);
@@ -326,28 +256,117 @@ fn the_error_for_a_low_open_file_limit_explains_how_to_raise_it() {
     assert!((1..5).contains(&refused), "{refused}");
 }
 
-#[test]
-#[ignore = "needs root on Linux, to change the user"]
-fn the_error_for_a_low_thread_limit_names_the_limit_to_raise() {
-    let volume = SharedFolder::new("threads");
-    let data = volume.create_root_owned_folder(54322, 0o2770);
-    let limited = |threads: u32| {
-        let user = "setpriv --reuid=54322 --regid=54322 --clear-groups";
-        run_single_node(
-            &format!("exec prlimit --nproc={threads} {user}"),
-            &volume.demo_chat,
-            &data,
-        )
-    };
-    let mut refused = 0;
-    for threads in [6, 10, 14, 18, 32] {
-        let (code, log) = limited(threads);
-        assert!(!log.contains("panicked"), "{threads}: {log}");
-        if code != Some(0) {
-            assert_eq!(code, Some(2), "{threads}: {log}");
-            assert!(log.contains("raise the limit of its user"), "{log}");
-            refused += 1;
+mod needs_setuid {
+    use harness::programs::copy_private_libraries;
+
+    use super::*;
+
+    /// A folder that all users can access, with a copy of demo-chat and its libraries. It is removed on drop.
+    struct SharedFolder {
+        folder: PathBuf,
+        demo_chat: PathBuf,
+        /// The value of `LD_PRELOAD` that selects the copied libraries.
+        preload: String,
+    }
+
+    impl SharedFolder {
+        fn new(name: &str) -> Self {
+            let folder = std::env::temp_dir().join(format!("raft-{name}-{}", std::process::id()));
+            fs::create_dir(&folder).unwrap();
+            fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
+            let demo_chat = folder.join("demo-chat");
+            // Copy in a child process. If this process wrote the file, a concurrent fork could inherit the open handle,
+            // and running the file would fail with ETXTBSY.
+            let copied = Command::new("cp")
+                .args([&crate::demo_chat_path(), &demo_chat])
+                .status();
+            assert!(copied.unwrap().success());
+
+            let mut preload = String::new();
+            for name in copy_private_libraries(&demo_chat_path(), &folder).unwrap() {
+                preload += &format!("{} ", folder.join(name).display());
+            }
+            Self {
+                folder,
+                demo_chat,
+                preload,
+            }
+        }
+
+        /// Runs the copy of demo-chat like [`run_single_node`].
+        fn run_node(&self, prepare: &str, data: &Path) -> (Option<i32>, String) {
+            let prepare = format!("{prepare} env LD_PRELOAD='{}'", self.preload);
+            run_single_node(&prepare, &self.demo_chat, data)
+        }
+
+        /// Creates a subfolder that root owns, with this group and mode.
+        fn create_root_owned_folder(&self, group: u32, mode: u32) -> PathBuf {
+            let dir = self.folder.join(format!("{mode:o}"));
+            fs::create_dir(&dir).unwrap();
+            chown(&dir, Some(0), Some(group)).unwrap();
+            fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
+            dir
         }
     }
-    assert!((1..5).contains(&refused), "{refused}");
+
+    impl Drop for SharedFolder {
+        fn drop(&mut self) {
+            let _ = fs::remove_dir_all(&self.folder);
+        }
+    }
+
+    fn permission_bits(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().permissions().mode() & 0o7777
+    }
+
+    /// Imitates a Kubernetes volume: root owns the folder, and a group (`fsGroup`) or all users (`emptyDir`) can write to
+    /// it.
+    #[test]
+    #[ignore = "needs root on Linux, to change the user"]
+    fn a_writable_folder_of_another_user_is_accepted() {
+        let volume = SharedFolder::new("volume");
+        let other = "exec setpriv --reuid=54321 --regid=54321 --groups=2000";
+        for bits in [0o2775, 0o2777] {
+            let data = volume.create_root_owned_folder(2000, bits);
+            let (code, log) = volume.run_node(other, &data);
+            assert_eq!(code, Some(0), "{log}");
+            let warning = format!("its mode stays {bits:o}");
+            assert_eq!(log.matches(&warning).count(), 1, "{log}");
+            assert_eq!(permission_bits(&data), bits);
+            // Other users cannot access the files in the folder.
+            for file in fs::read_dir(&data).unwrap() {
+                let path = file.unwrap().path();
+                assert_eq!(permission_bits(&path) & 0o077, 0, "{}", path.display());
+            }
+            let (code, log) = volume.run_node(other, &data);
+            assert_eq!(code, Some(0), "{log}");
+            assert!(!log.contains(&warning), "said once: {log}");
+        }
+        let data = volume.create_root_owned_folder(2000, 0o2755);
+        let (code, log) = volume.run_node(other, &data);
+        assert_eq!(code, Some(2), "{log}");
+        assert!(log.contains("give this user write access"), "{log}");
+    }
+
+    #[test]
+    #[ignore = "needs root on Linux, to change the user"]
+    fn the_error_for_a_low_thread_limit_names_the_limit_to_raise() {
+        let volume = SharedFolder::new("threads");
+        let data = volume.create_root_owned_folder(54322, 0o2770);
+        let limited = |threads: u32| {
+            let user = "setpriv --reuid=54322 --regid=54322 --clear-groups";
+            volume.run_node(&format!("exec prlimit --nproc={threads} {user}"), &data)
+        };
+        let mut refused = 0;
+        for threads in [6, 10, 14, 18, 32] {
+            let (code, log) = limited(threads);
+            assert!(!log.contains("panicked"), "{threads}: {log}");
+            if code != Some(0) {
+                assert_eq!(code, Some(2), "{threads}: {log}");
+                assert!(log.contains("raise the limit of its user"), "{log}");
+                refused += 1;
+            }
+        }
+        assert!((1..5).contains(&refused), "{refused}");
+    }
 }
