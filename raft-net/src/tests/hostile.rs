@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use actix::prelude::*;
+use test_support::asynchronous::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -27,7 +28,9 @@ pub(super) async fn connect_as(node: &Node, from: &LocalNode, hello: FrameKind) 
     let hello = introduction.encode(hello, &test_limits()).unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
-    let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let frame = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(frame.kind, FrameKind::Welcome);
     let nonce = HandshakeInfo::decode(&frame).unwrap().extra.nonce;
     assert_ne!(nonce, 0);
@@ -157,7 +160,9 @@ async fn unknown_hosts_cannot_block_a_peer() {
     }
     // Newer connections evict older ones. The first connection received the reason why it was closed.
     let mut decoder = FrameDecoder::new(&Limits::default());
-    let frame = read_frame(&mut others[0], &mut decoder).await.unwrap();
+    let frame = in_time(read_frame(&mut others[0], &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(
         Refusal::decode(&frame).unwrap(),
         Refusal::TooManyConnections
@@ -183,7 +188,7 @@ async fn other_processes_on_a_peers_host_cannot_block_the_peer() {
     let _urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
     let mut decoder = FrameDecoder::new(&Limits::default());
     let mut refusal = async |other: &mut TcpStream| {
-        let frame = read_frame(other, &mut decoder).await.unwrap();
+        let frame = in_time(read_frame(other, &mut decoder)).await.unwrap();
         Refusal::decode(&frame).unwrap()
     };
     for other in &mut others {
@@ -203,9 +208,11 @@ async fn the_accepting_side_sends_only_pongs_and_refusals() {
     let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut one = Node::new(local_node(NODE_1));
     let _sender = one.dial(NODE_2, socket.local_addr().unwrap());
-    let (mut stream, _) = socket.accept().await.unwrap();
+    let (mut stream, _) = in_time(socket.accept()).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
-    read_frame(&mut stream, &mut decoder).await.unwrap();
+    in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     let welcome = local_node(NODE_2).handshake_info(NODE_1);
     let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();

@@ -146,6 +146,7 @@ async fn sending_continues_while_connections_are_lost() {
     }
     ended.store(true, Ordering::Relaxed);
     sending.join().unwrap();
+    wait_until("an empty queue", async || to_two.stats().queued_frames == 0).await;
     to_two.try_send_now(encode(&commit_frame(2))).unwrap();
     let received = async { while !two.next_batch().await.frames.contains(&commit_frame(2)) {} };
     tokio::time::timeout(TEST_TIMEOUT, received).await.unwrap();

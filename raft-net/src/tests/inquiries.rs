@@ -1,10 +1,9 @@
 //! Tests for inquiries (single requests that need no handshake), including invalid ones, and for their answers.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
-use test_support::asynchronous::wait_until;
+use test_support::asynchronous::{in_time, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -12,8 +11,8 @@ use tokio::task::JoinHandle;
 use super::codec::encode_unchecked;
 use super::tls::{CertificateSpec, Pki, tls_node};
 use super::{
-    NODE_1, NODE_2, Node, TEST_TIMEOUT, commit_frame, encode, local_node, set_address_of,
-    test_limits,
+    NODE_1, NODE_2, Node, SHORT_TIMEOUT, TEST_TIMEOUT, commit_frame, encode, local_node,
+    set_address_of, test_limits,
 };
 use crate::handshake::read_frame;
 use crate::inquiry::MAX_INQUIRIES;
@@ -26,7 +25,7 @@ use crate::{
 /// Limits with short timeouts.
 fn short_timeouts() -> Limits {
     Limits {
-        handshake_timeout: Duration::from_millis(300),
+        handshake_timeout: SHORT_TIMEOUT,
         ..test_limits()
     }
 }
@@ -200,7 +199,7 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
     // Once one inquiry has been answered, another one is accepted.
     let (inquiry, mut stream) = under_way.remove(0);
     inquiry.reply.send(Ok(Bytes::new())).unwrap();
-    stream.read_to_end(&mut Vec::new()).await.unwrap();
+    in_time(stream.read_to_end(&mut Vec::new())).await.unwrap();
     drop(stream);
     ask_until_answered(&mut two).await;
 }
@@ -230,7 +229,7 @@ async fn an_inquiry_that_is_not_answered_in_time_is_closed() {
         under_way.push((two.next_inquiry().await, stream));
     }
     for (_, stream) in &mut under_way {
-        assert_eq!(read_refusal(stream).await, Refusal::Slow { limit_ms: 300 });
+        assert_eq!(read_refusal(stream).await, Refusal::Slow { limit_ms: 3000 });
     }
     ask_until_answered(&mut two).await;
     // This answer comes after the timeout, so it can no longer be sent.
@@ -281,7 +280,9 @@ async fn fake_node(answer: Vec<u8>, closes: bool) -> SocketAddr {
         let mut kept = Vec::new();
         while let Ok((mut stream, _)) = socket.accept().await {
             let mut decoder = FrameDecoder::new(&Limits::default());
-            read_frame(&mut stream, &mut decoder).await.unwrap();
+            in_time(read_frame(&mut stream, &mut decoder))
+                .await
+                .unwrap();
             let _ = stream.write_all(&answer).await;
             if !closes {
                 kept.push(stream);

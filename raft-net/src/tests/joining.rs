@@ -1,18 +1,17 @@
 //! Tests for a node that is joining a cluster and has no id yet.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
-use test_support::asynchronous::wait_until;
+use test_support::asynchronous::{in_time, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::tls::{CertificateSpec, Pki, tls_node};
 use super::{
-    CLUSTER, NODE_1, NODE_2, NODE_3, Node, TEST_TIMEOUT, commit_frame, encode, folder_id,
-    local_node, test_limits,
+    CLUSTER, NODE_1, NODE_2, NODE_3, Node, SHORT_TIMEOUT, TEST_TIMEOUT, commit_frame, encode,
+    folder_id, local_node, test_limits,
 };
 use crate::handshake::read_frame;
 use crate::{
@@ -116,7 +115,7 @@ async fn the_socket_stays_open_after_joining() {
     assert_eq!(bound.local_addr(), joiner.address);
     let ended = tokio::time::timeout(TEST_TIMEOUT, other.read(&mut [0])).await;
     assert!(!matches!(ended.expect("it is cut"), Ok(1..)));
-    assert!(joiner.inquiries.recv().await.is_none());
+    assert!(in_time(joiner.inquiries.recv()).await.is_none());
     // New connections wait in the backlog of the socket.
     let mut early = TcpStream::connect(joiner.address).await.unwrap();
     early.write_all(b"what?").await.unwrap();
@@ -125,7 +124,7 @@ async fn the_socket_stays_open_after_joining() {
     to_three.try_send(encode(&commit_frame(1))).unwrap();
     assert_eq!(three.next_batch().await.frames, [commit_frame(1)]);
     let mut decoder = FrameDecoder::new(&Limits::default());
-    let frame = read_frame(&mut early, &mut decoder).await.unwrap();
+    let frame = in_time(read_frame(&mut early, &mut decoder)).await.unwrap();
     let refusal = Refusal::decode(&frame).unwrap();
     assert!(matches!(refusal, Refusal::Malformed { .. }), "{refusal}");
 }
@@ -148,7 +147,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
     let narrow = Limits {
         handshakes_max: 4,
         connections_max: 6,
-        handshake_timeout: Duration::from_secs(2),
+        handshake_timeout: SHORT_TIMEOUT,
         ..test_limits()
     };
     let mut joiner = Joiner::new(None, narrow);
@@ -163,7 +162,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
         Refusal::decode(&frame.unwrap().unwrap()).unwrap()
     };
     assert_eq!(refusal(0).await, Refusal::TooManyConnections);
-    assert_eq!(refusal(19).await, Refusal::Slow { limit_ms: 2000 });
+    assert_eq!(refusal(19).await, Refusal::Slow { limit_ms: 3000 });
     // More nodes connect than the channel can hold, and the channel is not read.
     let hello = local_node(NODE_1).handshake_info(NODE_3);
     let hello = hello
@@ -173,7 +172,9 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
         let mut stream = TcpStream::connect(joiner.address).await.unwrap();
         stream.write_all(hello.as_bytes()).await.unwrap();
         let mut decoder = FrameDecoder::new(&Limits::default());
-        let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
+        let frame = in_time(read_frame(&mut stream, &mut decoder))
+            .await
+            .unwrap();
         assert_eq!(Refusal::decode(&frame).unwrap(), Refusal::Joining);
     }
     assert_eq!(joiner.connection_attempts.len(), 8);
@@ -207,6 +208,9 @@ async fn with_tls_unencrypted_connections_are_refused() {
     one.local.set_members(members, NODE_3);
     let _to_three = one.dial(NODE_3, joiner.address);
     assert_eq!(wait_for_refusal(&mut one).await, Refusal::Joining);
-    assert_eq!(joiner.connection_attempts.recv().await.unwrap().to, NODE_3);
+    assert_eq!(
+        in_time(joiner.connection_attempts.recv()).await.unwrap().to,
+        NODE_3
+    );
     assert!(joiner.inquiries.try_recv().is_err());
 }

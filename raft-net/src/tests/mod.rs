@@ -48,7 +48,9 @@ use crate::{
 use snapshots::{SharedSnapshotStore, SnapshotStore};
 
 /// The timeout for everything that a test waits for.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = test_support::TIMEOUT;
+/// A timeout that a test lets expire, but that leaves a busy machine time for the steps before.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Locked while a test runs a child process. While the child starts, it holds copies of all tests' sockets, so other
 /// tests cannot bind those addresses again.
@@ -106,8 +108,14 @@ pub(super) fn local_node(node: NodeId) -> LocalNode {
     )
 }
 
+/// Limits with quick reconnects, and with timeouts that outlast every wait of a test.
 pub(super) fn test_limits() -> Limits {
     Limits {
+        connect_timeout: 2 * TEST_TIMEOUT,
+        handshake_timeout: 2 * TEST_TIMEOUT,
+        idle_timeout: 2 * TEST_TIMEOUT,
+        stall_timeout: 2 * TEST_TIMEOUT,
+        snapshot_chunk_timeout: 2 * TEST_TIMEOUT,
         backoff_min: Duration::from_millis(1),
         backoff_max: Duration::from_millis(20),
         ..Limits::default()

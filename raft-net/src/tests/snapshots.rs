@@ -20,7 +20,6 @@ use super::{
     CLUSTER, NODE_1, NODE_2, NODE_3, Node, TEST_TIMEOUT, commit_frame, encode, heartbeat_frame,
     local_node, test_limits,
 };
-use crate::util::random_u64;
 use crate::{
     ChunkSink, ChunkSource, DiskState, GetListenerStats, Limits, LocalNode, NotTaken, PeerEvent,
     ReceptionStats, Refusal, SnapshotOffer, SnapshotReceiver, SnapshotSender, StopListener,
@@ -39,7 +38,7 @@ pub(super) struct SnapshotStore {
     pub(super) written_chunks: AtomicU64,
     /// How long each write takes, in milliseconds.
     pub(super) write_delay_ms: AtomicU64,
-    blocks_writes: AtomicBool,
+    pub(super) blocks_writes: AtomicBool,
     refuses_offers: AtomicBool,
     declines_install: AtomicBool,
     fail_at_chunk: AtomicU64,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::membership::Configuration;
 use raft_core::{LogIndex, NodeId, Term};
-use test_support::asynchronous::wait_until;
+use test_support::asynchronous::{in_time, wait_until};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 use super::codec::encode_unchecked;
 use super::snapshots::{CHUNK_BYTES, connect_as, offer, snapshot_content};
 use super::{
-    NODE_1, NODE_2, Node, TEST_TIMEOUT, encode, heartbeat_frame, local_node, reset_after,
-    test_limits,
+    NODE_1, NODE_2, Node, SHORT_TIMEOUT, TEST_TIMEOUT, encode, heartbeat_frame, local_node,
+    reset_after, test_limits,
 };
 use crate::handshake::read_frame;
 use crate::snapshot::wire::SnapshotFrame;
@@ -219,9 +219,9 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
 
 fn short_timeouts() -> Limits {
     Limits {
-        stall_timeout: Duration::from_millis(200),
-        snapshot_chunk_timeout: Duration::from_millis(300),
-        snapshot_finish_timeout: Duration::from_millis(300),
+        stall_timeout: SHORT_TIMEOUT * 2 / 3,
+        snapshot_chunk_timeout: SHORT_TIMEOUT,
+        snapshot_finish_timeout: SHORT_TIMEOUT,
         ..test_limits()
     }
 }
@@ -272,16 +272,22 @@ async fn a_slow_sender_is_rejected_and_can_resume() {
 
 /// Accepts a connection as node 2, and answers the handshake and the offer.
 async fn accept_as_receiver(socket: &TcpListener, local: &LocalNode, wanted: u64) -> TcpStream {
-    let (mut stream, _) = socket.accept().await.unwrap();
+    let (mut stream, _) = in_time(socket.accept()).await.unwrap();
     let mut decoder = FrameDecoder::new(&test_limits());
-    let hello = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let hello = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(hello.kind, FrameKind::SnapshotHello);
     let welcome = local.handshake_info(NODE_1);
     let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
-    let confirm = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let confirm = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(confirm.kind, FrameKind::Confirm);
-    let offer = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let offer = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(offer.kind, FrameKind::SnapshotOffer);
     let wanted = encode_snapshot_frame(&SnapshotFrame::Accept { from: wanted });
     stream.write_all(&wanted).await.unwrap();
@@ -319,7 +325,7 @@ async fn a_receiver_that_does_not_respond_ends_the_transfer() {
 
     // The receiver sends nothing.
     one.offer_snapshot(&sender, NODE_2, address, 10);
-    let (_mute, _) = socket.accept().await.unwrap();
+    let (_mute, _) = in_time(socket.accept()).await.unwrap();
     let limit = Duration::from_millis(100);
     assert!(timeout(limit, one.sent_snapshots.recv()).await.is_err());
     sender.stop();
@@ -372,7 +378,7 @@ struct SlowSource {
 impl ChunkSource for SlowSource {
     fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
         self.requested_chunks.send(number).unwrap();
-        Ok(self.chunks.recv().unwrap())
+        Ok(self.chunks.recv_timeout(TEST_TIMEOUT).unwrap())
     }
 }
 
@@ -419,8 +425,8 @@ async fn a_sender_with_a_slow_disk_learns_why_the_receiver_closed_the_connection
 async fn snapshot_connections_are_validated_like_others() {
     let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
     two.snapshot_store
-        .write_delay_ms
-        .store(10, Ordering::SeqCst);
+        .blocks_writes
+        .store(true, Ordering::SeqCst);
     two.local
         .set_members(super::members_with_folders(), NodeId(9));
     let other = {
@@ -451,7 +457,7 @@ async fn snapshot_connections_are_validated_like_others() {
     let sender = one.snapshot_sender();
     one.offer_snapshot(&sender, NODE_2, two.address, 8 << 20);
     wait_until("it runs", async || {
-        two.snapshot_store.written_chunks.load(Ordering::SeqCst) > 1
+        two.snapshot_store.written_chunks.load(Ordering::SeqCst) > 0
     })
     .await;
     // A connection from the restarted node 1 ends the transfers of its previous process.
@@ -466,6 +472,9 @@ async fn snapshot_connections_are_validated_like_others() {
     let mut later = Node::new(later);
     let _to_two = later.dial(NODE_2, two.address);
     later.wait_until_connected(NODE_2).await;
+    two.snapshot_store
+        .blocks_writes
+        .store(false, Ordering::SeqCst);
     let ended = one.next_transfer_result().await;
     assert!(matches!(ended, Err(TransferError::Lost(_))), "{ended:?}");
 }

@@ -332,7 +332,7 @@ async fn certificates_from_another_ca_are_refused_on_both_sides() {
 async fn expired_certificates_are_refused_on_both_sides() {
     let pki = Pki::new();
     let short = CertificateSpec {
-        not_after_secs: 2,
+        not_after_secs: 10,
         ..CertificateSpec::for_names(&["node-1"])
     };
     let tls = load_tls(NODE_1, pki.write_files(NODE_1, &short)).unwrap();

@@ -11,12 +11,13 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     AlertDescription, ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme,
 };
+use test_support::asynchronous::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::tls::{CertificateSpec, Pki, tls_node};
-use super::{NODE_1, NODE_2, Node, TEST_TIMEOUT, local_node, test_limits};
+use super::{NODE_1, NODE_2, Node, SHORT_TIMEOUT, TEST_TIMEOUT, local_node, test_limits};
 use crate::handshake::read_frame;
 use crate::tls::files::crypto_provider;
 use crate::transport::stream::MAX_HANDSHAKE_LEN;
@@ -202,7 +203,7 @@ async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
             .with_no_client_auth()
             .with_cert_resolver(certificate_with_key(&certificate_and_key));
         let sender = one.dial(NODE_2, socket.local_addr().unwrap());
-        let (stream, _) = socket.accept().await.unwrap();
+        let (stream, _) = in_time(socket.accept()).await.unwrap();
         let error = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
         assert!(error.unwrap_err().to_string().contains("alert"));
         let refused = one.wait_for_event(|event| match event {
@@ -232,7 +233,7 @@ async fn a_forged_unencrypted_refusal_is_ignored() {
     ] {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let sender = one.dial(NODE_2, socket.local_addr().unwrap());
-        let (mut stream, _) = socket.accept().await.unwrap();
+        let (mut stream, _) = in_time(socket.accept()).await.unwrap();
         let frame = said.encode(&test_limits()).unwrap();
         stream.write_all(frame.as_bytes()).await.unwrap();
         let received = one.wait_for_event(|event| match event {
@@ -340,7 +341,7 @@ async fn other_tasks_run_during_a_flood_of_tls_handshakes() {
 async fn an_incomplete_tls_handshake_times_out() {
     let pki = Pki::new();
     let narrow = Limits {
-        handshake_timeout: Duration::from_millis(300),
+        handshake_timeout: SHORT_TIMEOUT,
         handshakes_max: 4,
         ..test_limits()
     };
@@ -351,9 +352,9 @@ async fn an_incomplete_tls_handshake_times_out() {
     stream.write_all(&hello[..hello.len() / 2]).await.unwrap();
     assert_eq!(
         wait_for_refused_connection(&mut two).await,
-        Refusal::Slow { limit_ms: 300 }
+        Refusal::Slow { limit_ms: 3000 }
     );
-    assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
+    assert_eq!(in_time(stream.read(&mut [0])).await.unwrap_or(0), 0);
     assert!(began.elapsed() >= two.limits.handshake_timeout);
 
     // Incomplete handshakes evict each other, but never the connection of a peer.
@@ -373,7 +374,7 @@ async fn an_incomplete_tls_handshake_times_out() {
 async fn a_silent_member_is_refused_as_too_slow() {
     let pki = Pki::new();
     let quick = Limits {
-        handshake_timeout: Duration::from_secs(2),
+        handshake_timeout: SHORT_TIMEOUT,
         ..test_limits()
     };
     let two = Node::with_limits(local_node(NODE_2).with_tls(pki.tls(NODE_2)), quick);
@@ -385,7 +386,9 @@ async fn a_silent_member_is_refused_as_too_slow() {
         .await
         .unwrap();
     let mut decoder = FrameDecoder::for_handshake(&test_limits());
-    let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let frame = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     let refusal = Refusal::decode(&frame).unwrap();
-    assert_eq!(refusal, Refusal::Slow { limit_ms: 2000 });
+    assert_eq!(refusal, Refusal::Slow { limit_ms: 3000 });
 }

@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use test_support::asynchronous::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::codec::encode_unchecked;
 use super::hostile::{connect_as, open_main_connection};
 use super::{
-    CLUSTER, NODE_1, NODE_2, Node, TEST_TIMEOUT, commit_frame, encode, folder_id, heartbeat_frame,
-    local_node, long_frame, members_with_folders, reset_after, test_limits, wait_for_stats,
+    CLUSTER, NODE_1, NODE_2, Node, SHORT_TIMEOUT, TEST_TIMEOUT, commit_frame, encode, folder_id,
+    heartbeat_frame, local_node, long_frame, members_with_folders, reset_after, test_limits,
+    wait_for_stats,
 };
 use crate::handshake::read_frame;
 use crate::{
@@ -121,7 +123,12 @@ async fn urgent_frames_fall_back_to_the_main_connection() {
     to_two.try_send(encode(&heartbeat_frame(1))).unwrap();
     let mut kinds = Vec::new();
     while kinds.len() < 2 {
-        kinds.push(read_frame(&mut stream, &mut decoder).await.unwrap().kind);
+        kinds.push(
+            in_time(read_frame(&mut stream, &mut decoder))
+                .await
+                .unwrap()
+                .kind,
+        );
     }
     assert!(kinds.contains(&FrameKind::Heartbeat), "{kinds:?}");
     assert!(!to_two.stats().urgent_connected);
@@ -141,13 +148,15 @@ async fn an_unresponsive_urgent_connection_is_bypassed() {
     one.wait_until_connected(NODE_2).await;
     // After the handshake, the fake peer answers nothing.
     let (mut silent, mut silent_decoder) = accept_handshake_as(&two, &socket).await;
-    let ping = read_frame(&mut silent, &mut silent_decoder).await.unwrap();
+    let ping = in_time(read_frame(&mut silent, &mut silent_decoder))
+        .await
+        .unwrap();
     assert_eq!(ping.kind, FrameKind::Ping);
     tokio::time::sleep(short_timeouts().ping_interval * 4).await;
     to_two.try_send(encode(&heartbeat_frame(2))).unwrap();
     let received = async {
         loop {
-            let frame = read_frame(&mut main, &mut decoder).await.unwrap();
+            let frame = in_time(read_frame(&mut main, &mut decoder)).await.unwrap();
             if frame.kind == FrameKind::Heartbeat {
                 return crate::Frame::take(frame.kind, &frame.body).unwrap();
             }
@@ -245,11 +254,22 @@ async fn a_disconnect_is_reported_after_the_last_urgent_frame() {
     urgent.write_all(beat.as_bytes()).await.unwrap();
     two.next_batch().await;
     // The process dies while its last heartbeat is being handled.
+    let since = Instant::now();
     drop((main, urgent));
     let early = tokio::time::timeout(Duration::from_millis(100), two.wait_for_disconnect()).await;
-    assert!(early.is_err(), "the end is received too early");
     drop(held);
-    let reason = two.wait_for_disconnect().await;
+    let reason = match early {
+        Ok(reason) => {
+            // A busy machine can pause the test for as long as the listener waits for the urgent connection.
+            let waited = since.elapsed();
+            assert!(
+                waited >= Duration::from_millis(500),
+                "the end is received too early"
+            );
+            reason
+        }
+        Err(_) => two.wait_for_disconnect().await,
+    };
     assert!(reason.is_reset(), "{reason}");
     // The urgent connection stays open this time, so the close is reported after a timeout.
     let main = connect_as(&two, &one, FrameKind::Hello).await;
@@ -260,7 +280,11 @@ async fn a_disconnect_is_reported_after_the_last_urgent_frame() {
 
 #[actix_rt::test]
 async fn the_round_trip_is_measured() {
-    let mut one = Node::with_limits(local_node(NODE_1), short_timeouts());
+    let patient = Limits {
+        idle_timeout: TEST_TIMEOUT,
+        ..short_timeouts()
+    };
+    let mut one = Node::with_limits(local_node(NODE_1), patient);
     let two = Node::new(local_node(NODE_2));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
@@ -284,13 +308,17 @@ async fn accept_handshake(socket: &TcpListener) -> (TcpStream, FrameDecoder) {
 
 /// Like [`accept_handshake`], but answers as `two`, so that several connections reach the same process.
 async fn accept_handshake_as(two: &LocalNode, socket: &TcpListener) -> (TcpStream, FrameDecoder) {
-    let (mut stream, _) = socket.accept().await.unwrap();
+    let (mut stream, _) = in_time(socket.accept()).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
-    read_frame(&mut stream, &mut decoder).await.unwrap();
+    in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     let welcome = two.handshake_info(NODE_1);
     let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
-    let confirm = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let confirm = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(confirm.kind, FrameKind::Confirm);
     (stream, decoder)
 }
@@ -330,7 +358,7 @@ async fn a_silent_peer_is_disconnected() {
 #[actix_rt::test]
 async fn pings_keep_a_connection_alive_while_a_batch_is_handled() {
     let impatient = Limits {
-        idle_timeout: Duration::from_secs(2),
+        idle_timeout: SHORT_TIMEOUT,
         ..short_timeouts()
     };
     let mut two = Node::with_limits(local_node(NODE_2), impatient);
@@ -346,7 +374,7 @@ async fn pings_keep_a_connection_alive_while_a_batch_is_handled() {
     let held = two.block_batches().await;
     to_two.try_send(encode(&commit_frame(1))).unwrap();
     two.next_batch().await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    tokio::time::sleep(SHORT_TIMEOUT * 3 / 2).await;
     drop(held);
     to_two.try_send(encode(&commit_frame(2))).unwrap();
     assert_eq!(two.next_batch().await.frames, [commit_frame(2)]);
@@ -360,7 +388,9 @@ async fn an_unexpected_pong_closes_the_connection() {
     let mut one = Node::new(local_node(NODE_1));
     let _to_two = one.dial(NODE_2, socket.local_addr().unwrap());
     let (mut stream, mut decoder) = accept_handshake(&socket).await;
-    let ping = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let ping = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(ping.kind, FrameKind::Ping);
     // Send the correct pong, and then a duplicate.
     for _ in 0..2 {
@@ -388,7 +418,9 @@ async fn the_accepting_side_sends_a_pong_for_each_ping() {
     stream.write_all(&pings).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     loop {
-        let pong = read_frame(&mut stream, &mut decoder).await.unwrap();
+        let pong = in_time(read_frame(&mut stream, &mut decoder))
+            .await
+            .unwrap();
         assert_eq!(pong.kind, FrameKind::Pong);
         let (number,): (u64,) = rmp_serde::from_slice(&pong.body).unwrap();
         if number == 100 {

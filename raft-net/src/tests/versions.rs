@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
+use test_support::asynchronous::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -124,7 +125,9 @@ async fn a_node_of_a_later_version_is_accepted() {
     let hello = FirstReleaseHandshake::encode(&future, FrameKind::Hello, &extra);
     stream.write_all(&hello).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
-    let welcome = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let welcome = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     let welcome = HandshakeInfo::decode(&welcome).unwrap();
     send_confirm(&mut stream, welcome.extra.nonce, &test_limits())
         .await
@@ -155,7 +158,7 @@ async fn a_node_can_connect_to_a_first_release_peer() {
     one.local.set_abilities(TEST_ABILITIES);
     let released = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sender = one.dial(NODE_2, released.local_addr().unwrap());
-    let (mut stream, _) = released.accept().await.unwrap();
+    let (mut stream, _) = in_time(released.accept()).await.unwrap();
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Hello as u8);
     let hello = FirstReleaseHandshake::decode(&body);

@@ -1,5 +1,7 @@
 //! Handshakes that are invalid, too slow, or of another version.
 
+use test_support::asynchronous::in_time;
+
 use super::*;
 
 /// Sends `bytes` to `node`, and returns the refusal with which it responds.
@@ -7,9 +9,11 @@ async fn refusal_for(node: &Node, bytes: &[u8]) -> Refusal {
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
-    let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let frame = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(
-        stream.read(&mut [0]).await.unwrap(),
+        in_time(stream.read(&mut [0])).await.unwrap(),
         0,
         "it ends the connection"
     );
@@ -58,7 +62,9 @@ async fn a_peer_that_also_supports_a_later_version_is_accepted() {
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
-    let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
+    let frame = in_time(read_frame(&mut stream, &mut decoder))
+        .await
+        .unwrap();
     assert_eq!(frame.kind, FrameKind::Welcome);
     let ours = HandshakeInfo::decode(&frame).unwrap();
     assert_eq!((ours.version_min, ours.version_max), (1, 1));
@@ -134,7 +140,7 @@ async fn another_program_at_the_address_of_a_peer_is_reported() {
     let address = socket.local_addr().unwrap();
     let mut one = Node::new(local_node(NODE_1));
     let _sender = one.dial(NODE_2, address);
-    let (mut stream, _) = socket.accept().await.unwrap();
+    let (mut stream, _) = in_time(socket.accept()).await.unwrap();
     stream
         .write_all(b"HTTP/1.1 400 Bad Request\r\n")
         .await

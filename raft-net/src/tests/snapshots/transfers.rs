@@ -56,9 +56,10 @@ async fn an_interrupted_transfer_is_resumed() {
     const SNAPSHOT_BYTES: u64 = (4 << 20) + 1;
     const INTERRUPTION_COUNT: usize = 8;
     let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
-    let seed = random_u64();
-    let len = |i: u64| (seed >> (i * 7)) as usize % (400 << 10) + 1000;
-    let lens: Vec<_> = (0..INTERRUPTION_COUNT as u64).map(len).collect();
+    // The connection breaks within the first chunk, near the end of a chunk, and after several chunks.
+    let lens = vec![
+        1000, 400_000, 65_536, 66_500, 250_000, 30_000, 131_500, 333_333,
+    ];
     let address = resetting_proxy(two.address, lens.clone()).await;
     let sender = one.snapshot_sender();
     let mut returned_out = 0;
@@ -206,8 +207,8 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
     let two = Node::new(members(NODE_2));
     let (mut three, mut four) = (Node::new(members(NODE_3)), Node::new(members(four)));
     two.snapshot_store
-        .write_delay_ms
-        .store(20, Ordering::SeqCst);
+        .blocks_writes
+        .store(true, Ordering::SeqCst);
     let senders = [
         one.snapshot_sender(),
         three.snapshot_sender(),
@@ -224,6 +225,9 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
         expect_rejection(four.next_transfer_result().await).why,
         WhyNotTaken::Busy
     );
+    two.snapshot_store
+        .blocks_writes
+        .store(false, Ordering::SeqCst);
     one.next_transfer_result().await.unwrap();
     three.next_transfer_result().await.unwrap();
     four.offer_snapshot(&senders[2], NODE_2, two.address, 10);
@@ -241,9 +245,9 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
 #[actix_rt::test]
 async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
     let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
-    two.snapshot_store
-        .write_delay_ms
-        .store(10, Ordering::SeqCst);
+    // At this rate, the first transfer would take ten seconds.
+    let write_delay_ms = &two.snapshot_store.write_delay_ms;
+    write_delay_ms.store(300, Ordering::SeqCst);
     let sender = one.snapshot_sender();
     one.offer_snapshot(&sender, NODE_2, two.address, 2 << 20);
     wait_until("it runs", async || {
@@ -251,6 +255,11 @@ async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
     })
     .await;
     one.offer_snapshot(&sender, NODE_2, two.address, 2 << 20);
+    wait_until("the second offer", async || {
+        two.reception_stats().await.offered == 2
+    })
+    .await;
+    write_delay_ms.store(0, Ordering::SeqCst);
     // Either transfer can report first.
     let ends = [
         one.next_transfer_result().await,
@@ -383,11 +392,14 @@ async fn stopping_at_any_point_releases_all_resources() {
         let (mut near, far) = (Node::new(members(71)), Node::new(members(72)));
         far.snapshot_store.write_delay_ms.store(1, Ordering::SeqCst);
         let sender = near.snapshot_sender();
+        let blocks_writes = &far.snapshot_store.blocks_writes;
+        blocks_writes.store(round == 0, Ordering::SeqCst);
         let returned = near.offer_snapshot(&sender, two, far.address, 4 << 20);
         if round == 0 {
             wait_until("a thread starts", async || all() > 0).await;
+            blocks_writes.store(false, Ordering::SeqCst);
         }
-        sleep(Duration::from_micros(random_u64() % 60_000)).await;
+        sleep(Duration::from_micros(round * 2500)).await;
         // Alternate which side is stopped first.
         if round % 2 == 0 {
             sender.stop();

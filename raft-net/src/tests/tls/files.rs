@@ -155,7 +155,7 @@ async fn connections_stay_open_while_their_ca_is_trusted() {
     let (old, new) = (Pki::new(), Pki::new());
     let tls_two = old.tls(NODE_2);
     let short = CertificateSpec {
-        not_after_secs: 5,
+        not_after_secs: 10,
         ..CertificateSpec::for_names(&["node-1"])
     };
     let tls_one = load_tls(NODE_1, old.write_files(NODE_1, &short)).unwrap();
