@@ -4,6 +4,7 @@ use raft_actor::NodeId;
 use raft_actor::testing::TestCluster;
 use rusqlite::Row;
 use rusqlite::functions::FunctionFlags;
+use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start_with_users};
@@ -155,7 +156,12 @@ impl Application for Rounding {
 #[tokio::test]
 async fn commands_have_the_exact_math_functions_from_the_switch_on() {
     let cluster = TestCluster::new(1).unwrap();
-    let config = || cluster.config(NodeId(1)).automatic_upgrade(false);
+    let config = || {
+        cluster
+            .config(NodeId(1))
+            .automatic_upgrade(false)
+            .propose_timeout(TIMEOUT)
+    };
     let start = || {
         Db::<Rounding>::start_with(
             config(),

@@ -6,9 +6,9 @@ use futures_util::future::join_all;
 use raft_actor::testing::{Rng, TestCluster, check};
 use raft_actor::{Config, NodeId, OnDisk, Position, ProposeError, SnapshotPolicy};
 use rusqlite::{ffi, functions::FunctionFlags};
-use test_support::asynchronous::wait_until;
+use test_support::asynchronous::{in_time, wait_until};
 
-use super::rows;
+use super::{patient, rows};
 use crate::{
     Application, Connection, Context, Db, Error, Migration, Options, SqlOnly, Sqlite, Statement,
 };
@@ -22,11 +22,7 @@ pub(super) async fn start<A: Application>(size: u64) -> (TestCluster, Vec<Db<A>>
         every_bytes: 0,
         margin_entries: 0,
     };
-    let configure = move |config: Config| {
-        config
-            .snapshots(policy)
-            .propose_timeout(Duration::from_secs(60))
-    };
+    let configure = move |config: Config| patient(config).snapshots(policy);
     let cluster = TestCluster::new(size).unwrap().configure(configure);
     let cluster = cluster
         .start_with(|| Db::<A>::with(Options::new()))
@@ -146,7 +142,7 @@ async fn reads_do_not_delay_writes_and_a_dropped_read_frees_its_place() {
     });
     let write = async {
         for _ in 0..crate::pool::MAX_READS {
-            running.recv().await.unwrap();
+            in_time(running.recv()).await.unwrap();
         }
         db.execute("INSERT INTO users DEFAULT VALUES", [])
             .await
@@ -236,7 +232,9 @@ async fn a_backup_is_an_ordinary_file_and_starts_a_new_cluster() {
 
     let cluster = TestCluster::new(1).unwrap();
     let config = Config::at(cluster.address(NodeId(1))).data_dir(cluster.data_dir(NodeId(1)));
-    let db = Db::start(config.lead().first_state(&file)).await.unwrap();
+    let db = Db::start(patient(config).lead().first_state(&file))
+        .await
+        .unwrap();
     assert_eq!(
         db.migrate(&[Migration::new("users", USERS)]).await.unwrap(),
         0
@@ -252,7 +250,7 @@ async fn raw_bytes_cannot_contain_sql() {
         .execute("INSERT INTO users DEFAULT VALUES", [])
         .await
         .unwrap();
-    let (_, bytes) = updates.recv_applied().await.unwrap();
+    let (_, bytes) = in_time(updates.recv_applied()).await.unwrap();
     let single = nodes[0].raft().propose(bytes.clone()).await;
     for result in nodes[0]
         .raft()
@@ -343,7 +341,7 @@ async fn typed_commands_have_timers_versions_functions_and_updates() {
         .await
         .unwrap();
     assert_eq!(db.apply(&(4, 10)).await.unwrap(), 8);
-    assert_eq!(updates.recv_applied().await.unwrap().1, (4, 10));
+    assert_eq!(in_time(updates.recv_applied()).await.unwrap().1, (4, 10));
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(
         db.apply(&(4, 10))
@@ -373,7 +371,7 @@ async fn typed_commands_have_timers_versions_functions_and_updates() {
 #[tokio::test]
 async fn plain_sql_waits_for_the_first_version_of_the_crate() {
     let cluster = TestCluster::new(1).unwrap();
-    let config = cluster.config(NodeId(1)).automatic_upgrade(false);
+    let config = patient(cluster.config(NodeId(1))).automatic_upgrade(false);
     let db = Db::<Holds<1, 1>>::start_with(config, Options::new().initial_schema(HOLDS))
         .await
         .unwrap();
@@ -390,8 +388,9 @@ async fn plain_sql_waits_for_the_first_version_of_the_crate() {
     .await;
 }
 
-#[test]
-fn an_application_passes_the_check() {
+fn check_application(seeds: u64) {
+    // The check draws its first seed from this generator.
+    fastrand::seed(1);
     let command = |rng: &mut Rng| (rng.u8(..4), rng.u32(..5000));
     let view = |machine: &OnDisk<Sqlite<Holds<0, 0>>>| {
         machine
@@ -404,6 +403,21 @@ fn an_application_passes_the_check() {
         command,
         view,
     )
-    .seeds(5)
+    .seeds(seeds)
     .run();
+}
+
+#[test]
+fn an_application_passes_the_check() {
+    check_application(1);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_application_passes_the_check() {
+        check_application(5);
+    }
 }

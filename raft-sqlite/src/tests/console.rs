@@ -1,6 +1,6 @@
 //! An operator's script does what it does in plain SQLite, or is refused without effect.
 
-use std::sync::Barrier;
+use std::ops::Range;
 
 use fastrand::Rng;
 use raft_actor::Consistency;
@@ -8,7 +8,7 @@ use raft_actor::sql::SqlError;
 use rusqlite::limits::Limit;
 
 use super::cluster::{select, start};
-use super::rows;
+use super::{Barrier, rows};
 use crate::{Application, Connection, Context, Db, Error, SqlOnly, schema};
 
 const SCHEMA: &str = "
@@ -140,7 +140,7 @@ async fn an_expected_total_is_exact_even_if_another_write_follows_the_trial() {
     };
     expect(3).await.unwrap_err();
     // The first command keeps the trial from ending before the insert is proposed.
-    let (blocked, written, inserted, _) = tokio::join!(
+    let (blocked, written, inserted, ()) = tokio::join!(
         biased;
         db.apply(&()),
         expect(2),
@@ -248,12 +248,11 @@ fn in_plain_sqlite(schema: &str, script: &str) -> Option<Vec<String>> {
         .map(|()| content(&db).unwrap())
 }
 
-#[tokio::test]
-async fn generated_scripts_act_as_in_plain_sqlite_or_are_refused() {
+async fn check_generated_scripts(seeds: Range<u64>) {
     let (_cluster, nodes) = start::<SqlOnly>(1).await;
-    let seeds = std::env::var("SEEDS").map_or(400, |it| it.parse().unwrap());
+    let count = seeds.end - seeds.start;
     let (db, mut equal, mut refused) = (&nodes[0], [0; 2], 0);
-    for seed in 0..seeds {
+    for seed in seeds {
         let rng = &mut Rng::with_seed(seed);
         let (schema, is_off) = (random_schema(rng), rng.bool());
         let body = Vec::from_iter((0..rng.u8(1..4)).map(|_| match rng.u8(..14) {
@@ -309,7 +308,23 @@ async fn generated_scripts_act_as_in_plain_sqlite_or_are_refused() {
         .unwrap();
     }
     assert!(
-        equal[0].min(equal[1]).min(refused) > seeds / 10,
+        equal[0].min(equal[1]).min(refused) > count / 10,
         "{equal:?} equal, {refused} refused"
     );
+}
+
+#[tokio::test]
+async fn generated_scripts_act_as_in_plain_sqlite_or_are_refused() {
+    check_generated_scripts(0..40).await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn generated_scripts_act_as_in_plain_sqlite_or_are_refused() {
+        let end = std::env::var("SEEDS").map_or(400, |it| it.parse().unwrap());
+        check_generated_scripts(40..end).await;
+    }
 }

@@ -247,51 +247,6 @@ fn no_file_is_written_beside_the_leftovers_of_another_database() {
 }
 
 #[test]
-fn the_wal_stays_bounded_under_overlapping_reads() {
-    let mut replica = Replica::new();
-    replica.apply(
-        1,
-        &[Command::sql("CREATE TABLE a AS SELECT 0 AS n, '' AS x")],
-    );
-    let (reader, is_done, wal) = (
-        replica.machine.reader(),
-        AtomicBool::new(false),
-        replica.folder.path().join("db-wal"),
-    );
-    let largest = std::thread::scope(|scope| {
-        for pause_ms in [31, 37, 41, 43, 47, 53] {
-            let (reader, is_done) = (&reader, &is_done);
-            scope.spawn(move || {
-                for _ in (0..10_000).take_while(|_| !is_done.load(Relaxed)) {
-                    let read = reader.read(|db| {
-                        let before = rows(db, "SELECT n FROM a")?;
-                        std::thread::sleep(Duration::from_millis(pause_ms));
-                        Ok(before == rows(db, "SELECT n FROM a")?)
-                    });
-                    assert!(read.unwrap());
-                }
-            });
-        }
-        // This writes 200 MB.
-        let sizes = (2..402).map(|index| {
-            replica.apply(
-                index,
-                &[Command::sql(
-                    "UPDATE a SET n = n + 1, x = printf('%.500000c', char(65 + n % 2))",
-                )],
-            );
-            // The writer does not wait for the reads, so the WAL grows while they end.
-            std::thread::sleep(Duration::from_millis(10));
-            fs::metadata(&wal).unwrap().len()
-        });
-        let largest = sizes.max();
-        is_done.store(true, Relaxed);
-        largest.unwrap()
-    });
-    assert!(largest < 100 << 20, "{largest}");
-}
-
-#[test]
 fn the_wal_restarts_although_the_writer_never_pauses() {
     let mut replica = Replica::new();
     replica.apply(
@@ -314,4 +269,54 @@ fn the_wal_restarts_although_the_writer_never_pauses() {
     });
     let stored = replica.restart().query("SELECT n FROM a").unwrap();
     assert_eq!(stored, updates.unwrap().to_string());
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_wal_stays_bounded_under_overlapping_reads() {
+        let mut replica = Replica::new();
+        replica.apply(
+            1,
+            &[Command::sql("CREATE TABLE a AS SELECT 0 AS n, '' AS x")],
+        );
+        let (reader, is_done, wal) = (
+            replica.machine.reader(),
+            AtomicBool::new(false),
+            replica.folder.path().join("db-wal"),
+        );
+        let largest = std::thread::scope(|scope| {
+            for pause_ms in [31, 37, 41, 43, 47, 53] {
+                let (reader, is_done) = (&reader, &is_done);
+                scope.spawn(move || {
+                    for _ in (0..10_000).take_while(|_| !is_done.load(Relaxed)) {
+                        let read = reader.read(|db| {
+                            let before = rows(db, "SELECT n FROM a")?;
+                            std::thread::sleep(Duration::from_millis(pause_ms));
+                            Ok(before == rows(db, "SELECT n FROM a")?)
+                        });
+                        assert!(read.unwrap());
+                    }
+                });
+            }
+            // This writes 200 MB.
+            let sizes = (2..402).map(|index| {
+                replica.apply(
+                    index,
+                    &[Command::sql(
+                        "UPDATE a SET n = n + 1, x = printf('%.500000c', char(65 + n % 2))",
+                    )],
+                );
+                // The writer does not wait for the reads, so the WAL grows while they end.
+                std::thread::sleep(Duration::from_millis(10));
+                fs::metadata(&wal).unwrap().len()
+            });
+            let largest = sizes.max();
+            is_done.store(true, Relaxed);
+            largest.unwrap()
+        });
+        assert!(largest < 100 << 20, "{largest}");
+    }
 }

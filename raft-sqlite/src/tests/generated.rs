@@ -10,7 +10,8 @@ use fastrand::Rng;
 use super::replica::{After, Command, Replica, assert_equal};
 use crate::Statement;
 
-const QUICK_SEEDS: u64 = 25;
+const QUICK_SEEDS: u64 = 3;
+const ALL_SEEDS: u64 = 25;
 
 /// Each rule replaces `{name}` with one of its alternatives, which are separated by ` | `.
 const GRAMMAR: &[(&str, &str)] = &[
@@ -200,8 +201,12 @@ fn replicas_agree_on_generated_sql() {
         (None, Some(_)) => fastrand::u64(..1 << 40)..u64::MAX,
         (None, None) => 0..QUICK_SEEDS,
     };
+    check_seeds(seeds.take_while(|_| end.is_none_or(|end| Instant::now() < end)));
+}
+
+fn check_seeds(seeds: impl Iterator<Item = u64>) {
     let (mut count, mut applied, mut refused) = (0, 0, 0);
-    for seed in seeds.take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
+    for seed in seeds {
         let counts = check_seed(seed);
         (count, applied, refused) = (count + 1, applied + counts.0, refused + counts.1);
     }
@@ -210,4 +215,14 @@ fn replicas_agree_on_generated_sql() {
         count == 1 || applied.min(refused) * 5 > applied + refused,
         "the commands are too one-sided"
     );
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn replicas_agree_on_generated_sql() {
+        check_seeds(QUICK_SEEDS..ALL_SEEDS);
+    }
 }

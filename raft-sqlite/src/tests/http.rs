@@ -15,7 +15,7 @@ use test_support::http::{connect, receive_head, write_request};
 use tokio::task::spawn_blocking;
 
 use super::cluster::select;
-use super::rows;
+use super::{patient, rows};
 use crate::{Application, Connection, Context, Db, Error, Options, Sqlite};
 
 const QUERY: &str = "POST /v1/queries";
@@ -36,9 +36,7 @@ impl Application for LastIndex {
 
 /// Returns a node, its server, and the number of running queries. A query is SQL, which runs in two separate reads.
 async fn serve(cluster: &TestCluster) -> (Db<LastIndex>, Server, Arc<AtomicUsize>) {
-    let config = cluster
-        .config(raft_actor::NodeId(1))
-        .propose_timeout(Duration::from_secs(60));
+    let config = patient(cluster.config(raft_actor::NodeId(1)));
     let options = Options::new().initial_schema("CREATE TABLE last AS SELECT 0 AS entry");
     let db = Db::<LastIndex>::start_with(config, options).await.unwrap();
     db.apply(&()).await.unwrap();
@@ -83,17 +81,27 @@ impl Client {
         let command = answer["value"][0].as_str().unwrap().parse().unwrap();
         (answer["index"].as_u64().unwrap(), command)
     }
+
+    /// Returns at least `count` answers of [`Self::query_last_index`], with a write between the first and the last.
+    fn query_during_writes(&mut self, count: usize) -> Vec<(u64, u64)> {
+        let mut answers: Vec<_> = (1..count).map(|_| self.query_last_index()).collect();
+        test_support::wait_until("a concurrent write", || {
+            answers.push(self.query_last_index());
+            answers.first() != answers.last()
+        });
+        answers
+    }
 }
 
-#[tokio::test]
-async fn every_answer_matches_its_position_under_concurrent_writes() {
+/// Each of ten clients sends `count` queries, while commands are applied.
+async fn check_positions(count: usize) {
     let cluster = TestCluster::new(1).unwrap();
     let (db, server, _) = serve(&cluster).await;
     let is_done = AtomicBool::new(false);
     let queries = async {
         let clients = (0..10).map(|_| {
             let mut client = Client::new(&server);
-            spawn_blocking(move || Vec::from_iter((0..1000).map(|_| client.query_last_index())))
+            spawn_blocking(move || client.query_during_writes(count))
         });
         let seen = futures_util::future::join_all(clients).await;
         is_done.store(true, SeqCst);
@@ -125,12 +133,14 @@ async fn every_answer_matches_its_position_under_concurrent_writes() {
                 "at {index}"
             );
         }
-        assert!(
-            indexes.is_sorted() && indexes[0] < indexes[999],
-            "no write was concurrent"
-        );
+        assert!(indexes.is_sorted(), "{indexes:?}");
     }
     db.raft().shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn every_answer_matches_its_position_under_concurrent_writes() {
+    check_positions(100).await;
 }
 
 #[tokio::test]
@@ -188,4 +198,14 @@ async fn a_query_waits_for_the_wal_while_commands_continue() {
         [pinned.index, pinned.index.next()].map(|index| index.to_string())
     );
     db.raft().shutdown().await.unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn every_answer_matches_its_position_under_concurrent_writes() {
+        check_positions(900).await;
+    }
 }

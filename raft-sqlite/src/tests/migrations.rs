@@ -2,6 +2,7 @@
 
 use raft_actor::testing::TestCluster;
 use raft_actor::{Config, NodeId};
+use test_support::TIMEOUT;
 
 use super::cluster::{select, start};
 use crate::command::Sql;
@@ -36,7 +37,8 @@ async fn adopt(sql: &str) -> (TestCluster, Db) {
     let file = folder.path().join("app.db");
     Connection::open(&file).unwrap().execute_batch(sql).unwrap();
     let config = Config::at(cluster.address(NodeId(1))).data_dir(cluster.data_dir(NodeId(1)));
-    let db = Db::start(config.lead().first_state(&file)).await.unwrap();
+    let config = config.lead().first_state(&file).propose_timeout(TIMEOUT);
+    let db = Db::start(config).await.unwrap();
     (cluster, db)
 }
 
@@ -171,25 +173,6 @@ async fn a_list_that_cannot_work_does_not_run_in_part() {
     ] {
         assert_refused(&db, &list(&[PRICES, file, NOTES]), expected).await;
     }
-}
-
-#[tokio::test]
-async fn a_long_list_is_applied_once_by_concurrent_nodes() {
-    let (_cluster, nodes) = start::<SqlOnly>(3).await;
-    let insert = |n| {
-        Migration::new(
-            format!("{n}_insert"),
-            format!("INSERT INTO prices VALUES ({n}) -- {}", "x".repeat(400_000)),
-        )
-    };
-    let migrations = Vec::from_iter(list(&[PRICES]).into_iter().chain((6..11).map(insert)));
-    let counts =
-        futures_util::future::join_all(nodes.iter().map(|db| db.migrate(&migrations))).await;
-    assert_eq!(counts.into_iter().map(Result::unwrap).sum::<usize>(), 6);
-    assert_eq!(
-        select(&nodes[0], "SELECT n FROM prices").await,
-        "5, 6, 7, 8, 9, 10"
-    );
 }
 
 #[tokio::test]
@@ -443,4 +426,28 @@ async fn a_migration_that_a_comment_would_hide_is_refused() {
         "line endings",
     )
     .await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_long_list_is_applied_once_by_concurrent_nodes() {
+        let (_cluster, nodes) = start::<SqlOnly>(3).await;
+        let insert = |n| {
+            Migration::new(
+                format!("{n}_insert"),
+                format!("INSERT INTO prices VALUES ({n}) -- {}", "x".repeat(400_000)),
+            )
+        };
+        let migrations = Vec::from_iter(list(&[PRICES]).into_iter().chain((6..11).map(insert)));
+        let counts =
+            futures_util::future::join_all(nodes.iter().map(|db| db.migrate(&migrations))).await;
+        assert_eq!(counts.into_iter().map(Result::unwrap).sum::<usize>(), 6);
+        assert_eq!(
+            select(&nodes[0], "SELECT n FROM prices").await,
+            "5, 6, 7, 8, 9, 10"
+        );
+    }
 }

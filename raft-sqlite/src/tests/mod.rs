@@ -16,7 +16,43 @@ mod replica;
 mod scenarios;
 mod time;
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use raft_actor::Config;
+use test_support::{TIMEOUT, wait_until};
+
 use crate::{Application, Connection, Context, Error};
+
+/// Keeps a busy machine from failing a call, and from changing the leader or the health of a member.
+fn patient(config: Config) -> Config {
+    config
+        .election_timeout(Duration::from_secs(3), Duration::from_secs(4))
+        .propose_timeout(TIMEOUT)
+}
+
+/// Like [`std::sync::Barrier`], but a wait panics after [`TIMEOUT`].
+struct Barrier {
+    threads: usize,
+    arrivals: AtomicUsize,
+}
+
+impl Barrier {
+    const fn new(threads: usize) -> Self {
+        Self {
+            threads,
+            arrivals: AtomicUsize::new(0),
+        }
+    }
+
+    fn wait(&self) {
+        let arrivals = self.arrivals.fetch_add(1, Ordering::SeqCst) + 1;
+        let needed = arrivals.next_multiple_of(self.threads);
+        wait_until("the other threads", || {
+            self.arrivals.load(Ordering::SeqCst) >= needed
+        });
+    }
+}
 
 /// A typed command whose lines are statements. `try:` before a line ignores its error, and `unwrap:` panics on it.
 struct Script;

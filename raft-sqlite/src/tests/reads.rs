@@ -1,21 +1,23 @@
 //! Reads do not wait for commands, and still see what they must.
 
-use std::sync::{Arc, Barrier, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_actor::testing::TestCluster;
 use raft_actor::{Consistency, NodeId, Role};
+use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 
+use super::{Barrier, patient};
 use crate::pool::{MAX_READS, Pool};
 use crate::{Application, Connection, Context, Db, Error, Options};
 
 async fn start<A: Application>(cluster: &TestCluster, id: u64) -> Db<A> {
     let options = Options::new().initial_schema("CREATE TABLE t (n); INSERT INTO t VALUES (0)");
     let config = cluster.config(NodeId(id));
-    Db::start_with(config.propose_timeout(Duration::from_secs(60)), options)
-        .await
-        .unwrap()
+    // A read that waits in vain must outlast the test's own timeout.
+    let config = patient(config).propose_timeout(2 * TIMEOUT);
+    Db::start_with(config, options).await.unwrap()
 }
 
 async fn value<A: Application>(db: &Db<A>) -> Result<i64, Error> {
@@ -24,7 +26,7 @@ async fn value<A: Application>(db: &Db<A>) -> Result<i64, Error> {
 
 #[tokio::test]
 async fn only_a_read_that_must_see_a_running_command_waits_for_it() {
-    static TURN: LazyLock<Barrier> = LazyLock::new(|| Barrier::new(2));
+    static TURN: Barrier = Barrier::new(2);
     struct Blocking;
     impl Application for Blocking {
         type Command = ();
@@ -39,10 +41,10 @@ async fn only_a_read_that_must_see_a_running_command_waits_for_it() {
     }
     let cluster = TestCluster::new(1).unwrap();
     let db = start::<Blocking>(&cluster, 1).await;
-    let next_turn = || blocking::unblock(|| TURN.wait().is_leader());
+    let next_turn = || blocking::unblock(|| TURN.wait());
     let (applied, ()) = tokio::join!(db.apply(&()), async {
         next_turn().await;
-        let stale = tokio::time::timeout(Duration::from_secs(30), value(&db.stale())).await;
+        let stale = tokio::time::timeout(TIMEOUT, value(&db.stale())).await;
         let (current, ()) = tokio::join!(value(&db), async {
             tokio::time::sleep(Duration::from_millis(100)).await;
             next_turn().await;
@@ -97,7 +99,7 @@ async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caug
             .await
             .unwrap();
         assert!(waits());
-        let stale = tokio::time::timeout(Duration::from_secs(30), value(&follower.stale())).await;
+        let stale = tokio::time::timeout(TIMEOUT, value(&follower.stale())).await;
         assert_eq!(stale.unwrap().unwrap(), n);
         assert!(!waits());
     }
@@ -123,9 +125,15 @@ async fn long_and_panicking_reads_do_not_hold_up_others() {
     );
     for _ in 0..MAX_READS {
         let (db, barrier) = (db.stale(), Arc::clone(&barrier));
-        reads.spawn(async move { db.read(move |_| Ok(barrier.wait())).await.unwrap() });
+        reads.spawn(async move {
+            let read = db.read(move |_| {
+                barrier.wait();
+                Ok(())
+            });
+            read.await.unwrap();
+        });
     }
-    tokio::time::timeout(Duration::from_secs(60), reads.join_all())
+    tokio::time::timeout(TIMEOUT, reads.join_all())
         .await
         .unwrap();
     db.raft().shutdown().await.unwrap();
@@ -141,7 +149,7 @@ async fn without_a_majority_only_a_stale_read_succeeds() {
     }
     let config = cluster
         .config(NodeId(1))
-        .propose_timeout(Duration::from_millis(200));
+        .propose_timeout(Duration::from_secs(5));
     let db: Db = Db::start(config).await.unwrap();
     assert_eq!(value(&db.stale()).await.unwrap(), 0);
     let error = value(&db).await.unwrap_err();

@@ -2,13 +2,13 @@
 
 mod lifetime;
 
-use std::time::Duration;
-
 use raft_actor::testing::TestCluster;
 use raft_actor::{Config, HealthWarning, NodeId, Propose, ProposeError};
 use serde::{Deserialize, Serialize};
+use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 
+use super::patient;
 use crate::{Application, Connection, Context, Db, Error, Migration, Options};
 
 #[derive(Serialize, Deserialize)]
@@ -62,7 +62,7 @@ impl<const VERSION: u32> Application for New<VERSION> {
 
 async fn start<A: Application>(config: Config) -> Db<A> {
     let options = Options::new().initial_schema("CREATE TABLE t (n); INSERT INTO t VALUES (1)");
-    Db::start_with(config.propose_timeout(Duration::from_secs(60)), options)
+    Db::start_with(config.propose_timeout(TIMEOUT), options)
         .await
         .unwrap()
 }
@@ -90,7 +90,7 @@ async fn wait_until_too_old<A: Application>(db: &Db<A>) {
 #[tokio::test]
 async fn a_new_variant_waits_for_all_members_and_stops_none() {
     let cluster = TestCluster::new(3).unwrap();
-    let config = |id| cluster.config(NodeId(id));
+    let config = |id| patient(cluster.config(NodeId(id)));
     let (one, two, three) = tokio::join!(
         start::<Old>(config(1)),
         start::<Old>(config(2)),

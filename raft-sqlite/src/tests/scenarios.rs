@@ -25,7 +25,8 @@ fn parse_line(line: &str) -> (&str, &str, String, &str) {
     )
 }
 
-fn run(scenario: &str, is_slow: bool) {
+/// Checks the results on one replica, and compares that replica with another one for each of `others`.
+fn run(scenario: &str, others: &[After]) {
     let lines = Vec::from_iter(
         scenario
             .lines()
@@ -68,8 +69,7 @@ fn run(scenario: &str, is_slow: bool) {
         );
         assert!(found.contains(text), "{sql}: {found}");
     }
-    let others = [After::Restart, After::Commit, After::Restore, After::Shrink];
-    for after in &others[..if is_slow { 1 } else { 4 }] {
+    for after in others {
         let other = Replica::run(&commands, || *after);
         assert_equal(&commands, &first, &other);
     }
@@ -82,7 +82,7 @@ fn run(scenario: &str, is_slow: bool) {
     }
 }
 
-fn run_all(is_slow: bool) {
+fn run_all(is_slow: bool, others: &[After]) {
     let file = std::env::var("SQL_SCENARIOS").map(|path| std::fs::read_to_string(path).unwrap());
     let text = file.as_deref().unwrap_or(SCENARIOS);
     let scenarios = text
@@ -93,7 +93,7 @@ fn run_all(is_slow: bool) {
         Vec::from_iter(scenarios.filter(|(name, _)| name.ends_with("(slow)") == is_slow));
     let failed = scenarios
         .iter()
-        .filter(|(_, scenario)| catch_unwind(|| run(scenario, is_slow)).is_err());
+        .filter(|(_, scenario)| catch_unwind(|| run(scenario, others)).is_err());
     let failed = Vec::from_iter(failed.map(|(name, _)| *name));
     assert!(
         !scenarios.is_empty() && failed.is_empty(),
@@ -103,48 +103,61 @@ fn run_all(is_slow: bool) {
 
 #[test]
 fn replicas_agree_on_each_scenario() {
-    run_all(false);
+    run_all(false, &[After::Commit]);
 }
 
-#[test]
-fn replicas_agree_on_commands_that_exceed_the_limits() {
-    run_all(true);
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn deeply_nested_sql_does_not_overflow_the_stack() {
-    let chain =
-        |count: usize| (1..count).map(|n| format!(", c{n} AS (SELECT a + 1 AS a FROM c{})", n - 1));
-    let mut commands = vec![Command::sql("CREATE TABLE t (a)")];
-    for count in [300, 990, 20_000] {
-        let (last, tables) = (count - 1, String::from_iter(chain(count)));
-        commands.extend([
-            Command::sql(&format!(
-                "WITH c0 AS (SELECT 1 AS a){tables} INSERT INTO t SELECT a FROM c{last}"
-            )),
-            Command::sql(&format!("INSERT INTO t VALUES (1{})", " + 1".repeat(count))),
-            Command::sql(&format!(
-                "INSERT INTO t VALUES ({}1{})",
-                "(SELECT ".repeat(count),
-                ")".repeat(count)
-            )),
-            Command::sql(&format!(
-                "INSERT INTO t SELECT json('{}{}')",
-                "[".repeat(count),
-                "]".repeat(count)
-            )),
-        ]);
+    #[test]
+    #[ignore = "slow"]
+    fn replicas_that_restart_restore_or_shrink_agree_on_each_scenario() {
+        run_all(false, &[After::Restart, After::Restore, After::Shrink]);
     }
-    let triggers = (0..1100).map(|n| {
-        format!("CREATE TABLE t{n} (a); CREATE TRIGGER g{n} AFTER INSERT ON t{n} BEGIN INSERT INTO t{} VALUES (1); END;", n + 1)
-    });
-    commands.push(Command::Migrations(vec![
-        triggers.collect::<String>() + "CREATE TABLE t1100 (a)",
-    ]));
-    commands.extend([0, 200].map(|n| Command::sql(&format!("INSERT INTO t{n} VALUES (1)"))));
-    let (_, answers) = Replica::run(&commands, || After::Commit);
-    assert!(
-        answers[1].is_ok() && answers.last().unwrap().is_ok(),
-        "{answers:?}"
-    );
+
+    #[test]
+    #[ignore = "slow"]
+    fn replicas_agree_on_commands_that_exceed_the_limits() {
+        run_all(true, &[After::Restart]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn deeply_nested_sql_does_not_overflow_the_stack() {
+        let chain = |count: usize| {
+            (1..count).map(|n| format!(", c{n} AS (SELECT a + 1 AS a FROM c{})", n - 1))
+        };
+        let mut commands = vec![Command::sql("CREATE TABLE t (a)")];
+        for count in [300, 990, 20_000] {
+            let (last, tables) = (count - 1, String::from_iter(chain(count)));
+            commands.extend([
+                Command::sql(&format!(
+                    "WITH c0 AS (SELECT 1 AS a){tables} INSERT INTO t SELECT a FROM c{last}"
+                )),
+                Command::sql(&format!("INSERT INTO t VALUES (1{})", " + 1".repeat(count))),
+                Command::sql(&format!(
+                    "INSERT INTO t VALUES ({}1{})",
+                    "(SELECT ".repeat(count),
+                    ")".repeat(count)
+                )),
+                Command::sql(&format!(
+                    "INSERT INTO t SELECT json('{}{}')",
+                    "[".repeat(count),
+                    "]".repeat(count)
+                )),
+            ]);
+        }
+        let triggers = (0..1100).map(|n| {
+            format!("CREATE TABLE t{n} (a); CREATE TRIGGER g{n} AFTER INSERT ON t{n} BEGIN INSERT INTO t{} VALUES (1); END;", n + 1)
+        });
+        commands.push(Command::Migrations(vec![
+            triggers.collect::<String>() + "CREATE TABLE t1100 (a)",
+        ]));
+        commands.extend([0, 200].map(|n| Command::sql(&format!("INSERT INTO t{n} VALUES (1)"))));
+        let (_, answers) = Replica::run(&commands, || After::Commit);
+        assert!(
+            answers[1].is_ok() && answers.last().unwrap().is_ok(),
+            "{answers:?}"
+        );
+    }
 }

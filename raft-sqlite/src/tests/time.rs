@@ -7,6 +7,7 @@ use raft_actor::monitoring::HealthWarning;
 use raft_actor::testing::{Rule, TestCluster, check};
 use raft_actor::{Config, NodeId, OnDisk, Position, Update};
 use serde::{Deserialize, Serialize};
+use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start};
@@ -23,9 +24,8 @@ async fn a_command_without_a_stamp_has_the_right_time_in_a_new_cluster_and_after
     for outage_ms in [0, 1500] {
         tokio::time::sleep(Duration::from_millis(outage_ms)).await;
         let options = Options::new().initial_schema(EVENTS);
-        let db = Db::<Script>::start_with(cluster.config(NodeId(1)), options)
-            .await
-            .unwrap();
+        let config = cluster.config(NodeId(1)).propose_timeout(TIMEOUT);
+        let db = Db::<Script>::start_with(config, options).await.unwrap();
         let (before, insert) = (now(), vec!["INSERT INTO events DEFAULT VALUES".to_owned()]);
         db.raft()
             .apply::<OnDisk<Sqlite<Script>>>(&insert)
@@ -48,7 +48,8 @@ async fn a_log_from_before_version_3_replays_with_its_dates_in_1970() {
     let folder = tempfile::tempdir().unwrap();
     let config = Config::at("memory/old-dates:1")
         .cluster(["memory/old-dates:1"])
-        .data_dir(folder.path());
+        .data_dir(folder.path())
+        .propose_timeout(TIMEOUT);
     let start = async |is_automatic| {
         let options = Options::new().initial_schema(EVENTS);
         Db::<Script>::start_with(config.clone().automatic_upgrade(is_automatic), options)
@@ -170,6 +171,8 @@ fn strict_failure<const MISTAKE: u8>() -> Option<(Rule, String)> {
                 .read(|db| rows(db, "SELECT * FROM sessions"))
                 .unwrap()
         };
+        // The check draws its first seed from this generator.
+        fastrand::seed(1);
         check(machine, command, view).seeds(6)
     };
     if MISTAKE == KEEPS_ROWS {
@@ -182,39 +185,6 @@ fn strict_failure<const MISTAKE: u8>() -> Option<(Rule, String)> {
         .map(|it| (it.rule, it.details))
 }
 
-#[test]
-fn only_a_strict_check_fails_for_mistakes_in_timers_and_for_commands_that_are_never_accepted() {
-    assert_eq!(strict_failure::<CORRECT>(), None);
-    for (failure, rule, text) in [
-        (
-            strict_failure::<KEEPS_ROWS>(),
-            Rule::TimerWorks,
-            "neither the view nor the deadline",
-        ),
-        (
-            strict_failure::<WRONG_TABLE_IN_TIMER>(),
-            Rule::TimerWorks,
-            "no such table: typo",
-        ),
-        (
-            strict_failure::<WRONG_TABLE_IN_DEADLINE>(),
-            Rule::TimerWorks,
-            "`next_deadline` was",
-        ),
-        (
-            strict_failure::<WRONG_TABLE_IN_COMMAND>(),
-            Rule::CommandIsAccepted,
-            "like Visit",
-        ),
-    ] {
-        let (found, details) = failure.expect(text);
-        assert!(
-            found == rule && details.contains(text),
-            "{found}: {details}"
-        );
-    }
-}
-
 async fn timer_warning<A: Application>(db: &Db<A>) -> Option<String> {
     let warnings = db.raft().health_warnings().await.unwrap();
     let found = warnings
@@ -223,58 +193,96 @@ async fn timer_warning<A: Application>(db: &Db<A>) -> Option<String> {
     found.map(ToString::to_string)
 }
 
-#[tokio::test]
-#[ignore = "slow, so `make slow-tests` runs it"]
-async fn a_timer_with_too_much_work_blocks_no_writes_is_reported_and_is_cured_by_an_index() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = cluster
-        .config(NodeId(1))
-        .propose_timeout(Duration::from_secs(120));
-    let db = Db::<Sessions<CORRECT>>::start_with(config, Options::new())
-        .await
-        .unwrap();
-    let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
-                INSERT INTO sessions SELECT i, 1 FROM n;
-                INSERT INTO sessions VALUES (0, NULL);
-                INSERT INTO visits SELECT 0 FROM sessions a, sessions b WHERE b.id < 20";
-    let mut migrations = vec![Migration::new("1", format!("{SESSIONS}; {rows}"))];
-    db.migrate(&migrations).await.unwrap();
-    wait_until("the warning", async || {
-        db.execute("INSERT INTO other VALUES (1)", [])
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_timer_with_too_much_work_blocks_no_writes_is_reported_and_is_cured_by_an_index() {
+        let cluster = TestCluster::new(1).unwrap();
+        let config = cluster
+            .config(NodeId(1))
+            .propose_timeout(Duration::from_secs(120));
+        let db = Db::<Sessions<CORRECT>>::start_with(config, Options::new())
             .await
             .unwrap();
-        timer_warning(&db).await.is_some()
-    })
-    .await;
-    let warning = timer_warning(&db).await.unwrap();
-    assert!(warning.contains("too much work"), "{warning}");
-    assert!(
-        db.raft()
-            .metrics()
-            .contains("raft_timer_failing{node=\"1\"} 1")
-    );
+        let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
+                    INSERT INTO sessions SELECT i, 1 FROM n;
+                    INSERT INTO sessions VALUES (0, NULL);
+                    INSERT INTO visits SELECT 0 FROM sessions a, sessions b WHERE b.id < 20";
+        let mut migrations = vec![Migration::new("1", format!("{SESSIONS}; {rows}"))];
+        db.migrate(&migrations).await.unwrap();
+        wait_until("the warning", async || {
+            db.execute("INSERT INTO other VALUES (1)", [])
+                .await
+                .unwrap();
+            timer_warning(&db).await.is_some()
+        })
+        .await;
+        let warning = timer_warning(&db).await.unwrap();
+        assert!(warning.contains("too much work"), "{warning}");
+        assert!(
+            db.raft()
+                .metrics()
+                .contains("raft_timer_failing{node=\"1\"} 1")
+        );
 
-    migrations.push(Migration::new(
-        "2",
-        "CREATE INDEX by_session ON visits (session)",
-    ));
-    db.migrate(&migrations).await.unwrap();
-    wait_until("the end of the warning", async || {
-        timer_warning(&db).await.is_none()
-    })
-    .await;
-    assert_eq!(select(&db, "SELECT count(*) FROM sessions").await, "1");
+        migrations.push(Migration::new(
+            "2",
+            "CREATE INDEX by_session ON visits (session)",
+        ));
+        db.migrate(&migrations).await.unwrap();
+        wait_until("the end of the warning", async || {
+            timer_warning(&db).await.is_none()
+        })
+        .await;
+        assert_eq!(select(&db, "SELECT count(*) FROM sessions").await, "1");
 
-    let (mut updates, mut calls_ms) = (
-        db.raft().updates(Position::Start).await.unwrap(),
-        Vec::new(),
-    );
-    while calls_ms.len() < 4 {
-        if let Update::Timer { at, .. } = updates.recv().await.unwrap() {
-            calls_ms.push(at.log_time_ms);
+        let (mut updates, mut calls_ms) = (
+            db.raft().updates(Position::Start).await.unwrap(),
+            Vec::new(),
+        );
+        while calls_ms.len() < 4 {
+            if let Update::Timer { at, .. } = updates.recv().await.unwrap() {
+                calls_ms.push(at.log_time_ms);
+            }
+        }
+        for (pair, pause_ms) in calls_ms.windows(2).zip([2000, 4000, 8000]) {
+            assert!(pair[1] >= pair[0] + pause_ms, "{calls_ms:?}");
         }
     }
-    for (pair, pause_ms) in calls_ms.windows(2).zip([2000, 4000, 8000]) {
-        assert!(pair[1] >= pair[0] + pause_ms, "{calls_ms:?}");
+
+    #[test]
+    #[ignore = "slow"]
+    fn only_a_strict_check_fails_for_mistakes_in_timers_and_for_commands_that_are_never_accepted() {
+        assert_eq!(strict_failure::<CORRECT>(), None);
+        for (failure, rule, text) in [
+            (
+                strict_failure::<KEEPS_ROWS>(),
+                Rule::TimerWorks,
+                "neither the view nor the deadline",
+            ),
+            (
+                strict_failure::<WRONG_TABLE_IN_TIMER>(),
+                Rule::TimerWorks,
+                "no such table: typo",
+            ),
+            (
+                strict_failure::<WRONG_TABLE_IN_DEADLINE>(),
+                Rule::TimerWorks,
+                "`next_deadline` was",
+            ),
+            (
+                strict_failure::<WRONG_TABLE_IN_COMMAND>(),
+                Rule::CommandIsAccepted,
+                "like Visit",
+            ),
+        ] {
+            let (found, details) = failure.expect(text);
+            assert!(
+                found == rule && details.contains(text),
+                "{found}: {details}"
+            );
+        }
     }
 }

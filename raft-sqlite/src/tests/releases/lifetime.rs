@@ -43,7 +43,7 @@ impl Application for Reduced {
 }
 
 fn config(cluster: &TestCluster, host: u64) -> Config {
-    Config::at(cluster.address(NodeId(host)))
+    patient(Config::at(cluster.address(NodeId(host))))
         .cluster([1, 2, 3].map(|it| cluster.address(NodeId(it))))
         .data_dir(cluster.data_dir(NodeId(host)))
 }
@@ -84,57 +84,62 @@ async fn expect_equal<A: Application>(nodes: &[Db<A>], expected: i64) {
     assert_eq!(value(&nodes[2]).await, expected);
 }
 
-#[tokio::test]
-async fn a_node_can_be_replaced_after_every_release() {
-    let cluster = &TestCluster::new(3).unwrap();
-    let first = async |host| start::<Old>(config(cluster, host)).await;
-    let nodes = Vec::from(<[_; 3]>::from(tokio::join!(first(1), first(2), first(3))));
-    nodes[0].apply(&OldCommand::Add(2)).await.unwrap();
+mod slow {
+    use super::*;
 
-    let mut nodes: Vec<Db<New>> = upgrade(cluster, nodes).await;
-    wait_until("the new command", async || {
-        nodes[0].apply(&NewCommand::Double).await.is_ok()
-    })
-    .await;
-    replace_last_node(cluster, &mut nodes).await;
-    expect_equal(&nodes, 6).await;
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_node_can_be_replaced_after_every_release() {
+        let cluster = &TestCluster::new(3).unwrap();
+        let first = async |host| start::<Old>(config(cluster, host)).await;
+        let nodes = Vec::from(<[_; 3]>::from(tokio::join!(first(1), first(2), first(3))));
+        nodes[0].apply(&OldCommand::Add(2)).await.unwrap();
 
-    let migration = Migration::new("calls", "ALTER TABLE t ADD COLUMN calls DEFAULT 0");
-    nodes[0].migrate(&[migration]).await.unwrap();
-    nodes[0].apply(&NewCommand::Add(1)).await.unwrap();
-    replace_last_node(cluster, &mut nodes).await;
-    expect_equal(&nodes, 7).await;
+        let mut nodes: Vec<Db<New>> = upgrade(cluster, nodes).await;
+        wait_until("the new command", async || {
+            nodes[0].apply(&NewCommand::Double).await.is_ok()
+        })
+        .await;
+        replace_last_node(cluster, &mut nodes).await;
+        expect_equal(&nodes, 6).await;
 
-    let mut nodes: Vec<Db<Counting>> = upgrade(cluster, nodes).await;
-    wait_until("the switch", async || {
-        nodes[0].raft().versions().await.unwrap().machine == 1
-    })
-    .await;
-    nodes[0].apply(&NewCommand::Add(1)).await.unwrap();
-    replace_last_node(cluster, &mut nodes).await;
-    expect_equal(&nodes, 8).await;
+        let migration = Migration::new("calls", "ALTER TABLE t ADD COLUMN calls DEFAULT 0");
+        nodes[0].migrate(&[migration]).await.unwrap();
+        nodes[0].apply(&NewCommand::Add(1)).await.unwrap();
+        replace_last_node(cluster, &mut nodes).await;
+        expect_equal(&nodes, 7).await;
 
-    let mut nodes: Vec<Db<Reduced>> = upgrade(cluster, nodes).await;
-    nodes[0].apply(&OldCommand::Add(1)).await.unwrap();
-    replace_last_node(cluster, &mut nodes).await;
-    wait_until_too_old(&nodes[2]).await;
-    let raft = nodes[0].raft();
-    wait_until("the report of the waiting node", async || {
-        raft.report()
-            .await
-            .unwrap()
-            .members
-            .iter()
-            .any(|it| it.waits_at_removed_variant)
-    })
-    .await;
-    raft.trust(raft.status().await.unwrap().id).await.unwrap();
-    expect_equal(&nodes, 9).await;
+        let mut nodes: Vec<Db<Counting>> = upgrade(cluster, nodes).await;
+        wait_until("the switch", async || {
+            nodes[0].raft().versions().await.unwrap().machine == 1
+        })
+        .await;
+        nodes[0].apply(&NewCommand::Add(1)).await.unwrap();
+        replace_last_node(cluster, &mut nodes).await;
+        expect_equal(&nodes, 8).await;
 
-    assert_eq!(nodes[2].apply(&OldCommand::Add(1)).await.unwrap(), 10);
-    let calls = nodes[2].query_row("SELECT calls FROM t", [], |row| row.get::<_, i64>(0));
-    assert_eq!(calls.await.unwrap(), 3);
-    for db in nodes {
-        db.raft().shutdown().await.unwrap();
+        let mut nodes: Vec<Db<Reduced>> = upgrade(cluster, nodes).await;
+        nodes[0].apply(&OldCommand::Add(1)).await.unwrap();
+        replace_last_node(cluster, &mut nodes).await;
+        wait_until_too_old(&nodes[2]).await;
+        let raft = nodes[0].raft();
+        wait_until("the report of the waiting node", async || {
+            raft.report()
+                .await
+                .unwrap()
+                .members
+                .iter()
+                .any(|it| it.waits_at_removed_variant)
+        })
+        .await;
+        raft.trust(raft.status().await.unwrap().id).await.unwrap();
+        expect_equal(&nodes, 9).await;
+
+        assert_eq!(nodes[2].apply(&OldCommand::Add(1)).await.unwrap(), 10);
+        let calls = nodes[2].query_row("SELECT calls FROM t", [], |row| row.get::<_, i64>(0));
+        assert_eq!(calls.await.unwrap(), 3);
+        for db in nodes {
+            db.raft().shutdown().await.unwrap();
+        }
     }
 }
