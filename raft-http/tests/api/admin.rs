@@ -1,7 +1,5 @@
 //! The routes that change the members and the leader, and take snapshots.
 
-use std::time::Duration;
-
 use raft_actor::{
     ChangeMembership, Config, Invite, MembershipError, MemoryDisk, NodeFailure, NodeId, Raft,
     RaftActor, testing::TestCluster,
@@ -12,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use crate::support::{Answer, Counters, Http, Served, eventually, in_time, patient};
+use crate::support::{Answer, Counters, Http, SHORT_TIMEOUT, Served, eventually, in_time, patient};
 
 /// Voters, healthy voters, and how many can fail.
 type Counts = [u64; 3];
@@ -56,7 +54,7 @@ async fn reaches(raft: &Raft, expected: Counts) {
 
 /// Starts three nodes, and returns the leader and the two followers.
 async fn three() -> (Served, [u64; 3]) {
-    let served = Served::counters_with(3, patient).await;
+    let served = Served::counters(3).await;
     let leader = served.nodes.leader().await.unwrap().0;
     reaches(&served.raft(leader), [3, 3, 1]).await;
     (served, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
@@ -188,7 +186,7 @@ async fn a_follower_changes_the_members_as_the_dry_run_predicts() {
 
 #[tokio::test]
 async fn the_only_voter_removes_itself_once_it_has_a_successor() {
-    let served = Served::counters_with(1, patient).await;
+    let served = Served::counters(1).await;
     let http = served.http(1);
     let remove = async |query: &str| {
         http.send("DELETE", &format!("/v1/members/1{query}"), "")
@@ -327,7 +325,7 @@ async fn a_node_that_replaces_a_lost_member_is_named_with_it() {
 
 #[tokio::test]
 async fn an_invitation_without_an_answer_has_an_unknown_effect() {
-    let served = Served::counters_with(1, patient).await;
+    let served = Served::counters(1).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (http, address) = (served.http(1), listener.local_addr().unwrap().to_string());
     reaches(&served.raft(1), [1, 1, 0]).await;
@@ -336,7 +334,7 @@ async fn an_invitation_without_an_answer_has_an_unknown_effect() {
         ("HTTP/1.1 400 Bad Request\r\n\r\n", 409, "conflict", "none"),
     ] {
         let respond = async {
-            let mut stream = listener.accept().await.unwrap().0;
+            let mut stream = in_time(listener.accept()).await.unwrap().0;
             assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
             stream.write_all(sent.as_bytes()).await.unwrap();
         };
@@ -344,7 +342,7 @@ async fn an_invitation_without_an_answer_has_an_unknown_effect() {
         tokio::join!(add, respond).0.problem(status, code, effect);
     }
     // The system accepts the connection, as it does for a paused process.
-    let invite = Invite::new(address).timeout(Duration::from_millis(200));
+    let invite = Invite::new(address).timeout(SHORT_TIMEOUT);
     let error = served.raft(1).invite(invite).await.unwrap_err();
     assert!(matches!(error, MembershipError::TimedOut { .. }), "{error}");
 }

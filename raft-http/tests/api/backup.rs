@@ -11,94 +11,15 @@ use raft_storage::offline::{self, OfflineError, Recovery};
 use serde_json::json;
 use tokio::net::TcpSocket;
 
-use crate::support::{Counters, Http, Served, counters_api, eventually, in_time};
+use crate::support::{
+    Counters, Http, PATIENCE, SHORT_TIMEOUT, Served, counters_api, eventually, in_time, patient,
+};
 
 const PATH: &str = "/v1/node/backup";
 
 #[tokio::test]
-async fn a_backup_under_load_is_recovered_as_another_cluster() {
-    for store in [StoreKind::Segments, StoreKind::default()] {
-        let served = Served::counters_with(3, move |config| config.store(store)).await;
-        let leader = served.nodes.leader().await.unwrap().0;
-        let id = leader % 3 + 1;
-        let (http, writer) = (served.http(id), served.http(leader));
-        let session = http.send("POST", "/v1/sessions", "").await.ok()["session"].clone();
-        let position = http.post("/v1/queries", json!("a")).await.ok()["position"].clone();
-
-        let acknowledged = AtomicU64::new(0);
-        let load = async {
-            for _ in 0..100_000 {
-                let answer = writer
-                    .post("/v1/commands", json!({"key": "a", "by": 1}))
-                    .await;
-                acknowledged.fetch_max(answer.json["response"].as_u64().unwrap_or(0), SeqCst);
-            }
-        };
-        let download = async {
-            let passes = async |count| {
-                eventually(async || Some(acknowledged.load(SeqCst)).filter(|n| *n > count)).await
-            };
-            passes(5).await;
-            http.send("POST", "/v1/node/snapshot", "").await.ok();
-            (
-                passes(acknowledged.load(SeqCst) + 5).await,
-                http.get(PATH).await,
-            )
-        };
-        let (expected, backup) = tokio::select! {
-            () = load => panic!("the download takes too long"),
-            downloaded = download => downloaded,
-        };
-        assert_eq!(backup.status, 200, "{backup:?}");
-        assert_eq!(
-            backup.headers["content-length"],
-            backup.bytes.len().to_string()
-        );
-
-        let names = TestCluster::new(3).unwrap();
-        let (file, dir) = (names.data_dir(NodeId(9)), names.data_dir(NodeId(id)));
-        fs::write(&file, &backup.bytes).unwrap();
-        let summary = offline::check_backup_file(&file).unwrap();
-        assert!(
-            summary.node == Some(NodeId(id)) && summary.snapshot.is_some(),
-            "{summary:?}"
-        );
-        assert_eq!(offline::backup(&file, &dir).unwrap(), summary);
-        assert_eq!(offline::store_kind(&dir).unwrap(), store);
-        Recovery::plan(&dir, &[NodeId(id)].into())
-            .unwrap()
-            .carry_out()
-            .unwrap();
-
-        let config = Config::new(NodeId(id)).peers([(NodeId(id), names.address(NodeId(id)))]);
-        let raft = Raft::start_with(config.data_dir(dir), Counters::default())
-            .await
-            .unwrap();
-        let server = raft_http::serve("127.0.0.1:0", &raft, counters_api())
-            .await
-            .unwrap();
-        let http = Http::new(server.addresses()[0]);
-        let value = http.post("/v1/queries", json!("a")).await.ok()["value"]
-            .as_u64()
-            .unwrap();
-        assert!(value >= expected, "{value} < {expected}");
-        let retry = http.with("raft-proposal", &format!("{}.1", session.as_str().unwrap()));
-        let retry = retry
-            .post("/v1/commands", json!({"key": "a", "by": 1}))
-            .await;
-        retry.problem(409, "other_cluster", "unknown");
-        let resumed = http
-            .get(&format!("/v1/log?after={}", position.as_str().unwrap()))
-            .await;
-        resumed.problem(409, "other_cluster", "none");
-        raft.shutdown().await.unwrap();
-    }
-}
-
-#[tokio::test]
 async fn a_node_that_is_cut_off_gives_only_a_stale_backup() {
-    let timeout = std::time::Duration::from_secs(2);
-    let mut served = Served::counters_with(2, move |config| config.propose_timeout(timeout)).await;
+    let mut served = Served::counters_with(2, |config| config.propose_timeout(SHORT_TIMEOUT)).await;
     served.nodes.disconnect(NodeId(1));
     served.nodes.kill(NodeId(2)).await.unwrap();
     let (refused, stale) = (
@@ -161,7 +82,7 @@ async fn truncated_and_damaged_files_are_refused() {
 async fn an_interrupted_download_is_an_error_and_frees_the_node() {
     let nodes = TestCluster::new(1)
         .unwrap()
-        .configure(|config| config.store(StoreKind::Segments));
+        .configure(|config| patient(config).store(StoreKind::Segments));
     let served = Served::serve(nodes.start().await.unwrap(), 1, Api::new, |config| config).await;
     // This is more than the sockets and one block of the backup can hold.
     for _ in 0..48 {
@@ -191,4 +112,93 @@ async fn an_interrupted_download_is_an_error_and_frees_the_node() {
     in_time(failing.into_body().collect()).await.unwrap_err();
     let damaged = http.get(&format!("{PATH}?stale=true")).await;
     damaged.problem(500, "internal", "none");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_backup_under_load_is_recovered_as_another_cluster() {
+        for store in [StoreKind::Segments, StoreKind::default()] {
+            let served = Served::counters_with(3, move |config| config.store(store)).await;
+            let leader = served.nodes.leader().await.unwrap().0;
+            let id = leader % 3 + 1;
+            let (http, writer) = (served.http(id), served.http(leader));
+            let session = http.send("POST", "/v1/sessions", "").await.ok()["session"].clone();
+            let position = http.post("/v1/queries", json!("a")).await.ok()["position"].clone();
+
+            let acknowledged = AtomicU64::new(0);
+            let load = async {
+                for _ in 0..100_000 {
+                    let answer = writer
+                        .post("/v1/commands", json!({"key": "a", "by": 1}))
+                        .await;
+                    acknowledged.fetch_max(answer.json["response"].as_u64().unwrap_or(0), SeqCst);
+                }
+            };
+            let download = async {
+                let passes = async |count| {
+                    eventually(async || Some(acknowledged.load(SeqCst)).filter(|n| *n > count))
+                        .await
+                };
+                passes(5).await;
+                http.send("POST", "/v1/node/snapshot", "").await.ok();
+                (
+                    passes(acknowledged.load(SeqCst) + 5).await,
+                    http.get(PATH).await,
+                )
+            };
+            let (expected, backup) = tokio::select! {
+                () = load => panic!("the download takes too long"),
+                downloaded = download => downloaded,
+            };
+            assert_eq!(backup.status, 200, "{backup:?}");
+            assert_eq!(
+                backup.headers["content-length"],
+                backup.bytes.len().to_string()
+            );
+
+            let names = TestCluster::new(3).unwrap();
+            let (file, dir) = (names.data_dir(NodeId(9)), names.data_dir(NodeId(id)));
+            fs::write(&file, &backup.bytes).unwrap();
+            let summary = offline::check_backup_file(&file).unwrap();
+            assert!(
+                summary.node == Some(NodeId(id)) && summary.snapshot.is_some(),
+                "{summary:?}"
+            );
+            assert_eq!(offline::backup(&file, &dir).unwrap(), summary);
+            assert_eq!(offline::store_kind(&dir).unwrap(), store);
+            Recovery::plan(&dir, &[NodeId(id)].into())
+                .unwrap()
+                .carry_out()
+                .unwrap();
+
+            let config = Config::new(NodeId(id)).peers([(NodeId(id), names.address(NodeId(id)))]);
+            let raft = Raft::start_with(
+                config.data_dir(dir).propose_timeout(PATIENCE),
+                Counters::default(),
+            )
+            .await
+            .unwrap();
+            let server = raft_http::serve("127.0.0.1:0", &raft, counters_api())
+                .await
+                .unwrap();
+            let http = Http::new(server.addresses()[0]);
+            let value = http.post("/v1/queries", json!("a")).await.ok()["value"]
+                .as_u64()
+                .unwrap();
+            assert!(value >= expected, "{value} < {expected}");
+            let retry = http.with("raft-proposal", &format!("{}.1", session.as_str().unwrap()));
+            let retry = retry
+                .post("/v1/commands", json!({"key": "a", "by": 1}))
+                .await;
+            retry.problem(409, "other_cluster", "unknown");
+            let resumed = http
+                .get(&format!("/v1/log?after={}", position.as_str().unwrap()))
+                .await;
+            resumed.problem(409, "other_cluster", "none");
+            raft.shutdown().await.unwrap();
+        }
+    }
 }

@@ -20,7 +20,9 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::limits::{MIB, Padding};
-use crate::support::{Add, Counters, Http, PATIENCE, Served, counters_api, in_time};
+use crate::support::{
+    Add, Counters, Http, PATIENCE, SHORT_TIMEOUT, Served, counters_api, in_time, patient_cluster,
+};
 
 fn add(by: u64) -> Value {
     json!({"key": "a", "by": by})
@@ -159,7 +161,7 @@ async fn calls_move_on_from_a_stopped_and_a_frozen_node() {
         cluster.servers[&1].addresses()[0],
     ];
     let impatient = |addresses: &[_]| {
-        Client::with_config(patient(addresses).attempt_timeout(Duration::from_millis(100))).unwrap()
+        Client::with_config(patient(addresses).attempt_timeout(SHORT_TIMEOUT)).unwrap()
     };
     let client = impatient(&addresses);
     client.propose(add(1)).await.unwrap();
@@ -747,54 +749,6 @@ async fn merged_calls_are_split_for_an_older_server_that_refuses_large_batches_a
 }
 
 #[tokio::test]
-async fn a_body_that_no_server_accepts_is_not_sent() {
-    let cluster = Served::counters(1).await;
-    let node = cluster.http(1);
-    // The proxy breaks the connection, as a server does if the rest of a rejected body takes too long.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let client = connect([listener.local_addr().unwrap()]);
-    let router = Router::new().fallback(async move |method, uri: http::Uri, body: Body| {
-        let path = uri.to_string();
-        match axum::body::to_bytes(body, MIB).await {
-            Ok(body) => Received { method, path, body }.forward(&node).await,
-            Err(_) => broken(),
-        }
-    });
-    tokio::spawn(axum::serve(listener, router).into_future());
-
-    let too_large = (Some(Code::TooLarge), Effect::None);
-    let (large, small) = tokio::join!(client.propose(vec![0; 20 * MIB]), client.propose(add(1)));
-    assert_eq!((failure(large), total(small)), (too_large, 1));
-    for result in client.propose_batch(vec![vec![0; MIB]; 5]).await {
-        assert_eq!(failure(result), too_large);
-    }
-    assert_eq!(failure(client.query(&"x".repeat(6 * MIB)).await), too_large);
-}
-
-#[tokio::test]
-async fn large_responses_do_not_displace_small_ones_and_arrive_whatever_their_size() {
-    let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
-    let nodes = nodes.start_with(Padding::default).await.unwrap();
-    let cluster = Served::serve(nodes, 1, Api::of::<Padding>, |config| config).await;
-    let client = connect([cluster.http(1).address]);
-    let length = |result: Result<raft_http::wire::Applied, ClientError>| {
-        let length = result.map(|applied| applied.response.as_str().len() - 2);
-        length.map_err(|error| error.code().unwrap())
-    };
-    // With its header of 5 bytes, the fourth response reaches the limit exactly.
-    let lengths = [7 * MIB - 5, 2 * MIB, 10, MIB - 5, MIB, 10];
-    let results = client.propose_batch(lengths.map(|it| json!(it))).await;
-    let mut expected = lengths.map(Ok);
-    [expected[1], expected[4]] = [Err(Code::ResponseForgotten); 2];
-    assert_eq!(Vec::from_iter(results.into_iter().map(length)), expected);
-
-    let lengths = [10, 9 * MIB, 10];
-    let results = join_all(lengths.map(|it| start(client.propose(json!(it))))).await;
-    let results = Vec::from_iter(results.into_iter().map(length));
-    assert_eq!(results, lengths.map(Ok));
-}
-
-#[tokio::test]
 async fn each_command_of_a_batch_has_its_own_limit_of_nesting() {
     let cluster = Served::plain(1).await;
     let client = connect([cluster.http(1).address]);
@@ -826,8 +780,10 @@ async fn a_panic_of_the_codec_affects_only_its_command() {
             Json::new(&response[1]).ok()
         }
     }
-    let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
-    let nodes = nodes.start_with(Padding::default).await.unwrap();
+    let nodes = patient_cluster(1)
+        .start_with(Padding::default)
+        .await
+        .unwrap();
     let cluster = Served::serve(nodes, 1, || Api::with_codec(Fragile), |config| config).await;
     let client = connect([cluster.http(1).address]);
     let calls = [json!("text"), json!(0), json!(1)].map(|it| start(client.propose(it)));
@@ -838,42 +794,11 @@ async fn a_panic_of_the_codec_affects_only_its_command() {
 }
 
 #[tokio::test]
-async fn merged_calls_get_large_responses_for_large_commands() {
-    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-    struct Large(u64);
-    impl raft_actor::SimpleStateMachine for Large {
-        type Command = String;
-        type Response = (u64, String);
-
-        fn apply(
-            &mut self,
-            _: raft_actor::EntryContext,
-            _: String,
-        ) -> Result<Self::Response, raft_actor::ApplyError> {
-            self.0 += 1;
-            Ok((self.0, "x".repeat(3 << 20)))
-        }
-    }
-    let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
-    let nodes = nodes.start_with(Large::default).await.unwrap();
-    let cluster = Served::serve(nodes, 1, Api::of::<Large>, |config| config).await;
-    let (url, mut batches) = Batches::start(&cluster).await;
-    let client = connect([url]);
-    let calls = (0..5).map(|_| start(client.propose(json!("x".repeat(240_000)))));
-    let (results, seen) = batches.serve(join_all(calls)).await;
-    for (result, expected) in results.into_iter().zip(1..) {
-        let (count, text): (u64, String) = result.unwrap().response.parse().unwrap();
-        assert_eq!((count, text.len()), (expected, 3 << 20));
-    }
-    assert_eq!(lengths(&seen), [4, 2, 1]);
-}
-
-#[tokio::test]
 async fn calls_that_are_dropped_or_time_out_do_not_affect_the_others() {
     let cluster = Served::counters(1).await;
     let (url, mut batches) = Batches::start(&cluster).await;
     let client = connect([url]);
-    let hasty = client.with_timeout(Duration::from_millis(100));
+    let hasty = client.with_timeout(SHORT_TIMEOUT);
     let dropped = start(client.propose(add(1)));
     let timed_out = start(hasty.propose(add(10)));
     let kept = start(client.propose(add(100)));
@@ -928,11 +853,7 @@ async fn calls_continue_if_the_runtime_that_sends_them_ends_or_stands_still() {
     for ends in [true, false] {
         let cluster = Served::counters(1).await;
         let (url, mut batches) = Batches::start(&cluster).await;
-        let limit = if ends {
-            PATIENCE
-        } else {
-            Duration::from_millis(500)
-        };
+        let limit = if ends { PATIENCE } else { SHORT_TIMEOUT };
         let client = Client::with_config(patient([url]).attempt_timeout(limit)).unwrap();
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let other = builder.enable_all().build().unwrap();
@@ -962,7 +883,7 @@ async fn calls_continue_if_the_runtime_that_sends_them_ends_or_stands_still() {
 async fn a_call_that_times_out_reports_why_its_attempts_failed() {
     let stopped = TcpSocket::new_v4().unwrap();
     stopped.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let client = connect([stopped.local_addr().unwrap()]).with_timeout(Duration::from_secs(3));
+    let client = connect([stopped.local_addr().unwrap()]).with_timeout(SHORT_TIMEOUT);
     let call = tokio::spawn(async move { client.propose(add(1)).await });
     let error = call.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("cannot connect"), "{error}");
@@ -976,7 +897,95 @@ async fn calls_with_a_short_timeout_move_on_from_a_frozen_node() {
         frozen.local_addr().unwrap(),
         cluster.servers[&1].addresses()[0],
     ]);
-    let hasty = client.with_timeout(Duration::from_millis(100));
+    let hasty = client.with_timeout(SHORT_TIMEOUT);
     assert_eq!(failure(hasty.propose(add(1)).await), (None, Effect::None));
     assert_eq!(total(client.propose(add(2)).await), 2);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn large_responses_do_not_displace_small_ones_and_arrive_whatever_their_size() {
+        let nodes = patient_cluster(1)
+            .start_with(Padding::default)
+            .await
+            .unwrap();
+        let cluster = Served::serve(nodes, 1, Api::of::<Padding>, |config| config).await;
+        let client = connect([cluster.http(1).address]);
+        let length = |result: Result<raft_http::wire::Applied, ClientError>| {
+            let length = result.map(|applied| applied.response.as_str().len() - 2);
+            length.map_err(|error| error.code().unwrap())
+        };
+        // With its header of 5 bytes, the fourth response reaches the limit exactly.
+        let lengths = [7 * MIB - 5, 2 * MIB, 10, MIB - 5, MIB, 10];
+        let results = client.propose_batch(lengths.map(|it| json!(it))).await;
+        let mut expected = lengths.map(Ok);
+        [expected[1], expected[4]] = [Err(Code::ResponseForgotten); 2];
+        assert_eq!(Vec::from_iter(results.into_iter().map(length)), expected);
+
+        let lengths = [10, 9 * MIB, 10];
+        let results = join_all(lengths.map(|it| start(client.propose(json!(it))))).await;
+        let results = Vec::from_iter(results.into_iter().map(length));
+        assert_eq!(results, lengths.map(Ok));
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn merged_calls_get_large_responses_for_large_commands() {
+        #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+        struct Large(u64);
+        impl raft_actor::SimpleStateMachine for Large {
+            type Command = String;
+            type Response = (u64, String);
+
+            fn apply(
+                &mut self,
+                _: raft_actor::EntryContext,
+                _: String,
+            ) -> Result<Self::Response, raft_actor::ApplyError> {
+                self.0 += 1;
+                Ok((self.0, "x".repeat(3 << 20)))
+            }
+        }
+        let nodes = patient_cluster(1).start_with(Large::default).await.unwrap();
+        let cluster = Served::serve(nodes, 1, Api::of::<Large>, |config| config).await;
+        let (url, mut batches) = Batches::start(&cluster).await;
+        let client = connect([url]);
+        let calls = (0..5).map(|_| start(client.propose(json!("x".repeat(240_000)))));
+        let (results, seen) = batches.serve(join_all(calls)).await;
+        for (result, expected) in results.into_iter().zip(1..) {
+            let (count, text): (u64, String) = result.unwrap().response.parse().unwrap();
+            assert_eq!((count, text.len()), (expected, 3 << 20));
+        }
+        assert_eq!(lengths(&seen), [4, 2, 1]);
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_body_that_no_server_accepts_is_not_sent() {
+        let cluster = Served::counters(1).await;
+        let node = cluster.http(1);
+        // The proxy breaks the connection, as a server does if the rest of a rejected body takes too long.
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = connect([listener.local_addr().unwrap()]);
+        let router = Router::new().fallback(async move |method, uri: http::Uri, body: Body| {
+            let path = uri.to_string();
+            match axum::body::to_bytes(body, MIB).await {
+                Ok(body) => Received { method, path, body }.forward(&node).await,
+                Err(_) => broken(),
+            }
+        });
+        tokio::spawn(axum::serve(listener, router).into_future());
+
+        let too_large = (Some(Code::TooLarge), Effect::None);
+        let (large, small) =
+            tokio::join!(client.propose(vec![0; 20 * MIB]), client.propose(add(1)));
+        assert_eq!((failure(large), total(small)), (too_large, 1));
+        for result in client.propose_batch(vec![vec![0; MIB]; 5]).await {
+            assert_eq!(failure(result), too_large);
+        }
+        assert_eq!(failure(client.query(&"x".repeat(6 * MIB)).await), too_large);
+    }
 }

@@ -9,7 +9,7 @@ use raft_http::{Access, Api, Right, Server};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Http, Served, eventually, patient};
+use crate::support::{Http, Served, eventually, in_time, patient, patient_cluster};
 
 async fn open_session(http: &Http) -> String {
     let opened = http.send("POST", "/v1/sessions", "").await;
@@ -27,7 +27,7 @@ async fn value(http: &Http) -> Value {
 
 #[tokio::test]
 async fn every_node_takes_commands_and_queries() {
-    let cluster = Served::counters_with(3, patient).await;
+    let cluster = Served::counters(3).await;
     for id in 1..=3 {
         let applied = cluster.http(id).post("/v1/commands", add(2)).await.ok();
         assert_eq!(applied["response"], 2 * id);
@@ -98,7 +98,7 @@ async fn without_a_state_machine_json_and_bytes_are_stored_as_they_are() {
     ] {
         let http = cluster.http(1).with("content-type", content_type);
         let applied = http.send("POST", "/v1/commands", sent).await.ok();
-        let Event::Delivered(event) = events.recv().await.unwrap() else {
+        let Event::Delivered(event) = in_time(events.recv()).await.unwrap() else {
             panic!()
         };
         assert_eq!(event.command, stored);
@@ -116,7 +116,7 @@ async fn without_a_state_machine_json_and_bytes_are_stored_as_they_are() {
 
 #[tokio::test]
 async fn a_retry_with_a_proposal_id_counts_once() {
-    let cluster = Served::counters_with(3, patient).await;
+    let cluster = Served::counters(3).await;
     let session = open_session(&cluster.http(1)).await;
     let id = |sequence: u64| format!("{session}.{sequence}");
     let http = |node, sequence| cluster.http(node).with("raft-proposal", &id(sequence));
@@ -361,7 +361,7 @@ async fn a_server_answers_before_its_node_and_ends_with_it() {
         http.get(path).await.problem(503, "starting", "none");
     }
     let nodes = TestCluster::new(1).unwrap();
-    let raft = Raft::start(nodes.config(NodeId(1))).await.unwrap();
+    let raft = Raft::start(patient(nodes.config(NodeId(1)))).await.unwrap();
     let api = Api::new().routes(
         Right::Read,
         Router::new().route("/own", get(async || "own")),
@@ -369,7 +369,7 @@ async fn a_server_answers_before_its_node_and_ends_with_it() {
     // A 404 would tell a client of `kv` that its key does not exist.
     let first_answer = tokio::spawn({
         let http = http.clone();
-        crate::support::in_time(async move {
+        in_time(async move {
             loop {
                 match http.get("/own").await.status {
                     503 => {}
@@ -397,7 +397,9 @@ async fn a_server_answers_before_its_node_and_ends_with_it() {
 #[actix::test]
 async fn an_actor_can_be_served_and_outlives_its_server() {
     let nodes = TestCluster::new(1).unwrap();
-    let actor = RaftActor::start(nodes.config(NodeId(1))).await.unwrap();
+    let actor = RaftActor::start(patient(nodes.config(NodeId(1))))
+        .await
+        .unwrap();
     let server = raft_http::serve("127.0.0.1:0", &actor, Api::new())
         .await
         .unwrap();
@@ -456,7 +458,7 @@ async fn the_router_works_below_a_prefix() {
 
 #[tokio::test]
 async fn of_concurrent_first_attempts_with_one_id_only_one_is_not_a_repeat() {
-    let cluster = Served::counters_with(3, patient).await;
+    let cluster = Served::counters(3).await;
     let session = open_session(&cluster.http(1)).await;
     for sequence in 1..=25 {
         let attempt = async |node| {
@@ -476,7 +478,7 @@ async fn of_concurrent_first_attempts_with_one_id_only_one_is_not_a_repeat() {
 
 #[tokio::test]
 async fn a_number_of_a_nodes_own_session_drops_no_other_command() {
-    let cluster = Served::counters_with(3, patient).await;
+    let cluster = Served::counters(3).await;
     for (own, other) in [(1, 2), (2, 3), (3, 1)] {
         let (http, other) = (cluster.http(own), cluster.http(other));
         let index = http.post("/v1/commands", add(1)).await.ok()["index"]
@@ -578,8 +580,10 @@ async fn a_command_can_clear_many_fields() {
             Ok(fields.values().filter(|it| it.0 == Some(None)).count())
         }
     }
-    let nodes = TestCluster::new(1).unwrap();
-    let nodes = nodes.start_with(CountCleared::default).await.unwrap();
+    let nodes = patient_cluster(1)
+        .start_with(CountCleared::default)
+        .await
+        .unwrap();
     let cluster = Served::serve(nodes, 1, Api::of::<CountCleared>, |config| config).await;
     let fields = Value::from_iter((0..200).map(|number| (format!("field {number}"), Value::Null)));
     let patch = json!({"type": "Patch", "fields": fields});

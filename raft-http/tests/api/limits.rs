@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use raft_actor::testing::TestCluster;
 use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
 use raft_http::axum::{self, Router, routing::post};
 use raft_http::{Api, Right};
@@ -10,7 +9,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::support::{Http, PATIENCE, Served, eventually, in_time};
+use crate::support::{Http, PATIENCE, SHORT_TIMEOUT, Served, eventually, in_time, patient_cluster};
 
 pub(crate) const MIB: usize = 1 << 20;
 
@@ -118,63 +117,8 @@ impl SimpleStateMachine for Padding {
 }
 
 #[tokio::test]
-async fn responses_and_own_routes_have_limits() {
-    let nodes = TestCluster::new(1)
-        .unwrap()
-        .start_with(Padding::default)
-        .await
-        .unwrap();
-    let api = || {
-        let own = Router::new().route(
-            "/own",
-            post(async |_: axum::body::Body| "x".repeat(20 * MIB)),
-        );
-        Api::of::<Padding>().routes(Right::Read, own)
-    };
-    let cluster = Served::serve(nodes, 1, api, |config| config.idle_timeout(PATIENCE * 2)).await;
-    let http = cluster.http(1);
-    let results = http
-        .post(
-            "/v1/batches",
-            json!({"commands": vec![json!({"command": MIB - 9}); 9]}),
-        )
-        .await
-        .ok();
-    assert!(results["results"][7]["result"]["response"].is_string());
-    assert_eq!(results["results"][8]["error"]["effect"], "applied");
-
-    let connect = async || TcpStream::connect(&http.address).await.unwrap();
-    let mut announced = connect().await;
-    announced
-        .write_all(b"POST /own HTTP/1.1\r\ncontent-length: 7000000\r\n\r\n")
-        .await
-        .unwrap();
-    assert_eq!(status_line(announced).await, "HTTP/1.1 413");
-
-    let mut unread = Vec::new();
-    for _ in 0..2 {
-        unread.push(http.open_on(connect().await, "POST", "/own", "").await);
-    }
-    http.send("POST", "/own", "")
-        .await
-        .problem(503, "busy", "none");
-    http.post("/v1/commands", json!(9 * MIB))
-        .await
-        .problem(504, "outcome_unknown", "unknown");
-    http.post("/v1/commands", json!(9)).await.ok();
-    drop(unread);
-    eventually(async || {
-        (http.send("POST", "/own", "").await.bytes.len() == 20 * MIB).then_some(())
-    })
-    .await;
-}
-
-#[tokio::test]
 async fn at_the_connection_limit_clients_are_refused_and_operators_are_served() {
-    let cluster = Served::plain_with(1, |config| {
-        config.max_connections(10).idle_timeout(PATIENCE * 2)
-    })
-    .await;
+    let cluster = Served::plain_with(1, |config| config.max_connections(10)).await;
     let http = cluster.http(1);
     let mut busy = Vec::new();
     for _ in 0..100 {
@@ -207,10 +151,7 @@ async fn a_new_client_replaces_the_connection_that_has_been_idle_longest() {
         "GET /livez HTTP/1.1\r\nhost: ",
         "",
     ] {
-        let cluster = Served::plain_with(1, |config| {
-            config.max_connections(2).idle_timeout(PATIENCE * 2)
-        })
-        .await;
+        let cluster = Served::plain_with(1, |config| config.max_connections(2)).await;
         let (http, mut idle) = (cluster.http(1), Vec::new());
         for _ in 0..2 {
             idle.push(TcpStream::connect(&http.address).await.unwrap());
@@ -250,7 +191,7 @@ async fn a_new_client_replaces_one_that_has_left_while_it_waited_for_the_log() {
 
 #[tokio::test]
 async fn a_connection_may_be_idle_for_longer_than_its_headers_may_take() {
-    let timeout = Duration::from_secs(2);
+    let timeout = SHORT_TIMEOUT;
     let cluster = Served::plain_with(1, |config| {
         config.idle_timeout(timeout).keep_alive(PATIENCE * 2)
     })
@@ -299,5 +240,61 @@ async fn a_connection_without_a_complete_request_is_closed() {
         let mut stream = TcpStream::connect(&cluster.http(1).address).await.unwrap();
         stream.write_all(sent.as_bytes()).await.unwrap();
         let _ = in_time(stream.read_to_end(&mut Vec::new())).await;
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn responses_and_own_routes_have_limits() {
+        let nodes = patient_cluster(1)
+            .start_with(Padding::default)
+            .await
+            .unwrap();
+        let api = || {
+            let own = Router::new().route(
+                "/own",
+                post(async |_: axum::body::Body| "x".repeat(20 * MIB)),
+            );
+            Api::of::<Padding>().routes(Right::Read, own)
+        };
+        let cluster = Served::serve(nodes, 1, api, |config| config).await;
+        let http = cluster.http(1);
+        let results = http
+            .post(
+                "/v1/batches",
+                json!({"commands": vec![json!({"command": MIB - 9}); 9]}),
+            )
+            .await
+            .ok();
+        assert!(results["results"][7]["result"]["response"].is_string());
+        assert_eq!(results["results"][8]["error"]["effect"], "applied");
+
+        let connect = async || TcpStream::connect(&http.address).await.unwrap();
+        let mut announced = connect().await;
+        announced
+            .write_all(b"POST /own HTTP/1.1\r\ncontent-length: 7000000\r\n\r\n")
+            .await
+            .unwrap();
+        assert_eq!(status_line(announced).await, "HTTP/1.1 413");
+
+        let mut unread = Vec::new();
+        for _ in 0..2 {
+            unread.push(http.open_on(connect().await, "POST", "/own", "").await);
+        }
+        http.send("POST", "/own", "")
+            .await
+            .problem(503, "busy", "none");
+        http.post("/v1/commands", json!(9 * MIB))
+            .await
+            .problem(504, "outcome_unknown", "unknown");
+        http.post("/v1/commands", json!(9)).await.ok();
+        drop(unread);
+        eventually(async || {
+            (http.send("POST", "/own", "").await.bytes.len() == 20 * MIB).then_some(())
+        })
+        .await;
     }
 }

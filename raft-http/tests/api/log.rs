@@ -11,7 +11,7 @@ use raft_http::Server;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
-use crate::support::{Counters, Http, PATIENCE, Served, eventually, in_time};
+use crate::support::{Counters, Http, PATIENCE, Served, eventually, in_time, patient};
 
 #[derive(Debug, Default)]
 struct Event {
@@ -275,17 +275,17 @@ async fn any_command_arrives_unchanged_with_its_own_id() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stream_resumes_on_other_nodes_under_load() {
+/// Reads 100 commands in each round, and then moves on to the next node.
+async fn resume_under_load(rounds: u64) {
     let served = Served::plain(3).await;
     let raft = served.raft(1);
     let writer = tokio::spawn(async move {
-        for first in (0..3000).step_by(20) {
+        for first in (0..rounds * 100).step_by(20) {
             propose(&raft, first..first + 20).await;
         }
     });
     let mut last_id = String::new();
-    for round in 0..30 {
+    for round in 0..rounds {
         let http = served.http(round % 3 + 1).with("last-event-id", &last_id);
         let mut events = Events::open(&http, "after=start").await;
         for number in round * 100..(round + 1) * 100 {
@@ -295,6 +295,11 @@ async fn a_stream_resumes_on_other_nodes_under_load() {
         }
     }
     writer.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_resumes_on_other_nodes_under_load() {
+    resume_under_load(6).await;
 }
 
 #[tokio::test]
@@ -346,44 +351,6 @@ async fn a_compacted_position_is_refused_and_a_query_gives_a_new_one() {
 }
 
 #[tokio::test]
-async fn a_stream_that_falls_behind_the_log_ends_without_a_gap() {
-    let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
-    let nodes = nodes
-        .configure(|config| config.retention(1))
-        .start()
-        .await
-        .unwrap();
-    let served = Served::serve(nodes, 1, raft_http::Api::new, |config| {
-        config.idle_timeout(PATIENCE)
-    })
-    .await;
-    let (raft, mut events) = (
-        served.raft(1),
-        Events::open(&served.http(1), "after=last:0").await,
-    );
-    events.expect("progress").await;
-    let node = served.http(1).get("/v1/node").await.ok();
-    assert_eq!(node["subscriber_count"], 1);
-    assert_eq!(node["subscribers"][0]["name"], "HTTP stream");
-    let mut indexes = Vec::new();
-    for _ in 0..24 {
-        indexes.push(propose(&raft, [json!("x".repeat(1_000_000))]).await);
-    }
-    raft.take_snapshot().await.unwrap();
-    let log = raft.applied_log().await.unwrap();
-    eventually(async || log.read_after(LogIndex(indexes[12]), 1).await.err()).await;
-    for index in indexes {
-        let event = events.next_but_progress().await.unwrap();
-        if event.name == "end" {
-            assert_eq!(event.data["code"], "compacted");
-            return assert!(event.data["first"].as_u64().unwrap() > index);
-        }
-        assert_eq!(event.data["index"], index);
-    }
-    panic!("the stream has sent entries that were removed");
-}
-
-#[tokio::test]
 async fn bad_parameters_and_positions_of_other_clusters_are_refused() {
     let (served, other) = (Served::plain(1).await, Served::plain(1).await);
     let foreign = page(&other.http(1), "after=now").await["next"].clone();
@@ -426,112 +393,6 @@ async fn a_server_without_a_node_ends_streams_but_refuses_pages() {
 }
 
 #[tokio::test]
-async fn streams_end_when_the_server_or_the_node_stops() {
-    let mut served = Served::plain(2).await;
-    let mut stalled = Events::open(&served.http(1), "").await;
-    stalled.expect("progress").await;
-    for _ in 0..8 {
-        propose(&served.raft(1), [json!("x".repeat(1_000_000))]).await;
-    }
-    let first = Events::open(&served.http(1), "after=now").await;
-    let second = Events::open(&served.http(2), "after=now").await;
-    in_time(served.servers.remove(&1).unwrap().shutdown()).await;
-    first.expect_end("shutting_down").await;
-    served.raft(2).shutdown().await.unwrap();
-    second.expect_end("shutting_down").await;
-}
-
-#[tokio::test]
-async fn only_a_node_that_stays_without_a_leader_ends_its_streams() {
-    let mut served = Served::plain(3).await;
-    let old = served.nodes.leader().await.unwrap().0;
-    let (other, third) = (old % 3 + 1, (old + 1) % 3 + 1);
-    let mut cut_off = Events::open(&served.http(old), "after=now").await;
-    let mut surviving = Events::open(&served.http(other), "after=now").await;
-    let start = cut_off.expect("progress").await;
-
-    served.nodes.disconnect(NodeId(old));
-    let (http, query) = (served.http(old), "/v1/log?after=now&wait=60");
-    let (_, waited) = tokio::join!(cut_off.expect_end("no_leader"), http.get(query));
-    waited.problem(503, "no_leader", "none");
-    propose(&served.raft(other), [7]).await;
-    assert_eq!(surviving.expect("command").await["command"], 7);
-    let mut resumed = Events::open(&served.http(other), &after(&start["position"])).await;
-    assert_eq!(resumed.expect("command").await["command"], 7);
-
-    served.nodes.disconnect(NodeId(third));
-    resumed.expect_end("no_leader").await;
-}
-
-#[tokio::test]
-async fn a_node_with_a_blocked_state_machine_ends_its_streams() {
-    let served = Served::counters(3).await;
-    let leader = served.nodes.leader().await.unwrap().0;
-    let follower = leader % 3 + 1;
-    let mut blocked = Events::open(&served.http(follower), "after=now").await;
-    let start = blocked.expect("progress").await;
-    let (entered, has_entered) = tokio::sync::oneshot::channel();
-    let (_unblock, unblocked) = std::sync::mpsc::channel::<()>();
-    let read = raft_actor::Read::new(move |_: &Counters| {
-        entered.send(()).unwrap();
-        unblocked.recv()
-    });
-    served.raft(follower).addr().do_send(read);
-    in_time(has_entered).await.unwrap();
-    let (http, command) = (served.http(leader), json!({"key": "a", "by": 7}));
-    http.post("/v1/commands", command.clone()).await.ok();
-
-    blocked.expect_end("not_ready").await;
-    let query = after(&start["position"]);
-    let late = Events::open(&served.http(follower), &query).await;
-    late.expect_end("not_ready").await;
-    let mut resumed = Events::open(&http, &query).await;
-    assert_eq!(resumed.expect("command").await["command"], command);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn stalled_readers_give_up_their_memory_for_others() {
-    let served = Served::plain_with(1, |config| config.idle_timeout(10 * PATIENCE)).await;
-    let command = json!("x".repeat(1_000_000));
-    for _ in 0..8 {
-        propose(&served.raft(1), [&command]).await;
-    }
-    // Together, they need more memory than the server allows.
-    let mut stalled = Vec::new();
-    for _ in 0..30 {
-        stalled.push(Events::open(&served.http(1), "bytes=true").await);
-    }
-    let http = served.http(1);
-    let mut position = String::new();
-    for _ in 0..8 {
-        // On a very busy machine, this reader can count as stalled, too.
-        let entry = eventually(async || {
-            let mut events = Events::open(&http.with("last-event-id", &position), "").await;
-            events.next_but_progress().await
-        });
-        let entry = entry.await.data;
-        assert!(entry["command"] == command);
-        position = entry["position"].as_str().unwrap().to_owned();
-    }
-    for mut events in stalled {
-        let mut indexes = Vec::new();
-        while indexes.len() < 8
-            && let Some(event) = events.next_but_progress().await
-        {
-            indexes.push(event.data["index"].as_u64().unwrap());
-        }
-        assert!(
-            indexes.windows(2).all(|pair| pair[1] == pair[0] + 1),
-            "{indexes:?}"
-        );
-        if indexes.len() < 8 {
-            return;
-        }
-    }
-    panic!("no stalled reader has lost its response");
-}
-
-#[tokio::test]
 async fn a_stream_names_its_charset_and_resumes_from_a_parameter() {
     let cluster = Served::plain(1).await;
     let (http, text) = (cluster.http(1), json!("Zoë \u{85}\u{2028}\u{2029}"));
@@ -547,4 +408,160 @@ async fn a_stream_names_its_charset_and_resumes_from_a_parameter() {
         "text/event-stream; charset=utf-8"
     );
     assert_eq!(events.expect("command").await["command"], text);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_stream_resumes_on_other_nodes_under_load() {
+        resume_under_load(30).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn stalled_readers_give_up_their_memory_for_others() {
+        let served = Served::plain_with(1, |config| config.idle_timeout(10 * PATIENCE)).await;
+        let command = json!("x".repeat(1_000_000));
+        for _ in 0..8 {
+            propose(&served.raft(1), [&command]).await;
+        }
+        // Together, they need more memory than the server allows.
+        let mut stalled = Vec::new();
+        for _ in 0..30 {
+            stalled.push(Events::open(&served.http(1), "bytes=true").await);
+        }
+        let http = served.http(1);
+        let mut position = String::new();
+        for _ in 0..8 {
+            // On a very busy machine, this reader can count as stalled, too.
+            let entry = eventually(async || {
+                let mut events = Events::open(&http.with("last-event-id", &position), "").await;
+                events.next_but_progress().await
+            });
+            let entry = entry.await.data;
+            assert!(entry["command"] == command);
+            position = entry["position"].as_str().unwrap().to_owned();
+        }
+        for mut events in stalled {
+            let mut indexes = Vec::new();
+            while indexes.len() < 8
+                && let Some(event) = events.next_but_progress().await
+            {
+                indexes.push(event.data["index"].as_u64().unwrap());
+            }
+            assert!(
+                indexes.windows(2).all(|pair| pair[1] == pair[0] + 1),
+                "{indexes:?}"
+            );
+            if indexes.len() < 8 {
+                return;
+            }
+        }
+        panic!("no stalled reader has lost its response");
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_stream_that_falls_behind_the_log_ends_without_a_gap() {
+        let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
+        let nodes = nodes
+            .configure(|config| patient(config).retention(1))
+            .start()
+            .await
+            .unwrap();
+        let served = Served::serve(nodes, 1, raft_http::Api::new, |config| config).await;
+        let (raft, mut events) = (
+            served.raft(1),
+            Events::open(&served.http(1), "after=last:0").await,
+        );
+        events.expect("progress").await;
+        let node = served.http(1).get("/v1/node").await.ok();
+        assert_eq!(node["subscriber_count"], 1);
+        assert_eq!(node["subscribers"][0]["name"], "HTTP stream");
+        let mut indexes = Vec::new();
+        for _ in 0..24 {
+            indexes.push(propose(&raft, [json!("x".repeat(1_000_000))]).await);
+        }
+        raft.take_snapshot().await.unwrap();
+        let log = raft.applied_log().await.unwrap();
+        eventually(async || log.read_after(LogIndex(indexes[12]), 1).await.err()).await;
+        for index in indexes {
+            let event = events.next_but_progress().await.unwrap();
+            if event.name == "end" {
+                assert_eq!(event.data["code"], "compacted");
+                return assert!(event.data["first"].as_u64().unwrap() > index);
+            }
+            assert_eq!(event.data["index"], index);
+        }
+        panic!("the stream has sent entries that were removed");
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_node_with_a_blocked_state_machine_ends_its_streams() {
+        let served = Served::counters(3).await;
+        let leader = served.nodes.leader().await.unwrap().0;
+        let follower = leader % 3 + 1;
+        let mut blocked = Events::open(&served.http(follower), "after=now").await;
+        let start = blocked.expect("progress").await;
+        let (entered, has_entered) = tokio::sync::oneshot::channel();
+        let (_unblock, unblocked) = std::sync::mpsc::channel::<()>();
+        let read = raft_actor::Read::new(move |_: &Counters| {
+            entered.send(()).unwrap();
+            unblocked.recv()
+        });
+        served.raft(follower).addr().do_send(read);
+        in_time(has_entered).await.unwrap();
+        let (http, command) = (served.http(leader), json!({"key": "a", "by": 7}));
+        http.post("/v1/commands", command.clone()).await.ok();
+
+        blocked.expect_end("not_ready").await;
+        let query = after(&start["position"]);
+        let late = Events::open(&served.http(follower), &query).await;
+        late.expect_end("not_ready").await;
+        let mut resumed = Events::open(&http, &query).await;
+        assert_eq!(resumed.expect("command").await["command"], command);
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn only_a_node_that_stays_without_a_leader_ends_its_streams() {
+        let mut served = Served::plain(3).await;
+        let old = served.nodes.leader().await.unwrap().0;
+        let (other, third) = (old % 3 + 1, (old + 1) % 3 + 1);
+        let mut cut_off = Events::open(&served.http(old), "after=now").await;
+        let mut surviving = Events::open(&served.http(other), "after=now").await;
+        let start = cut_off.expect("progress").await;
+
+        served.nodes.disconnect(NodeId(old));
+        let (http, query) = (served.http(old), "/v1/log?after=now&wait=60");
+        let (_, waited) = tokio::join!(cut_off.expect_end("no_leader"), http.get(query));
+        waited.problem(503, "no_leader", "none");
+        propose(&served.raft(other), [7]).await;
+        assert_eq!(surviving.expect("command").await["command"], 7);
+        let mut resumed = Events::open(&served.http(other), &after(&start["position"])).await;
+        assert_eq!(resumed.expect("command").await["command"], 7);
+
+        served.nodes.disconnect(NodeId(third));
+        resumed.expect_end("no_leader").await;
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn streams_end_when_the_server_or_the_node_stops() {
+        let mut served = Served::plain(2).await;
+        let mut stalled = Events::open(&served.http(1), "").await;
+        stalled.expect("progress").await;
+        for _ in 0..8 {
+            propose(&served.raft(1), [json!("x".repeat(1_000_000))]).await;
+        }
+        let first = Events::open(&served.http(1), "after=now").await;
+        let second = Events::open(&served.http(2), "after=now").await;
+        in_time(served.servers.remove(&1).unwrap().shutdown()).await;
+        first.expect_end("shutting_down").await;
+        served.raft(2).shutdown().await.unwrap();
+        second.expect_end("shutting_down").await;
+    }
 }

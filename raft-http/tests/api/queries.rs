@@ -10,7 +10,9 @@ use raft_http::Api;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::support::{Answer, Counters, Http, PATIENCE, Served, eventually, in_time};
+use crate::support::{
+    Answer, Counters, Http, PATIENCE, Served, eventually, in_time, patient, patient_cluster,
+};
 
 /// Counts the calls of both closures, and blocks the query `"wait"` until `released` is 1.
 #[derive(Default)]
@@ -53,7 +55,9 @@ async fn start(change: fn(Config) -> Config) -> (Served, Http, Arc<Probe>) {
             move |counters, query: String, now_ms| answer(&second, &counters, &query, now_ms),
         )
     };
-    let nodes = TestCluster::new(1).unwrap().configure(change);
+    let nodes = TestCluster::new(1)
+        .unwrap()
+        .configure(move |config| change(patient(config)));
     let nodes = nodes.start_with(Counters::default).await.unwrap();
     let served = Served::serve(nodes, 1, api, |config| config).await;
     let http = served.http(1);
@@ -163,7 +167,7 @@ async fn few_answers_of_concurrent_queries_exist_at_a_time() {
             to.serialize_u64(Arc::strong_count(&self.0) as u64 - 1)
         }
     }
-    let nodes = TestCluster::new(1).unwrap().start_with(Counters::default);
+    let nodes = patient_cluster(1).start_with(Counters::default);
     let api = || {
         let answers = Arc::new(());
         Api::new().queries(move |_: &Counters, _: String| Large(Arc::clone(&answers)))

@@ -10,6 +10,8 @@ use raft_http::{Api, Service};
 use serde::{Deserialize, Serialize};
 use test_support::http::{exchange, port_in, send};
 
+use crate::support::patient;
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Seat {
     number: u32,
@@ -27,7 +29,10 @@ impl SimpleStateMachine for Seat {
 
 fn run(extend: impl FnOnce(Service) -> Service) -> ExitCode {
     let cluster = TestCluster::new(1).unwrap();
-    let service = extend(Service::new(cluster.config(NodeId(1)), "127.0.0.1:0"));
+    let service = extend(Service::new(
+        patient(cluster.config(NodeId(1))),
+        "127.0.0.1:0",
+    ));
     service.run(Seat::default(), |_| {
         Api::of::<Seat>().queries(|own: &Seat, asked: Seat| own.number == asked.number)
     })
@@ -133,14 +138,15 @@ fn a_request_with_two_writes_finishes_after_sigterm() {
     let (sender, responses) = std::sync::mpsc::channel();
     let address = std::sync::Arc::new(std::sync::OnceLock::new());
     let announced = std::sync::Arc::clone(&address);
-    let service =
-        Service::new(cluster.config(NodeId(1)), "127.0.0.1:0").on_serving(move |_, server| {
+    let service = Service::new(patient(cluster.config(NodeId(1))), "127.0.0.1:0").on_serving(
+        move |_, server| {
             let address = *announced.get_or_init(|| server.addresses()[0]);
             std::thread::spawn(move || {
                 let (_, response) = exchange(address.port(), "POST /move", &[], "").unwrap();
                 sender.send(response).unwrap();
             });
-        });
+        },
+    );
     let code = service.run(Seat::default(), |raft| {
         let raft = raft.clone();
         let write_twice = async move || {
@@ -159,6 +165,6 @@ fn a_request_with_two_writes_finishes_after_sigterm() {
         )
     });
     assert_eq!(code, ExitCode::SUCCESS);
-    let response = responses.recv().unwrap();
+    let response = responses.recv_timeout(test_support::TIMEOUT).unwrap();
     assert!(response.ends_with("Ok(())"), "{response}");
 }

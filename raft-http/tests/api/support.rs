@@ -18,7 +18,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 /// How long a test waits for something that must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = test_support::TIMEOUT;
+/// A timeout that a test lets expire, but that leaves a busy machine time for a request.
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Named counters. A command `{"key": "a", "by": 2}` returns the new value, and is refused if `by` is 0.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -49,9 +51,16 @@ pub(crate) fn counters_api() -> Api {
     Api::of::<Counters>().queries(|counters: &Counters, key: String| counters.0.get(&key).copied())
 }
 
-/// Keeps a busy machine from changing the leader, or the health of a member.
+/// Keeps a busy machine from failing a call, and from changing the leader or the health of a member.
 pub(crate) fn patient(config: Config) -> Config {
-    config.election_timeout(Duration::from_millis(1500), Duration::from_millis(2500))
+    config
+        .election_timeout(Duration::from_secs(3), Duration::from_secs(4))
+        .propose_timeout(PATIENCE)
+}
+
+/// Prepares a cluster of [`patient`] nodes.
+pub(crate) fn patient_cluster(size: u64) -> TestCluster {
+    TestCluster::new(size).unwrap().configure(patient)
 }
 
 /// A cluster whose nodes each have a server.
@@ -70,7 +79,9 @@ impl Served {
         size: u64,
         change: impl Fn(Config) -> Config + Send + Sync + 'static,
     ) -> Self {
-        let nodes = TestCluster::new(size).unwrap().configure(change);
+        let nodes = TestCluster::new(size)
+            .unwrap()
+            .configure(move |config| change(patient(config)));
         let nodes = nodes.start_with(Counters::default).await.unwrap();
         Self::serve(nodes, size, counters_api, |config| config).await
     }
@@ -81,7 +92,7 @@ impl Served {
     }
 
     pub(crate) async fn plain_with(size: u64, change: impl Fn(HttpConfig) -> HttpConfig) -> Self {
-        let nodes = TestCluster::new(size).unwrap().start().await.unwrap();
+        let nodes = patient_cluster(size).start().await.unwrap();
         Self::serve(nodes, size, Api::new, change).await
     }
 
@@ -94,7 +105,7 @@ impl Served {
         nodes.leader().await.unwrap();
         let mut servers = BTreeMap::new();
         for id in 1..=size {
-            let config = change(HttpConfig::new("127.0.0.1:0"));
+            let config = change(HttpConfig::new("127.0.0.1:0").idle_timeout(2 * PATIENCE));
             servers.insert(
                 id,
                 raft_http::serve(config, nodes.node(NodeId(id)), api())
