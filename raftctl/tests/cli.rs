@@ -266,29 +266,6 @@ fn a_lock_without_access_leaves_open_whether_the_folder_is_in_use() {
 }
 
 #[test]
-#[ignore = "needs root on Linux, to mount"]
-fn a_node_would_not_start_on_a_read_only_file_system() {
-    let dir = member();
-    let dir = path(dir.path());
-    // Use a separate mount namespace, so that the mount disappears when raftctl exits.
-    let mount = format!("mount --bind {dir} {dir} && mount -o remount,bind,ro {dir}");
-    let mounted = format!(r#"exec unshare --mount sh -c '{mount} && exec "$0" "$@"' "$0" "$@""#);
-    let (code, text) = limited(&mounted, &["log", "status", dir]);
-    assert_eq!(code, 1, "{text}");
-    let last = format!(
-        "a node would not start on this folder: cannot open {dir}/lock: Read-only file system (os error 30); mount \
-         this file system with write access"
-    );
-    assert!(text.contains(&last), "{text}");
-    let (_, text) = limited(&mounted, &["--json", "log", "status", dir]);
-    let status: Value = serde_json::from_str(&text).unwrap();
-    assert_eq!(status["opens"], false);
-    assert_eq!(status["content"]["log"]["entries"], 120);
-    let (code, text) = limited(&mounted, &["members", dir]);
-    assert_eq!(code, 0, "{text}");
-}
-
-#[test]
 fn a_status_tells_who_is_not_a_member_yet_and_who_is_none_any_more() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path(), None).unwrap());
@@ -907,4 +884,32 @@ fn a_repair_says_whether_its_copy_starts() {
     assert_eq!(told(&["recover", partial, "--voters", "2", "--yes"]).0, 0);
     let recovered = open(Path::new(partial), None).unwrap().recovered;
     assert_eq!(recovered.last, id(3, 64));
+}
+
+mod needs_mount {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root on Linux, to mount"]
+    fn a_node_would_not_start_on_a_read_only_file_system() {
+        let dir = member();
+        let dir = path(dir.path());
+        // Use a separate mount namespace, so that the mount disappears when raftctl exits.
+        let mount = format!("mount --bind {dir} {dir} && mount -o remount,bind,ro {dir}");
+        let mounted =
+            format!(r#"exec unshare --mount sh -c '{mount} && exec "$0" "$@"' "$0" "$@""#);
+        let (code, text) = limited(&mounted, &["log", "status", dir]);
+        assert_eq!(code, 1, "{text}");
+        let last = format!(
+            "a node would not start on this folder: cannot open {dir}/lock: Read-only file system (os error 30); mount \
+             this file system with write access"
+        );
+        assert!(text.contains(&last), "{text}");
+        let (_, text) = limited(&mounted, &["--json", "log", "status", dir]);
+        let status: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(status["opens"], false);
+        assert_eq!(status["content"]["log"]["entries"], 120);
+        let (code, text) = limited(&mounted, &["members", dir]);
+        assert_eq!(code, 0, "{text}");
+    }
 }

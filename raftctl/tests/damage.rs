@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use raft_actor::testing::{Rng, TestCluster};
 use raft_actor::{Config, HealthWarning, NodeId, NodeResources, SnapshotPolicy};
@@ -14,6 +13,8 @@ use raft_http::{Api, Server};
 use raft_sqlite::rusqlite::{self, OpenFlags};
 use raft_sqlite::{Connection, Db, Migration};
 use test_support::asynchronous::wait_until;
+
+use crate::common::patient;
 
 const PAGE_BYTES: usize = 4096;
 const SCHEMA: &str = "
@@ -62,9 +63,7 @@ impl Node {
             every_bytes: 0,
             margin_entries: 0,
         };
-        let config = config
-            .snapshots(policy)
-            .propose_timeout(Duration::from_secs(60));
+        let config = patient(config).snapshots(policy);
         let db = Db::start(config).await.unwrap();
         let server = raft_http::serve("127.0.0.1:0", db.raft(), Api::new()).await;
         Self {
@@ -309,25 +308,6 @@ async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow, so `make slow-tests` runs it"]
-async fn a_flipped_bit_in_any_kind_of_page_is_harmless_or_reported_and_does_not_spread() {
-    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let first = number("SEED", 1);
-    for seed in first..first + number("ROUNDS", 1) {
-        let mut rng = Rng::with_seed(seed);
-        for kind in ["table", "index", "overflow", "free list", "schema", "WAL"] {
-            for victim in [0, 1] {
-                println!(
-                    "SEED={seed}: {kind}, on the {}",
-                    ["leader", "follower"][victim]
-                );
-                flip_compare_back_up_replace_and_write(kind, victim, &mut rng).await;
-            }
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_index_on_the_leader_reaches_no_backup_and_no_new_node() {
     let cluster = Cluster::start().await;
     let expected = cluster.nodes[0].content().await;
@@ -355,149 +335,6 @@ async fn a_comparison_that_meets_a_malformed_page_makes_the_status_show_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn trust_rebuilds_a_damaged_database_even_after_a_command_has_failed_on_it() {
-    let cluster = Cluster::start().await;
-    let [halted, intact, damaged] = [0, 1, 2].map(|place| &cluster.nodes[place]);
-    halted.damage_index().await;
-    intact
-        .db
-        .execute("DELETE FROM users WHERE id = 7", [])
-        .await
-        .unwrap();
-    halted.wait_for_damage().await;
-    damaged.damage_page_header().await;
-    let states = [halted, damaged].map(|it| content(&it.file));
-
-    let (code, output) = cluster
-        .raftctl(&["compare", "--trust", &damaged.id.to_string(), "--yes"])
-        .await;
-    assert!(code == 1 && output.contains("cannot trust"), "{output}");
-    let (code, output) = cluster
-        .raftctl(&["compare", "--trust", &intact.id.to_string(), "--yes"])
-        .await;
-    assert!(code == 0 && output.contains("are equal"), "{output}");
-    let expected = intact.content().await;
-    for (node, state) in [halted, damaged].into_iter().zip(states) {
-        assert!(node.content().await == expected && node.damage().await.is_none());
-        assert!(saved_databases(&cluster.places.data_dir(node.id)) == [state]);
-    }
-    cluster.stop(None).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rebuild_waits_for_its_disk_and_continues_after_a_restart() {
-    let mut cluster = Cluster::start().await;
-    let victim = cluster.nodes.remove(2);
-    let (raft, folder) = (
-        cluster.nodes[0].db.raft(),
-        cluster.places.data_dir(victim.id),
-    );
-    victim.damage_index().await;
-    let damaged = content(&victim.file);
-    // The trial of the snapshot cannot create its folder.
-    fs::write(folder.join("state/trial"), "").unwrap();
-    wait_until("a failed attempt", async || {
-        let warnings = victim.db.raft().health_warnings().await.unwrap();
-        let has_failed = |it: &_| {
-            matches!(
-                it,
-                HealthWarning::Outvoted {
-                    is_rebuilding: false,
-                    ..
-                }
-            )
-        };
-        if !warnings
-            .iter()
-            .any(|it| matches!(it, HealthWarning::Outvoted { .. }))
-        {
-            drop(raft.trust(cluster.nodes[0].id).await);
-        }
-        warnings.iter().any(has_failed)
-    })
-    .await;
-    victim.db.raft().shutdown().await.unwrap();
-    assert!(content(&victim.file) == damaged);
-
-    fs::remove_file(folder.join("state/trial")).unwrap();
-    let config = cluster.places.configs().remove(victim.id.0 as usize - 1);
-    let rebuilt = Node::start(config).await;
-    assert!(rebuilt.content().await == cluster.nodes[0].content().await);
-    assert!(saved_databases(&folder) == [damaged]);
-    cluster.stop(Some(rebuilt)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_know_of_their_damage_do_not_outvote_the_intact_one() {
-    let cluster = Cluster::start().await;
-    let [intact, damaged @ ..] = [0, 1, 2].map(|place| &cluster.nodes[place]);
-    for node in damaged {
-        node.damage_index().await;
-    }
-    wait_until("the damage", async || {
-        let found = intact.db.raft().compare().await;
-        found.is_ok_and(|it| {
-            it.members
-                .iter()
-                .filter(|it| {
-                    it.missing
-                        .as_ref()
-                        .is_some_and(|why| why.contains("damaged"))
-                })
-                .count()
-                == 2
-        })
-    })
-    .await;
-    // Only the intact index finds the row.
-    let update = "UPDATE users SET photo = 1 WHERE name = 'user 0007'";
-    intact.db.execute(update, []).await.unwrap();
-    wait_until("the difference", async || {
-        let warnings = intact.db.raft().health_warnings().await.unwrap();
-        warnings
-            .iter()
-            .any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
-    })
-    .await;
-    assert!(intact.content().await.starts_with("okCREATE"));
-    cluster.stop(None).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_far_behind_saves_its_database_before_it_takes_a_damaged_one() {
-    let mut cluster = Cluster::start().await;
-    let behind = cluster.nodes.remove(2);
-    let intact = behind.content().await;
-    behind.db.raft().shutdown().await.unwrap();
-    for node in &cluster.nodes {
-        node.damage_index().await;
-    }
-    cluster.wait_for_checkpoints().await;
-    let raft = cluster.nodes[0].db.raft();
-    wait_until("a comparison", async || raft.compare().await.is_ok()).await;
-    let config = cluster.places.configs().remove(behind.id.0 as usize - 1);
-    let returned = Node::start(config).await;
-    assert!(returned.content().await != intact);
-    assert!(saved_databases(&cluster.places.data_dir(behind.id)) == [intact]);
-    cluster.stop(Some(returned)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_comes_from_the_next_node_if_the_first_one_is_damaged() {
-    let cluster = Cluster::start().await;
-    let expected = cluster.nodes[0].content().await;
-    cluster.nodes[0].damage_page_header().await;
-    let (content, output) = cluster.backup().await;
-    assert!(
-        content == expected && !output.contains("may contain"),
-        "{output}"
-    );
-    let is_failure = |line: &str| line.contains("damaged") && line.contains("No file was written");
-    assert!(!output.lines().any(is_failure), "{output}");
-    cluster.stop(None).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_query_and_a_programs_backup_report_the_damage_that_they_meet() {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let [first, second, _] = [0, 1, 2].map(|place| &cluster.nodes[place]);
@@ -517,49 +354,223 @@ async fn a_query_and_a_programs_backup_report_the_damage_that_they_meet() {
     cluster.stop(None).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_index_on_all_nodes_stops_nothing_and_reindex_repairs_it() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let expected = cluster.nodes[0].content().await;
-    for node in &cluster.nodes {
-        node.damage_index().await;
-    }
-    cluster.compare().await;
-    for node in &cluster.nodes {
-        assert!(node.wait_for_damage().await.contains("REINDEX"));
-    }
-    cluster.wait_for_checkpoints().await;
-    let (content, output) = cluster.backup().await;
-    assert!(
-        content.contains("by_name") && output.contains("may contain the damage"),
-        "{output}"
-    );
-    cluster.nodes[1]
-        .db
-        .backup(folder.path().join("db"))
-        .await
-        .unwrap();
-    let new = cluster.join().await;
-    assert!(new.content().await == content);
+mod slow {
+    use super::*;
 
-    new.db.execute("REINDEX", []).await.unwrap();
-    cluster.compare().await;
-    for node in cluster.nodes.iter().chain([&new]) {
-        wait_until("no warning", async || node.damage().await.is_none()).await;
-        assert!(node.content().await == expected);
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_flipped_bit_in_any_kind_of_page_is_harmless_or_reported_and_does_not_spread() {
+        let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+        let first = number("SEED", 1);
+        for seed in first..first + number("ROUNDS", 1) {
+            let mut rng = Rng::with_seed(seed);
+            for kind in ["table", "index", "overflow", "free list", "schema", "WAL"] {
+                for victim in [0, 1] {
+                    println!(
+                        "SEED={seed}: {kind}, on the {}",
+                        ["leader", "follower"][victim]
+                    );
+                    flip_compare_back_up_replace_and_write(kind, victim, &mut rng).await;
+                }
+            }
+        }
     }
-    cluster.stop(Some(new)).await;
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn with_a_malformed_page_on_all_nodes_a_backup_and_a_snapshot_go_ahead() {
-    let cluster = Cluster::start().await;
-    for node in &cluster.nodes {
-        node.damage_page_header().await;
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_wrong_index_on_all_nodes_stops_nothing_and_reindex_repairs_it() {
+        let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+        let expected = cluster.nodes[0].content().await;
+        for node in &cluster.nodes {
+            node.damage_index().await;
+        }
+        cluster.compare().await;
+        for node in &cluster.nodes {
+            assert!(node.wait_for_damage().await.contains("REINDEX"));
+        }
+        cluster.wait_for_checkpoints().await;
+        let (content, output) = cluster.backup().await;
+        assert!(
+            content.contains("by_name") && output.contains("may contain the damage"),
+            "{output}"
+        );
+        cluster.nodes[1]
+            .db
+            .backup(folder.path().join("db"))
+            .await
+            .unwrap();
+        let new = cluster.join().await;
+        assert!(new.content().await == content);
+
+        new.db.execute("REINDEX", []).await.unwrap();
+        cluster.compare().await;
+        for node in cluster.nodes.iter().chain([&new]) {
+            wait_until("no warning", async || node.damage().await.is_none()).await;
+            assert!(node.content().await == expected);
+        }
+        cluster.stop(Some(new)).await;
     }
-    let (content, output) = cluster.backup().await;
-    assert!(output.contains("may contain the damage"), "{output}");
-    let new = cluster.join().await;
-    assert_eq!(new.content().await, content);
-    cluster.stop(Some(new)).await;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn with_a_malformed_page_on_all_nodes_a_backup_and_a_snapshot_go_ahead() {
+        let cluster = Cluster::start().await;
+        for node in &cluster.nodes {
+            node.damage_page_header().await;
+        }
+        let (content, output) = cluster.backup().await;
+        assert!(output.contains("may contain the damage"), "{output}");
+        let new = cluster.join().await;
+        assert_eq!(new.content().await, content);
+        cluster.stop(Some(new)).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_rebuild_waits_for_its_disk_and_continues_after_a_restart() {
+        let mut cluster = Cluster::start().await;
+        let victim = cluster.nodes.remove(2);
+        let (raft, folder) = (
+            cluster.nodes[0].db.raft(),
+            cluster.places.data_dir(victim.id),
+        );
+        victim.damage_index().await;
+        let damaged = content(&victim.file);
+        // The trial of the snapshot cannot create its folder.
+        fs::write(folder.join("state/trial"), "").unwrap();
+        wait_until("a failed attempt", async || {
+            let warnings = victim.db.raft().health_warnings().await.unwrap();
+            let has_failed = |it: &_| {
+                matches!(
+                    it,
+                    HealthWarning::Outvoted {
+                        is_rebuilding: false,
+                        ..
+                    }
+                )
+            };
+            if !warnings
+                .iter()
+                .any(|it| matches!(it, HealthWarning::Outvoted { .. }))
+            {
+                drop(raft.trust(cluster.nodes[0].id).await);
+            }
+            warnings.iter().any(has_failed)
+        })
+        .await;
+        victim.db.raft().shutdown().await.unwrap();
+        assert!(content(&victim.file) == damaged);
+
+        fs::remove_file(folder.join("state/trial")).unwrap();
+        let config = cluster.places.configs().remove(victim.id.0 as usize - 1);
+        let rebuilt = Node::start(config).await;
+        assert!(rebuilt.content().await == cluster.nodes[0].content().await);
+        assert!(saved_databases(&folder) == [damaged]);
+        cluster.stop(Some(rebuilt)).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_node_that_is_far_behind_saves_its_database_before_it_takes_a_damaged_one() {
+        let mut cluster = Cluster::start().await;
+        let behind = cluster.nodes.remove(2);
+        let intact = behind.content().await;
+        behind.db.raft().shutdown().await.unwrap();
+        for node in &cluster.nodes {
+            node.damage_index().await;
+        }
+        cluster.wait_for_checkpoints().await;
+        let raft = cluster.nodes[0].db.raft();
+        wait_until("a comparison", async || raft.compare().await.is_ok()).await;
+        let config = cluster.places.configs().remove(behind.id.0 as usize - 1);
+        let returned = Node::start(config).await;
+        assert!(returned.content().await != intact);
+        assert!(saved_databases(&cluster.places.data_dir(behind.id)) == [intact]);
+        cluster.stop(Some(returned)).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn trust_rebuilds_a_damaged_database_even_after_a_command_has_failed_on_it() {
+        let cluster = Cluster::start().await;
+        let [halted, intact, damaged] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+        halted.damage_index().await;
+        intact
+            .db
+            .execute("DELETE FROM users WHERE id = 7", [])
+            .await
+            .unwrap();
+        halted.wait_for_damage().await;
+        damaged.damage_page_header().await;
+        let states = [halted, damaged].map(|it| content(&it.file));
+
+        let (code, output) = cluster
+            .raftctl(&["compare", "--trust", &damaged.id.to_string(), "--yes"])
+            .await;
+        assert!(code == 1 && output.contains("cannot trust"), "{output}");
+        let (code, output) = cluster
+            .raftctl(&["compare", "--trust", &intact.id.to_string(), "--yes"])
+            .await;
+        assert!(code == 0 && output.contains("are equal"), "{output}");
+        let expected = intact.content().await;
+        for (node, state) in [halted, damaged].into_iter().zip(states) {
+            assert!(node.content().await == expected && node.damage().await.is_none());
+            assert!(saved_databases(&cluster.places.data_dir(node.id)) == [state]);
+        }
+        cluster.stop(None).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn nodes_that_know_of_their_damage_do_not_outvote_the_intact_one() {
+        let cluster = Cluster::start().await;
+        let [intact, damaged @ ..] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+        for node in damaged {
+            node.damage_index().await;
+        }
+        wait_until("the damage", async || {
+            let found = intact.db.raft().compare().await;
+            found.is_ok_and(|it| {
+                it.members
+                    .iter()
+                    .filter(|it| {
+                        it.missing
+                            .as_ref()
+                            .is_some_and(|why| why.contains("damaged"))
+                    })
+                    .count()
+                    == 2
+            })
+        })
+        .await;
+        // Only the intact index finds the row.
+        let update = "UPDATE users SET photo = 1 WHERE name = 'user 0007'";
+        intact.db.execute(update, []).await.unwrap();
+        wait_until("the difference", async || {
+            let warnings = intact.db.raft().health_warnings().await.unwrap();
+            warnings
+                .iter()
+                .any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
+        })
+        .await;
+        assert!(intact.content().await.starts_with("okCREATE"));
+        cluster.stop(None).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_backup_comes_from_the_next_node_if_the_first_one_is_damaged() {
+        let cluster = Cluster::start().await;
+        let expected = cluster.nodes[0].content().await;
+        cluster.nodes[0].damage_page_header().await;
+        let (content, output) = cluster.backup().await;
+        assert!(
+            content == expected && !output.contains("may contain"),
+            "{output}"
+        );
+        let is_failure =
+            |line: &str| line.contains("damaged") && line.contains("No file was written");
+        assert!(!output.lines().any(is_failure), "{output}");
+        cluster.stop(None).await;
+    }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
-use crate::common::told;
+use crate::common::{patient, told};
 use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, Consistency, EntryContext, NodeId, Raft, SnapshotCheck, SnapshotWriter,
@@ -83,7 +83,7 @@ impl Node {
         let (cluster, machine) = (TestCluster::new(1).unwrap(), Text::default());
         Self {
             controls: Arc::clone(&machine.controls),
-            raft: Raft::start_with(cluster.config(NODE), machine)
+            raft: Raft::start_with(patient(cluster.config(NODE)), machine)
                 .await
                 .unwrap(),
             cluster,
@@ -247,7 +247,12 @@ async fn the_error_for_a_file_of_another_kind_names_the_right_command() {
 
 #[tokio::test]
 async fn a_program_without_a_state_machine_has_only_its_log() {
-    let cluster = TestCluster::new(1).unwrap().start().await.unwrap();
+    let cluster = TestCluster::new(1)
+        .unwrap()
+        .configure(patient)
+        .start()
+        .await
+        .unwrap();
     let (raft, dir) = (cluster.node(NODE), cluster.data_dir(NODE));
     raft.propose("hello").await.unwrap();
     raft.open_backup(Consistency::Linearizable).await.unwrap();

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use raft_actor::service::{Before, Extraction};
 use raft_actor::{Config, Consistency};
 use raft_sqlite::{Application, Connection, Context, Db, Error, Options};
+use test_support::TIMEOUT;
 
 /// Queues mails, and deletes them when they expire.
 struct Mails;
@@ -60,7 +61,10 @@ fn content(file: &Path) -> Vec<String> {
 async fn an_extracted_state_equals_a_backup_at_that_entry() {
     let temp = tempfile::tempdir().unwrap();
     let path = |name: &str| temp.path().join(name);
-    let config = Config::at("memory/mails:1").lead().data_dir(path("data"));
+    let config = Config::at("memory/mails:1")
+        .lead()
+        .data_dir(path("data"))
+        .propose_timeout(TIMEOUT);
     let db = Db::<Mails>::start_with(config, options()).await.unwrap();
     db.apply(&3_600_000).await.unwrap();
     let backup = db
@@ -199,7 +203,8 @@ async fn a_timer_without_its_table_is_reported_only_after_the_migrations() {
     );
     let config = Config::at("memory/timer:1")
         .lead()
-        .data_dir(temp.path().join("data"));
+        .data_dir(temp.path().join("data"))
+        .propose_timeout(TIMEOUT);
     let config = config.delivery_arbiter(actix::Arbiter::current());
     let db = Db::<Mails>::start_with(config, Options::new())
         .await

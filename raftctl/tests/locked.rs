@@ -3,7 +3,6 @@
 use std::io::Read;
 use std::path::Path;
 use std::sync::Mutex;
-use std::time::Duration;
 
 use crate::common::told;
 use raft_actor::testing::TestCluster;
@@ -11,7 +10,7 @@ use raft_actor::{
     ApplyError, DiskStateMachine, EntryContext, Fatal, NodeId, OnDisk, Raft, Record, SnapshotWriter,
 };
 use test_support::http::exchange;
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for};
 
 static LOCK: Mutex<()> = Mutex::new(());
 
@@ -59,7 +58,8 @@ fn the_status_and_readyz_name_a_locked_database() {
         tokio::runtime::Runtime::new().unwrap(),
         TestCluster::new(1).unwrap(),
     );
-    let start = Raft::start_with(places.config(NodeId(1)), OnDisk::with(Empty::open));
+    let config = places.config(NodeId(1)).propose_timeout(TIMEOUT);
+    let start = Raft::start_with(config, OnDisk::with(Empty::open));
     let raft = runtime.block_on(start).unwrap();
     let serve = raft_http::serve("127.0.0.1:0", &raft, raft_http::Api::new());
     let server = runtime.block_on(serve).unwrap();
@@ -72,9 +72,7 @@ fn the_status_and_readyz_name_a_locked_database() {
     let wait_until = |has_warning| {
         let is_right =
             |text: &String| text.contains("end that program's transaction") == has_warning;
-        let found = wait_for(Duration::from_secs(60), || {
-            texts().iter().all(is_right).then_some(())
-        });
+        let found = wait_for(TIMEOUT, || texts().iter().all(is_right).then_some(()));
         assert!(found.is_some(), "{:?}", texts());
     };
 

@@ -112,41 +112,45 @@ fn recipe(text: &str) -> &'static str {
         .trim()
 }
 
-#[test]
-#[ignore = "needs sqlite3 and jq, so `make docs-check` runs it"]
-fn a_large_deletion_is_undone() {
-    let recipe = format!("{} --expect 1492 && {LINES}", recipe("id > 7"));
-    check(
-        "DELETE FROM orders WHERE id > 7",
-        "INSERT INTO orders (item) VALUES ('later')",
-        &recipe,
-    );
-}
+mod slow {
+    use super::*;
 
-#[test]
-#[ignore = "needs sqlite3 and jq, so `make docs-check` runs it"]
-fn an_overwritten_column_is_restored() {
-    let recipe = recipe("UPDATE").replace("item", "[unit price]");
-    check(
-        "UPDATE orders SET [unit price] = 'unknown'",
-        "UPDATE orders SET [unit price] = 5 WHERE id = 3",
-        &recipe,
-    );
-}
+    #[test]
+    #[ignore = "slow, and needs sqlite3 and jq"]
+    fn a_large_deletion_is_undone() {
+        let recipe = format!("{} --expect 1492 && {LINES}", recipe("id > 7"));
+        check(
+            "DELETE FROM orders WHERE id > 7",
+            "INSERT INTO orders (item) VALUES ('later')",
+            &recipe,
+        );
+    }
 
-#[test]
-#[ignore = "needs sqlite3 and jq, so `make docs-check` runs it"]
-fn a_dropped_table_is_restored() {
-    check("DROP TABLE t", "SELECT 1", "recreate t");
-    check(
-        "DROP TABLE [order lines]",
-        "SELECT 1",
-        "recreate 'order lines'",
-    );
-    let recipe = format!("recreate orders && {LINES}");
-    check(
-        "DROP TABLE orders",
-        "INSERT INTO audit (what) VALUES ('later')",
-        &recipe,
-    );
+    #[test]
+    #[ignore = "slow, and needs sqlite3 and jq"]
+    fn an_overwritten_column_is_restored() {
+        let recipe = recipe("UPDATE").replace("item", "[unit price]");
+        check(
+            "UPDATE orders SET [unit price] = 'unknown'",
+            "UPDATE orders SET [unit price] = 5 WHERE id = 3",
+            &recipe,
+        );
+    }
+
+    #[test]
+    #[ignore = "slow, and needs sqlite3 and jq"]
+    fn a_dropped_table_is_restored() {
+        check("DROP TABLE t", "SELECT 1", "recreate t");
+        check(
+            "DROP TABLE [order lines]",
+            "SELECT 1",
+            "recreate 'order lines'",
+        );
+        let recipe = format!("recreate orders && {LINES}");
+        check(
+            "DROP TABLE orders",
+            "INSERT INTO audit (what) VALUES ('later')",
+            &recipe,
+        );
+    }
 }

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 use std::{fs, thread};
 
-use crate::common::{run, told};
+use crate::common::{patient, run, told};
 use processes::{Capture, Process, Signal};
 use raft_actor::testing::TestCluster;
 use raft_actor::{
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use test_support::wait_for;
 use tokio::runtime::Runtime;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = test_support::TIMEOUT;
 /// JavaScript and `jq` would round this id if it were a number.
 const LAST: &str = "18446744073709551615";
 const TOKEN: &str = "secret-0123456789abcdef";
@@ -42,7 +42,7 @@ impl Cluster {
             .map(|(id, n)| (id, places.address(NodeId(n))))
             .collect();
         let start = async |id| {
-            let config = Config::new(id)
+            let config = patient(Config::new(id))
                 .peers(peers.clone())
                 .cluster_name("shop")
                 .label("zone", "north")
@@ -71,7 +71,7 @@ impl Cluster {
         [0, 1, 2].map(|place| self.url(place)).join(",")
     }
 
-    /// Repeats a command, because a busy machine can cause an election at any time. Returns the output.
+    /// Repeats a command until it has this exit code and prints `text`. Returns the output.
     #[track_caller]
     fn until(&self, args: &[&str], code: i32, text: &str) -> String {
         until(&self.urls(), args, code, text)
@@ -96,6 +96,10 @@ impl Drop for Cluster {
 fn until(urls: &str, args: &[&str], code: i32, text: &str) -> String {
     let mut last = None;
     let found = wait_for(PATIENCE, || {
+        // Each attempt starts a process, which takes processor time from the nodes.
+        if last.is_some() {
+            thread::sleep(Duration::from_millis(500));
+        }
         let (exit, out, error) = last.insert(told(&[&["--node", urls], args].concat()));
         Some(format!("{out}{error}")).filter(|all| *exit == code && all.contains(text))
     });
@@ -205,7 +209,7 @@ fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
     let nodes = [1, 2].map(NodeId).map(|id| {
         runtime.block_on(async {
             let config = Config::at(places.address(id)).data_dir(places.data_dir(id));
-            let raft = Raft::lead(config).await.unwrap();
+            let raft = Raft::lead(patient(config)).await.unwrap();
             raft.propose("first").await.unwrap();
             let cluster = raft.status().await.unwrap().cluster.unwrap().to_string();
             let access = Access::new().token(TOKEN, [Right::Admin]);
@@ -378,7 +382,8 @@ fn a_node_with_a_damaged_database_is_neither_outvoted_nor_trusted() {
 #[test]
 fn a_waiting_node_is_added() {
     let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(2).unwrap());
-    let config = |id| Config::at(places.address(NodeId(id))).data_dir(places.data_dir(NodeId(id)));
+    let config =
+        |id| patient(Config::at(places.address(NodeId(id)))).data_dir(places.data_dir(NodeId(id)));
     let leader = runtime.block_on(Raft::lead(config(1))).unwrap();
     let server = runtime
         .block_on(raft_http::serve("127.0.0.1:0", &leader, Api::new()))
@@ -502,7 +507,9 @@ fn a_backup_gets_its_name_only_if_it_is_complete_and_the_name_is_free() {
     let (cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
     let [file, restored, other] =
         ["file", "restored", "other"].map(|name| format!("{}/{name}", folder.path().display()));
-    let client = raft_http::Client::new(cluster.urls().split(',')).unwrap();
+    let client = raft_http::Client::new(cluster.urls().split(','))
+        .unwrap()
+        .with_timeout(PATIENCE);
     cluster
         .runtime
         .block_on(client.propose(json!("acknowledged")))
@@ -558,14 +565,14 @@ fn a_download_creates_its_folder_and_leaves_no_file_after_a_signal() {
             .args(["--node", &url, "backup"])
             .arg(folder.join("file"));
         let backup = Process::start("raftctl", backup, Capture::in_memory().ok()).unwrap();
-        let (count, limit) = (
-            || fs::read_dir(&folder).map_or(0, Iterator::count),
-            Duration::from_secs(30),
-        );
+        let count = || fs::read_dir(&folder).map_or(0, Iterator::count);
         let has_begun = || count() == 1 || backup.exit_status().is_some();
-        wait_for(limit, || has_begun().then_some(())).unwrap();
+        wait_for(PATIENCE, || has_begun().then_some(())).unwrap();
         backup.signal(signal);
-        assert_eq!((backup.wait(limit).unwrap().code(), count()), (Some(1), 0));
+        assert_eq!(
+            (backup.wait(PATIENCE).unwrap().code(), count()),
+            (Some(1), 0)
+        );
         assert!(folder.is_dir(), "{}", backup.read_log());
     }
 }
@@ -754,7 +761,9 @@ impl SimpleStateMachine for Byte {
 fn cluster_of(values: [Option<u8>; 3]) -> Cluster {
     let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(3).unwrap());
     let start = async |(config, value)| {
-        let raft = Raft::start_with(config, Byte { value }).await.unwrap();
+        let raft = Raft::start_with(patient(config), Byte { value })
+            .await
+            .unwrap();
         let server = raft_http::serve("127.0.0.1:0", &raft, Api::new()).await;
         (raft, server.unwrap())
     };

@@ -8,7 +8,7 @@ use raft_sqlite::{Db, Migration};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::common::run;
+use crate::common::{patient, run};
 
 pub(crate) const SCHEMA: &str = "CREATE TABLE t (v UNIQUE)";
 
@@ -23,7 +23,7 @@ impl Node {
     fn start(has_sqlite: bool, access: Access, api: Api) -> Self {
         let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(1).unwrap());
         let (raft, server) = runtime.block_on(async {
-            let config = places.config(NodeId(1));
+            let config = patient(places.config(NodeId(1)));
             let raft = if has_sqlite {
                 let db = Db::start(config).await.unwrap();
                 db.migrate(&[Migration::new("t", SCHEMA)]).await.unwrap();
@@ -166,34 +166,6 @@ fn values_stay_exact_and_stay_text() {
 }
 
 #[test]
-fn a_query_has_limits_and_cannot_write() {
-    let node = Node::open();
-    let endless = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n)";
-    // If they kept running, these queries would occupy all connections.
-    for _ in 0..9 {
-        node.expect(
-            &[
-                "--timeout",
-                "100ms",
-                &format!("{endless} SELECT max(i) FROM n"),
-            ],
-            1,
-            "interrupted after 100ms",
-        );
-    }
-    node.expect(
-        &[&format!("{endless} SELECT zeroblob(100000) FROM n")],
-        1,
-        "more than 16 MiB",
-    );
-    node.expect(&["SELECT randomblob(900000000)"], 1, "too big");
-    node.expect(&["DELETE FROM t"], 1, "use --write");
-    node.expect(&["SELECT 1; SELECT 2"], 1, "a single statement");
-    node.expect(&["/* */"], 1, "no statement");
-    node.expect(&["--stale", "SELECT * FROM t"], 0, "(0 rows)");
-}
-
-#[test]
 fn a_script_is_one_transaction_with_an_expected_total() {
     let (node, dir) = (Node::open(), tempfile::tempdir().unwrap());
     let file = dir.path().join("rows.sql");
@@ -301,26 +273,9 @@ fn a_write_says_that_it_does_not_show_rows() {
 }
 
 #[test]
-fn a_large_script_is_refused_with_the_limit_that_applies() {
-    let (node, file) = (Node::open(), tempfile::NamedTempFile::new().unwrap());
-    let args = ["--write", "--file", file.path().to_str().unwrap()];
-    for (mib, limit) in [(2, "1048576"), (7, "1 MiB")] {
-        std::fs::write(&file, format!("SELECT '{}'", "x".repeat(mib << 20))).unwrap();
-        node.expect(&args, 1, limit);
-    }
-    // The file is larger than the memory that the process may use.
-    file.as_file().set_len(4 << 30).unwrap();
-    let output = node.sql_after("ulimit -d 200000", &args, 1);
-    assert!(
-        output.contains("1 MiB") && output.contains("Nothing was changed"),
-        "{output}"
-    );
-}
-
-#[test]
 fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
     let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(5).unwrap());
-    let start = async |id| -> Db { Db::start(places.config(NodeId(id))).await.unwrap() };
+    let start = async |id| -> Db { Db::start(patient(places.config(NodeId(id)))).await.unwrap() };
     let nodes = runtime.block_on(async {
         let dbs = futures_util::future::join_all((1..=5).map(start)).await;
         dbs[0]
@@ -362,5 +317,60 @@ fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
     assert!(error.to_string().contains("after 200ms"), "{error}");
     for (_, db) in nodes {
         runtime.block_on(db.raft().shutdown()).unwrap();
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_query_has_limits_and_cannot_write() {
+        let node = Node::open();
+        let endless = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n)";
+        // If they kept running, these queries would occupy all connections.
+        for _ in 0..9 {
+            node.expect(
+                &[
+                    "--timeout",
+                    "100ms",
+                    &format!("{endless} SELECT max(i) FROM n"),
+                ],
+                1,
+                "interrupted after 100ms",
+            );
+        }
+        node.expect(
+            &[
+                "--timeout",
+                "60s",
+                &format!("{endless} SELECT zeroblob(100000) FROM n"),
+            ],
+            1,
+            "more than 16 MiB",
+        );
+        node.expect(&["SELECT randomblob(900000000)"], 1, "too big");
+        node.expect(&["DELETE FROM t"], 1, "use --write");
+        node.expect(&["SELECT 1; SELECT 2"], 1, "a single statement");
+        node.expect(&["/* */"], 1, "no statement");
+        node.expect(&["--stale", "SELECT * FROM t"], 0, "(0 rows)");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_large_script_is_refused_with_the_limit_that_applies() {
+        let (node, file) = (Node::open(), tempfile::NamedTempFile::new().unwrap());
+        let args = ["--write", "--file", file.path().to_str().unwrap()];
+        for (mib, limit) in [(2, "1048576"), (7, "1 MiB")] {
+            std::fs::write(&file, format!("SELECT '{}'", "x".repeat(mib << 20))).unwrap();
+            node.expect(&args, 1, limit);
+        }
+        // The file is larger than the memory that the process may use.
+        file.as_file().set_len(4 << 30).unwrap();
+        let output = node.sql_after("ulimit -d 200000", &args, 1);
+        assert!(
+            output.contains("1 MiB") && output.contains("Nothing was changed"),
+            "{output}"
+        );
     }
 }

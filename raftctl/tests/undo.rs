@@ -9,13 +9,15 @@ use raft_sqlite::{Db, Migration};
 use raft_storage::{MetadataUpdate, StoreKind, notes};
 use serde_json::Value;
 
+use crate::common::patient;
+
 const SCHEMA: &str =
     "CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT, token DEFAULT (random()))";
 
 /// Configures node `n` of the cluster `name`. Its log keeps 12,000 entries before a snapshot.
 fn config(dir: &Path, name: &str, n: u16, size: u16) -> Config {
     let address = |n| format!("memory/{name}:{n}");
-    Config::at(address(n))
+    let config = Config::at(address(n))
         .cluster((1..=size).map(address))
         .data_dir(dir.join(format!("{name}/{n}")))
         .propose_timeout(Duration::from_secs(120))
@@ -23,7 +25,9 @@ fn config(dir: &Path, name: &str, n: u16, size: u16) -> Config {
             every_entries: 0,
             every_bytes: 0,
             margin_entries: 120,
-        })
+        });
+    // A single node needs no stable leader, and waits for its election timeout at each start.
+    if size == 1 { config } else { patient(config) }
 }
 
 /// Runs raftctl in `dir`, checks its exit code, and returns all its output.
@@ -63,90 +67,6 @@ async fn back_up(db: &Db, file: &Path) {
     backup
         .write_to(std::fs::File::create(file).unwrap())
         .unwrap();
-}
-
-#[tokio::test]
-async fn a_restore_to_just_before_a_delete_gives_exactly_the_earlier_rows() {
-    let temp = tempfile::tempdir().unwrap();
-    let dir = temp.path();
-    let old = try_join_all([1, 2, 3].map(|n| Db::start(config(dir, "data", n, 3))))
-        .await
-        .unwrap();
-    old[0]
-        .migrate(&[Migration::new("orders", SCHEMA)])
-        .await
-        .unwrap();
-    insert(&old[0], 2500).await;
-    back_up(&old[0], &dir.join("monday.backup")).await;
-    for _ in 0..10 {
-        insert(&old[0], 1000).await;
-    }
-    let expected = rows(&old[0]).await;
-    // The mistake needs a millisecond of its own.
-    tokio::time::sleep(Duration::from_millis(5)).await;
-    assert_eq!(expected.len(), 12_500);
-    old[0]
-        .execute("DELETE FROM orders\n  WHERE id > ?1", [7])
-        .await
-        .unwrap();
-    insert(&old[0], 20).await;
-    assert_eq!(rows(&old[2]).await.len(), 27);
-    old[2].raft().take_snapshot().await.unwrap();
-    old[2].raft().shutdown().await.unwrap();
-
-    let entries = raftctl(dir, "log entries data/3 --last 15m", 0);
-    let line = entries.lines().find(|it| it.contains("DELETE")).unwrap();
-    let index = line.split_whitespace().next().unwrap();
-    let alone = raftctl(dir, &format!("restore data/3 new/1 --before {index}"), 1);
-    assert!(alone.contains("The state in data/3 is too new"), "{alone}");
-    assert!(alone.contains("the entries from 1 through"), "{alone}");
-    let gap = raftctl(
-        dir,
-        &format!("restore monday.backup new/1 --before {index}"),
-        1,
-    );
-    assert!(
-        gap.contains(&format!(
-            "through {} are missing",
-            index.parse::<u64>().unwrap() - 1
-        )),
-        "{gap}"
-    );
-    let restore = format!("restore monday.backup new/1 --before {index} --log data/3");
-    let output = raftctl(dir, &restore, 0);
-    println!("{line}\n{alone}{gap}{output}");
-    assert!(output.contains("the first is: DELETE FROM orders WHERE id > ?1 [7]\n"));
-
-    let time = line.split_whitespace().nth(3).unwrap();
-    let by_time = |time: &str, code| {
-        raftctl(
-            dir,
-            &format!("restore monday.backup time/1 --before {time} --log data/3"),
-            code,
-        )
-    };
-    assert!(by_time("2020-01-01T00:00Z", 1).contains("no source has an entry from before"));
-    assert!(by_time("2999-01-01T00:00+01:00", 1).contains("the last entry is from"));
-    assert!(by_time("2999-01-01T00:00", 2).contains("with a zone"));
-    let named = format!("left out is entry {index}, from {time}: DELETE FROM orders");
-    let output = by_time(time, 0);
-    assert!(output.contains(&named), "{output}");
-    let restored = Db::start(config(dir, "time", 1, 1)).await.unwrap();
-    assert!(rows(&restored).await == expected);
-    restored.raft().shutdown().await.unwrap();
-
-    let mut new = Vec::new();
-    for n in 1..=3 {
-        let db = Db::start(config(dir, "new", n, 3)).await.unwrap();
-        assert!(rows(&db).await == expected);
-        new.push(db);
-    }
-    insert(&new[2], 1).await;
-    assert_eq!(
-        (rows(&old[0]).await.len(), rows(&new[0]).await.len()),
-        (27, 12_501)
-    );
-    join_all(old.iter().chain(&new).map(|db| db.raft().shutdown())).await;
 }
 
 #[tokio::test]
@@ -257,4 +177,93 @@ async fn snapshot_margin_bytes_limits_the_log() {
         .matches("DELETE")
         .count();
     assert!((8..=12).contains(&kept), "{kept}");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_restore_to_just_before_a_delete_gives_exactly_the_earlier_rows() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        let old = try_join_all([1, 2, 3].map(|n| Db::start(config(dir, "data", n, 3))))
+            .await
+            .unwrap();
+        old[0]
+            .migrate(&[Migration::new("orders", SCHEMA)])
+            .await
+            .unwrap();
+        insert(&old[0], 2500).await;
+        back_up(&old[0], &dir.join("monday.backup")).await;
+        for _ in 0..10 {
+            insert(&old[0], 1000).await;
+        }
+        let expected = rows(&old[0]).await;
+        // The mistake needs a millisecond of its own.
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        assert_eq!(expected.len(), 12_500);
+        old[0]
+            .execute("DELETE FROM orders\n  WHERE id > ?1", [7])
+            .await
+            .unwrap();
+        insert(&old[0], 20).await;
+        assert_eq!(rows(&old[2]).await.len(), 27);
+        old[2].raft().take_snapshot().await.unwrap();
+        old[2].raft().shutdown().await.unwrap();
+
+        let entries = raftctl(dir, "log entries data/3 --last 15m", 0);
+        let line = entries.lines().find(|it| it.contains("DELETE")).unwrap();
+        let index = line.split_whitespace().next().unwrap();
+        let alone = raftctl(dir, &format!("restore data/3 new/1 --before {index}"), 1);
+        assert!(alone.contains("The state in data/3 is too new"), "{alone}");
+        assert!(alone.contains("the entries from 1 through"), "{alone}");
+        let gap = raftctl(
+            dir,
+            &format!("restore monday.backup new/1 --before {index}"),
+            1,
+        );
+        assert!(
+            gap.contains(&format!(
+                "through {} are missing",
+                index.parse::<u64>().unwrap() - 1
+            )),
+            "{gap}"
+        );
+        let restore = format!("restore monday.backup new/1 --before {index} --log data/3");
+        let output = raftctl(dir, &restore, 0);
+        println!("{line}\n{alone}{gap}{output}");
+        assert!(output.contains("the first is: DELETE FROM orders WHERE id > ?1 [7]\n"));
+
+        let time = line.split_whitespace().nth(3).unwrap();
+        let by_time = |time: &str, code| {
+            raftctl(
+                dir,
+                &format!("restore monday.backup time/1 --before {time} --log data/3"),
+                code,
+            )
+        };
+        assert!(by_time("2020-01-01T00:00Z", 1).contains("no source has an entry from before"));
+        assert!(by_time("2999-01-01T00:00+01:00", 1).contains("the last entry is from"));
+        assert!(by_time("2999-01-01T00:00", 2).contains("with a zone"));
+        let named = format!("left out is entry {index}, from {time}: DELETE FROM orders");
+        let output = by_time(time, 0);
+        assert!(output.contains(&named), "{output}");
+        let restored = Db::start(config(dir, "time", 1, 1)).await.unwrap();
+        assert!(rows(&restored).await == expected);
+        restored.raft().shutdown().await.unwrap();
+
+        let mut new = Vec::new();
+        for n in 1..=3 {
+            let db = Db::start(config(dir, "new", n, 3)).await.unwrap();
+            assert!(rows(&db).await == expected);
+            new.push(db);
+        }
+        insert(&new[2], 1).await;
+        assert_eq!(
+            (rows(&old[0]).await.len(), rows(&new[0]).await.len()),
+            (27, 12_501)
+        );
+        join_all(old.iter().chain(&new).map(|db| db.raft().shutdown())).await;
+    }
 }

@@ -1,16 +1,13 @@
 //! The handle, the metrics, HTTP and raftctl show the same warnings.
 
-use std::time::Duration;
-
 use raft_actor::testing::TestCluster;
 use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine};
 use raft_http::{Access, Api, HttpConfig};
 use serde_json::Value;
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for};
 
 use crate::common::run;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN: &str = "a-token-that-is-long-enough";
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -29,7 +26,10 @@ impl SimpleStateMachine for Empty {
 fn all_views_agree_while_the_state_machine_is_blocked() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let places = TestCluster::new(1).unwrap();
-    let config = places.config(NodeId(1)).automatic_upgrade(false);
+    let config = places
+        .config(NodeId(1))
+        .automatic_upgrade(false)
+        .propose_timeout(TIMEOUT);
     let raft = runtime.block_on(Raft::start_with(config, Empty)).unwrap();
     runtime.block_on(raft.apply::<Empty>(&())).unwrap();
     let [tokens, saved] =
