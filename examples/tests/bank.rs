@@ -3,14 +3,14 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{ChildStdin, Stdio};
-use std::time::Duration;
 
 use processes::{Capture, Process, command};
 use raft_sqlite::Connection;
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for};
+
+use crate::patient_command;
 
 const BANK: &str = env!("CARGO_BIN_EXE_bank");
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A process of `bank`, which is killed when this value is dropped.
 struct Node {
@@ -21,7 +21,7 @@ struct Node {
 
 impl Node {
     fn start(folder: &Path, port: u16, flags: &[&str]) -> Self {
-        let mut command = command(BANK);
+        let mut command = patient_command(BANK);
         command.current_dir(folder).args(flags);
         command.args([format!("--at=127.0.0.1:{port}"), format!("--data={port}")]);
         let output = Capture::in_memory().unwrap();

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Stdio};
 use std::time::Duration;
 
-use processes::{Capture, Process, Signal, command};
+use processes::{Capture, Process, Signal};
 use test_support::{free_ports, wait_for};
+
+use crate::patient_command;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -26,7 +28,7 @@ impl Node {
             Capture::in_memory().unwrap(),
             folder.join(format!("archive{number}")),
         );
-        let mut board = command(env!("CARGO_BIN_EXE_board"));
+        let mut board = patient_command(env!("CARGO_BIN_EXE_board"));
         board
             .args(["--author", "ann", "--at", &addresses[number]])
             .args([

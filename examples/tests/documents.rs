@@ -2,19 +2,19 @@
 
 #![cfg(feature = "rocksdb")]
 
-mod small_disks;
+mod needs_mount;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
-use processes::{Capture, Process, Signal, command};
+use processes::{Capture, Process, Signal};
 use serde_json::{Value, json};
 use test_support::http;
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for};
+
+use crate::patient_command;
 
 const DOCUMENTS: &str = env!("CARGO_BIN_EXE_documents");
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A process of `documents`, which is killed when this value is dropped.
 struct Node {
@@ -24,7 +24,7 @@ struct Node {
 
 impl Node {
     fn start(folder: &Path, port: u16, start: &str) -> Self {
-        Self::start_command(command(DOCUMENTS), folder, port, start)
+        Self::start_command(patient_command(DOCUMENTS), folder, port, start)
     }
 
     fn start_command(mut command: Command, folder: &Path, port: u16, start: &str) -> Self {

@@ -2,14 +2,14 @@
 //! restarted and removed.
 
 use std::path::Path;
-use std::time::Duration;
 
 use processes::{Capture, Process, Signal, command};
 use test_support::http;
-use test_support::wait_for;
+use test_support::{TIMEOUT, wait_for, wait_until};
+
+use crate::patient_command;
 
 const KV: &str = env!("CARGO_BIN_EXE_kv");
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A process of `kv`, which is killed when this value is dropped.
 struct Node {
@@ -25,14 +25,14 @@ impl Node {
         Self::start_with(port, folder, join)
     }
 
-    /// Starts a node with one more flag, and waits until it accepts requests.
-    fn start_with(port: u16, folder: &Path, flag: Option<String>) -> Self {
-        let mut command = command(KV);
+    /// Starts a node with further flags, and waits until it accepts requests.
+    fn start_with(port: u16, folder: &Path, flags: impl IntoIterator<Item = String>) -> Self {
+        let mut command = patient_command(KV);
         // The operating system chooses the port of the HTTP server, and the program prints it.
         command.args(["--http", "127.0.0.1:0"]);
         command.args(["--at", &format!("127.0.0.1:{port}")]);
         command.arg("--data").arg(folder.join(port.to_string()));
-        command.args(flag);
+        command.args(flags);
         let output = Capture::in_memory().unwrap();
         command.stdout(output.stdio().unwrap());
         let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
@@ -325,9 +325,12 @@ fn a_node_without_a_majority_answers_only_stale_reads() {
     let folder = tempfile::tempdir().unwrap();
     let ports = test_support::free_ports(2).unwrap();
     let first = Node::start(ports[0], folder.path(), None);
-    let second = Node::start(ports[1], folder.path(), Some(ports[0]));
-    second.put("a", "1");
-    assert_eq!(second.get("a").0, 200);
+    // The reads that fail wait for this timeout.
+    let timeout = "--propose-timeout=10s".to_owned();
+    let join = format!("--join=127.0.0.1:{}", ports[0]);
+    let second = Node::start_with(ports[1], folder.path(), [join, timeout]);
+    first.put("a", "1");
+    wait_until("the value", || second.get("a").0 == 200);
     drop(first);
     let stale = ["", "=", "=True", "=1"].map(|value| (value, 200));
     let others = [("=false", 503), ("=0", 503), ("=False", 503)];
@@ -366,8 +369,10 @@ fn concurrent_reads_share_a_large_value() {
         stream
     });
     node.process.signal(Signal::CONT);
-    for stream in streams {
-        let response = std::io::read_to_string(stream).unwrap();
+    // The server closes a connection whose response is not read, so all are read at the same time.
+    let readers = streams.map(|stream| std::thread::spawn(|| std::io::read_to_string(stream)));
+    for reader in readers {
+        let response = reader.join().unwrap().unwrap();
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         assert!(
             head.contains("content-type: text/plain; charset=utf-8"),

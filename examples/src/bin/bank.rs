@@ -207,10 +207,23 @@ mod tests {
             .unwrap()
     }
 
-    #[test]
-    fn the_bank_is_replicated_correctly() {
+    fn check_replication(seeds: u64) {
         check(|| Db::<Bank>::with(options()), random_transfer, all_rows)
             .invariant(balances_equal_deposits)
+            .seeds(seeds)
             .run();
+    }
+
+    #[test]
+    fn the_bank_is_replicated_correctly() {
+        check_replication(2);
+    }
+
+    mod slow {
+        #[test]
+        #[ignore = "slow"]
+        fn the_bank_is_replicated_correctly() {
+            super::check_replication(20);
+        }
     }
 }

@@ -234,12 +234,26 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn the_board_is_replicated_correctly() {
+    fn check_replication(seeds: u64) {
         let post = |rng: &mut Rng| Post {
             author: rng.alphabetic().into(),
             text: rng.u32(..).to_string(),
         };
-        check(Board::default, post, |board| board.0.clone()).run();
+        check(Board::default, post, |board| board.0.clone())
+            .seeds(seeds)
+            .run();
+    }
+
+    #[test]
+    fn the_board_is_replicated_correctly() {
+        check_replication(20);
+    }
+
+    mod slow {
+        #[test]
+        #[ignore = "slow"]
+        fn the_board_is_replicated_correctly() {
+            super::check_replication(200);
+        }
     }
 }

@@ -190,8 +190,22 @@ mod tests {
 
     use super::*;
 
+    fn check_replication(seeds: u64) {
+        check(Counter::default, |rng| rng.u64(..100), |counter| counter.0)
+            .seeds(seeds)
+            .run();
+    }
+
     #[test]
     fn the_counter_is_replicated_correctly() {
-        check(Counter::default, |rng| rng.u64(..100), |counter| counter.0).run();
+        check_replication(20);
+    }
+
+    mod slow {
+        #[test]
+        #[ignore = "slow"]
+        fn the_counter_is_replicated_correctly() {
+            super::check_replication(200);
+        }
     }
 }

@@ -112,9 +112,23 @@ mod tests {
 
     use super::*;
 
+    fn check_replication(seeds: u64) {
+        let restaurant = |rng: &mut Rng| format!("restaurant {}", rng.u8(..3));
+        check(Dinner::default, restaurant, |dinner| dinner.0.clone())
+            .seeds(seeds)
+            .run();
+    }
+
     #[test]
     fn the_choice_is_replicated_correctly() {
-        let restaurant = |rng: &mut Rng| format!("restaurant {}", rng.u8(..3));
-        check(Dinner::default, restaurant, |dinner| dinner.0.clone()).run();
+        check_replication(20);
+    }
+
+    mod slow {
+        #[test]
+        #[ignore = "slow"]
+        fn the_choice_is_replicated_correctly() {
+            super::check_replication(200);
+        }
     }
 }

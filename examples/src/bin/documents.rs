@@ -168,9 +168,21 @@ mod tests {
         documents
     }
 
+    fn check_replication(seeds: u64) {
+        let new = OnDisk::<Rocks<Documents>>::new;
+        check(new, random_command, all_documents).seeds(seeds).run();
+    }
+
     #[test]
     fn the_documents_are_replicated_correctly() {
-        let new = OnDisk::<Rocks<Documents>>::new;
-        check(new, random_command, all_documents).run();
+        check_replication(2);
+    }
+
+    mod slow {
+        #[test]
+        #[ignore = "slow"]
+        fn the_documents_are_replicated_correctly() {
+            super::check_replication(20);
+        }
     }
 }

@@ -193,8 +193,8 @@ fn main() -> ExitCode {
     }
 }
 
-#[test]
-fn the_store_is_replicated_correctly() {
+#[cfg(test)]
+fn check_replication(seeds: u64) {
     let command = |rng: &mut raft_actor::testing::Rng| {
         let (key, value) = (rng.u8(..3).to_string(), "x".repeat(rng.usize(..3)));
         match rng.bool() {
@@ -202,5 +202,21 @@ fn the_store_is_replicated_correctly() {
             false => Command::Delete { key },
         }
     };
-    raft_actor::testing::check(Store::default, command, |store| store.0.clone()).run();
+    raft_actor::testing::check(Store::default, command, |store| store.0.clone())
+        .seeds(seeds)
+        .run();
+}
+
+#[test]
+fn the_store_is_replicated_correctly() {
+    check_replication(20);
+}
+
+#[cfg(test)]
+mod slow {
+    #[test]
+    #[ignore = "slow"]
+    fn the_store_is_replicated_correctly() {
+        super::check_replication(200);
+    }
 }

@@ -174,12 +174,14 @@ async fn main() -> Result<()> {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use raft_actor::NodeId;
     use raft_actor::testing::{Rng, TestCluster, check};
+    use raft_actor::{Config, NodeId};
 
     use super::*;
 
-    const LEASE: Duration = Duration::from_secs(2);
+    /// Longer than an election, which would otherwise hide a lease that ends early.
+    const LEASE_SECONDS: u32 = 6;
+    const LEASE: Duration = Duration::from_secs(LEASE_SECONDS as u64);
 
     fn random_command(rng: &mut Rng) -> (String, Action) {
         // With a low term and index, the random token sometimes equals the holder's token.
@@ -199,12 +201,36 @@ mod tests {
         locks.ends == ends.collect::<BTreeSet<_>>()
     }
 
-    #[test]
-    fn the_locks_are_replicated_correctly() {
+    fn check_replication(seeds: u64) {
         let view = |locks: &Locks| (locks.leases.clone(), locks.ends.clone());
         check(Locks::default, random_command, view)
             .invariant(each_lease_has_one_timer)
+            .seeds(seeds)
             .run();
+    }
+
+    #[test]
+    fn the_locks_are_replicated_correctly() {
+        check_replication(20);
+    }
+
+    mod slow {
+        #[test]
+        #[ignore = "slow"]
+        fn the_locks_are_replicated_correctly() {
+            super::check_replication(200);
+        }
+    }
+
+    /// Starts nodes whose timeouts are long enough for a busy machine.
+    async fn start_cluster(size: u64) -> Result<TestCluster> {
+        let patient = |config: Config| {
+            config
+                .election_timeout(Duration::from_secs(3), Duration::from_secs(4))
+                .propose_timeout(Duration::from_secs(60))
+        };
+        let cluster = TestCluster::new(size)?.configure(patient);
+        Ok(cluster.start_with(Locks::default).await?)
     }
 
     async fn acquire(raft: &Raft, seconds: u32) -> Result<u64> {
@@ -214,7 +240,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_lock_survives_a_failover() -> Result<()> {
-        let mut cluster = TestCluster::new(3)?.start_with(Locks::default).await?;
+        let mut cluster = start_cluster(3).await?;
         let leader = cluster.leader().await?;
         let token = acquire(&cluster.node(leader), 600).await?;
         cluster.kill(leader).await?;
@@ -245,7 +271,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_holder_renews_and_releases() -> Result<()> {
-        let cluster = TestCluster::new(1)?.start_with(Locks::default).await?;
+        let cluster = start_cluster(1).await?;
         let raft = cluster.node(NodeId(1));
         let token = acquire(&raft, 600).await?;
         for line in [
@@ -277,10 +303,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_lease_ends_whether_the_leader_is_killed_or_not() -> Result<()> {
-        let mut cluster = TestCluster::new(3)?.start_with(Locks::default).await?;
+        let mut cluster = start_cluster(3).await?;
         for kills in [false, true] {
             let (leader, start) = (cluster.leader().await?, Instant::now());
-            acquire(&cluster.node(leader), 2).await?;
+            acquire(&cluster.node(leader), LEASE_SECONDS).await?;
             if kills {
                 cluster.kill(leader).await?;
             }
@@ -291,9 +317,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_lease_ends_after_a_restart_of_all_nodes() -> Result<()> {
-        let mut cluster = TestCluster::new(3)?.start_with(Locks::default).await?;
+        let mut cluster = start_cluster(3).await?;
         let start = Instant::now();
-        acquire(&cluster.node(NodeId(1)), 2).await?;
+        acquire(&cluster.node(NodeId(1)), LEASE_SECONDS).await?;
         for id in 1..=3 {
             cluster.kill(NodeId(id)).await?;
         }

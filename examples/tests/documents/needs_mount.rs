@@ -11,11 +11,12 @@ use serde_json::json;
 use test_support::wait_for;
 
 use super::{DOCUMENTS, Node, TIMEOUT};
+use crate::patient_command;
 
 fn on_own_disk(program: &str, port: u16, setup: &str) -> Command {
     let mount = format!("mkdir {port} && mount -t tmpfs -o size=1G tmpfs {port}");
     let script = format!(r#"{mount} && {setup} && exec "$0" "$@""#);
-    let mut command = command("unshare");
+    let mut command = patient_command("unshare");
     command.args(["--mount", "sh", "-c", &script, program]);
     command
 }
