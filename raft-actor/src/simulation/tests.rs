@@ -1,9 +1,11 @@
-//! Lets unit tests run a simulated node on a Raft state that the test has prepared. The submodules test one node step by
-//! step, in situations that random faults rarely reach.
+//! Lets unit tests run a simulated node on a Raft state that the test has prepared. The submodules test one node or a
+//! cluster step by step, in situations that random faults rarely reach.
 
+mod cluster;
 mod database;
 mod reads;
 mod replay;
+mod serving;
 mod single;
 mod subscriptions;
 mod time;

@@ -1,8 +1,9 @@
-//! The log time and the time of day, when clocks jump and processes are paused.
+//! The log time, the time of day and timeouts, also when clocks jump and processes are paused.
 
+use super::cluster::{Cluster, command};
 use super::*;
-use crate::Update;
 use crate::group::view::tests::cluster_views;
+use crate::{Phase, ProposalId, ReadIndex, Update};
 
 #[test]
 fn commands_and_their_updates_have_the_leaders_time_of_day() {
@@ -53,4 +54,89 @@ fn a_pause_counts_as_log_time_only_for_the_only_voter() {
         Duration::from_millis(node.group.view.log_clock.read(now.instant).ms) > PAUSE / 2
     });
     assert_eq!(counts, [true, false]);
+}
+
+#[test]
+fn the_next_leader_continues_the_log_time_of_an_idle_cluster() {
+    let _runtime = enter_runtime();
+    let mut cluster = Cluster::new(3);
+    let began = cluster.now;
+    let first = cluster.commit(1);
+    cluster.run_for(Duration::from_secs(4));
+    assert_eq!(
+        cluster[1].status().last.index,
+        first.index,
+        "it has written while idle"
+    );
+
+    cluster.stop(1);
+    let second = cluster.commit(2);
+    let advanced_ms = second.response_as::<u64>().unwrap() - first.response_as::<u64>().unwrap();
+    let elapsed_ms = (cluster.now - began).as_millis() as u64;
+    assert!(
+        (4000..=elapsed_ms).contains(&advanced_ms),
+        "{advanced_ms} ms"
+    );
+}
+
+#[test]
+fn only_unused_sessions_expire() {
+    let _runtime = enter_runtime();
+    let mut cluster = Cluster::new(3);
+    let short = OpenSession::new().expires_after(Duration::from_secs(3));
+    let [used, unused] = [(); 2].map(|()| {
+        cluster
+            .ask(1, |node, now| node.open_session(now, short))
+            .unwrap()
+    });
+    let propose = |cluster: &mut Cluster, session, sequence| {
+        let answer = cluster.propose(1, command(0).with_id(ProposalId { session, sequence }));
+        cluster.wait_for(answer)
+    };
+
+    propose(&mut cluster, unused, 1).unwrap();
+    for sequence in 1..=32 {
+        cluster.run_for(Duration::from_millis(100));
+        propose(&mut cluster, used, sequence).unwrap();
+    }
+
+    // After the session has expired, the command is not proposed again without a session, and the error does not claim
+    // that the command was not applied.
+    let expired = propose(&mut cluster, unused, 1).unwrap_err();
+    assert_eq!(expired, ProposeError::SessionExpired(unused));
+    assert!(!expired.is_certainly_not_applied());
+
+    let resolve = Resolve(ProposalId {
+        session: unused,
+        sequence: 1,
+    });
+    assert_eq!(
+        cluster.ask(1, |node, now| node.resolve(now, resolve)),
+        Err(expired)
+    );
+    assert_eq!(cluster.command_count(1), 3 + 33);
+}
+
+#[test]
+fn timeouts_begin_when_the_cluster_has_formed() {
+    let _runtime = enter_runtime();
+    let mut cluster = Cluster::stopped(3);
+    cluster.start(1);
+    let proposed = cluster.propose(1, command(0));
+    let node = &mut cluster[1];
+    let session = node.open_session(Duration::ZERO, OpenSession::new());
+    let read = node.queue_read(node.read_limiter.read_index(ReadIndex::new(), node.base));
+
+    cluster.run_for(config().propose_timeout + Duration::from_secs(1));
+    let phase = cluster[1].status().phase;
+    assert!(
+        matches!(&phase, Phase::Forming { waiting_for } if waiting_for.len() == 2),
+        "{phase:?}"
+    );
+
+    cluster.start(2);
+    cluster.start(3);
+    cluster.wait_for(proposed).unwrap();
+    cluster.wait_for(session).unwrap();
+    cluster.wait_for(read).unwrap();
 }
