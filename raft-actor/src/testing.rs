@@ -51,7 +51,11 @@ type StartNode =
 /// use raft_actor::testing::TestCluster;
 ///
 /// # futures_executor::block_on(async {
-/// let mut cluster = TestCluster::new(3)?.start().await?;
+/// # let second = std::time::Duration::from_secs(1);
+/// let mut cluster = TestCluster::new(3)?
+/// #   .configure(move |config| config.election_timeout(3 * second, 4 * second).propose_timeout(60 * second))
+///     .start()
+///     .await?;
 /// let old = cluster.leader().await?;
 /// let first = cluster.node(old).propose("hello").await?;
 ///

@@ -19,9 +19,7 @@ use raft_actor::{
     write_snapshot,
 };
 
-use crate::support::{
-    CapturedLogs, Cluster, Requests, STEADY, election_timeout, wait_for, wait_until,
-};
+use crate::support::{CapturedLogs, Cluster, Requests, patient, wait_for, wait_until};
 
 /// A state machine that responds with the number of applied commands and 0. If `is_broken` is set, it responds with its
 /// node id instead of 0, so that all replicas differ.
@@ -74,7 +72,7 @@ async fn each_node_reports_when_all_replicas_differ() {
     recorder.install().unwrap();
 
     let is_broken = Arc::new(AtomicBool::new(false));
-    let cluster = Cluster::new(3).configure(election_timeout(STEADY));
+    let cluster = Cluster::new(3);
     let addresses = [1, 2, 3].map(|id| cluster.host(id).address.clone());
     let machine = |node| {
         let (command_count, is_broken) = (0, Arc::clone(&is_broken));
@@ -141,7 +139,7 @@ async fn each_node_reports_when_all_replicas_differ() {
         // The last node to be replaced now disagrees with a majority, and may already have stopped itself.
         let ended = nodes[at].ask(Shutdown).await;
         assert!(matches!(ended, Ok(()) | Err(NodeFailure::Diverged { .. })));
-        let config = Config::at(&addresses[at]).memory(MemoryDisk::new());
+        let config = patient(Config::at(&addresses[at]).memory(MemoryDisk::new()));
         let joined = RaftActor::join_with(config, [addresses[member].clone()], machine(0)).await;
         nodes[at] = joined.unwrap();
         wait_for("the node to vote", async || {

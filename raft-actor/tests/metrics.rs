@@ -14,7 +14,7 @@ use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 use raft_actor::metrics::{ALL, Kind};
 use raft_actor::{Propose, ProposeError, TakeSnapshot};
 
-use crate::support::{Cluster, Collector, LIMIT, Requests, STEADY, election_timeout, wait_for};
+use crate::support::{Cluster, Collector, LIMIT, Requests, wait_for};
 
 /// Maps the name and the labels of each metric to its kind, whether it has a description, and its value.
 type RecordedMetrics = BTreeMap<(String, BTreeMap<String, String>), (MetricKind, bool, DebugValue)>;
@@ -49,7 +49,7 @@ async fn every_documented_metric_is_emitted_and_no_other() {
     let snapshotter = recorder.snapshotter();
     recorder.install().unwrap();
     let cluster = Cluster::plain(3).configure(|config| config.max_pending_proposals(1, 1 << 20));
-    let cluster = cluster.configure(election_timeout(STEADY)).start();
+    let cluster = cluster.start();
     Collector::of(&cluster[1]).await;
     for node in cluster.nodes() {
         for _ in 0..10 {

@@ -62,6 +62,7 @@ const MAX_SHORTENING_STEPS: usize = 20_000;
 ///
 /// testing::check(Store::default, |rng| (rng.u8(..5), rng.u64(..)), |store| store.0.clone())
 ///     .invariant(|store| store.0.len() <= 5)
+/// #   .seeds(20)
 ///     .run();
 /// ```
 ///

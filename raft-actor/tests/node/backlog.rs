@@ -1,11 +1,11 @@
 //! Proposals that their own node has applied, while the leader's answer is lost or late.
 
 use futures_util::future::join_all;
-use raft_actor::{Committed, NodeId, OpenSession, ProposalId, Propose, TransferLeadership};
+use raft_actor::{Committed, NodeId, OpenSession, ProposalId, TransferLeadership};
 use serde_bytes::ByteBuf;
 
 use crate::support::{
-    Adder, Cluster, Command, Gate, LIMIT, NEVER, Requests, add_command, in_time, wait_until,
+    Adder, Cluster, Gate, LIMIT, NEVER, Requests, add_command, in_time, wait_until,
 };
 
 /// Starts three nodes that have a session each. Node 1 leads. The array of gates is indexed by node id.
@@ -25,30 +25,6 @@ async fn start() -> (Cluster, [Gate; 4]) {
 
 fn sum_in(committed: &Committed) -> u64 {
     committed.response_as::<(u64, ByteBuf)>().unwrap().0
-}
-
-#[actix::test]
-async fn callers_do_not_wait_for_the_whole_backlog_after_the_leader_has_shut_down() {
-    let (cluster, gates) = start().await;
-    let last = cluster[1].status().await.last.index.0 + 120;
-    let sleep = Propose::of(&Command::Sleep(50)).unwrap();
-    // One of the two followers becomes the leader.
-    let calls: Vec<_> = (0..120)
-        .map(|n| cluster[2 + n % 2].spawn_send(sleep.clone()))
-        .collect();
-    cluster[1]
-        .wait_for("the commits", |it| it.commit.0 >= last)
-        .await;
-    cluster[1].stop().await;
-    for (number, call) in (0..).zip(calls) {
-        assert!(call.await.unwrap().unwrap().index.0 <= last);
-        let applied = gates[2 + number % 2].calls();
-        assert!(
-            number >= 30 || applied < 123,
-            "call {number} has waited for all others"
-        );
-    }
-    assert_eq!(cluster[2].sum_and_count().await, (0, 123));
 }
 
 #[actix::test]

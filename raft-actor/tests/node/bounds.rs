@@ -14,7 +14,7 @@ use raft_actor::{
 
 use crate::support::{
     Adder, Cluster, Command, LIMIT, NEVER, Requests, StalledSubscriber, add_command, copy_folder,
-    in_time, wait_for,
+    in_time, patient, wait_for,
 };
 
 const MIB: usize = 1 << 20;
@@ -196,7 +196,7 @@ async fn the_log_kept_behind_a_snapshot_is_limited_in_bytes() {
 }
 
 fn config_in_dir(dir: &Path) -> Config {
-    Cluster::new(1).config(1).data_dir(dir)
+    patient(Cluster::new(1).config(1)).data_dir(dir)
 }
 
 #[actix::test]
@@ -302,29 +302,46 @@ async fn check_stalled_subscribers(
     raft.shutdown().await.unwrap();
 }
 
-/// Each case runs in a separate process, so that the test can measure the memory of that case alone.
-#[actix::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-async fn stalled_subscribers_need_little_memory_and_do_not_block_readers() {
+/// Runs the calling test again in a separate process for each case, to measure the memory of that case alone. A case
+/// has the arguments of [`check_stalled_subscribers`].
+async fn check_in_separate_processes(test_name: &str, cases: &[(&str, usize, usize, u64, u64)]) {
     const CASE_ENV_VAR: &str = "STALLED_SUBSCRIBERS_CASE";
-    let cases = [
-        ("streams", 8, 40_000, 1000, 20),
-        ("actors", 8, 40_000, 1000, 20),
-        ("streams", 1000, 10_480, 1000, 5),
-        ("actors", 1000, 10_480, 1000, 5),
-        ("streams", MIB, 330, 320, 1),
-        ("actors", MIB, 60, 50, 1),
-    ];
     if let Ok(case) = std::env::var(CASE_ENV_VAR) {
         let (kind, len, count, positions, step) = cases[case.parse::<usize>().unwrap()];
         let stalled = check_stalled_subscribers(kind, len, count, positions, step);
-        return tokio::time::timeout(5 * LIMIT, stalled).await.unwrap();
+        return tokio::time::timeout(10 * LIMIT, stalled).await.unwrap();
     }
     for (number, case) in cases.iter().enumerate() {
         let mut test = std::process::Command::new(std::env::current_exe().unwrap());
-        test.args(["--nocapture", "stalled_subscribers_need_little_memory"]);
+        test.args(["--nocapture", "--include-ignored", test_name]);
         let output = test.env(CASE_ENV_VAR, number.to_string()).output().unwrap();
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{case:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"));
+    }
+}
+
+#[actix::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
+async fn stalled_subscribers_need_little_memory_and_do_not_block_readers() {
+    let cases = [("actors", MIB, 60, 50, 1)];
+    check_in_separate_processes("bounds::stalled_subscribers", &cases).await;
+}
+
+#[cfg(target_os = "linux")]
+mod slow {
+    use super::*;
+
+    #[actix::test]
+    #[ignore = "reads a long log for thousands of subscribers"]
+    async fn stalled_subscribers_need_little_memory_and_do_not_block_readers() {
+        let cases = [
+            ("streams", 8, 40_000, 1000, 20),
+            ("actors", 8, 40_000, 1000, 20),
+            ("streams", 1000, 10_480, 1000, 5),
+            ("actors", 1000, 10_480, 1000, 5),
+            ("streams", MIB, 330, 320, 1),
+        ];
+        check_in_separate_processes("bounds::slow::stalled_subscribers", &cases).await;
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_actor::{Committed, Config, Propose, ProposeError};
 
-use crate::support::{Cluster, Collector, Requests, STEADY};
+use crate::support::{Cluster, Collector, Requests, STEADY, patient};
 
 const MIB: usize = 1 << 20;
 
@@ -73,7 +73,10 @@ async fn nodes_with_a_lower_limit_receive_large_entries() {
 #[actix::test]
 async fn proposals_above_a_limit_are_refused_at_once() {
     let limits = |config: Config| config.max_command_bytes(10).max_pending_proposals(2, 20);
-    let cluster = Cluster::plain(1).configure(limits).start();
+    let cluster = Cluster::plain(1)
+        .configure(patient)
+        .configure(limits)
+        .start();
     propose_with_len(&cluster, 1, 10).await.unwrap();
     let error = propose_with_len(&cluster, 1, 11).await.unwrap_err();
     assert_eq!(error, ProposeError::TooLarge { len: 11, max: 10 });

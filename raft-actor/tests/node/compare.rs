@@ -247,39 +247,6 @@ impl SimpleStateMachine for SecondRelease {
 }
 
 #[actix::test]
-async fn a_removed_field_takes_no_node_out_of_service_even_after_trust() {
-    let folder = TempDir::new().unwrap();
-    let cluster = sums_in(&folder).machine(|_| FirstRelease::default());
-    let mut cluster = cluster.start_stable(STEADY).await;
-    cluster[1].commit(Propose::of(&7_u32).unwrap()).await;
-    cluster[3].stop().await;
-    cluster.spawn_with(3, SecondRelease::default());
-    for _ in 0..2 {
-        compare_until(&cluster[1], Verdict::MinorityDiffers).await;
-    }
-    cluster[3].ask_ok(TakeSnapshot).await;
-
-    // The other nodes cannot restore the trusted state, and return to their own.
-    trust(&cluster[1], 3).await;
-    for id in [1, 2] {
-        wait_until("the attempt", async || !set_aside(&folder, id).is_empty()).await;
-        let read = raft_actor::Read::new(|it: &FirstRelease| it.total);
-        assert_eq!(cluster[id].ask_ok(read).await.value, 7);
-    }
-    cluster.restart(1).await;
-    cluster.wait_until_healthy().await;
-    for id in [1, 2] {
-        cluster[id].stop().await;
-        cluster.spawn_with(id, SecondRelease::default());
-        cluster.wait_until_healthy().await;
-    }
-    for node in cluster.nodes() {
-        wait_for_agreement(node).await;
-    }
-    cluster.shut_down().await;
-}
-
-#[actix::test]
 async fn a_start_pins_no_state_for_the_old_markers_in_the_log() {
     static PINS: AtomicU32 = AtomicU32::new(0);
     fn counting() -> Result<FingerprintWriter, Fatal> {
@@ -357,4 +324,42 @@ async fn a_shutdown_cancels_a_fingerprint() {
     cluster.shut_down().await;
     assert_eq!(answer.await.unwrap(), Err(CompareError::NodeEnded));
     wait_until("the cancellation", async || !IS_HASHING.load(SeqCst)).await;
+}
+
+mod slow {
+    use super::*;
+
+    #[actix::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn a_removed_field_takes_no_node_out_of_service_even_after_trust() {
+        let folder = TempDir::new().unwrap();
+        let cluster = sums_in(&folder).machine(|_| FirstRelease::default());
+        let mut cluster = cluster.start_stable(STEADY).await;
+        cluster[1].commit(Propose::of(&7_u32).unwrap()).await;
+        cluster[3].stop().await;
+        cluster.spawn_with(3, SecondRelease::default());
+        for _ in 0..2 {
+            compare_until(&cluster[1], Verdict::MinorityDiffers).await;
+        }
+        cluster[3].ask_ok(TakeSnapshot).await;
+
+        // The other nodes cannot restore the trusted state, and return to their own.
+        trust(&cluster[1], 3).await;
+        for id in [1, 2] {
+            wait_until("the attempt", async || !set_aside(&folder, id).is_empty()).await;
+            let read = raft_actor::Read::new(|it: &FirstRelease| it.total);
+            assert_eq!(cluster[id].ask_ok(read).await.value, 7);
+        }
+        cluster.restart(1).await;
+        cluster.wait_until_healthy().await;
+        for id in [1, 2] {
+            cluster[id].stop().await;
+            cluster.spawn_with(id, SecondRelease::default());
+            cluster.wait_until_healthy().await;
+        }
+        for node in cluster.nodes() {
+            wait_for_agreement(node).await;
+        }
+        cluster.shut_down().await;
+    }
 }

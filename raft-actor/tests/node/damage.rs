@@ -1,7 +1,7 @@
 //! Damage in the log or the snapshot of a running node.
 
 use std::fs;
-use std::io::{Seek as _, SeekFrom, Write as _};
+use std::io::{BufRead as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,14 +14,16 @@ use raft_actor::{
 
 use crate::support::database::Command::Add;
 use crate::support::database::{Account, FileDb};
-use crate::support::{in_time, wait_until};
+use crate::support::{PatientConfig, in_time, wait_until};
 
 const NODE_1: NodeId = NodeId(1);
 /// A command that is easy to find in a file. State machines refuse it.
 const MARKED: &str = "this entry is damaged later";
 
 fn config(cluster: &TestCluster, id: u64, check_rate: Option<u64>) -> Config {
-    let config = cluster.config(NodeId(id)).store(StoreKind::Segments);
+    let config = cluster
+        .patient_config(NodeId(id))
+        .store(StoreKind::Segments);
     config.check_bytes_per_second(check_rate)
 }
 
@@ -39,17 +41,22 @@ fn flip_bit(path: &Path, at: usize) {
     file.sync_data().unwrap();
 }
 
+/// Returns the position of [`MARKED`] in a file. Unlike a loop over all bytes, `skip_until` is fast in a debug build.
+fn find_marked(path: &Path) -> Option<usize> {
+    let bytes = fs::read(path).ok()?;
+    let (first, others) = MARKED.as_bytes().split_first()?;
+    let mut rest = &bytes[..];
+    while rest.skip_until(*first).ok()? > 0 {
+        if rest.starts_with(others) {
+            return Some(bytes.len() - rest.len() - 1);
+        }
+    }
+    None
+}
+
 fn damage_entry(dir: &Path) {
-    let find = |path: PathBuf| {
-        let bytes = fs::read(&path).ok()?;
-        Some((
-            path,
-            bytes
-                .windows(MARKED.len())
-                .position(|it| it == MARKED.as_bytes())?,
-        ))
-    };
-    let (path, at) = files(dir, "db").find_map(find).unwrap();
+    let find = |path: PathBuf| Some((find_marked(&path)?, path));
+    let (at, path) = files(dir, "db").find_map(find).unwrap();
     flip_bit(&path, at);
 }
 
@@ -180,38 +187,6 @@ async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
     wait_until_repaired(&nodes[0]).await;
 }
 
-#[tokio::test]
-async fn a_leader_heals_although_its_last_entry_needs_the_follower_that_is_behind() {
-    let cluster = TestCluster::new(3).unwrap();
-    let start = async |id| {
-        Raft::start_with(config(&cluster, id, None), Account::default())
-            .await
-            .unwrap()
-    };
-    let nodes = join_all([1, 2, 3].map(&start)).await;
-    lead(&nodes[0]).await;
-    // Segments grow with the log. After 32 MiB, a single segment has room for both the damaged entry and the last
-    // entry.
-    for _ in 0..64 {
-        nodes[0].propose(vec![0xc1; 512 << 10]).await.unwrap_err();
-    }
-    nodes[2].shutdown().await.unwrap();
-    nodes[0].apply::<Account>(&Add(7)).await.unwrap();
-    nodes[0].propose(MARKED).await.unwrap_err();
-    push_out_of_memory(&nodes[0]).await;
-    nodes[1].shutdown().await.unwrap();
-    let uncommitted = Propose::new("uncommitted").timeout(Duration::from_millis(50));
-    nodes[0].propose(uncommitted).await.unwrap_err();
-    damage_entry(&cluster.data_dir(NODE_1));
-    let late = start(3).await;
-    wait_until("a commit", async || {
-        late.apply::<Account>(&Add(0))
-            .await
-            .is_ok_and(|sum| sum == 7)
-    })
-    .await;
-}
-
 /// What is damaged on a leader whose majority depends on a follower that is far behind.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Needed {
@@ -287,28 +262,8 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
 }
 
 #[tokio::test]
-async fn a_database_heals_its_log_without_a_commit() {
-    commits_again_with_the_follower_that_is_behind(Needed::Entry, true).await;
-}
-
-#[tokio::test]
 async fn a_database_heals_its_snapshot_without_a_commit() {
     commits_again_with_the_follower_that_is_behind(Needed::Snapshot, true).await;
-}
-
-#[tokio::test]
-async fn a_follower_gets_the_snapshot_that_covers_a_damaged_entry() {
-    for is_on_disk in [false, true] {
-        commits_again_with_the_follower_that_is_behind(Needed::EntryInSnapshot, is_on_disk).await;
-    }
-}
-
-#[tokio::test]
-async fn a_follower_gets_a_substitute_for_a_damaged_snapshot_of_the_last_entry() {
-    for is_on_disk in [false, true] {
-        commits_again_with_the_follower_that_is_behind(Needed::SnapshotOfLastEntry, is_on_disk)
-            .await;
-    }
 }
 
 #[tokio::test]
@@ -409,4 +364,65 @@ async fn a_log_without_a_state_machine_is_kept_and_another_node_leads() {
         late.propose("more").await.is_ok()
     })
     .await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "much data"]
+    async fn a_follower_gets_the_snapshot_that_covers_a_damaged_entry() {
+        for is_on_disk in [false, true] {
+            commits_again_with_the_follower_that_is_behind(Needed::EntryInSnapshot, is_on_disk)
+                .await;
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "much data"]
+    async fn a_leader_heals_although_its_last_entry_needs_the_follower_that_is_behind() {
+        let cluster = TestCluster::new(3).unwrap();
+        let start = async |id| {
+            Raft::start_with(config(&cluster, id, None), Account::default())
+                .await
+                .unwrap()
+        };
+        let nodes = join_all([1, 2, 3].map(&start)).await;
+        lead(&nodes[0]).await;
+        // Segments grow with the log. After 32 MiB, a single segment has room for both the damaged entry and the last
+        // entry.
+        for _ in 0..64 {
+            nodes[0].propose(vec![0xc1; 512 << 10]).await.unwrap_err();
+        }
+        nodes[2].shutdown().await.unwrap();
+        nodes[0].apply::<Account>(&Add(7)).await.unwrap();
+        nodes[0].propose(MARKED).await.unwrap_err();
+        push_out_of_memory(&nodes[0]).await;
+        nodes[1].shutdown().await.unwrap();
+        let uncommitted = Propose::new("uncommitted").timeout(Duration::from_millis(50));
+        nodes[0].propose(uncommitted).await.unwrap_err();
+        damage_entry(&cluster.data_dir(NODE_1));
+        let late = start(3).await;
+        wait_until("a commit", async || {
+            late.apply::<Account>(&Add(0))
+                .await
+                .is_ok_and(|sum| sum == 7)
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    #[ignore = "much data"]
+    async fn a_database_heals_its_log_without_a_commit() {
+        commits_again_with_the_follower_that_is_behind(Needed::Entry, true).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn a_follower_gets_a_substitute_for_a_damaged_snapshot_of_the_last_entry() {
+        for is_on_disk in [false, true] {
+            commits_again_with_the_follower_that_is_behind(Needed::SnapshotOfLastEntry, is_on_disk)
+                .await;
+        }
+    }
 }

@@ -15,7 +15,7 @@ use raft_storage::offline;
 
 use crate::support::database::Command::{Add, AddLater};
 use crate::support::database::{Account, FileDb, Probe};
-use crate::support::wait_until;
+use crate::support::{PatientConfig, patient, wait_until};
 
 type Disk = OnDisk<FileDb>;
 const NODE_1: NodeId = NodeId(1);
@@ -35,7 +35,11 @@ async fn start(cluster: &TestCluster, id: u64, probe: &Probe) -> Raft {
 }
 
 async fn try_start(cluster: &TestCluster, id: u64, probe: &Probe) -> Result<Raft, StartError> {
-    Raft::start_with(compacting(cluster.config(NodeId(id))), probe.machine::<0>()).await
+    Raft::start_with(
+        compacting(cluster.patient_config(NodeId(id))),
+        probe.machine::<0>(),
+    )
+    .await
 }
 
 /// Starts three nodes, of which the first one leads.
@@ -95,7 +99,7 @@ async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
     let raft = start(&cluster, 1, &probe).await;
     let before = compact(&raft).await;
     raft.shutdown().await.unwrap();
-    let raft = Raft::start_with(cluster.config(NODE_1), Disk::new())
+    let raft = Raft::start_with(cluster.patient_config(NODE_1), Disk::new())
         .await
         .unwrap();
     let session = raft.open_session(OpenSession::new()).await.unwrap();
@@ -115,7 +119,7 @@ async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
     raft.shutdown().await.unwrap();
 
     let probe = Probe::default();
-    let raft = Raft::start_with(cluster.config(NODE_1), probe.machine::<0>())
+    let raft = Raft::start_with(cluster.patient_config(NODE_1), probe.machine::<0>())
         .await
         .unwrap();
     wait_until("the timer", async || sum(&raft).await == before + 1000).await;
@@ -174,7 +178,7 @@ async fn the_log_and_the_records_are_compacted_without_a_snapshot() {
 #[tokio::test]
 async fn idle_sessions_do_not_enlarge_a_record() {
     let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
-    let raft = Raft::start_with(cluster.config(NODE_1), probe.machine::<0>())
+    let raft = Raft::start_with(cluster.patient_config(NODE_1), probe.machine::<0>())
         .await
         .unwrap();
     for _ in 0..9 {
@@ -244,7 +248,7 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
     compact(&raft).await;
     add_ones(&raft, 10).await;
     raft.shutdown().await.unwrap();
-    let raft = Raft::start_with(long.config(NODE_1), Disk::new())
+    let raft = Raft::start_with(long.patient_config(NODE_1), Disk::new())
         .await
         .unwrap();
     add_ones(&raft, 200).await;
@@ -289,7 +293,7 @@ async fn a_lost_database_is_rebuilt_if_the_log_behind_the_checkpoint_is_whole() 
             every_entries: 20,
             ..SnapshotPolicy::default()
         };
-        let config = cluster.config(NODE_1).snapshots(policy);
+        let config = cluster.patient_config(NODE_1).snapshots(policy);
         Raft::start_with(config, probe.machine::<0>()).await
     };
     let (raft, mut expected) = (start(&Probe::default()).await.unwrap(), 0);
@@ -381,7 +385,7 @@ async fn a_restart_does_not_hide_damage() {
 async fn the_library_notices_by_itself_that_all_files_are_gone() {
     let cluster = TestCluster::new(1).unwrap();
     let start = async || {
-        Raft::start_with(cluster.config(NODE_1), Disk::new())
+        Raft::start_with(cluster.patient_config(NODE_1), Disk::new())
             .await
             .unwrap()
     };
@@ -433,7 +437,7 @@ async fn a_spawned_task_can_read_a_result_with_a_boxed_error() {
 async fn a_database_needs_a_data_folder() {
     let config = TestCluster::new(1)
         .unwrap()
-        .config(NODE_1)
+        .patient_config(NODE_1)
         .memory(MemoryDisk::new());
     let started = Raft::start_with(config, Disk::new()).await;
     assert!(matches!(
@@ -499,7 +503,7 @@ async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() 
     }
     raft.shutdown().await.unwrap();
 
-    let config = compacting(cluster.config(NODE_1)).snapshot_pause(Duration::from_secs(1));
+    let config = compacting(cluster.patient_config(NODE_1)).snapshot_pause(Duration::from_secs(1));
     let raft = Raft::start_with(config, probe.machine::<0>())
         .await
         .unwrap();
@@ -522,9 +526,12 @@ async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() 
     raft.shutdown().await.unwrap();
 
     offline::restore(&file, &restored).unwrap();
-    let raft = Raft::start_with(cluster.config(NODE_1).data_dir(restored), Disk::new())
-        .await
-        .unwrap();
+    let raft = Raft::start_with(
+        cluster.patient_config(NODE_1).data_dir(restored),
+        Disk::new(),
+    )
+    .await
+    .unwrap();
     assert_eq!(sum(&raft).await, expected);
 }
 
@@ -549,8 +556,9 @@ async fn the_holes_of_a_sparse_file_need_no_space() {
 #[tokio::test]
 async fn a_first_state_reaches_the_nodes_that_join() {
     let (cluster, temp) = (TestCluster::new(3).unwrap(), tempfile::tempdir().unwrap());
-    let config =
-        |id| Config::at(cluster.address(NodeId(id))).data_dir(cluster.data_dir(NodeId(id)));
+    let config = |id| {
+        patient(Config::at(cluster.address(NodeId(id)))).data_dir(cluster.data_dir(NodeId(id)))
+    };
     let (file, first) = (temp.path().join("existing"), [cluster.address(NODE_1)]);
     let machine = OnDisk::<FileDb<3>>::new;
     fs::write(&file, "no account").unwrap();
@@ -603,55 +611,15 @@ async fn a_first_state_reaches_the_nodes_that_join() {
 }
 
 #[tokio::test]
-async fn a_cluster_moves_from_memory_to_disk_and_back() {
-    let cluster = TestCluster::new(3).unwrap();
-    let config = |id: usize| compacting(cluster.config(NodeId(id as u64 + 1)));
-    let in_memory = async |id| Raft::start_with(config(id), Account::default()).await;
-    let mut nodes = join_all((0..3).map(async |id| in_memory(id).await.unwrap())).await;
-    for raft in &nodes {
-        raft.read_index().await.unwrap();
-    }
-    for id in 0..3 {
-        nodes[id].shutdown().await.unwrap();
-        add_ones(&nodes[(id + 1) % 3], 50).await;
-        nodes[id] = Raft::start_with(
-            config(id).snapshot_pause(Duration::from_secs(1)),
-            Disk::new(),
-        )
-        .await
-        .unwrap();
-        assert_eq!(sum(&nodes[id]).await, 50 * (id as i64 + 1));
-    }
-    for (id, node) in nodes.iter_mut().enumerate() {
-        wait_until("a checkpoint", async || {
-            has_checkpoint(&cluster.data_dir(NodeId(id as u64 + 1)))
-        })
-        .await;
-        node.shutdown().await.unwrap();
-        let error = in_memory(id).await.unwrap_err();
-        assert!(error.to_string().contains("raftctl snapshot"), "{error}");
-        let raft = Raft::start_with(config(id), Disk::new()).await.unwrap();
-        raft.take_snapshot().await.unwrap();
-        raft.shutdown().await.unwrap();
-        *node = in_memory(id).await.unwrap();
-        add_ones(node, 1).await;
-        assert_eq!(
-            node.read(|it: &Account| it.sum).await.unwrap().value,
-            151 + id as i64
-        );
-    }
-}
-
-#[tokio::test]
 async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
     let cluster = TestCluster::new(1).unwrap();
-    let raft = Raft::start_with(cluster.config(NODE_1), Disk::new())
+    let raft = Raft::start_with(cluster.patient_config(NODE_1), Disk::new())
         .await
         .unwrap();
     add_ones(&raft, 1).await;
     raft.shutdown().await.unwrap();
     for _ in 0..2 {
-        let raft = Raft::start_with(cluster.config(NODE_1), OnDisk::<FileDb<2>>::new())
+        let raft = Raft::start_with(cluster.patient_config(NODE_1), OnDisk::<FileDb<2>>::new())
             .await
             .unwrap();
         wait_until("the version switch", async || {
@@ -666,7 +634,7 @@ async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
         assert_eq!((account.sum, account.switches), (1, vec![(0, 2)]));
         raft.shutdown().await.unwrap();
         let config = cluster
-            .config(NODE_1)
+            .patient_config(NODE_1)
             .propose_timeout(Duration::from_millis(200));
         let old = Raft::start_with(config, Disk::new()).await.unwrap();
         old.read_stale(|_: &FileDb| ()).await.unwrap_err();
@@ -674,4 +642,49 @@ async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
         old.shutdown().await.unwrap();
     }
     assert!(cluster.data_dir(NODE_1).join("state/1/db").exists());
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn a_cluster_moves_from_memory_to_disk_and_back() {
+        let cluster = TestCluster::new(3).unwrap();
+        let config = |id: usize| compacting(cluster.patient_config(NodeId(id as u64 + 1)));
+        let in_memory = async |id| Raft::start_with(config(id), Account::default()).await;
+        let mut nodes = join_all((0..3).map(async |id| in_memory(id).await.unwrap())).await;
+        for raft in &nodes {
+            raft.read_index().await.unwrap();
+        }
+        for id in 0..3 {
+            nodes[id].shutdown().await.unwrap();
+            add_ones(&nodes[(id + 1) % 3], 50).await;
+            nodes[id] = Raft::start_with(
+                config(id).snapshot_pause(Duration::from_secs(1)),
+                Disk::new(),
+            )
+            .await
+            .unwrap();
+            assert_eq!(sum(&nodes[id]).await, 50 * (id as i64 + 1));
+        }
+        for (id, node) in nodes.iter_mut().enumerate() {
+            wait_until("a checkpoint", async || {
+                has_checkpoint(&cluster.data_dir(NodeId(id as u64 + 1)))
+            })
+            .await;
+            node.shutdown().await.unwrap();
+            let error = in_memory(id).await.unwrap_err();
+            assert!(error.to_string().contains("raftctl snapshot"), "{error}");
+            let raft = Raft::start_with(config(id), Disk::new()).await.unwrap();
+            raft.take_snapshot().await.unwrap();
+            raft.shutdown().await.unwrap();
+            *node = in_memory(id).await.unwrap();
+            add_ones(node, 1).await;
+            assert_eq!(
+                node.read(|it: &Account| it.sum).await.unwrap().value,
+                151 + id as i64
+            );
+        }
+    }
 }

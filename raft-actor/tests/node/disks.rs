@@ -161,44 +161,6 @@ async fn a_restart_without_data_loss_is_not_refused() {
     cluster.shut_down().await;
 }
 
-/// Node 2 acknowledges entries to node 1 that no majority has, and nodes 3 to 5 elect a leader without these entries.
-#[actix::test]
-async fn truncated_entries_do_not_count_as_lost() {
-    let mut cluster = Cluster::plain(5).configure(election_timeout(NEVER));
-    cluster.reconfigure(1, election_timeout(STEADY));
-    let mut cluster = cluster.start();
-    let kept = commit_acknowledged_by(&cluster, 2, 1).await;
-    join_all((3..=5).map(|id| cluster[id].stop())).await;
-    // Node 1 records what node 2 acknowledges, and does not campaign again while its disk hangs.
-    cluster.disk(1).hold();
-    let propose = Propose::new("to be truncated").without_session();
-    let truncated = cluster[1].spawn_send(ProposeBatch(vec![propose; 20]));
-    let has_entries = |seen: &NodeStatus| seen.last.index.0 >= kept.0 + 20;
-    cluster[2].wait_for("all entries", has_entries).await;
-    cluster[1]
-        .wait_for("node 1 to step down", |it| it.role != Role::Leader)
-        .await;
-    for id in 3..=5 {
-        cluster.reconfigure(id, election_timeout(STEADY));
-        cluster.spawn(id);
-    }
-    cluster[3]
-        .wait_for("a leader", |it| it.leader > Some(NodeId(2)))
-        .await;
-    cluster.disk(1).release();
-    let outcomes = truncated.await.unwrap();
-    assert_eq!(outcomes.iter().filter(|it| it.is_err()).count(), 20);
-    cluster[2]
-        .wait_for("the truncation", |it| !has_entries(it))
-        .await;
-    for _ in 0..2 {
-        cluster.restart(2).await;
-        cluster[2].wait_for_connections().await;
-        assert!(!has_entries(&cluster[2].status().await));
-    }
-    commit_acknowledged_by(&cluster, 2, cluster.leader().await).await;
-}
-
 /// Node 1 acknowledged the lost entries to an earlier leader, and they were committed.
 #[actix::test]
 async fn a_former_leader_detects_lost_entries() {
@@ -225,14 +187,13 @@ async fn a_node_votes_only_after_its_disk_check() {
     cluster.shut_down().await;
     let _silent = TcpListener::bind(&cluster.host(3).address).unwrap();
     cluster.reconfigure(1, quick_elections);
-    cluster.reconfigure(2, election_timeout(Duration::from_secs(2)));
     let since = Instant::now();
     cluster.spawn(2);
     cluster.spawn(1);
     // Node 2 may be elected instead of node 1, but must wait just as long.
     cluster.leader().await;
     let waited = since.elapsed();
-    assert!(waited > Duration::from_millis(1900), "{waited:?}");
+    assert!(waited > STEADY - Duration::from_millis(100), "{waited:?}");
 }
 
 /// A commit needs three of five nodes, and one of the nodes that acknowledged the entry has lost the entry.
@@ -253,4 +214,47 @@ async fn lost_entries_do_not_count_towards_a_majority() {
     assert_eq!((leader.role, leader.commit), (Role::Leader, kept));
     cluster.spawn(4);
     assert_eq!(outcome.await.unwrap().unwrap().index, kept.next());
+}
+
+mod slow {
+    use super::*;
+
+    /// Node 2 acknowledges entries to node 1 that no majority has, and nodes 3 to 5 elect a leader without these entries.
+    #[actix::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn truncated_entries_do_not_count_as_lost() {
+        let mut cluster = Cluster::plain(5).configure(election_timeout(NEVER));
+        cluster.reconfigure(1, election_timeout(STEADY));
+        let mut cluster = cluster.start();
+        let kept = commit_acknowledged_by(&cluster, 2, 1).await;
+        join_all((3..=5).map(|id| cluster[id].stop())).await;
+        // Node 1 records what node 2 acknowledges, and does not campaign again while its disk hangs.
+        cluster.disk(1).hold();
+        let propose = Propose::new("to be truncated").without_session();
+        let truncated = cluster[1].spawn_send(ProposeBatch(vec![propose; 20]));
+        let has_entries = |seen: &NodeStatus| seen.last.index.0 >= kept.0 + 20;
+        cluster[2].wait_for("all entries", has_entries).await;
+        cluster[1]
+            .wait_for("node 1 to step down", |it| it.role != Role::Leader)
+            .await;
+        for id in 3..=5 {
+            cluster.reconfigure(id, election_timeout(STEADY));
+            cluster.spawn(id);
+        }
+        cluster[3]
+            .wait_for("a leader", |it| it.leader > Some(NodeId(2)))
+            .await;
+        cluster.disk(1).release();
+        let outcomes = truncated.await.unwrap();
+        assert_eq!(outcomes.iter().filter(|it| it.is_err()).count(), 20);
+        cluster[2]
+            .wait_for("the truncation", |it| !has_entries(it))
+            .await;
+        for _ in 0..2 {
+            cluster.restart(2).await;
+            cluster[2].wait_for_connections().await;
+            assert!(!has_entries(&cluster[2].status().await));
+        }
+        commit_acknowledged_by(&cluster, 2, cluster.leader().await).await;
+    }
 }

@@ -1,12 +1,13 @@
 //! Which events cause the election of a new leader, and which events must not.
 
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use raft_actor::{NodeId, NodeStatus, Propose, ProposeError, Role};
 use tokio::time::sleep;
 
-use crate::support::{Cluster, NEVER, Requests, wait_for, wait_until};
+use crate::support::{Cluster, LIMIT, NEVER, Requests, wait_for, wait_until};
 
 /// Starts a cluster in which node 1 leads, and no election timeout expires.
 async fn start(cluster: Cluster) -> Cluster {
@@ -67,30 +68,47 @@ async fn broken_connections_do_not_depose_the_leader() {
     }
 }
 
-/// One thread sends proposals as fast as it can, and does not wait for the answers.
-#[actix::test]
-async fn a_leader_survives_a_flood_of_proposals() {
-    let cluster = Cluster::plain(3).configure(|config| config.max_pending_proposals(64, 1 << 20));
-    // The election timeout is shorter than the flood.
-    let cluster = cluster.start_stable(Duration::from_secs(4)).await;
-    let before = cluster[1].status().await;
-    let flooded = cluster[1].actor.clone();
-    let flood = std::thread::spawn(move || {
-        let end = Instant::now() + Duration::from_secs(6);
-        while Instant::now() < end {
-            flooded.do_send(Propose::new("flood"));
-        }
-    });
-    wait_until("the end of the flood", async || {
-        let outcome = cluster[2].ask(Propose::new("from elsewhere")).await;
-        assert!(
-            matches!(outcome, Ok(_) | Err(ProposeError::Busy)),
-            "{outcome:?}"
-        );
-        flood.is_finished()
-    })
-    .await;
-    let has_committed = |seen: &NodeStatus| seen.commit.0 > before.commit.0 + 100;
-    let after = cluster[2].wait_for("commits", has_committed).await;
-    assert_eq!((after.leader, after.term), (Some(NodeId(1)), before.term));
+mod slow {
+    use super::*;
+
+    /// One thread sends proposals as fast as it can, and does not wait for the answers.
+    #[actix::test]
+    #[ignore = "keeps two threads busy for 6 s"]
+    async fn a_leader_survives_a_flood_of_proposals() {
+        let cluster =
+            Cluster::plain(3).configure(|config| config.max_pending_proposals(64, 1 << 20));
+        // The election timeout is shorter than the flood.
+        let cluster = cluster.start_stable(Duration::from_secs(4)).await;
+        let before = cluster[1].status().await;
+        let flooded = cluster[1].actor.clone();
+        let is_enough = Arc::new(AtomicBool::new(false));
+        let may_end = Arc::clone(&is_enough);
+        let flood = std::thread::spawn(move || {
+            let began = Instant::now();
+            let duration = || {
+                if may_end.load(SeqCst) {
+                    Duration::from_secs(6)
+                } else {
+                    LIMIT
+                }
+            };
+            while began.elapsed() < duration() {
+                flooded.do_send(Propose::new("flood"));
+            }
+        });
+        wait_until("the end of the flood", async || {
+            let outcome = cluster[2].ask(Propose::new("from elsewhere")).await;
+            assert!(
+                matches!(outcome, Ok(_) | Err(ProposeError::Busy)),
+                "{outcome:?}"
+            );
+            let commit = cluster[2].status().await.commit;
+            is_enough.store(commit.0 > before.commit.0 + 100, SeqCst);
+            flood.is_finished()
+        })
+        .await;
+        let has_committed = |seen: &NodeStatus| seen.commit.0 > before.commit.0 + 100;
+        let after = cluster[2].wait_for("commits", has_committed).await;
+        assert_eq!((after.leader, after.term), (Some(NodeId(1)), before.term));
+    }
 }

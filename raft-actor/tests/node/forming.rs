@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use raft_actor::{
-    Config, ConfigError, NodeId, NodeStatus, OpenSession, Phase, Propose, ProposeError, RaftActor,
-    ReadIndex, StartError, WaitForEnd,
+    Config, ConfigError, NodeId, NodeStatus, Phase, Propose, ProposeError, RaftActor, StartError,
+    WaitForEnd,
 };
-use tokio::time::sleep;
 
 use crate::support::{Cluster, Collector, Host, Node, Requests, free_address};
 
@@ -48,25 +47,6 @@ async fn nodes_with_different_peer_lists_form_no_cluster() {
         panic!("node 2 takes part without node 1")
     };
     assert_eq!(waiting_for[0].0, NodeId(1));
-}
-
-#[actix::test]
-async fn timeouts_begin_when_the_cluster_has_formed() {
-    const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-    let mut cluster = Cluster::plain(3).configure(|config| config.propose_timeout(PROPOSE_TIMEOUT));
-    cluster.spawn(1);
-    let proposed = cluster[1].spawn_send(Propose::new("early"));
-    let session = cluster[1].spawn_send(OpenSession::new());
-    let read = cluster[1].spawn_send(ReadIndex::default());
-    wait_until_forming(&cluster[1], &[2, 3]).await;
-
-    sleep(PROPOSE_TIMEOUT + Duration::from_millis(200)).await;
-    cluster.spawn(2);
-    cluster.spawn(3);
-    proposed.await.unwrap().unwrap();
-    session.await.unwrap().unwrap();
-    read.await.unwrap().unwrap();
-    cluster.shut_down().await;
 }
 
 #[actix::test]

@@ -15,7 +15,7 @@ use raft_actor::{
 };
 
 use crate::support::{
-    Cluster, MANUAL_SNAPSHOTS, STEADY, election_timeout, in_time, wait_for, wait_until,
+    Cluster, MANUAL_SNAPSHOTS, NEVER, election_timeout, in_time, patient, wait_for, wait_until,
 };
 
 /// A state machine that adds numbers. It refuses the command 13, panics on 66, and stops its actix system on 99.
@@ -112,10 +112,7 @@ fn handles_can_be_used_on_any_thread() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_deliver_in_the_same_order() {
-    let nodes = Cluster::new(3)
-        .configure(election_timeout(STEADY))
-        .handles()
-        .await;
+    let nodes = Cluster::new(3).handles().await;
     let mut committed = Vec::new();
     let tasks: Vec<_> = nodes
         .iter()
@@ -344,67 +341,6 @@ async fn a_cursor_advances_only_past_handled_events() {
     assert_eq!(next_command(&mut events).await.1, "0");
 }
 
-/// One session has too few sequence numbers for so many pending proposals. So the node opens another session, and keeps
-/// the proposals in order.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_busy_node_opens_several_sessions() {
-    const BATCH_COUNT: usize = 3;
-    const PROPOSALS_PER_BATCH: usize = 30_000;
-    let cluster = Cluster::new(1);
-    let config = cluster
-        .config(1)
-        .max_pending_proposals(BATCH_COUNT * PROPOSALS_PER_BATCH, 64 << 20);
-    let config = config.election_timeout(Duration::from_secs(5), Duration::from_secs(6));
-    let config = config.propose_timeout(Duration::from_secs(300));
-    let raft = Raft::start(config).await.unwrap();
-    raft.propose("first").await.unwrap();
-    // Block the disk, so that no proposal is acknowledged before all proposals are pending.
-    cluster.disk(1).hold();
-    let batches: Vec<_> = (0..BATCH_COUNT)
-        .map(|batch| {
-            let raft = raft.clone();
-            let texts = (0..PROPOSALS_PER_BATCH).map(move |i| format!("{batch}-{i}"));
-            tokio::spawn(async move { raft.propose_batch(texts).await })
-        })
-        .collect();
-    let all_wait = async {
-        while raft.status().await.unwrap().proposals_waiting < BATCH_COUNT * PROPOSALS_PER_BATCH {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    // The batches need several seconds of CPU time in a debug build, and much longer on a busy machine.
-    let limit = Duration::from_secs(200);
-    tokio::time::timeout(limit, all_wait).await.unwrap();
-    cluster.disk(1).release();
-    let mut all = BTreeSet::new();
-    for batch in batches {
-        let mut last = LogIndex(0);
-        for outcome in tokio::time::timeout(limit, batch).await.unwrap().unwrap() {
-            let index = outcome.unwrap().index;
-            assert!(index > last && all.insert(index));
-            last = index;
-        }
-    }
-    assert_eq!(all.len(), BATCH_COUNT * PROPOSALS_PER_BATCH);
-    let (first, last) = (all.first().unwrap(), all.last().unwrap());
-    assert!(
-        last.0 - first.0 >= all.len() as u64,
-        "no other session was opened between them"
-    );
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
-    let texts: BTreeSet<_> = next_commands(&mut events, 1 + BATCH_COUNT * PROPOSALS_PER_BATCH)
-        .await
-        .into_iter()
-        .map(|(_, text)| text)
-        .collect();
-    assert_eq!(
-        texts.len(),
-        1 + BATCH_COUNT * PROPOSALS_PER_BATCH,
-        "each once"
-    );
-    in_time(raft.shutdown()).await.unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unread_stream_does_not_delay_others() {
     let (_cluster, raft) = one_node().await;
@@ -499,7 +435,7 @@ async fn a_failed_node_reports_why_and_frees_its_disk() {
 /// The state machine stops the actix system of the node while callers wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_calls_return_when_the_actix_system_stops() {
-    let cluster = Cluster::new(1);
+    let cluster = Cluster::new(1).configure(patient);
     let raft = cluster.handle_with(1, Sum::default()).await;
     raft.apply::<Sum>(&1).await.unwrap();
     let mut events = raft.subscribe(Position::Now).await.unwrap();
@@ -642,7 +578,7 @@ async fn a_restarted_client_can_resume_its_session() {
 /// the command was certainly not applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resumed_proposal_on_a_busy_node_has_an_unknown_outcome() {
-    let cluster = Cluster::new(1);
+    let cluster = Cluster::new(1).configure(patient);
     let raft = Raft::start(cluster.config(1).max_pending_proposals(1, 1 << 20))
         .await
         .unwrap();
@@ -672,10 +608,10 @@ async fn a_resumed_proposal_on_a_busy_node_has_an_unknown_outcome() {
     );
     assert_eq!(resumed.outstanding(), [1]);
     // Once the other proposal has completed, the resumed proposal succeeds without a retry by the caller.
-    let patient = tokio::spawn(async move { resumed.propose_as(1, "x").await });
+    let repeated = tokio::spawn(async move { resumed.propose_as(1, "x").await });
     cluster.disk(1).release();
     in_time(waiting).await.unwrap().unwrap();
-    in_time(patient).await.unwrap().unwrap();
+    in_time(repeated).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -789,4 +725,71 @@ async fn a_start_does_not_block_the_runtime() {
         .propose("here")
         .await
         .unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    /// One session has too few sequence numbers for so many pending proposals. So the node opens another session, and keeps
+    /// the proposals in order.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "90,000 proposals"]
+    async fn a_busy_node_opens_several_sessions() {
+        const BATCH_COUNT: usize = 3;
+        const PROPOSALS_PER_BATCH: usize = 30_000;
+        let cluster = Cluster::new(1);
+        let config = cluster
+            .config(1)
+            .max_pending_proposals(BATCH_COUNT * PROPOSALS_PER_BATCH, 64 << 20);
+        let config = election_timeout(NEVER)(config);
+        let config = config.propose_timeout(Duration::from_secs(300));
+        let raft = Raft::start(config).await.unwrap();
+        raft.propose("first").await.unwrap();
+        // Block the disk, so that no proposal is acknowledged before all proposals are pending.
+        cluster.disk(1).hold();
+        let batches: Vec<_> = (0..BATCH_COUNT)
+            .map(|batch| {
+                let raft = raft.clone();
+                let texts = (0..PROPOSALS_PER_BATCH).map(move |i| format!("{batch}-{i}"));
+                tokio::spawn(async move { raft.propose_batch(texts).await })
+            })
+            .collect();
+        let all_wait = async {
+            while raft.status().await.unwrap().proposals_waiting < BATCH_COUNT * PROPOSALS_PER_BATCH
+            {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        // The batches need several seconds of CPU time in a debug build, and much longer on a busy machine.
+        let limit = Duration::from_secs(200);
+        tokio::time::timeout(limit, all_wait).await.unwrap();
+        cluster.disk(1).release();
+        let mut all = BTreeSet::new();
+        for batch in batches {
+            let mut last = LogIndex(0);
+            for outcome in tokio::time::timeout(limit, batch).await.unwrap().unwrap() {
+                let index = outcome.unwrap().index;
+                assert!(index > last && all.insert(index));
+                last = index;
+            }
+        }
+        assert_eq!(all.len(), BATCH_COUNT * PROPOSALS_PER_BATCH);
+        let (first, last) = (all.first().unwrap(), all.last().unwrap());
+        assert!(
+            last.0 - first.0 >= all.len() as u64,
+            "no other session was opened between them"
+        );
+        let mut events = raft.subscribe(Position::Start).await.unwrap();
+        let texts: BTreeSet<_> = next_commands(&mut events, 1 + BATCH_COUNT * PROPOSALS_PER_BATCH)
+            .await
+            .into_iter()
+            .map(|(_, text)| text)
+            .collect();
+        assert_eq!(
+            texts.len(),
+            1 + BATCH_COUNT * PROPOSALS_PER_BATCH,
+            "each once"
+        );
+        in_time(raft.shutdown()).await.unwrap();
+    }
 }

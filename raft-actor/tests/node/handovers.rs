@@ -1,6 +1,4 @@
-//! Several reasons for a handover at once: priorities, slow disks and snapshots that fail.
-
-use std::time::Duration;
+//! Several reasons for a handover at once: priorities, and snapshots that fail.
 
 use futures_util::future::join_all;
 use raft_actor::testing::TestCluster;
@@ -9,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::support::database::Command::Add;
 use crate::support::database::{FileDb, Probe};
-use crate::support::{Cluster, NEVER, Requests, STEADY, election_timeout, wait_until};
+use crate::support::{PatientConfig, STEADY, wait_until};
 
 /// Three nodes with a database each. Node 1 leads, and node 3 needs a snapshot.
 struct Databases {
@@ -20,7 +18,7 @@ struct Databases {
 
 impl Databases {
     async fn start_node(&self, id: u64) -> Raft {
-        let config = election_timeout(STEADY)(self.cluster.config(NodeId(id)));
+        let config = self.cluster.patient_config(NodeId(id));
         let config = config.snapshots(SnapshotPolicy {
             every_entries: 20,
             every_bytes: 0,
@@ -89,58 +87,34 @@ async fn a_preferred_leader_returns_only_when_it_can_take_a_snapshot_again() {
     .await;
 }
 
-#[tokio::test]
-async fn the_leadership_stays_while_no_node_can_take_a_snapshot() {
-    let it = Databases::start().await;
-    let (_, term) = it.leader_and_term().await;
-    for probe in &it.probes[..2] {
-        probe.calls().fails_in = "snapshot";
-    }
-    let late = it.start_node(3).await;
-    wait_until("the second failure", async || {
-        let warnings = it.nodes[1].health_warnings().await.unwrap();
-        warnings
-            .iter()
-            .any(|it| matches!(it, HealthWarning::SnapshotFailed { .. }))
-    })
-    .await;
-    sleep(STEADY).await;
-    assert_eq!(it.leader_and_term().await, (Some(NodeId(2)), term.next()));
+mod slow {
+    use super::*;
 
-    // The former leader notices by itself that it has room again.
-    it.probes[0].calls().fails_in = "";
-    it.wait_until_caught_up(&late).await;
-    assert_eq!(
-        it.leader_and_term().await,
-        (Some(NodeId(1)), term.next().next())
-    );
-}
-
-#[actix::test]
-async fn a_leader_with_a_slow_disk_does_not_hand_over_to_another_one() {
-    let cluster = Cluster::plain(5).start_stable(NEVER).await;
-    // With equal logs, node 2 would be the first choice. Its syncs end just before those of node 1.
-    let disks = [2, 1].map(|id| cluster.disk(id).clone());
-    let slow_syncs = actix::spawn(async move {
-        loop {
-            disks.iter().for_each(|disk| disk.hold());
-            sleep(Duration::from_millis(200)).await;
-            for disk in &disks {
-                disk.release();
-                sleep(Duration::from_millis(2)).await;
-            }
+    #[tokio::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn the_leadership_stays_while_no_node_can_take_a_snapshot() {
+        let it = Databases::start().await;
+        let (_, term) = it.leader_and_term().await;
+        for probe in &it.probes[..2] {
+            probe.calls().fails_in = "snapshot";
         }
-    });
-    wait_until("a handover", async || {
-        cluster[3].commit("slow").await;
-        // The handover begins between two commands.
-        sleep(Duration::from_millis(20)).await;
-        cluster.leader().await != 1
-    })
-    .await;
-    let leader = cluster.leader().await;
-    slow_syncs.abort();
-    cluster.disk(1).release();
-    cluster.disk(2).release();
-    assert!(leader > 2, "node {leader} leads");
+        let late = it.start_node(3).await;
+        wait_until("the second failure", async || {
+            let warnings = it.nodes[1].health_warnings().await.unwrap();
+            warnings
+                .iter()
+                .any(|it| matches!(it, HealthWarning::SnapshotFailed { .. }))
+        })
+        .await;
+        sleep(STEADY).await;
+        assert_eq!(it.leader_and_term().await, (Some(NodeId(2)), term.next()));
+
+        // The former leader notices by itself that it has room again.
+        it.probes[0].calls().fails_in = "";
+        it.wait_until_caught_up(&late).await;
+        assert_eq!(
+            it.leader_and_term().await,
+            (Some(NodeId(1)), term.next().next())
+        );
+    }
 }

@@ -7,10 +7,11 @@ use raft_actor::{
     TakeSnapshot,
 };
 
-use crate::support::{Cluster, Node, Requests, sums::Sum, wait_until};
+use crate::support::{Cluster, Node, Requests, patient, sums::Sum, wait_until};
 
 fn start(configure: impl Fn(Config) -> Config) -> Cluster {
     Cluster::new(1)
+        .configure(patient)
         .configure(configure)
         .machine(Sum::new)
         .start()

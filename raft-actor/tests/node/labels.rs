@@ -4,7 +4,7 @@ use raft_actor::members::{ClusterLabels, LabelError};
 use raft_actor::testing::TestCluster;
 use raft_actor::{Config, ConfigError, MemoryDisk, NodeId, Raft, StartError};
 
-use crate::support::LIMIT;
+use crate::support::{LIMIT, patient, test_cluster};
 
 async fn wait_for_labels(raft: &Raft, condition: impl FnMut(&ClusterLabels) -> bool) {
     let mut labels = raft.watch_labels().await.unwrap();
@@ -20,7 +20,7 @@ fn address(id: NodeId) -> String {
 async fn a_new_leaders_label_is_known_as_soon_as_the_leader_is() {
     let cluster = TestCluster::new(3).unwrap().configure(|config| {
         let address = address(config.id().unwrap());
-        config.label("grpc", address)
+        patient(config).label("grpc", address)
     });
     let mut cluster = cluster.start().await.unwrap();
     let old = cluster.leader().await.unwrap();
@@ -55,7 +55,7 @@ async fn a_new_leaders_label_is_known_as_soon_as_the_leader_is() {
 
 #[tokio::test]
 async fn changes_reach_other_members_and_a_restart_clears_the_labels() {
-    let mut cluster = TestCluster::new(3).unwrap().start().await.unwrap();
+    let mut cluster = test_cluster(3).start().await.unwrap();
     let (id, observer) = (NodeId(1), cluster.node(NodeId(2)));
     for value in ["Zoë\n<b>", "", "again"] {
         cluster.node(id).set_label("a", value).await.unwrap();
@@ -79,7 +79,7 @@ async fn changes_reach_other_members_and_a_restart_clears_the_labels() {
 async fn nodes_that_join_through_their_config_exchange_labels() {
     let config = |n: u64| {
         let config = Config::at(format!("memory/joining-labels:{n}")).memory(MemoryDisk::new());
-        config.label("n", n.to_string())
+        patient(config).label("n", n.to_string())
     };
     let first = Raft::start(config(1).lead()).await.unwrap();
     let second = Raft::start(config(2).join(["memory/joining-labels:1"]))

@@ -9,8 +9,7 @@ use raft_actor::{
 };
 
 use crate::support::{
-    CapturedLogs, Cluster, NEVER, Requests, STEADY, add_command, election_timeout, in_time,
-    wait_for, wait_until,
+    CapturedLogs, Cluster, NEVER, Requests, STEADY, add_command, in_time, wait_for, wait_until,
 };
 
 /// The ids of the members according to the leader. Node `at` receives the request.
@@ -268,7 +267,7 @@ async fn the_steps_of_a_leave_are_in_order() {
 /// The thread and the actix system behind a `Raft` handle stop when the node stops.
 #[tokio::test]
 async fn a_handle_ends_when_its_node_has_left() {
-    let cluster = Cluster::plain(3).configure(election_timeout(STEADY));
+    let cluster = Cluster::plain(3);
     let nodes = cluster.handles().await;
     wait_for("all members to be healthy", async || {
         let members = nodes[0].members().await.ok()?;

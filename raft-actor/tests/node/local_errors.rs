@@ -9,6 +9,8 @@ use raft_actor::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::support::{PatientConfig, test_cluster};
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter {
     count: u64,
@@ -41,7 +43,7 @@ async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
     let cluster = TestCluster::new(1).unwrap();
     let (count, is_disk_full) = (0, true);
     let raft = Raft::start_with(
-        cluster.config(NodeId(1)),
+        cluster.patient_config(NodeId(1)),
         Counter {
             count,
             is_disk_full,
@@ -56,7 +58,7 @@ async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
         matches!(&failure, NodeFailure::StateMachine { message, .. } if message == "the disk is full"),
         "{failure}"
     );
-    let raft = Raft::start_with(cluster.config(NodeId(1)), Counter::default())
+    let raft = Raft::start_with(cluster.patient_config(NodeId(1)), Counter::default())
         .await
         .unwrap();
     assert_eq!(raft.apply::<Counter>(&()).await.unwrap(), 2);
@@ -64,11 +66,7 @@ async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
 
 #[tokio::test]
 async fn apply_can_wait_for_async_code() {
-    let cluster = TestCluster::new(1)
-        .unwrap()
-        .start_with(Counter::default)
-        .await
-        .unwrap();
+    let cluster = test_cluster(1).start_with(Counter::default).await.unwrap();
     let raft = cluster.node(NodeId(1));
     let counts = join_all((0..50).map(|_| raft.apply::<Counter>(&()))).await;
     assert_eq!(counts.into_iter().map(Result::unwrap).max(), Some(50));

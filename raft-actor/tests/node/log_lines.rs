@@ -2,15 +2,12 @@
 
 use raft_actor::Config;
 
-use crate::support::{CapturedLogs, Cluster, Requests, STEADY, election_timeout};
+use crate::support::{CapturedLogs, Cluster, Requests};
 
 #[actix::test]
 async fn a_restart_logs_one_line_per_peer_without_warnings() {
     let (lines, _guard) = CapturedLogs::capture("info");
-    let mut cluster = Cluster::new(3)
-        .configure(Config::current_thread)
-        .configure(election_timeout(STEADY))
-        .start();
+    let mut cluster = Cluster::new(3).configure(Config::current_thread).start();
     // The two other nodes notice the restart only if they are connected to the restarting node.
     let other = cluster.wait_until_healthy().await % 3 + 1;
 

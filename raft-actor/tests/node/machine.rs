@@ -12,7 +12,7 @@ use raft_actor::{
 
 use crate::support::{
     Adder, Cluster, Collector, Command, CompactionEvent, Gate, MANUAL_SNAPSHOTS, NEVER, Requests,
-    STEADY, add_command, wait_for, wait_until,
+    STEADY, add_command, patient, wait_for, wait_until,
 };
 
 fn decode_sum(outcome: Result<raft_actor::Committed, ProposeError>) -> u64 {
@@ -71,6 +71,7 @@ async fn long_responses_reach_callers_on_followers() {
 async fn a_restart_uses_the_snapshot_and_later_entries() {
     // Automatic upgrades are off, because a version switch would add a log entry at an unpredictable time.
     let mut cluster = Cluster::adders(1)
+        .configure(patient)
         .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).automatic_upgrade(false))
         .start();
     for n in 1..=20 {

@@ -11,7 +11,10 @@ use raft_actor::{
     Phase, RaftActor, Refusal, Role, StartError, Step, TransferLeadership,
 };
 
-use crate::support::{Cluster, Host, Node, Requests, free_address, three_nodes, wait_for};
+use crate::support::{
+    Cluster, Host, LIMIT, NEVER, Node, Requests, STEADY, election_timeout, free_address,
+    three_nodes, wait_for,
+};
 
 #[actix::test]
 async fn nodes_can_join_through_any_member() {
@@ -250,7 +253,7 @@ async fn any_member_can_invite_a_waiting_node() {
         actix_rt::spawn(async move { host.join(&[]).await })
     };
     let id = wait_for("an accepted invitation", async || {
-        let invite = Invite::new(&host.address).timeout(Duration::from_secs(5));
+        let invite = Invite::new(&host.address).timeout(LIMIT);
         nodes[2].ask(invite).await.ok()
     })
     .await;
@@ -322,9 +325,7 @@ async fn invalid_starts_return_errors() {
 #[actix::test]
 async fn a_member_that_never_starts_is_removed() {
     let hosts = [Host::new(), Host::new()];
-    let config = hosts[0]
-        .config()
-        .pending_member_timeout(Duration::from_secs(3));
+    let config = hosts[0].config().pending_member_timeout(5 * STEADY);
     let first = Node::new(RaftActor::lead(config).await.unwrap()).await;
     join_until_admitted(&Host::new(), &hosts[0]).await;
     wait_for("it to be removed", async || {
@@ -359,7 +360,7 @@ async fn a_node_follows_an_unknown_leader() {
     // Two of five members are running. They need the vote of the third node, whose log does not list them as members.
     // The third node's election timeout is so long that it never campaigns.
     let config = hosts[2].config();
-    let slow = config.election_timeout(Duration::from_secs(10), Duration::from_secs(11));
+    let slow = election_timeout(NEVER)(config);
     let third = Node::new(RaftActor::spawn(slow).unwrap()).await;
     third.commit("by those who came later").await;
     third

@@ -124,28 +124,6 @@ async fn a_command_beyond_the_nesting_limit_is_not_proposed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deep_raw_commands_keep_their_outcome_in_each_version() {
-    for upgrade in [false, true] {
-        let (raft, config) = start_node(upgrade).await;
-        let limit = if upgrade { 1000 } else { 65_536 };
-        raft.propose(encoded_nested_nots(limit)).await.unwrap();
-        for count in [limit + 1, 200_000] {
-            let error = raft.propose(encoded_nested_nots(count)).await.unwrap_err();
-            assert!(matches!(error, ProposeError::Refused { .. }), "{error}");
-        }
-        // The snapshot fails, because the state is nested more deeply than the command that it contains.
-        let error = raft.take_snapshot().await.unwrap_err().to_string();
-        assert!(error.contains("more than 1000 levels"), "{error}");
-        assert_eq!(raft.status().await.unwrap().log_start, LogIndex::ZERO);
-        restart_and_check(raft, &config)
-            .await
-            .shutdown()
-            .await
-            .unwrap();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_patch_arrives_as_it_was_sent_or_is_refused() {
     let (raft, config) = start_node(true).await;
     let cleared = Expr::Patch(Patch { name: Some(None) });
@@ -183,4 +161,31 @@ async fn a_long_snapshot_that_ends_with_a_tagged_patch_is_restored() {
         .shutdown()
         .await
         .unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "very deep commands"]
+    async fn deep_raw_commands_keep_their_outcome_in_each_version() {
+        for upgrade in [false, true] {
+            let (raft, config) = start_node(upgrade).await;
+            let limit = if upgrade { 1000 } else { 65_536 };
+            raft.propose(encoded_nested_nots(limit)).await.unwrap();
+            for count in [limit + 1, 200_000] {
+                let error = raft.propose(encoded_nested_nots(count)).await.unwrap_err();
+                assert!(matches!(error, ProposeError::Refused { .. }), "{error}");
+            }
+            // The snapshot fails, because the state is nested more deeply than the command that it contains.
+            let error = raft.take_snapshot().await.unwrap_err().to_string();
+            assert!(error.contains("more than 1000 levels"), "{error}");
+            assert_eq!(raft.status().await.unwrap().log_start, LogIndex::ZERO);
+            restart_and_check(raft, &config)
+                .await
+                .shutdown()
+                .await
+                .unwrap();
+        }
+    }
 }

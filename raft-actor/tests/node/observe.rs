@@ -13,8 +13,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use crate::support::{
-    CapturedLogs, Cluster, LIMIT, NEVER, Requests, STEADY, election_timeout, quick_elections,
-    wait_for, wait_until,
+    CapturedLogs, Cluster, LIMIT, NEVER, Requests, patient, wait_for, wait_until,
 };
 
 /// Waits for a view that meets `condition`.
@@ -33,7 +32,7 @@ fn all_nodes_except(id: u64) -> BTreeSet<NodeId> {
 
 #[actix::test]
 async fn a_watcher_sees_leaders_connections_and_shutdowns() {
-    let mut cluster = Cluster::plain(3).configure(election_timeout(STEADY));
+    let mut cluster = Cluster::plain(3);
     cluster.spawn(1);
     cluster.spawn(2);
     let mut views = cluster[1].ask(Watch).await;
@@ -131,7 +130,7 @@ impl Handler<StatusChanged> for SlowWatcher {
 
 #[actix::test]
 async fn a_slow_watcher_receives_only_the_newest_view() {
-    let mut cluster = Cluster::plain(3).configure(election_timeout(STEADY));
+    let mut cluster = Cluster::plain(3);
     cluster.spawn(1);
     let (seen, permits) = (Arc::default(), Arc::new(Semaphore::new(0)));
     let slow = SlowWatcher {
@@ -164,7 +163,7 @@ async fn a_slow_watcher_receives_only_the_newest_view() {
 
 #[actix::test]
 async fn a_failed_node_is_neither_live_nor_ready() {
-    let cluster = Cluster::plain(1).start();
+    let cluster = Cluster::plain(1).configure(patient).start();
     let mut views = cluster[1].ask(Watch).await;
     wait_for_view(&mut views, "a leader", |view| view.leader.is_some()).await;
     cluster.disk(1).fail_write(1);
@@ -231,7 +230,7 @@ async fn the_status_contains_the_progress_of_all_members() {
 #[actix::test]
 async fn log_lines_have_the_span_of_their_node() {
     let (lines, _guard) = CapturedLogs::capture("warn,raft_actor=info");
-    let config = quick_elections(Cluster::plain(1).config(1));
+    let config = patient(Cluster::plain(1).config(1));
     let node = RaftActor::spawn(config.current_thread()).unwrap();
     node.commit("x").await;
     node.stop().await;

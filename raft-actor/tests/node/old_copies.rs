@@ -8,7 +8,7 @@ use raft_actor::{
     ChangeMembership, Config, NodeFailure, Propose, RaftActor, Role, Shutdown, WaitForEnd,
 };
 
-use crate::support::{Host, Node, Proxy, Requests, copy_folder, free_address, in_time};
+use crate::support::{Host, LIMIT, Node, Proxy, Requests, copy_folder, free_address, in_time};
 
 /// The first node of a cluster. Its data folder is named `current`, and the folder `old` is an earlier copy.
 struct FirstNode {
@@ -149,7 +149,7 @@ async fn a_node_with_an_old_folder_waits_for_its_learner() {
     one.stop().await;
     first.copy_data_folder();
     let one = first.lead_from_folder("current").await;
-    let promote = ChangeMembership::new().promote(second.id);
+    let promote = ChangeMembership::new().promote(second.id).timeout(LIMIT);
     one.ask_ok(promote).await;
     let third = hosts[1].join(&[&first.host]).await;
     second.wait_for_voters(&[&one, &second, &third]).await;
@@ -171,7 +171,7 @@ async fn the_only_voter_leads_despite_a_demoted_node() {
     let hosts = [Host::new(), Host::new()];
     let one = hosts[0].lead().await;
     let second = hosts[1].join(&[&hosts[0]]).await;
-    let promote = ChangeMembership::new().promote(second.id);
+    let promote = ChangeMembership::new().promote(second.id).timeout(LIMIT);
     one.ask_ok(promote).await;
     one.wait_for_voters(&[&one, &second]).await;
     let demote = ChangeMembership::new().demote(second.id);

@@ -12,7 +12,7 @@ use raft_actor::{
 use tokio::time::timeout;
 
 use crate::support::{
-    Adder, Cluster, Command, LIMIT, Proxy, Requests, add_command, in_time, wait_for,
+    Adder, Cluster, Command, LIMIT, Proxy, Requests, add_command, in_time, patient, wait_for,
 };
 
 /// Starts three nodes that are reached through proxies.
@@ -126,7 +126,7 @@ async fn channels_keep_the_order_while_the_nodes_are_busy() {
 
 #[tokio::test]
 async fn a_channel_does_not_wait_for_commits() {
-    let cluster = Cluster::plain(1);
+    let cluster = Cluster::plain(1).configure(patient);
     let (raft, disk) = (cluster.handle(1).await, cluster.disk(1));
     let (sender, mut receiver) = raft.channels(Position::Start).await.unwrap();
     raft.read_index().await.unwrap();
@@ -143,7 +143,7 @@ async fn a_channel_does_not_wait_for_commits() {
 /// The first commands wait for the node's session, which those without an id do not need.
 #[actix::test]
 async fn the_first_messages_to_an_actor_keep_the_order() {
-    let config = Cluster::plain(1).config(1);
+    let config = Cluster::plain(1).configure(patient).config(1);
     let node = RaftActor::spawn(config.current_thread()).unwrap();
     let send = |n: u64| match n % 2 {
         0 => node.send(add_command(n)),

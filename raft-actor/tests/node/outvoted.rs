@@ -173,8 +173,7 @@ async fn an_outvoted_node_does_not_answer_a_retry_from_its_own_ledger() {
 #[actix::test]
 async fn an_outvoted_node_that_is_far_behind_refuses_snapshots_until_trust() {
     let folder = TempDir::new().unwrap();
-    let cluster =
-        sums_in(&folder).configure(|config| config.propose_timeout(Duration::from_secs(4)));
+    let cluster = sums_in(&folder).configure(|config| config.propose_timeout(4 * STEADY));
     let mut cluster = cluster.start_stable(STEADY).await;
     diverge(&mut cluster).await;
     compact_without_node_3(&cluster).await;

@@ -5,7 +5,7 @@ use raft_actor::{
     Config, NodeId, NodeStatus, Propose, ProposeError, Shutdown, StartError, WaitForEnd,
 };
 
-use crate::support::{Cluster, Collector, NEVER, Requests, free_address};
+use crate::support::{Cluster, Collector, NEVER, Requests, free_address, patient};
 
 #[actix::test]
 async fn a_single_node_keeps_its_log_across_restarts() {
@@ -37,7 +37,7 @@ async fn a_single_threaded_node_keeps_its_log_across_restarts() {
 
 #[actix::test]
 async fn a_shutdown_answers_callers_and_frees_address_and_disk() {
-    let mut cluster = Cluster::plain(1).start();
+    let mut cluster = Cluster::plain(1).configure(patient).start();
     let node = &cluster[1];
     node.commit("before").await;
     cluster.disk(1).hold();
@@ -64,7 +64,7 @@ async fn a_shutdown_answers_callers_and_frees_address_and_disk() {
 /// more proposals.
 #[actix::test]
 async fn collected_proposals_are_committed_before_a_shutdown() {
-    let cluster = Cluster::plain(1).start();
+    let cluster = Cluster::plain(1).configure(patient).start();
     let node = &cluster[1];
     node.commit("first").await;
     cluster.disk(1).hold();

@@ -1,10 +1,8 @@
 //! The length of the log of a node without a state machine, and what subscribers receive of it.
 
-use std::time::Duration;
-
 use raft_actor::{NodeStatus, Propose, ProposeBatch};
 
-use crate::support::{Cluster, Collector, Requests, wait_for};
+use crate::support::{Cluster, Collector, NEVER, Requests, wait_for};
 
 /// Proposes `count` commands, up to 500 at a time.
 async fn propose_many(cluster: &Cluster, count: u64) {
@@ -59,20 +57,25 @@ async fn a_fast_subscriber_misses_nothing_of_a_short_log() {
     cluster.shut_down().await;
 }
 
-#[actix::test]
-async fn a_leader_keeps_more_than_a_million_small_entries_for_a_follower_that_it_reaches() {
-    let cluster = Cluster::new(3).configure(|config| config.retention(1_000));
-    let cluster = cluster.start_stable(Duration::from_secs(30)).await;
-    // The follower answers but acknowledges nothing, as during the transfer of a large snapshot.
-    cluster.disk(3).hold();
-    let needed = cluster[1].status().await.last.index;
-    let commands = vec![Propose::new("").without_session(); 5_000];
-    for _ in 0..210 {
-        let outcomes = cluster[1].ask(ProposeBatch(commands.clone())).await;
-        assert!(outcomes.iter().all(Result::is_ok));
+mod slow {
+    use super::*;
+
+    #[actix::test]
+    #[ignore = "a million entries"]
+    async fn a_leader_keeps_more_than_a_million_small_entries_for_a_follower_that_it_reaches() {
+        let cluster = Cluster::new(3).configure(|config| config.retention(1_000));
+        let cluster = cluster.start_stable(NEVER).await;
+        // The follower answers but acknowledges nothing, as during the transfer of a large snapshot.
+        cluster.disk(3).hold();
+        let needed = cluster[1].status().await.last.index;
+        let commands = vec![Propose::new("").without_session(); 5_000];
+        for _ in 0..210 {
+            let outcomes = cluster[1].ask(ProposeBatch(commands.clone())).await;
+            assert!(outcomes.iter().all(Result::is_ok));
+        }
+        let is_compacted = |it: &NodeStatus| it.snapshot.0 > needed.0 + 1_010_000;
+        let status = cluster[1].wait_for("a compaction", is_compacted).await;
+        assert!(status.log_start <= needed, "{}", status.log_start);
+        cluster.disk(3).release();
     }
-    let is_compacted = |it: &NodeStatus| it.snapshot.0 > needed.0 + 1_010_000;
-    let status = cluster[1].wait_for("a compaction", is_compacted).await;
-    assert!(status.log_start <= needed, "{}", status.log_start);
-    cluster.disk(3).release();
 }

@@ -1,5 +1,5 @@
 //! Tests nodes that run but cannot serve requests, because they are blocked, far behind or too old. Also tests what a
-//! new leader takes over from its predecessor.
+//! new leader takes over from its predecessor. `src/simulation/tests/serving.rs` has the cases that need exact times.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use raft_actor::{
     ApplyError, ChangeMembership, EntryContext, GetHealth, NodeId, NodeStatus, NotReady, Phase,
-    Propose, ProposeBatch, ProposeError, Read, ReadError, ReadIndex, SnapshotWriter, StateMachine,
-    TakeSnapshot, TransferLeadership, read_snapshot, write_snapshot,
+    Propose, ProposeError, Read, ReadError, ReadIndex, SnapshotWriter, StateMachine, TakeSnapshot,
+    read_snapshot, write_snapshot,
 };
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
 
 use crate::support::{
-    Cluster, Gate, MANUAL_SNAPSHOTS, Node, Requests, STEADY, election_timeout, wait_for, wait_until,
+    Cluster, Gate, MANUAL_SNAPSHOTS, Node, Requests, STEADY, patient, wait_for, wait_until,
 };
 
 struct BlockableMachine {
@@ -72,11 +72,6 @@ fn start(cluster: Cluster) -> (Cluster, [Gate; 4]) {
     (cluster.start(), gates)
 }
 
-/// Describes three nodes that count as lagging after four seconds.
-fn three_steady_nodes() -> Cluster {
-    Cluster::new(3).configure(election_timeout(Duration::from_secs(1)))
-}
-
 fn command() -> Propose {
     Propose::of(&Some(None::<u8>)).unwrap()
 }
@@ -120,7 +115,7 @@ async fn compact_without(cluster: &Cluster, absent: u64) {
     let nodes = cluster.others::<2>(absent).map(|id| &cluster[id]);
     let missed = nodes[0].commit(command()).await.index;
     wait_until("a compaction", async || {
-        sleep(Duration::from_millis(500)).await;
+        sleep(STEADY).await;
         apply(nodes[0]).await;
         let compacted = nodes.map(async |node| {
             catch_up(node).await;
@@ -134,7 +129,7 @@ async fn compact_without(cluster: &Cluster, absent: u64) {
 
 #[actix::test]
 async fn a_leader_with_a_blocked_state_machine_transfers_leadership() {
-    let (cluster, gates) = start(three_steady_nodes());
+    let (cluster, gates) = start(Cluster::new(3));
     let leader = apply_everywhere(&cluster).await;
     let (follower, gate) = (&cluster[leader % 3 + 1], &gates[leader as usize]);
     gate.set_blocked(true);
@@ -152,24 +147,8 @@ async fn a_leader_with_a_blocked_state_machine_transfers_leadership() {
 }
 
 #[actix::test]
-async fn an_idle_leader_with_a_blocked_read_transfers_leadership() {
-    let (cluster, gates) = start(three_steady_nodes());
-    let leader = apply_everywhere(&cluster).await;
-    let (follower, gate) = (&cluster[leader % 3 + 1], &gates[leader as usize]);
-    gate.set_blocked(true);
-    cluster[leader].do_send(Read::new(|machine: &BlockableMachine| machine.gate.pass()));
-    let is_replaced = |it: &NodeStatus| it.leader.is_some_and(|id| id != NodeId(leader));
-    follower.wait_for("another leader", is_replaced).await;
-    assert_lagging(&cluster[leader]).await;
-    catch_up(follower).await;
-
-    gate.set_blocked(false);
-    apply_everywhere(&cluster).await;
-}
-
-#[actix::test]
 async fn calls_time_out_while_the_state_machine_is_blocked() {
-    let (cluster, gates) = start(Cluster::new(1));
+    let (cluster, gates) = start(Cluster::new(1).configure(patient));
     apply_everywhere(&cluster).await;
     gates[1].set_blocked(true);
     let limit = Duration::from_secs(2);
@@ -179,52 +158,6 @@ async fn calls_time_out_while_the_state_machine_is_blocked() {
     let error = cluster[1].ask(read).await.unwrap_err();
     assert!(matches!(error, ReadError::TimedOut { .. }), "{error}");
     gates[1].set_blocked(false);
-}
-
-#[actix::test]
-async fn a_command_that_is_slow_on_all_nodes_causes_no_election() {
-    let (cluster, gates) = start(three_steady_nodes());
-    let leader = apply_everywhere(&cluster).await;
-    let term = cluster[leader].status().await.term;
-    gates.iter().for_each(|gate| gate.set_blocked(true));
-    let outcome = cluster[leader].spawn_send(command());
-    wait_for("the leader to lag", async || {
-        why_not_ready(&cluster[leader]).await
-    })
-    .await;
-    sleep(Duration::from_secs(3)).await;
-    // Unblock the followers' state machines before the leader's.
-    for id in cluster.others::<2>(leader) {
-        gates[id as usize].set_blocked(false);
-    }
-    sleep(Duration::from_millis(300)).await;
-    gates[leader as usize].set_blocked(false);
-    outcome.await.unwrap().unwrap();
-    assert_eq!(apply_everywhere(&cluster).await, leader);
-    assert_eq!(cluster[leader].status().await.term, term);
-}
-
-#[actix::test]
-async fn a_node_that_replays_its_log_does_not_take_the_leadership() {
-    let (mut cluster, gates) = start(three_steady_nodes());
-    let leader = apply_everywhere(&cluster).await;
-    // Of two followers with the same log, the one with the lower id is preferred.
-    let [replaying, other] = cluster.others(leader);
-    gates[replaying as usize].set_blocked(true);
-    cluster.restart(replaying).await;
-    assert_lagging(&cluster[replaying]).await;
-    sleep(Duration::from_secs(1)).await;
-    assert!(!is_healthy(&cluster[leader], replaying).await);
-    let to = Some(NodeId(replaying));
-    cluster[leader]
-        .ask(TransferLeadership { to })
-        .await
-        .unwrap_err();
-
-    cluster[leader].stop().await;
-    apply(&cluster[other]).await;
-    assert_eq!(cluster[other].status().await.leader, Some(NodeId(other)));
-    gates[replaying as usize].set_blocked(false);
 }
 
 #[actix::test]
@@ -260,7 +193,7 @@ async fn a_restarted_node_is_not_ready_without_the_entries_that_it_has_just_miss
 
 #[actix::test]
 async fn a_node_with_an_old_program_does_not_keep_the_leadership() {
-    let (mut cluster, _) = start(three_steady_nodes());
+    let (mut cluster, _) = start(Cluster::new(3));
     apply_everywhere(&cluster).await;
     cluster[1]
         .ask_ok(ChangeMembership::new().priority(NodeId(3), 9))
@@ -277,7 +210,7 @@ async fn a_node_with_an_old_program_does_not_keep_the_leadership() {
     });
     assert_eq!(applied.await.response_as::<Response>().unwrap().0, 1);
     let term = cluster[2].status().await.term;
-    sleep(Duration::from_secs(2)).await;
+    sleep(2 * STEADY).await;
     assert_eq!(cluster[2].status().await.term, term);
     assert!(!is_healthy(&cluster[2], 3).await);
 }
@@ -298,133 +231,23 @@ async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
 }
 
 #[actix::test]
-async fn a_snapshot_is_restored_although_a_newer_one_arrives() {
-    let cluster = Cluster::new(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
-    let (cluster, gates) = start(cluster.behind_proxies());
-    apply_everywhere(&cluster).await;
-    cluster[1]
-        .ask_ok(ChangeMembership::new().demote(NodeId(3)))
-        .await;
-    gates[3].set_blocked(true);
-    apply(&cluster[1]).await;
-    wait_until("the blocked command", async || gates[3].calls() == 2).await;
-    let proxy = cluster.proxy(3);
-    for _ in 0..2 {
-        proxy.is_paused.store(true, Ordering::SeqCst);
-        compact_without(&cluster, 3).await;
-        proxy.generation.fetch_add(1, Ordering::SeqCst);
-        proxy.is_paused.store(false, Ordering::SeqCst);
-        cluster[3]
-            .wait_for("the first snapshot", |it| it.snapshot.0 > 0)
-            .await;
-    }
-    // Give the second snapshot time to arrive.
-    sleep(Duration::from_secs(3)).await;
-    gates[3].set_blocked(false);
-    let last = cluster[1].ask_ok(ReadIndex::new()).await;
-    cluster[3]
-        .wait_for("both snapshots", |status| {
-            assert_eq!(status.phase, Phase::Running);
-            status.applied >= last
-        })
-        .await;
-}
-
-#[actix::test]
-async fn entries_truncated_after_a_restart_do_not_make_later_entries_overdue() {
-    let (mut cluster, gates) = start(Cluster::new(3).configure(election_timeout(STEADY)));
-    let old = apply_everywhere(&cluster).await;
-    let others: [_; 2] = cluster.others(old);
-    let last = cluster[old].status().await.last.index.0;
-    join_all(others.map(|id| cluster[id].stop())).await;
-    cluster[old].do_send(ProposeBatch(vec![command().without_session(); 50]));
-    cluster[old]
-        .wait_for("the entries", |it| it.durable.0 >= last + 50)
-        .await;
-    cluster[old].stop().await;
-    for id in others {
-        cluster.spawn(id);
-    }
-    apply(&cluster[others[0]]).await;
-    cluster.spawn(old);
-    let leader = apply_everywhere(&cluster).await;
-    gates[old as usize].set_blocked(true);
-    let index = cluster[leader].commit(command()).await.index;
-    cluster[old]
-        .wait_for("the commit", |it| it.commit >= index)
-        .await;
-    // Give the node time to update its health. The entry is due only after six seconds.
-    sleep(Duration::from_millis(300)).await;
-    assert_eq!(why_not_ready(&cluster[old]).await, None);
-    gates[old as usize].set_blocked(false);
-}
-
-#[actix::test]
-async fn a_restarted_high_priority_node_leads_again_only_after_a_delay() {
-    let (mut cluster, _) = start(Cluster::new(3));
-    apply_everywhere(&cluster).await;
-    cluster[1]
-        .ask_ok(ChangeMembership::new().priority(NodeId(3), 9))
-        .await;
-    let is_led_by_3 = |seen: &NodeStatus| seen.leader == Some(NodeId(3));
-    cluster[1]
-        .wait_for("the preferred leader", is_led_by_3)
-        .await;
-    cluster[3].stop().await;
-    apply(&cluster[1]).await;
-    sleep(Duration::from_secs(1)).await;
-    let returned = Instant::now();
-    cluster.spawn(3);
-    cluster[1].wait_for("its return", is_led_by_3).await;
-    assert!(returned.elapsed() >= Duration::from_secs(5));
-}
-
-/// Applies a command on one node, waits for `idle`, awaits `then`, and applies a command on a second node. Asserts that
-/// the log time has advanced by at least `idle` minus `lost_ms`, and by at most the real time.
-async fn assert_log_time_advances(
-    [first, second]: [&Node; 2],
-    idle: Duration,
-    then: impl Future<Output = ()>,
-    lost_ms: u64,
-) {
-    let began = Instant::now();
-    let before = apply(first).await.1;
-    sleep(idle).await;
-    then.await;
-    let advanced = apply(second).await.1 - before;
-    let expected = idle.as_millis() as u64 - lost_ms..=began.elapsed().as_millis() as u64 + 1;
-    assert!(
-        expected.contains(&advanced),
-        "{advanced} ms instead of {expected:?}"
-    );
-}
-
-#[actix::test]
 async fn the_log_time_advances_after_a_restart() {
-    let (mut cluster, _) = start(Cluster::new(1));
+    let (mut cluster, _) = start(Cluster::new(1).configure(patient));
     apply(&cluster[1]).await;
     sleep(Duration::from_secs(2)).await;
     let before = apply(&cluster[1]).await.1;
     cluster.restart(1).await;
     assert!(apply(&cluster[1]).await.1 >= before);
-    assert_log_time_advances([&cluster[1]; 2], Duration::from_millis(500), async {}, 2).await;
-}
 
-#[actix::test]
-async fn the_next_leader_continues_the_log_time_of_an_idle_cluster() {
-    let (cluster, _) = start(three_steady_nodes());
-    let leader = apply_everywhere(&cluster).await;
-    let nodes = [&cluster[leader], &cluster[leader % 3 + 1]];
-    let last = nodes[0].commit(command()).await.index;
-    let stop = async {
-        assert_eq!(
-            nodes[0].status().await.last.index,
-            last.next(),
-            "it has written while idle"
-        );
-        nodes[0].stop().await;
-    };
-    assert_log_time_advances(nodes, Duration::from_secs(4), stop, 2_000).await;
+    let began = Instant::now();
+    let before = apply(&cluster[1]).await.1;
+    sleep(Duration::from_millis(500)).await;
+    let advanced = apply(&cluster[1]).await.1 - before;
+    let expected = 498..=began.elapsed().as_millis() as u64 + 1;
+    assert!(
+        expected.contains(&advanced),
+        "{advanced} ms instead of {expected:?}"
+    );
 }
 
 #[actix::test]
@@ -438,5 +261,60 @@ async fn the_first_commands_after_a_start_have_the_newest_versions() {
             cluster.shut_down().await;
             cluster = cluster.start();
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[actix::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn a_snapshot_is_restored_although_a_newer_one_arrives() {
+        let cluster = Cluster::new(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+        let (cluster, gates) = start(cluster.behind_proxies());
+        apply_everywhere(&cluster).await;
+        cluster[1]
+            .ask_ok(ChangeMembership::new().demote(NodeId(3)))
+            .await;
+        gates[3].set_blocked(true);
+        apply(&cluster[1]).await;
+        wait_until("the blocked command", async || gates[3].calls() == 2).await;
+        let proxy = cluster.proxy(3);
+        for _ in 0..2 {
+            proxy.is_paused.store(true, Ordering::SeqCst);
+            compact_without(&cluster, 3).await;
+            proxy.generation.fetch_add(1, Ordering::SeqCst);
+            proxy.is_paused.store(false, Ordering::SeqCst);
+            cluster[3]
+                .wait_for("the first snapshot", |it| it.snapshot.0 > 0)
+                .await;
+        }
+        // Give the second snapshot time to arrive.
+        sleep(Duration::from_secs(3)).await;
+        gates[3].set_blocked(false);
+        let last = cluster[1].ask_ok(ReadIndex::new()).await;
+        cluster[3]
+            .wait_for("both snapshots", |status| {
+                assert_eq!(status.phase, Phase::Running);
+                status.applied >= last
+            })
+            .await;
+    }
+
+    #[actix::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn an_idle_leader_with_a_blocked_read_transfers_leadership() {
+        let (cluster, gates) = start(Cluster::new(3));
+        let leader = apply_everywhere(&cluster).await;
+        let (follower, gate) = (&cluster[leader % 3 + 1], &gates[leader as usize]);
+        gate.set_blocked(true);
+        cluster[leader].do_send(Read::new(|machine: &BlockableMachine| machine.gate.pass()));
+        let is_replaced = |it: &NodeStatus| it.leader.is_some_and(|id| id != NodeId(leader));
+        follower.wait_for("another leader", is_replaced).await;
+        assert_lagging(&cluster[leader]).await;
+        catch_up(follower).await;
+
+        gate.set_blocked(false);
+        apply_everywhere(&cluster).await;
     }
 }

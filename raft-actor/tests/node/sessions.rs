@@ -9,7 +9,6 @@ use raft_actor::{
     Cancel, Cancellation, CloseSession, Committed, OpenSession, ProposalId, Propose, ProposeBatch,
     ProposeError, RaftActor, Read, Resolve, Role, SessionId, SnapshotPolicy, TakeSnapshot,
 };
-use tokio::time::sleep;
 
 use crate::support::{
     Adder, Cluster, Collector, MANUAL_SNAPSHOTS, NEVER, Requests, add_command, in_time,
@@ -156,30 +155,6 @@ async fn a_proposal_is_either_cancelled_or_applied() {
 }
 
 #[actix::test]
-async fn only_unused_sessions_expire() {
-    let cluster = Cluster::adders(1).start();
-    let node = &cluster[1];
-    let short = OpenSession::new().expires_after(Duration::from_secs(3));
-    let (used, unused) = (node.ask_ok(short).await, node.ask_ok(short).await);
-    propose(node, proposal_id(unused, 1), 1).await.unwrap();
-    for sequence in 1..=32 {
-        sleep(Duration::from_millis(100)).await;
-        propose(node, proposal_id(used, sequence), 1).await.unwrap();
-    }
-    // After the session has expired, the command is not proposed again without a session, and the error does not claim
-    // that the command was not applied.
-    let expired = propose(node, proposal_id(unused, 1), 1).await.unwrap_err();
-    assert_eq!(expired, ProposeError::SessionExpired(unused));
-    assert!(!expired.is_certainly_not_applied());
-    assert_eq!(
-        node.ask(Resolve(proposal_id(unused, 1))).await,
-        Err(expired)
-    );
-    assert_eq!(cluster[1].sum_and_count().await, (33, 33));
-    cluster.shut_down().await;
-}
-
-#[actix::test]
 async fn a_sequence_number_beyond_the_session_window_is_refused() {
     let cluster = Cluster::adders(1).start();
     let session = cluster[1].ask_ok(OpenSession::new()).await;
@@ -199,7 +174,7 @@ async fn a_sequence_number_beyond_the_session_window_is_refused() {
 /// own session, does not shorten the timeout.
 #[actix::test]
 async fn a_pause_does_not_shorten_the_next_timeout() {
-    let timeout = Duration::from_secs(3);
+    let timeout = Duration::from_secs(10);
     let cluster = Cluster::adders(1)
         .configure(|config| config.propose_timeout(timeout))
         .start();
@@ -321,38 +296,43 @@ async fn lease_reads_see_all_acknowledged_writes() {
     cluster.shut_down().await;
 }
 
-#[actix::test]
-async fn a_busy_leader_without_a_session_keeps_responding() {
-    let cluster =
-        Cluster::adders(3).configure(|config| config.max_pending_proposals(65_536, 256 << 20));
-    let cluster = cluster.start_stable(NEVER).await;
-    let node = &cluster[1];
-    let first = node.send(Propose::new("x").without_session());
-    assert!(first.await.unwrap().is_err());
-    let disks = [cluster.disk(2), cluster.disk(3)];
-    disks.iter().for_each(|disk| disk.hold());
-    // Propose more bytes than the limit for uncommitted entries allows.
-    let flood: Vec<_> = (0..80)
-        .map(|_| node.spawn_send(Propose::new(vec![1; 1 << 20]).without_session()))
-        .collect();
-    let mut small = Vec::new();
-    // Without a majority, only a refused proposal is answered.
-    let refused = wait_for("a refusal", async || {
-        small.push(node.spawn_send(Propose::new("x").without_session()));
-        let at = small.iter().position(|sent| sent.is_finished())?;
-        Some(small.remove(at))
-    });
-    assert_eq!(refused.await.await.unwrap(), Err(ProposeError::Busy));
-    let with_session = node.spawn_send(add_command(1));
-    for _ in 0..20 {
-        assert_eq!(in_time(node.status()).await.role, Role::Leader);
-        tokio::time::sleep(Duration::from_millis(20)).await;
+mod slow {
+    use super::*;
+
+    #[actix::test]
+    #[ignore = "much data"]
+    async fn a_busy_leader_without_a_session_keeps_responding() {
+        let cluster =
+            Cluster::adders(3).configure(|config| config.max_pending_proposals(65_536, 256 << 20));
+        let cluster = cluster.start_stable(NEVER).await;
+        let node = &cluster[1];
+        let first = node.send(Propose::new("x").without_session());
+        assert!(first.await.unwrap().is_err());
+        let disks = [cluster.disk(2), cluster.disk(3)];
+        disks.iter().for_each(|disk| disk.hold());
+        // Propose more bytes than the limit for uncommitted entries allows.
+        let flood: Vec<_> = (0..80)
+            .map(|_| node.spawn_send(Propose::new(vec![1; 1 << 20]).without_session()))
+            .collect();
+        let mut small = Vec::new();
+        // Without a majority, only a refused proposal is answered.
+        let refused = wait_for("a refusal", async || {
+            small.push(node.spawn_send(Propose::new("x").without_session()));
+            let at = small.iter().position(|sent| sent.is_finished())?;
+            Some(small.remove(at))
+        });
+        assert_eq!(refused.await.await.unwrap(), Err(ProposeError::Busy));
+        let with_session = node.spawn_send(add_command(1));
+        for _ in 0..20 {
+            assert_eq!(in_time(node.status()).await.role, Role::Leader);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        disks.iter().for_each(|disk| disk.release());
+        with_session.await.unwrap().unwrap();
+        for outcome in flood {
+            // The proposals fail, because the state machine cannot decode their commands.
+            assert!(outcome.await.unwrap().is_err());
+        }
+        cluster.shut_down().await;
     }
-    disks.iter().for_each(|disk| disk.release());
-    with_session.await.unwrap().unwrap();
-    for outcome in flood {
-        // The proposals fail, because the state machine cannot decode their commands.
-        assert!(outcome.await.unwrap().is_err());
-    }
-    cluster.shut_down().await;
 }

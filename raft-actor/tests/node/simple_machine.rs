@@ -6,6 +6,8 @@ use raft_actor::testing::TestCluster;
 use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine, SnapshotError};
 use serde::{Deserialize, Serialize};
 
+use crate::support::PatientConfig;
+
 /// `Address` can be written, but not read back: Serde expects the address as text inside a tagged enum.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
@@ -34,7 +36,7 @@ impl SimpleStateMachine for Rules {
 }
 
 async fn start(cluster: &TestCluster) -> Raft {
-    Raft::start_with(cluster.config(NodeId(1)), Rules::default())
+    Raft::start_with(cluster.patient_config(NodeId(1)), Rules::default())
         .await
         .unwrap()
 }
@@ -72,7 +74,7 @@ async fn even_the_first_snapshot_is_checked() {
     }
 
     let cluster = TestCluster::new(1).unwrap();
-    let raft = Raft::start_with(cluster.config(NodeId(1)), NeverRestored::default());
+    let raft = Raft::start_with(cluster.patient_config(NodeId(1)), NeverRestored::default());
     let raft = raft.await.unwrap();
     raft.apply::<NeverRestored>(&true).await.unwrap();
     let error = raft.take_snapshot().await.unwrap_err();

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 use crate::support::{
     Adder, CapturedLogs, Command, Host, Node, Proxy, Requests, TestCa, free_address, in_time,
-    quick_elections, wait_for,
+    patient, quick_elections, wait_for,
 };
 
 /// Returns hosts in the order of their addresses, which is the order of the founders' ids.
@@ -110,32 +110,6 @@ async fn a_list_in_any_order_founds_a_cluster_and_restarts_it() {
     nodes.extend(start_all([configs[1].clone()]).await);
     nodes[0].commit("by two").await;
     assert_eq!(nodes[0].status().await.cluster, Some(cluster));
-}
-
-#[actix::test]
-async fn each_emptied_node_returns_under_a_new_id_with_and_without_tls() {
-    let empty_each = async |ca: Option<TestCa>| {
-        let mut hosts = sorted_hosts::<3>();
-        let config = |n: usize, hosts: &[Host]| {
-            let (config, name) = (listed(&hosts[n], hosts), format!("host{n}.example"));
-            let Some(ca) = &ca else { return config };
-            let [ca, cert, key] = ca.issue_certificate(&name);
-            config.tls(ca, cert, key).own_tls_name(name)
-        };
-        let mut nodes = start_all([0, 1, 2].map(|n| config(n, &hosts))).await;
-        let mut ids = [1, 2, 3];
-        let cluster = wait_for_cluster(&nodes, &ids).await;
-        // Begin with the leader.
-        let find_leader = async || nodes[0].status().await.leader;
-        let leader = wait_for("a leader", find_leader).await.0 as usize - 1;
-        for (n, id) in (leader..).map(|n| n % 3).zip(4..=6) {
-            nodes[n].stop().await;
-            hosts[n] = hosts[n].with_empty_disk();
-            (nodes[n], ids[n]) = (finish(begin(config(n, &hosts))).await, id);
-            assert_eq!(wait_for_cluster(&nodes, &ids).await, cluster);
-        }
-    };
-    tokio::join!(empty_each(None), empty_each(Some(TestCa::new())));
 }
 
 #[actix::test]
@@ -303,7 +277,7 @@ async fn folders_from_a_list_of_peers_and_from_join_continue() {
     // The ids are not in the order of the addresses.
     let peers = [(2, 0), (1, 1)].map(|(id, n)| (NodeId(id), hosts[n].address.clone()));
     let config = |n: usize| {
-        Config::new(peers[n].0)
+        patient(Config::new(peers[n].0))
             .peers(peers.clone())
             .memory(hosts[n].disk.clone())
     };
@@ -368,12 +342,6 @@ async fn empty_all_listed_nodes(listed_count: usize) {
         assert_eq!(node.status().await.cluster, Some(cluster));
         nodes.push(node);
     }
-}
-
-#[actix::test]
-async fn emptied_nodes_found_no_second_cluster_while_unlisted_members_dial_them() {
-    empty_all_listed_nodes(1).await;
-    empty_all_listed_nodes(2).await;
 }
 
 #[actix::test]
@@ -509,4 +477,42 @@ async fn an_empty_node_with_a_stored_state_neither_joins_nor_founds() {
     nodes[2] = start(config, 2).await.unwrap();
     assert_eq!(nodes[2].id, NodeId(4));
     assert_eq!(nodes[2].sum_and_count().await, (5, 1));
+}
+
+mod slow {
+    use super::*;
+
+    #[actix::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn each_emptied_node_returns_under_a_new_id_with_and_without_tls() {
+        let empty_each = async |ca: Option<TestCa>| {
+            let mut hosts = sorted_hosts::<3>();
+            let config = |n: usize, hosts: &[Host]| {
+                let (config, name) = (listed(&hosts[n], hosts), format!("host{n}.example"));
+                let Some(ca) = &ca else { return config };
+                let [ca, cert, key] = ca.issue_certificate(&name);
+                config.tls(ca, cert, key).own_tls_name(name)
+            };
+            let mut nodes = start_all([0, 1, 2].map(|n| config(n, &hosts))).await;
+            let mut ids = [1, 2, 3];
+            let cluster = wait_for_cluster(&nodes, &ids).await;
+            // Begin with the leader.
+            let find_leader = async || nodes[0].status().await.leader;
+            let leader = wait_for("a leader", find_leader).await.0 as usize - 1;
+            for (n, id) in (leader..).map(|n| n % 3).zip(4..=6) {
+                nodes[n].stop().await;
+                hosts[n] = hosts[n].with_empty_disk();
+                (nodes[n], ids[n]) = (finish(begin(config(n, &hosts))).await, id);
+                assert_eq!(wait_for_cluster(&nodes, &ids).await, cluster);
+            }
+        };
+        tokio::join!(empty_each(None), empty_each(Some(TestCa::new())));
+    }
+
+    #[actix::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn emptied_nodes_found_no_second_cluster_while_unlisted_members_dial_them() {
+        empty_all_listed_nodes(1).await;
+        empty_all_listed_nodes(2).await;
+    }
 }

@@ -10,7 +10,8 @@ use raft_actor::{
 };
 
 use crate::support::{
-    Adder, Command, LIMIT, NEVER, STEADY, add_command, election_timeout, wait_for,
+    Adder, Command, LIMIT, NEVER, STEADY, add_command, election_timeout, patient, test_cluster,
+    wait_for,
 };
 
 const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -27,7 +28,7 @@ async fn sum(raft: Raft) -> Result<u64> {
 }
 
 async fn failover() -> Result<()> {
-    let mut cluster = TestCluster::new(3)?.start_with(Adder::default).await?;
+    let mut cluster = test_cluster(3).start_with(Adder::default).await?;
     let old = cluster.leader().await?;
     cluster.node(old).apply::<Adder>(&Command::Add(40)).await?;
     cluster.kill(old).await?;
@@ -72,7 +73,7 @@ async fn hands_over(is_killed: bool) -> Result<bool> {
         } else {
             NEVER
         };
-        election_timeout(min)(config).early_campaign(false)
+        election_timeout(min)(patient(config)).early_campaign(false)
     });
     let mut cluster = cluster.start().await?;
     // A leader hands over only to a node that it knows to be ready.
@@ -105,7 +106,8 @@ async fn a_disconnected_leader_is_replaced_and_catches_up_by_a_snapshot() -> Res
         margin_entries: 0,
         ..SnapshotPolicy::default()
     };
-    let cluster = TestCluster::new(3)?.configure(move |config| config.snapshots(snapshots));
+    let cluster =
+        TestCluster::new(3)?.configure(move |config| patient(config).snapshots(snapshots));
     let mut cluster = cluster.start_with(Adder::default).await?;
     let old = cluster.leader().await?;
     cluster.disconnect(old);
@@ -131,7 +133,7 @@ async fn a_disconnected_leader_is_replaced_and_catches_up_by_a_snapshot() -> Res
 
 #[tokio::test]
 async fn a_leader_without_a_majority_is_not_named() -> Result<()> {
-    let mut cluster = TestCluster::new(3)?.start().await?;
+    let mut cluster = test_cluster(3).start().await?;
     let old = cluster.leader().await?;
     for id in IDS.into_iter().filter(|id| *id != old) {
         cluster.disconnect(id);
@@ -142,21 +144,8 @@ async fn a_leader_without_a_majority_is_not_named() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "slow, so `make slow-tests` runs it"]
-async fn the_timeout_describes_each_node() -> Result<()> {
-    let mut cluster = TestCluster::new(3)?.start().await?;
-    cluster.kill(NodeId(1)).await?;
-    cluster.disconnect(NodeId(2));
-    assert_eq!(
-        cluster.leader().await.unwrap_err().to_string(),
-        "waited 30s for a leader; node 1: not running; node 2: disconnected; node 3: no leader is known"
-    );
-    Ok(())
-}
-
-#[tokio::test]
 async fn a_disconnected_node_cannot_send_an_invitation() -> Result<()> {
-    let mut cluster = TestCluster::new(1)?.start().await?;
+    let mut cluster = test_cluster(1).start().await?;
     let address = cluster.address(NodeId(2));
     let other = Raft::lead(Config::at(&address).memory(MemoryDisk::new())).await?;
     cluster.disconnect(NodeId(1));
@@ -167,7 +156,7 @@ async fn a_disconnected_node_cannot_send_an_invitation() -> Result<()> {
 
 #[tokio::test]
 async fn all_nodes_restart_with_their_data() -> Result<()> {
-    let mut cluster = TestCluster::new(3)?.start_with(Adder::default).await?;
+    let mut cluster = test_cluster(3).start_with(Adder::default).await?;
     cluster.node(NodeId(1)).propose(add_command(7)).await?;
     for id in IDS {
         cluster.kill(id).await?;
@@ -213,7 +202,7 @@ fn an_unknown_node_cannot_be_disconnected() {
 #[test]
 fn each_state_machine_learns_the_id_of_its_node() -> Result<()> {
     block_on(async {
-        let cluster = TestCluster::new(3)?.start_with_id(|id| {
+        let cluster = test_cluster(3).start_with_id(|id| {
             let mut adder = Adder::default();
             adder.state.sum = id.0;
             adder
@@ -224,4 +213,21 @@ fn each_state_machine_learns_the_id_of_its_node() -> Result<()> {
         }
         Ok(())
     })
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "waits for 30 s"]
+    async fn the_timeout_describes_each_node() -> Result<()> {
+        let mut cluster = test_cluster(3).start().await?;
+        cluster.kill(NodeId(1)).await?;
+        cluster.disconnect(NodeId(2));
+        assert_eq!(
+            cluster.leader().await.unwrap_err().to_string(),
+            "waited 30s for a leader; node 1: not running; node 2: disconnected; node 3: no leader is known"
+        );
+        Ok(())
+    }
 }

@@ -6,7 +6,7 @@ use raft_actor::testing::TestCluster;
 use raft_actor::{ApplyError, EntryContext, NodeId, Position, Raft, SimpleStateMachine, Update};
 use serde::{Deserialize, Serialize};
 
-use crate::support::wait_for;
+use crate::support::{PatientConfig, patient, wait_for};
 
 /// Records the time of each command, and of the timer that the command sets.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ async fn apply_and_check(raft: &Raft, count: usize) -> Vec<Option<u64>> {
 async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
     let cluster = TestCluster::new(1).unwrap();
     let start = async || {
-        Raft::start_with(cluster.config(NodeId(1)), Times::default())
+        Raft::start_with(cluster.patient_config(NodeId(1)), Times::default())
             .await
             .unwrap()
     };
@@ -103,7 +103,7 @@ async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
 async fn an_idle_leader_writes_no_clock_entry() {
     let cluster = TestCluster::new(1).unwrap();
     let start = async || {
-        Raft::start_with(cluster.config(NodeId(1)), Times::default())
+        Raft::start_with(patient(cluster.config(NodeId(1))), Times::default())
             .await
             .unwrap()
     };

@@ -8,7 +8,7 @@ use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::support::{Cluster, Requests, wait_for, wait_until};
+use crate::support::{Cluster, Requests, patient, wait_for, wait_until};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Alarms {
@@ -50,7 +50,7 @@ impl SimpleStateMachine for Alarms {
 }
 
 async fn start(cluster: &TestCluster, id: u64) -> Raft {
-    let config = cluster.config(NodeId(id));
+    let config = patient(cluster.config(NodeId(id)));
     Raft::start_with(config, Alarms::default()).await.unwrap()
 }
 

@@ -45,69 +45,6 @@ async fn a_node_without_a_valid_certificate_is_excluded() {
     cluster.shut_down().await;
 }
 
-/// Follows the manual's steps for replacing the CA, under load. Node 3 keeps its certificate from the old CA, but also
-/// trusts the new CA.
-#[actix::test]
-async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
-    let (old, new) = (TestCa::new(), TestCa::new());
-    let both = [&old, &new].map(|ca| fs::read(ca.file()).unwrap());
-    let dir = TempDir::new().unwrap();
-    let path = |id: usize, file: &str| dir.path().join(format!("{id}.{file}"));
-    let certify = |id: usize, ca: &TestCa| {
-        let [_, cert, key] = ca.issue_certificate(&format!("node-{id}"));
-        fs::copy(key, path(id, "key")).unwrap();
-        fs::copy(cert, path(id, "pem")).unwrap();
-    };
-    let mut nodes = Vec::new();
-    let cluster = Cluster::plain(3);
-    for id in 1..=3 {
-        certify(id, &old);
-        fs::write(path(id, "ca"), &both[0]).unwrap();
-        let config =
-            cluster
-                .config(id as u64)
-                .tls(path(id, "ca"), path(id, "pem"), path(id, "key"));
-        let config = config.election_timeout(Duration::from_secs(2), Duration::from_secs(4));
-        nodes.push(Raft::start(config).await.unwrap());
-    }
-    let transfer = async || nodes[0].transfer_leadership(NodeId(1)).await.ok();
-    wait_for("node 1 to lead", transfer).await;
-    let term = nodes[0].status().await.unwrap().term;
-    let wait_for_reloads = async |nodes: &[Raft], count: u32| {
-        let loaded = format!("outcome=\"loaded\"}} {count}\n");
-        wait_for("the new files", async || {
-            nodes[1].propose("x").await.unwrap();
-            let all = nodes.iter().all(|node| node.metrics().contains(&loaded));
-            all.then_some(())
-        })
-        .await;
-    };
-    let trust = |id: usize, cas: &[u8]| {
-        fs::write(path(id, "new"), cas).unwrap();
-        fs::rename(path(id, "new"), path(id, "ca")).unwrap();
-    };
-    (1..=3).for_each(|id| trust(id, &both.concat()));
-    wait_for_reloads(&nodes, 1).await;
-    (1..=2).for_each(|id| certify(id, &new));
-    wait_for_reloads(&nodes[..2], 2).await;
-    (1..=2).for_each(|id| trust(id, &both[1]));
-    wait_for_reloads(&nodes[..2], 3).await;
-
-    let secret = nodes[1].propose("secret").await.unwrap().index;
-    let third = wait_for("the end of all connections of node 3", async || {
-        nodes[1].propose("x").await.unwrap();
-        let status = nodes[2].status().await.unwrap();
-        let connected = status.members.iter().filter(|member| member.connected);
-        (connected.count() == 1).then_some(status)
-    })
-    .await;
-    assert!(third.commit < secret);
-    assert_eq!(nodes[0].status().await.unwrap().term, term);
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
-}
-
 #[actix::test]
 async fn a_forming_cluster_reports_untrusted_certificates() {
     let (ca, other) = (TestCa::new(), TestCa::new());
@@ -259,4 +196,71 @@ async fn a_joining_node_needs_its_own_certificate() {
     let members = first.status().await.configuration.members();
     assert_eq!(members.len(), 3);
     tokio::join!(first.stop(), second.stop(), third.stop());
+}
+
+mod slow {
+    use super::*;
+
+    /// Follows the manual's steps for replacing the CA, under load. Node 3 keeps its certificate from the old CA, but also
+    /// trusts the new CA.
+    #[actix::test]
+    #[ignore = "keeps a cluster running for a long time"]
+    async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
+        let (old, new) = (TestCa::new(), TestCa::new());
+        let both = [&old, &new].map(|ca| fs::read(ca.file()).unwrap());
+        let dir = TempDir::new().unwrap();
+        let path = |id: usize, file: &str| dir.path().join(format!("{id}.{file}"));
+        let certify = |id: usize, ca: &TestCa| {
+            let [_, cert, key] = ca.issue_certificate(&format!("node-{id}"));
+            fs::copy(key, path(id, "key")).unwrap();
+            fs::copy(cert, path(id, "pem")).unwrap();
+        };
+        let mut nodes = Vec::new();
+        let cluster = Cluster::plain(3);
+        for id in 1..=3 {
+            certify(id, &old);
+            fs::write(path(id, "ca"), &both[0]).unwrap();
+            let config =
+                cluster
+                    .config(id as u64)
+                    .tls(path(id, "ca"), path(id, "pem"), path(id, "key"));
+            nodes.push(Raft::start(config).await.unwrap());
+        }
+        let transfer = async || nodes[0].transfer_leadership(NodeId(1)).await.ok();
+        wait_for("node 1 to lead", transfer).await;
+        let term = nodes[0].status().await.unwrap().term;
+        let wait_for_reloads = async |nodes: &[Raft], count: u32| {
+            let loaded = format!("outcome=\"loaded\"}} {count}\n");
+            wait_for("the new files", async || {
+                nodes[1].propose("x").await.unwrap();
+                let all = nodes.iter().all(|node| node.metrics().contains(&loaded));
+                all.then_some(())
+            })
+            .await;
+        };
+        let trust = |id: usize, cas: &[u8]| {
+            fs::write(path(id, "new"), cas).unwrap();
+            fs::rename(path(id, "new"), path(id, "ca")).unwrap();
+        };
+        (1..=3).for_each(|id| trust(id, &both.concat()));
+        wait_for_reloads(&nodes, 1).await;
+        (1..=2).for_each(|id| certify(id, &new));
+        wait_for_reloads(&nodes[..2], 2).await;
+        (1..=2).for_each(|id| trust(id, &both[1]));
+        wait_for_reloads(&nodes[..2], 3).await;
+
+        let secret = nodes[1].propose("secret").await.unwrap().index;
+        let third = wait_for("the end of all connections of node 3", async || {
+            nodes[1].propose("x").await.unwrap();
+            let status = nodes[2].status().await.unwrap();
+            let connected = status.members.iter().filter(|member| member.connected);
+            (connected.count() == 1).then_some(status)
+        })
+        .await;
+        assert!(third.commit < secret);
+        assert_eq!(nodes[0].status().await.unwrap().term, term);
+        for node in nodes {
+            node.shutdown().await.unwrap();
+        }
+    }
 }

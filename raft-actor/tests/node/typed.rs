@@ -9,6 +9,8 @@ use raft_actor::{
     UnknownCause, read_snapshot, write_snapshot,
 };
 
+use crate::support::{PatientConfig, patient};
+
 #[derive(Default)]
 struct QueueMachine(Vec<String>);
 
@@ -34,7 +36,7 @@ impl StateMachine for QueueMachine {
 #[actix::test]
 async fn typed_subscriptions_report_unreadable_commands() {
     let cluster = TestCluster::new(1).unwrap();
-    let config = cluster.config(NodeId(1)).memory(MemoryDisk::new());
+    let config = cluster.patient_config(NodeId(1)).memory(MemoryDisk::new());
     let raft = Raft::start_with(config, QueueMachine::default())
         .await
         .unwrap();
@@ -66,7 +68,7 @@ async fn typed_subscriptions_report_unreadable_commands() {
 async fn status_and_members_are_read_from_json() {
     let cluster = TestCluster::new(3).unwrap();
     let mut nodes = Vec::new();
-    for config in cluster.configs() {
+    for config in cluster.configs().into_iter().map(patient) {
         nodes.push(Raft::start(config.memory(MemoryDisk::new())).await.unwrap());
     }
     nodes[0].propose("one").await.unwrap();
@@ -143,7 +145,7 @@ impl StateMachine for Counter {
 async fn a_command_whose_response_cannot_be_encoded_counts_as_applied() {
     let cluster = TestCluster::new(3).unwrap();
     let mut nodes = Vec::new();
-    for config in cluster.configs() {
+    for config in cluster.configs().into_iter().map(patient) {
         let config = config.memory(MemoryDisk::new());
         nodes.push(Raft::start_with(config, Counter::default()).await.unwrap());
     }

@@ -7,7 +7,7 @@ use raft_actor::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::support::wait_until;
+use crate::support::{PatientConfig, wait_until};
 
 /// A command that computes the next sum.
 trait Command: Serialize + DeserializeOwned + Send + 'static {
@@ -68,7 +68,7 @@ command!(#[serde(tag = "t")] NewTagged(sum) { Add { n } => sum.wrapping_add(n), 
 #[tokio::test]
 async fn a_node_that_is_rolled_back_waits_at_the_new_variant() {
     let cluster = TestCluster::new(3).unwrap();
-    let config = |id| cluster.config(NodeId(id)).automatic_upgrade(false);
+    let config = |id| cluster.patient_config(NodeId(id)).automatic_upgrade(false);
     let start = async |id| Raft::start_with(config(id), new::<New>()).await.unwrap();
     let (one, two, three) = tokio::join!(start(1), start(2), start(3));
     one.apply::<Sum<New>>(&New::Set { n: 7 }).await.unwrap();
@@ -116,7 +116,7 @@ async fn the_largest_command_is_protected_too() {
         }
     }
     let cluster = TestCluster::new(1).unwrap();
-    let config = || cluster.config(NodeId(1)).max_command_bytes(1024);
+    let config = || cluster.patient_config(NodeId(1)).max_command_bytes(1024);
     let raft = Raft::start_with(config(), new::<Large>()).await.unwrap();
     let fill = |len| Large::Fill("x".repeat(len));
     raft.apply::<Sum<Large>>(&fill(1016)).await.unwrap_err();
@@ -134,7 +134,7 @@ async fn the_largest_command_is_protected_too() {
 #[tokio::test]
 async fn a_refused_number_does_not_become_a_new_variant() {
     let cluster = TestCluster::new(1).unwrap();
-    let config = || cluster.config(NodeId(1));
+    let config = || cluster.patient_config(NodeId(1));
     let raft = Raft::start_with(config(), new::<Old>()).await.unwrap();
     let second_variant = raft_actor::Propose::new(&b"\x81\x01\x91\x07"[..]);
     raft.propose(second_variant).await.unwrap_err();
@@ -163,7 +163,7 @@ async fn a_command_that_was_refused_before_the_switch_does_not_prevent_a_rollbac
         }
     }
     let cluster = TestCluster::new(1).unwrap();
-    let config = || cluster.config(NodeId(1)).automatic_upgrade(false);
+    let config = || cluster.patient_config(NodeId(1)).automatic_upgrade(false);
     let raft = Raft::start_with(config(), Versioned).await.unwrap();
     let opened = raft.addr().send(raft_actor::OpenSession::default()).await;
     let session = opened.unwrap().unwrap();
@@ -197,6 +197,7 @@ fn the_check_accepts_a_new_variant_but_no_other_change() {
         draw: fn(bool, u8) -> C,
     ) -> Option<String> {
         let command = |rng: &mut raft_actor::testing::Rng| draw(rng.bool(), rng.u8(..));
+        crate::check::fix_seeds();
         let failure = check(new::<C>, command, |sum| sum.0)
             .upgrade_from(new::<O>)
             .seeds(10)

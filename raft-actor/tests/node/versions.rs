@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use raft_actor::{
     ApplyError, CommandError, EntryContext, HealthWarning, NodeId, NotReady, ProposeError, Raft,
@@ -11,7 +10,7 @@ use raft_actor::{
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::support::{Cluster, MANUAL_SNAPSHOTS, wait_for};
+use crate::support::{Cluster, LIMIT, MANUAL_SNAPSHOTS, patient, wait_for};
 
 /// What the state machine has observed: each command with the version in effect at that time, and each version switch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,7 +136,7 @@ async fn a_cluster_switches_versions_when_its_last_member_is_upgraded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_leader_does_not_repeat_the_version_switch() {
-    let cluster = new_cluster(1, true);
+    let cluster = new_cluster(1, true).configure(patient);
     let mut raft = start(&cluster, 1, 1).await;
     wait_for_version(&raft, 1).await;
     for _ in 0..3 {
@@ -234,7 +233,7 @@ async fn the_status_is_as_recent_as_every_read() {
         let read = raft.read(move |_: &VersionedMachine| {
             let (sender, status) = mpsc::channel();
             runtime.spawn(async move { sender.send(node.status().await) });
-            status.recv_timeout(Duration::from_secs(30))
+            status.recv_timeout(LIMIT)
         });
         let read = read.await.unwrap();
         let status = read.value.unwrap().unwrap();
@@ -300,7 +299,7 @@ impl StateMachine for OtherMachine {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_of_another_state_machine_is_not_proposed() {
-    let cluster = new_cluster(1, false);
+    let cluster = new_cluster(1, false).configure(patient);
     let raft = start(&cluster, 1, 0).await;
     raft.apply::<VersionedMachine>(&None).await.unwrap();
     let last = raft.status().await.unwrap().last;

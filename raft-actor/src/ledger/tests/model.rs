@@ -489,11 +489,27 @@ fn check_random_logs(cases: u32, big: bool) {
 
 #[test]
 fn ledger_matches_the_model_on_random_logs() {
-    let cases = std::env::var("SEQUENCES").map_or(500, |cases| cases.parse().unwrap());
+    let cases = std::env::var("SEQUENCES").map_or(50, |cases| cases.parse().unwrap());
     check_random_logs(cases, false);
 }
 
 #[test]
 fn ledger_matches_the_model_with_large_responses() {
-    check_random_logs(4, true);
+    check_random_logs(1, true);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "many cases"]
+    fn ledger_matches_the_model_on_random_logs() {
+        check_random_logs(500, false);
+    }
+
+    #[test]
+    #[ignore = "large responses"]
+    fn ledger_matches_the_model_with_large_responses() {
+        check_random_logs(4, true);
+    }
 }

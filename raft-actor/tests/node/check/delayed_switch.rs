@@ -70,6 +70,7 @@ impl<const MISTAKE: u8> SimpleStateMachine for New<MISTAKE> {
 }
 
 fn run<const MISTAKE: u8>(is_strict: bool) -> Result<(), CheckFailure> {
+    super::fix_seeds();
     let draw = |rng: &mut Rng| match rng.bool() {
         true => Command::Add,
         false => Command::Tag(7),

@@ -7,6 +7,8 @@ use raft_actor::testing::{CheckFailure, Rng, Rule, check, check_by_fingerprint};
 use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
+use super::fix_seeds;
+
 const CORRECT: u8 = 0;
 const EVICTS_ANY_KEY: u8 = 1;
 const OMITS_UNDO: u8 = 2;
@@ -82,12 +84,16 @@ impl<const MISTAKE: u8> SimpleStateMachine for Cache<MISTAKE> {
 }
 
 fn run<const MISTAKE: u8>() -> Result<(), CheckFailure> {
+    fix_seeds();
     check_by_fingerprint(Cache::<MISTAKE>::default, random_command).try_run()
 }
 
 #[test]
 fn nan_is_no_difference() {
-    run::<CORRECT>().unwrap();
+    fix_seeds();
+    check_by_fingerprint(Cache::<CORRECT>::default, random_command)
+        .seeds(10)
+        .run();
     check(Cache::<CORRECT>::default, random_command, |cache| {
         cache.values.clone()
     })
@@ -97,6 +103,7 @@ fn nan_is_no_difference() {
 
 #[test]
 fn nan_does_not_hide_a_difference() {
+    fix_seeds();
     let check = check(
         Cache::<COUNTS_REFUSED_RESET>::default,
         random_command,
@@ -105,14 +112,6 @@ fn nan_does_not_hide_a_difference() {
     assert_eq!(
         check.try_run().unwrap_err().rule,
         Rule::RefusalChangesNothing
-    );
-}
-
-#[test]
-fn finds_a_mistake_at_a_size_limit() {
-    assert_eq!(
-        run::<EVICTS_ANY_KEY>().unwrap_err().rule,
-        Rule::Deterministic
     );
 }
 
@@ -132,11 +131,34 @@ fn finds_a_mistake_in_a_rare_command() {
     );
 }
 
-#[test]
-#[ignore = "needs faketime, as the reference of `check` shows"]
-fn finds_a_clock_in_days() {
-    assert_eq!(
-        run::<COMPARES_DAYS>().unwrap_err().rule,
-        Rule::Deterministic
-    );
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "many seeds"]
+    fn nan_is_no_difference() {
+        run::<CORRECT>().unwrap();
+    }
+
+    #[test]
+    #[ignore = "shortens a long list"]
+    fn finds_a_mistake_at_a_size_limit() {
+        assert_eq!(
+            run::<EVICTS_ANY_KEY>().unwrap_err().rule,
+            Rule::Deterministic
+        );
+    }
+}
+
+mod needs_faketime {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs faketime, as the reference of `check` shows"]
+    fn finds_a_clock_in_days() {
+        assert_eq!(
+            run::<COMPARES_DAYS>().unwrap_err().rule,
+            Rule::Deterministic
+        );
+    }
 }

@@ -13,8 +13,8 @@ use raft_actor::{
 };
 
 use super::{
-    Adder, Host, LIMIT, Node, Proxy, Requests, election_timeout, quick_elections, wait_for,
-    wait_until,
+    Adder, Host, Node, Proxy, Requests, election_timeout, patient_unless_alone, quick_elections,
+    wait_for, wait_until,
 };
 
 type Spawned = Result<Addr<RaftActor>, StartError>;
@@ -34,7 +34,7 @@ pub(crate) struct Cluster {
 
 /// Describing and starting a cluster.
 impl Cluster {
-    /// Describes nodes without a state machine. Their proposals time out after [`LIMIT`].
+    /// Describes nodes without a state machine, with the timeouts of [`patient_unless_alone`].
     pub(crate) fn new(size: u64) -> Self {
         Self::on((0..size).map(|_| Host::new()).collect())
     }
@@ -60,7 +60,7 @@ impl Cluster {
             .zip(hosts.iter().map(|host| &host.address));
         let config = |(id, host): (u64, &Host)| {
             let config = Config::new(NodeId(id)).peers(peers.clone());
-            config.memory(host.disk.clone()).propose_timeout(LIMIT)
+            patient_unless_alone(config.memory(host.disk.clone()), hosts.len())
         };
         Self {
             configs: (1..).zip(&hosts).map(config).collect(),

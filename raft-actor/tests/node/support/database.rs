@@ -10,6 +10,7 @@ use raft_actor::{
     SnapshotWriter, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
@@ -86,7 +87,7 @@ impl Probe {
 
 pub(crate) struct FileDb<const VERSION: u32 = 0> {
     pub(crate) account: Account,
-    pub(crate) records: BTreeMap<u64, Vec<u8>>,
+    pub(crate) records: BTreeMap<u64, ByteBuf>,
     file: PathBuf,
     probe: Probe,
 }
@@ -115,7 +116,7 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
             .records
             .range(from..)
             .take(4)
-            .map(|(_, value)| value.clone())
+            .map(|(_, value)| value.to_vec())
             .collect())
     }
 
@@ -139,7 +140,7 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
         db.probe.enter("commit")?;
         db.probe.calls().last_record_bytes = record.value.len();
         assert!(db.records.keys().next_back() < Some(&record.key));
-        db.records.insert(record.key, record.value.clone());
+        db.records.insert(record.key, record.value.clone().into());
         for key in &record.obsolete {
             db.records.remove(key).unwrap();
         }
@@ -164,7 +165,7 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
     fn restore(empty: &Path, _: u32, from: &mut dyn Read) -> Result<(), Fatal> {
         let content = (
             read_snapshot::<Account>(from)?,
-            BTreeMap::<u64, Vec<u8>>::new(),
+            BTreeMap::<u64, ByteBuf>::new(),
         );
         Ok(std::fs::write(
             empty.join("db"),

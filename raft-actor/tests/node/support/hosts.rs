@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use actix::Addr;
 use raft_actor::{Config, MemoryDisk, RaftActor, StartError};
 
-use super::{LIMIT, Node, Requests, STEADY, election_timeout, free_address};
+use super::{Node, Requests, free_address, in_time, patient};
 
 /// The address and the disk of a node.
 #[derive(Clone)]
@@ -47,14 +47,19 @@ impl Host {
     /// Waits until a write waits for the disk, after [`MemoryDisk::hold`].
     pub(crate) async fn wait_until_held(&self) {
         let disk = self.disk.clone();
-        let held = tokio::task::spawn_blocking(move || disk.wait_until_held());
-        held.await.unwrap();
+        let (sender, held) = tokio::sync::oneshot::channel();
+        // After a timeout, the runtime would wait forever for a task from `spawn_blocking`.
+        std::thread::spawn(move || {
+            disk.wait_until_held();
+            sender.send(())
+        });
+        in_time(held).await.unwrap();
     }
 
     /// Returns the configuration of a node whose id is assigned by its cluster.
     pub(crate) fn config(&self) -> Config {
         let config = Config::at(&self.address).memory(self.disk.clone());
-        election_timeout(STEADY)(config.propose_timeout(LIMIT))
+        patient(config)
     }
 
     pub(crate) async fn lead(&self) -> Node {

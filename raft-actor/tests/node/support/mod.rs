@@ -1,7 +1,8 @@
 //! Helpers for tests of whole nodes in one process. The nodes have real actors and sockets, and disks in memory.
 //!
 //! Tests must pass on a busy machine. So they wait for conditions, and set no upper limit on time other than [`LIMIT`].
-//! A test that needs its leader to stay uses [`Cluster::start_stable`].
+//! Clusters of several nodes are [`patient`], and [`Cluster::start_stable`] also chooses their leader. Tests that are
+//! about time use the simulated cluster in `src/simulation/tests`.
 
 // Each test program uses only some of these helpers.
 #![allow(clippy::unwrap_used, dead_code, unused_imports)]
@@ -19,7 +20,8 @@ pub(crate) mod sums;
 
 use std::time::Duration;
 
-use raft_actor::{Config, SnapshotPolicy};
+use raft_actor::testing::TestCluster;
+use raft_actor::{Config, NodeId, SnapshotPolicy};
 
 pub(crate) use adder::{Adder, Command, Gate, add_command};
 pub(crate) use certificates::TestCa;
@@ -33,7 +35,9 @@ pub(crate) use test_support::asynchronous::{in_time, wait_for, wait_until};
 pub(crate) use test_support::{TIMEOUT as LIMIT, copy_folder, free_address};
 
 /// An election timeout that is short enough to expire during a test, but longer than the delays on a busy machine.
-pub(crate) const STEADY: Duration = Duration::from_millis(1500);
+/// Nodes do not count a pause of the whole process towards it. A longer timeout costs CPU time, because an idle node
+/// needs several percent of a core in a debug build.
+pub(crate) const STEADY: Duration = Duration::from_secs(2);
 /// An election timeout that expires in no test.
 pub(crate) const NEVER: Duration = Duration::from_secs(3600);
 
@@ -49,8 +53,40 @@ pub(crate) fn election_timeout(min: Duration) -> impl Fn(Config) -> Config {
     move |config| config.election_timeout(min, min * 4 / 3)
 }
 
-/// Sets short timeouts, for tests that tolerate an election at any time.
+/// Sets the default timeouts, for tests that tolerate an election at any time. With shorter ones, a busy machine needs
+/// many attempts to elect a leader.
 pub(crate) fn quick_elections(config: Config) -> Config {
-    let config = config.heartbeat_interval(Duration::from_millis(30));
-    config.election_timeout(Duration::from_millis(200), Duration::from_millis(400))
+    config.election_timeout(Duration::from_millis(500), Duration::from_secs(1))
+}
+
+/// Sets timeouts with which a busy machine neither causes an election nor fails a request.
+pub(crate) fn patient(config: Config) -> Config {
+    election_timeout(STEADY)(config).propose_timeout(LIMIT)
+}
+
+/// Makes a node [`patient`], except that a single node keeps the default election timeouts, because it waits for two of
+/// them at each restart. A test that holds the disk of a single node, or counts its terms, calls `patient` itself.
+fn patient_unless_alone(config: Config, size: usize) -> Config {
+    if size == 1 {
+        config.propose_timeout(LIMIT)
+    } else {
+        patient(config)
+    }
+}
+
+/// Prepares a cluster that starts [`patient`] nodes.
+pub(crate) fn test_cluster(size: u64) -> TestCluster {
+    TestCluster::new(size).unwrap().configure(patient)
+}
+
+/// For tests that start the nodes of a [`TestCluster`] themselves.
+pub(crate) trait PatientConfig {
+    /// Returns the configuration of a node, with the timeouts of [`patient_unless_alone`].
+    fn patient_config(&self, id: NodeId) -> Config;
+}
+
+impl PatientConfig for TestCluster {
+    fn patient_config(&self, id: NodeId) -> Config {
+        patient_unless_alone(self.config(id), self.configs().len())
+    }
 }

@@ -10,7 +10,7 @@ use raft_actor::{
 };
 use tokio::task::JoinHandle;
 
-use super::{Adder, add_command, wait_for};
+use super::{Adder, LIMIT, add_command, wait_for};
 
 /// A node that shuts down when this value is dropped, so that it takes no CPU time from later tests.
 pub(crate) struct Node {
@@ -121,13 +121,19 @@ impl Requests for Addr<RaftActor> {
         RaftActor: Handler<M>,
     {
         let sent = self.send(message);
-        actix::spawn(async { sent.await.unwrap() })
+        actix::spawn(async { response(sent).await })
     }
 
     async fn ask<M: Message<Result: Send> + Send + 'static>(&self, message: M) -> M::Result
     where
         RaftActor: Handler<M>,
     {
-        self.send(message).await.unwrap()
+        response(self.send(message)).await
     }
+}
+
+/// Waits for a response. The limit is longer than the timeout of a request, whose own error says more.
+async fn response<T>(sent: impl Future<Output = Result<T, MailboxError>>) -> T {
+    let answered = tokio::time::timeout(2 * LIMIT, sent).await;
+    answered.expect("the node has not responded").unwrap()
 }

@@ -10,9 +10,7 @@ use raft_actor::{
 };
 use tempfile::TempDir;
 
-use super::{
-    Cluster, MANUAL_SNAPSHOTS, Node, Requests, STEADY, election_timeout, wait_for, wait_until,
-};
+use super::{Cluster, MANUAL_SNAPSHOTS, Node, Requests, STEADY, wait_for, wait_until};
 
 /// A sum that is not deterministic: each node adds its own byte of the command. An empty command returns the sum.
 /// A sum above 255 panics.
@@ -62,9 +60,7 @@ impl BytesStateMachine for Sum {
 }
 
 pub(crate) fn sums(size: u64) -> Cluster {
-    Cluster::new(size)
-        .machine(Sum::new)
-        .configure(election_timeout(STEADY))
+    Cluster::new(size).machine(Sum::new)
 }
 
 /// Describes three nodes with data folders, which they need to set their states aside.
