@@ -385,12 +385,11 @@ fn rocksdb_disk() -> Disk {
     Box::new(move |node| crate::open_rocksdb(dir.path(), node))
 }
 
-/// Runs one share of the random operation sequences. They are divided into `parts` shares, so that tests can run them
-/// in parallel.
-fn run_sequences(part: u32, parts: u32, disks: impl Fn() -> Vec<Disk>) {
-    let all = std::env::var("SEQUENCES").map_or(100, |all| all.parse().unwrap());
+/// Runs `count` random sequences of operations, or as many as `SEQUENCES` says.
+fn run_sequences(count: u32, disks: impl Fn() -> Vec<Disk>) {
+    let cases = std::env::var("SEQUENCES").map_or(count, |text| text.parse().unwrap());
     let config = ProptestConfig {
-        cases: all / parts + u32::from(part < all % parts),
+        cases,
         failure_persistence: None,
         ..ProptestConfig::default()
     };
@@ -406,22 +405,39 @@ fn run_sequences(part: u32, parts: u32, disks: impl Fn() -> Vec<Disk>) {
 
 #[test]
 fn the_memory_disk_behaves_like_the_model() {
-    run_sequences(0, 1, || vec![memory_disk()]);
+    run_sequences(10, || vec![memory_disk()]);
 }
 
 #[test]
 fn the_segment_store_behaves_like_the_model() {
-    run_sequences(0, 1, || vec![segment_disk()]);
+    run_sequences(10, || vec![segment_disk()]);
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
 fn rocksdb_and_the_memory_disk_equal_the_model() {
-    run_sequences(0, 2, || vec![memory_disk(), rocksdb_disk()]);
+    run_sequences(10, || vec![memory_disk(), rocksdb_disk()]);
 }
 
-#[cfg(feature = "rocksdb")]
-#[test]
-fn rocksdb_and_the_memory_disk_equal_the_model_part_2() {
-    run_sequences(1, 2, || vec![memory_disk(), rocksdb_disk()]);
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_memory_disk_behaves_like_the_model() {
+        run_sequences(100, || vec![memory_disk()]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_segment_store_behaves_like_the_model() {
+        run_sequences(100, || vec![segment_disk()]);
+    }
+
+    #[cfg(feature = "rocksdb")]
+    #[test]
+    #[ignore = "slow"]
+    fn rocksdb_and_the_memory_disk_equal_the_model() {
+        run_sequences(100, || vec![memory_disk(), rocksdb_disk()]);
+    }
 }

@@ -16,10 +16,10 @@ use std::{
 
 use raft_core::{Entry, EntryKind, HardState, LogIndex, NodeId, Term};
 use raft_storage::{Batch, StoreKind, open_folder};
+use test_support::TIMEOUT;
 
 const NODE: NodeId = NodeId(1);
 const DIR_ENV_VAR: &str = "RAFT_STORAGE_KILL_DIR";
-const KILL_COUNT: u64 = 10;
 
 /// Returns the n-th of a sequence of pseudo-random numbers.
 fn pseudo_random(n: u64) -> u64 {
@@ -69,14 +69,10 @@ fn write_until_killed(dir: &Path) {
     }
 }
 
-#[test]
-fn acknowledged_writes_survive_kill_9() {
-    if let Some(dir) = env::var_os(DIR_ENV_VAR) {
-        return write_until_killed(dir.as_ref());
-    }
+fn kill_and_check(kills: u64) {
     let dir = tempfile::tempdir().unwrap();
     let (mut acknowledged, mut acknowledged_term) = (0, 0);
-    for round in 1..=KILL_COUNT {
+    for round in 1..=kills {
         let mut writer = Command::new(env::current_exe().unwrap())
             .args([
                 "acknowledged_writes_survive_kill_9",
@@ -108,8 +104,9 @@ fn acknowledged_writes_survive_kill_9() {
             (ack, term, count)
         });
         // On a slow machine, the other rounds may all end while the writer starts.
-        if round.is_multiple_of(3) {
-            has_written.recv().unwrap();
+        if round.is_multiple_of(3) && has_written.recv_timeout(TIMEOUT).is_err() {
+            writer.kill().unwrap();
+            panic!("the writer has written nothing: {:?}", writer.wait());
         }
         thread::sleep(Duration::from_millis(300 + pseudo_random(round) % 400));
         writer.kill().unwrap();
@@ -137,4 +134,22 @@ fn acknowledged_writes_survive_kill_9() {
         }
     }
     assert!(acknowledged > 0, "the writer wrote");
+}
+
+#[test]
+fn acknowledged_writes_survive_kill_9() {
+    if let Some(dir) = env::var_os(DIR_ENV_VAR) {
+        return write_until_killed(dir.as_ref());
+    }
+    kill_and_check(3);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn acknowledged_writes_survive_kill_9() {
+        kill_and_check(10);
+    }
 }

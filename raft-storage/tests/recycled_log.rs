@@ -4,7 +4,9 @@
 //! Some pages on the disk differ before and after a write. After a power failure, each of them can be the old or the
 //! new one. The test builds many such combinations. Each must open, with everything that was acknowledged before the
 //! write, and with the write either completely or not at all.
-#![cfg(feature = "rocksdb")]
+//!
+//! The test needs Unix, because RocksDB empties the log files that it reuses on Windows.
+#![cfg(all(unix, feature = "rocksdb"))]
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use std::{
@@ -97,80 +99,81 @@ fn check_write_is_atomic(dir: &Path, before: u64, after: u64, case: &str) -> u64
     last
 }
 
-#[test]
-#[cfg_attr(
-    windows,
-    ignore = "needs Unix: RocksDB empties the log files that it reuses on Windows"
-)]
-fn an_incomplete_write_to_a_recycled_log_file_is_atomic() {
-    let temp = tempfile::tempdir().unwrap();
-    let dir = temp.path().join("node");
-    let mut store = open_rocksdb(&dir, Some(NODE)).unwrap().store;
-    let mut last = 0;
-    // The first two write-ahead log files are new and not recycled, so keep writing until the fourth file is in use.
-    let mut names = BTreeSet::new();
-    while names.len() < 4 {
-        last = append_entries(&mut *store, last, 1_024);
-        names.insert(current_wal_file(&dir));
-    }
-    // Write more entries with pauses in between, so that RocksDB's background tasks can finish.
-    for count in [64, 1, 7, 64, 300] {
-        thread::sleep(Duration::from_millis(100));
-        last = append_entries(&mut *store, last, count);
-    }
-    let log = current_wal_file(&dir);
-    let recycled = fs::metadata(&log).unwrap().len();
-    assert!(recycled > 16 << 20, "not recycled: {recycled} bytes");
+mod slow {
+    use super::*;
 
-    let mut cases = 0;
-    for count in [1, 64, 1_024] {
-        let was = temp.path().join("was");
-        copy_folder_linking_tables(&dir, &was).unwrap();
-        let before = last;
-        last = append_entries(&mut *store, last, count);
-        let old = fs::read(was.join("db").join(log.file_name().unwrap())).unwrap();
-        let new = fs::read(&log).unwrap();
-        assert_eq!(old.len(), new.len(), "it was overwritten, and did not grow");
-        let at = |page: usize| page * PAGE_BYTES..((page + 1) * PAGE_BYTES).min(new.len());
-        let changed: Vec<_> = (0..new.len().div_ceil(PAGE_BYTES))
-            .filter(|page| old[at(*page)] != new[at(*page)])
-            .collect();
-        for lost in lost_page_sets(changed.len()) {
-            let case = format!("{count} entries, pages {lost:?} of {} lost", changed.len());
-            let torn = temp.path().join("torn");
-            copy_folder_linking_tables(&was, &torn).unwrap();
-            let file = torn.join("db").join(log.file_name().unwrap());
-            let mut file = OpenOptions::new().write(true).open(file).unwrap();
-            for (number, page) in changed.iter().enumerate() {
-                if !lost.contains(&number) {
-                    file.seek(SeekFrom::Start(at(*page).start as u64)).unwrap();
-                    file.write_all(&new[at(*page)]).unwrap();
-                }
-            }
-            drop(file);
-            if cases % 10 == 9 {
-                // If the write was acknowledged and is recorded in the mark file, its loss is detected.
-                fs::copy(dir.join("mark"), torn.join("mark")).unwrap();
-                let error = open_rocksdb(&torn, Some(NODE)).unwrap_err();
-                assert!(
-                    matches!(error, OpenError::LogLost { .. }),
-                    "{case}: {error}"
-                );
-            } else {
-                let left = check_write_is_atomic(&torn, before, last, &case);
-                assert_eq!(left, before, "{case}: a page is missing and nothing is");
-            }
-            cases += 1;
-            fs::remove_dir_all(&torn).unwrap();
+    #[test]
+    #[ignore = "slow"]
+    fn an_incomplete_write_to_a_recycled_log_file_is_atomic() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("node");
+        let mut store = open_rocksdb(&dir, Some(NODE)).unwrap().store;
+        let mut last = 0;
+        // The first two write-ahead log files are new and not recycled, so write until the fourth file is in use.
+        let mut names = BTreeSet::new();
+        while names.len() < 4 {
+            last = append_entries(&mut *store, last, 1_024);
+            names.insert(current_wal_file(&dir));
         }
-        let whole = temp.path().join("whole");
-        copy_folder_linking_tables(&dir, &whole).unwrap();
-        assert_eq!(
-            check_write_is_atomic(&whole, before, last, "nothing is lost"),
-            last
-        );
-        fs::remove_dir_all(&whole).unwrap();
-        fs::remove_dir_all(&was).unwrap();
+        // Write more entries with pauses in between, so that RocksDB's background tasks can finish.
+        for count in [64, 1, 7, 64, 300] {
+            thread::sleep(Duration::from_millis(100));
+            last = append_entries(&mut *store, last, count);
+        }
+        let log = current_wal_file(&dir);
+        let recycled = fs::metadata(&log).unwrap().len();
+        assert!(recycled > 16 << 20, "not recycled: {recycled} bytes");
+
+        let mut cases = 0;
+        for count in [1, 64, 1_024] {
+            let was = temp.path().join("was");
+            copy_folder_linking_tables(&dir, &was).unwrap();
+            let before = last;
+            last = append_entries(&mut *store, last, count);
+            let old = fs::read(was.join("db").join(log.file_name().unwrap())).unwrap();
+            let new = fs::read(&log).unwrap();
+            assert_eq!(old.len(), new.len(), "it was overwritten, and did not grow");
+            let at = |page: usize| page * PAGE_BYTES..((page + 1) * PAGE_BYTES).min(new.len());
+            let changed: Vec<_> = (0..new.len().div_ceil(PAGE_BYTES))
+                .filter(|page| old[at(*page)] != new[at(*page)])
+                .collect();
+            for lost in lost_page_sets(changed.len()) {
+                let case = format!("{count} entries, pages {lost:?} of {} lost", changed.len());
+                let torn = temp.path().join("torn");
+                copy_folder_linking_tables(&was, &torn).unwrap();
+                let file = torn.join("db").join(log.file_name().unwrap());
+                let mut file = OpenOptions::new().write(true).open(file).unwrap();
+                for (number, page) in changed.iter().enumerate() {
+                    if !lost.contains(&number) {
+                        file.seek(SeekFrom::Start(at(*page).start as u64)).unwrap();
+                        file.write_all(&new[at(*page)]).unwrap();
+                    }
+                }
+                drop(file);
+                if cases % 10 == 9 {
+                    // If the write was acknowledged and is recorded in the mark file, its loss is detected.
+                    fs::copy(dir.join("mark"), torn.join("mark")).unwrap();
+                    let error = open_rocksdb(&torn, Some(NODE)).unwrap_err();
+                    assert!(
+                        matches!(error, OpenError::LogLost { .. }),
+                        "{case}: {error}"
+                    );
+                } else {
+                    let left = check_write_is_atomic(&torn, before, last, &case);
+                    assert_eq!(left, before, "{case}: a page is missing and nothing is");
+                }
+                cases += 1;
+                fs::remove_dir_all(&torn).unwrap();
+            }
+            let whole = temp.path().join("whole");
+            copy_folder_linking_tables(&dir, &whole).unwrap();
+            assert_eq!(
+                check_write_is_atomic(&whole, before, last, "nothing is lost"),
+                last
+            );
+            fs::remove_dir_all(&whole).unwrap();
+            fs::remove_dir_all(&was).unwrap();
+        }
+        assert!(cases > 40, "{cases} cases");
     }
-    assert!(cases > 40, "{cases} cases");
 }

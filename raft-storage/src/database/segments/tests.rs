@@ -278,7 +278,8 @@ fn readers_never_see_damage_while_segments_are_deleted_and_reused() {
     let read = || {
         let mut found = 0;
         for back in (0..60).cycle() {
-            if stop.load(Ordering::Relaxed) || began.elapsed() > Duration::from_secs(120) {
+            let is_done = found > 0 && stop.load(Ordering::Relaxed);
+            if is_done || began.elapsed() > Duration::from_secs(120) {
                 break;
             }
             let from = last.load(Ordering::Relaxed).saturating_sub(back);

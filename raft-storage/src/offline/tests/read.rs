@@ -231,48 +231,6 @@ fn an_inaccessible_file_is_not_reported_as_missing() {
     }
 }
 
-/// Damages every file in several ways. No operation changes a byte, the status reports the same error as a node, and if
-/// the folder is refused, the verification reports a problem.
-#[test]
-fn the_status_reports_the_same_damage_as_a_node() {
-    for _ in each_store_kind() {
-        let whole = folder_with_snapshot();
-        let mut refusals = 0;
-        for (path, content) in file_contents(whole.path()) {
-            let name = path.strip_prefix(whole.path()).unwrap();
-            let len = content.len();
-            if len == 0 || name.to_string_lossy().contains("LOG") {
-                continue;
-            }
-            for way in ["flip early", "flip late", "half", "gone"] {
-                let dir = temporary_copy(whole.path());
-                let file = dir.path().join(name);
-                match way {
-                    "flip early" => flip_bit(&file, len / 3),
-                    "flip late" => flip_bit(&file, len - 1 - len / 9),
-                    "half" => fs::write(&file, &content[..len / 2]).unwrap(),
-                    _ => fs::remove_file(&file).unwrap(),
-                }
-                let what = format!("{way}: {}", name.display());
-                let before = file_contents(dir.path());
-                run_all_reads(dir.path());
-                let seen = status(dir.path()).unwrap();
-                let report = verify(dir.path()).unwrap();
-                assert!(file_contents(dir.path()) == before, "{what}: changed");
-                let told = seen.refusal.as_ref().map(ToString::to_string);
-                let refused = test_stores::open(dir.path(), Some(NODE)).err();
-                let refused = refused.map(|error| error.to_string());
-                assert_eq!(told, refused, "{what}");
-                if refused.is_some() {
-                    refusals += 1;
-                    assert!(!report.problems.is_empty(), "{what}: no problem is named");
-                }
-            }
-        }
-        assert!(refusals > 10, "{refusals}");
-    }
-}
-
 #[cfg(feature = "rocksdb")]
 #[test]
 fn all_problems_are_listed_and_not_only_the_first() {
@@ -375,5 +333,52 @@ fn the_folder_of_a_running_node_can_be_read() {
         assert_eq!(verify(dir.path()).unwrap().problems, []);
         store.write(&suite::batch_of(4, 311..=312)).unwrap();
         store.close().unwrap();
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// Damages every file in several ways. No operation changes a byte, the status reports the same error as a node, and if
+    /// the folder is refused, the verification reports a problem.
+    #[test]
+    #[ignore = "slow"]
+    fn the_status_reports_the_same_damage_as_a_node() {
+        for _ in each_store_kind() {
+            let whole = folder_with_snapshot();
+            let mut refusals = 0;
+            for (path, content) in file_contents(whole.path()) {
+                let name = path.strip_prefix(whole.path()).unwrap();
+                let len = content.len();
+                if len == 0 || name.to_string_lossy().contains("LOG") {
+                    continue;
+                }
+                for way in ["flip early", "flip late", "half", "gone"] {
+                    let dir = temporary_copy(whole.path());
+                    let file = dir.path().join(name);
+                    match way {
+                        "flip early" => flip_bit(&file, len / 3),
+                        "flip late" => flip_bit(&file, len - 1 - len / 9),
+                        "half" => fs::write(&file, &content[..len / 2]).unwrap(),
+                        _ => fs::remove_file(&file).unwrap(),
+                    }
+                    let what = format!("{way}: {}", name.display());
+                    let before = file_contents(dir.path());
+                    run_all_reads(dir.path());
+                    let seen = status(dir.path()).unwrap();
+                    let report = verify(dir.path()).unwrap();
+                    assert!(file_contents(dir.path()) == before, "{what}: changed");
+                    let told = seen.refusal.as_ref().map(ToString::to_string);
+                    let refused = test_stores::open(dir.path(), Some(NODE)).err();
+                    let refused = refused.map(|error| error.to_string());
+                    assert_eq!(told, refused, "{what}");
+                    if refused.is_some() {
+                        refusals += 1;
+                        assert!(!report.problems.is_empty(), "{what}: no problem is named");
+                    }
+                }
+            }
+            assert!(refusals > 10, "{refusals}");
+        }
     }
 }

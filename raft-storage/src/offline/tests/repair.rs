@@ -528,16 +528,13 @@ fn damage_randomly(dir: &TempDir, (place, kind): (prop::sample::Index, u8)) -> b
     path.ends_with("mark")
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
-
-    #[test]
-    fn a_repair_is_equal_to_the_original_or_does_not_start(
+fn check_random_repairs(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(
         history in vec(any_step(), 1..30),
         lengths in any::<[prop::sample::Index; 2]>(),
         own_damage in vec((any::<prop::sample::Index>(), 0..16u8), 1..4),
-        other_damage in vec((any::<prop::sample::Index>(), 0..16u8), 2),
-    ) {
+        other_damage in vec((any::<prop::sample::Index>(), 0..16u8), 2)
+    )| {
         let (dir, foreign) = (folder_of(1, &history), folder_of(2, &history));
         // The source `behind` has entries that the folder has overwritten later. The source `ahead` has overwritten
         // some of the folder's entries.
@@ -576,5 +573,20 @@ proptest! {
             let state = format!("state of 1 at {last:?}");
             prop_assert_eq!(&file.read_chunk(0).unwrap()[2..], state.as_bytes());
         }
+    });
+}
+
+#[test]
+fn a_repair_is_equal_to_the_original_or_does_not_start() {
+    check_random_repairs(6);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_repair_is_equal_to_the_original_or_does_not_start() {
+        check_random_repairs(64);
     }
 }

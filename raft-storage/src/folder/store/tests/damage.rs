@@ -103,80 +103,6 @@ fn read(store: &dyn LogStore, from: u64) -> Option<usize> {
 }
 
 #[test]
-fn a_compaction_through_the_reported_index_deletes_the_damage() {
-    for kind in each_store_kind() {
-        for index in [1, 10, 11, 15, 20, 30] {
-            let dir = folder_with_large_entries();
-            let mut store = open_store(dir.path()).unwrap().store;
-            let (bytes, found) = check(&*store);
-            assert!(
-                bytes >= 30 * 40_000 && found.is_empty(),
-                "{bytes} {found:?}"
-            );
-            let file = damage_entry(dir.path(), index);
-            let through = match kind {
-                StoreKind::Segments => index,
-                StoreKind::RocksDb => index.next_multiple_of(10),
-            };
-            assert_eq!(check(&*store).1.iter().max(), Some(&through), "{index}");
-            assert_eq!(read(&*store, index), None);
-            assert_eq!(store.reader().isolate_damage(LogIndex(index)).0, through);
-            assert_eq!(
-                read(&*store, 1),
-                (index > 1).then_some(index as usize - 1),
-                "{index}"
-            );
-            assert_eq!(
-                read(&*store, through + 1).unwrap_or(0) as u64,
-                30 - through,
-                "{index}"
-            );
-            compact(&mut *store, through);
-            wait_until_deleted(&file);
-            assert!(!file.with_extension("spare").exists());
-            assert_eq!(check(&*store).1, [0; 0]);
-            drop(store);
-            assert_eq!(
-                open_store(dir.path()).unwrap().recovered.last,
-                log_id(3, 30)
-            );
-        }
-    }
-}
-
-#[test]
-fn a_pass_reads_large_files_in_steps() {
-    for kind in each_store_kind() {
-        let dir = tempfile::tempdir().unwrap();
-        let open = || crate::open_folder(dir.path(), None, kind).unwrap().store;
-        let entry = |index| {
-            Entry::new(
-                Term(3),
-                LogIndex(index),
-                EntryKind::Command,
-                data(index).into(),
-            )
-        };
-        let mut store = open();
-        for first in (1..=400).step_by(20) {
-            let mut batch = Batch::new();
-            batch.push(None, None, (first..first + 20).map(entry).collect());
-            store.write(&batch).unwrap();
-        }
-        drop(store);
-        let store = open();
-        let (bytes, found) = check(&*store);
-        assert!(
-            (16_000_000..16_200_000).contains(&bytes) && found.is_empty(),
-            "{bytes} {found:?}"
-        );
-        assert!(store.reader().check(&mut 0).unwrap().unwrap() < 5 << 20);
-        damage_entry(dir.path(), 350);
-        assert!(check(&*store).1[0] >= 350);
-    }
-}
-
-#[test]
 fn a_second_damage_does_not_prevent_a_compaction() {
     for _ in each_store_kind() {
         let dir = folder_with_large_entries();
@@ -208,39 +134,6 @@ fn the_records_are_copied_out_of_a_damaged_segment_without_a_write() {
         (recovered.last, recovered.hard_state.voted_for),
         (log_id(3, 50), Some(NodeId(1)))
     );
-}
-
-#[test]
-fn the_check_reports_exactly_the_bits_that_prevent_a_read_or_a_start() {
-    each_store_kind().next();
-    for start in [43, 50] {
-        let dir = populated_folder();
-        let mut store = open_store(dir.path()).unwrap().store;
-        let oldest_needed = log_files(dir.path()).len() - if start == 50 { 1 } else { 2 };
-        let dropped = log_files(dir.path()).remove(oldest_needed - 1);
-        compact(&mut *store, start);
-        wait_until_deleted(&dropped);
-        store.settle().unwrap();
-        let mut outcomes = [0, 0];
-        for file in log_files(dir.path()) {
-            let offsets = (0..fs::metadata(&file).unwrap().len())
-                .filter(|at| at % 512 < 110 || at % 512 == 500);
-            for at in offsets {
-                flip(&file, at);
-                let starts = open::inspect(dir.path()).is_ok();
-                let is_readable = read(&*store, start + 1).unwrap_or(0) as u64 == 50 - start;
-                let is_reported = !check(&*store).1.is_empty();
-                assert_eq!(
-                    is_reported,
-                    !(starts && is_readable),
-                    "byte {at} of {file:?}: {starts} {is_readable}"
-                );
-                outcomes[usize::from(is_reported)] += 1;
-                flip(&file, at);
-            }
-        }
-        assert!(outcomes.iter().all(|count| *count > 50), "{outcomes:?}");
-    }
 }
 
 #[test]
@@ -411,4 +304,118 @@ fn a_table_file_with_damaged_compacted_entries_is_not_merged() {
         db.maintain(&|| true).unwrap();
         db.check_health().unwrap();
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_check_reports_exactly_the_bits_that_prevent_a_read_or_a_start() {
+        each_store_kind().next();
+        for start in [43, 50] {
+            let dir = populated_folder();
+            let mut store = open_store(dir.path()).unwrap().store;
+            let oldest_needed = log_files(dir.path()).len() - if start == 50 { 1 } else { 2 };
+            let dropped = log_files(dir.path()).remove(oldest_needed - 1);
+            compact(&mut *store, start);
+            wait_until_deleted(&dropped);
+            store.settle().unwrap();
+            let mut outcomes = [0, 0];
+            for file in log_files(dir.path()) {
+                let offsets = (0..fs::metadata(&file).unwrap().len())
+                    .filter(|at| at % 512 < 110 || at % 512 == 500);
+                for at in offsets {
+                    flip(&file, at);
+                    let starts = open::inspect(dir.path()).is_ok();
+                    let is_readable = read(&*store, start + 1).unwrap_or(0) as u64 == 50 - start;
+                    let is_reported = !check(&*store).1.is_empty();
+                    assert_eq!(
+                        is_reported,
+                        !(starts && is_readable),
+                        "byte {at} of {file:?}: {starts} {is_readable}"
+                    );
+                    outcomes[usize::from(is_reported)] += 1;
+                    flip(&file, at);
+                }
+            }
+            assert!(outcomes.iter().all(|count| *count > 50), "{outcomes:?}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_pass_reads_large_files_in_steps() {
+        for kind in each_store_kind() {
+            let dir = tempfile::tempdir().unwrap();
+            let open = || crate::open_folder(dir.path(), None, kind).unwrap().store;
+            let entry = |index| {
+                Entry::new(
+                    Term(3),
+                    LogIndex(index),
+                    EntryKind::Command,
+                    data(index).into(),
+                )
+            };
+            let mut store = open();
+            for first in (1..=400).step_by(20) {
+                let mut batch = Batch::new();
+                batch.push(None, None, (first..first + 20).map(entry).collect());
+                store.write(&batch).unwrap();
+            }
+            drop(store);
+            let store = open();
+            let (bytes, found) = check(&*store);
+            assert!(
+                (16_000_000..16_200_000).contains(&bytes) && found.is_empty(),
+                "{bytes} {found:?}"
+            );
+            assert!(store.reader().check(&mut 0).unwrap().unwrap() < 5 << 20);
+            damage_entry(dir.path(), 350);
+            assert!(check(&*store).1[0] >= 350);
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_compaction_through_the_reported_index_deletes_the_damage() {
+        for kind in each_store_kind() {
+            for index in [1, 10, 11, 15, 20, 30] {
+                let dir = folder_with_large_entries();
+                let mut store = open_store(dir.path()).unwrap().store;
+                let (bytes, found) = check(&*store);
+                assert!(
+                    bytes >= 30 * 40_000 && found.is_empty(),
+                    "{bytes} {found:?}"
+                );
+                let file = damage_entry(dir.path(), index);
+                let through = match kind {
+                    StoreKind::Segments => index,
+                    StoreKind::RocksDb => index.next_multiple_of(10),
+                };
+                assert_eq!(check(&*store).1.iter().max(), Some(&through), "{index}");
+                assert_eq!(read(&*store, index), None);
+                assert_eq!(store.reader().isolate_damage(LogIndex(index)).0, through);
+                assert_eq!(
+                    read(&*store, 1),
+                    (index > 1).then_some(index as usize - 1),
+                    "{index}"
+                );
+                assert_eq!(
+                    read(&*store, through + 1).unwrap_or(0) as u64,
+                    30 - through,
+                    "{index}"
+                );
+                compact(&mut *store, through);
+                wait_until_deleted(&file);
+                assert!(!file.with_extension("spare").exists());
+                assert_eq!(check(&*store).1, [0; 0]);
+                drop(store);
+                assert_eq!(
+                    open_store(dir.path()).unwrap().recovered.last,
+                    log_id(3, 30)
+                );
+            }
+        }
+    }
 }
