@@ -339,8 +339,8 @@ fn the_folder_of_a_running_node_can_be_read() {
 mod slow {
     use super::*;
 
-    /// Damages every file in several ways. No operation changes a byte, the status reports the same error as a node, and if
-    /// the folder is refused, the verification reports a problem.
+    /// Damages every file in several ways. No operation changes a byte, the status reports the same error as a node,
+    /// and if the folder is refused, the verification reports a problem.
     #[test]
     #[ignore = "slow"]
     fn the_status_reports_the_same_damage_as_a_node() {
