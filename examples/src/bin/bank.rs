@@ -208,6 +208,9 @@ mod tests {
     }
 
     fn check_replication(seeds: u64) {
+        // Without this line, each run tries other commands.
+        fastrand::seed(1);
+
         check(|| Db::<Bank>::with(options()), random_transfer, all_rows)
             .invariant(balances_equal_deposits)
             .seeds(seeds)

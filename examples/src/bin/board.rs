@@ -235,6 +235,9 @@ mod tests {
     use super::*;
 
     fn check_replication(seeds: u64) {
+        // Without this line, each run tries other commands.
+        fastrand::seed(1);
+
         let post = |rng: &mut Rng| Post {
             author: rng.alphabetic().into(),
             text: rng.u32(..).to_string(),

@@ -191,6 +191,9 @@ mod tests {
     use super::*;
 
     fn check_replication(seeds: u64) {
+        // Without this line, each run tries other commands.
+        fastrand::seed(1);
+
         check(Counter::default, |rng| rng.u64(..100), |counter| counter.0)
             .seeds(seeds)
             .run();

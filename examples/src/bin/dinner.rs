@@ -113,6 +113,9 @@ mod tests {
     use super::*;
 
     fn check_replication(seeds: u64) {
+        // Without this line, each run tries other commands.
+        fastrand::seed(1);
+
         let restaurant = |rng: &mut Rng| format!("restaurant {}", rng.u8(..3));
         check(Dinner::default, restaurant, |dinner| dinner.0.clone())
             .seeds(seeds)

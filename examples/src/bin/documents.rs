@@ -169,6 +169,9 @@ mod tests {
     }
 
     fn check_replication(seeds: u64) {
+        // Without this line, each run tries other commands.
+        fastrand::seed(1);
+
         let new = OnDisk::<Rocks<Documents>>::new;
         check(new, random_command, all_documents).seeds(seeds).run();
     }

@@ -195,6 +195,9 @@ fn main() -> ExitCode {
 
 #[cfg(test)]
 fn check_replication(seeds: u64) {
+    // Without this line, each run tries other commands.
+    fastrand::seed(1);
+
     let command = |rng: &mut raft_actor::testing::Rng| {
         let (key, value) = (rng.u8(..3).to_string(), "x".repeat(rng.usize(..3)));
         match rng.bool() {

@@ -202,6 +202,9 @@ mod tests {
     }
 
     fn check_replication(seeds: u64) {
+        // Without this line, each run tries other commands.
+        fastrand::seed(1);
+
         let view = |locks: &Locks| (locks.leases.clone(), locks.ends.clone());
         check(Locks::default, random_command, view)
             .invariant(each_lease_has_one_timer)

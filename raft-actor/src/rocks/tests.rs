@@ -131,6 +131,7 @@ fn transactions_and_views_behave_like_a_map() {
 
 #[test]
 fn the_state_machine_follows_the_rules() {
+    fastrand::seed(1);
     let view = |machine: &OnDisk<Machine>| rows(&machine.view());
     check(OnDisk::<Machine>::new, random_steps, view)
         .seeds(2)
