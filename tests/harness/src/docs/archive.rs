@@ -57,64 +57,70 @@ fn create_project(folder: &Path) {
     fs::write(folder.join("Cargo.toml"), manifest).unwrap();
 }
 
-#[test]
-fn the_documented_steps_link_the_archive_without_compiling_rocksdb() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .ancestors()
-        .nth(2)
-        .unwrap();
-    // Work outside the repository, so that cargo does not find the repository's configuration.
-    let folder = std::env::temp_dir().join(format!("raft-actor-archive-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    symlink(root, folder.join("raft-actor")).unwrap();
-    let hello = folder.join("hello");
-    create_project(&hello);
-    // Use the tested versions of the dependencies.
-    fs::copy(root.join("Cargo.lock"), hello.join("Cargo.lock")).unwrap();
-    // Create a cargo configuration first, because the documented commands must work if one already exists.
-    fs::create_dir(hello.join(".cargo")).unwrap();
-    fs::write(hello.join(".cargo/config.toml"), "[env]\nOTHER = '1'\n").unwrap();
+mod release_only {
+    use super::*;
 
-    let commands = find_code_block("sh", "archive-toml");
-    run_script(&hello, commands);
-    // Running the commands again must change nothing.
-    let once = fs::read_to_string(hello.join(".cargo/config.toml")).unwrap();
-    run_script(&hello, commands);
-    assert_eq!(
-        fs::read_to_string(hello.join(".cargo/config.toml")).unwrap(),
-        once
-    );
+    #[test]
+    #[ignore = "compiles RocksDB"]
+    fn the_documented_steps_link_the_archive_without_compiling_rocksdb() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .ancestors()
+            .nth(2)
+            .unwrap();
+        // Work outside the repository, so that cargo does not find the repository's configuration.
+        let folder =
+            std::env::temp_dir().join(format!("raft-actor-archive-{}", std::process::id()));
+        fs::create_dir_all(&folder).unwrap();
+        symlink(root, folder.join("raft-actor")).unwrap();
+        let hello = folder.join("hello");
+        create_project(&hello);
+        // Use the tested versions of the dependencies.
+        fs::copy(root.join("Cargo.lock"), hello.join("Cargo.lock")).unwrap();
+        // Create a cargo configuration first, because the documented commands must work if one already exists.
+        fs::create_dir(hello.join(".cargo")).unwrap();
+        fs::write(hello.join(".cargo/config.toml"), "[env]\nOTHER = '1'\n").unwrap();
 
-    let built = run_script(
-        &hello,
-        "cargo build --quiet --package librocksdb-sys --message-format json",
-    );
-    let script = built
-        .lines()
-        .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap())
-        .find(|message| {
-            message["reason"] == "build-script-executed"
-                && message["package_id"]
-                    .as_str()
-                    .is_some_and(|id| id.contains("librocksdb-sys"))
-        })
-        .expect("the build script of librocksdb-sys runs");
-    let archive = once
-        .split('\'')
-        .find(|word| word.contains("/rocksdb-"))
-        .unwrap();
-    assert!(
-        Path::new(archive).join("librocksdb.a").is_file(),
-        "{archive}"
-    );
-    let paths = script["linked_paths"].to_string();
-    assert!(paths.contains(archive), "{script}");
-    assert!(
-        script["linked_libs"].to_string().contains("static=rocksdb"),
-        "{script}"
-    );
-    // If the build script had compiled RocksDB, the archive would be in its output folder.
-    let own = script["out_dir"].as_str().unwrap();
-    assert!(!Path::new(own).join("librocksdb.a").exists(), "{own}");
-    fs::remove_dir_all(&folder).unwrap();
+        let commands = find_code_block("sh", "archive-toml");
+        run_script(&hello, commands);
+        // Running the commands again must change nothing.
+        let once = fs::read_to_string(hello.join(".cargo/config.toml")).unwrap();
+        run_script(&hello, commands);
+        assert_eq!(
+            fs::read_to_string(hello.join(".cargo/config.toml")).unwrap(),
+            once
+        );
+
+        let built = run_script(
+            &hello,
+            "cargo build --quiet --package librocksdb-sys --message-format json",
+        );
+        let script = built
+            .lines()
+            .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap())
+            .find(|message| {
+                message["reason"] == "build-script-executed"
+                    && message["package_id"]
+                        .as_str()
+                        .is_some_and(|id| id.contains("librocksdb-sys"))
+            })
+            .expect("the build script of librocksdb-sys runs");
+        let archive = once
+            .split('\'')
+            .find(|word| word.contains("/rocksdb-"))
+            .unwrap();
+        assert!(
+            Path::new(archive).join("librocksdb.a").is_file(),
+            "{archive}"
+        );
+        let paths = script["linked_paths"].to_string();
+        assert!(paths.contains(archive), "{script}");
+        assert!(
+            script["linked_libs"].to_string().contains("static=rocksdb"),
+            "{script}"
+        );
+        // If the build script had compiled RocksDB, the archive would be in its output folder.
+        let own = script["out_dir"].as_str().unwrap();
+        assert!(!Path::new(own).join("librocksdb.a").exists(), "{own}");
+        fs::remove_dir_all(&folder).unwrap();
+    }
 }

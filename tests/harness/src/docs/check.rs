@@ -26,16 +26,14 @@ const MIN_COMMANDS: u64 = 12;
 
 /// Make targets that need more than `QUICK=1` for a short run. Each entry has the target, the arguments that shorten
 /// its run, and the output to wait for if the target never exits.
-const QUICK_MAKE_ARGUMENTS: [(&str, &str, Option<&str>); 5] = [
+const QUICK_MAKE_ARGUMENTS: [(&str, &str, Option<&str>); 3] = [
     ("chat", "ID=1", Some("cannot reach the peer")),
-    ("checkers", "HISTORIES=1000", None),
     ("explore", "", Some("http://")),
     (
         "script",
         "FILE=raft-core/tests/scripts/election_vote_only_after_it_is_durable.txt",
         None,
     ),
-    ("sequences", "SEQUENCES=2000", None),
 ];
 
 /// Benchmark targets. They must run and print results, but may miss their performance limits on this machine.

@@ -2,7 +2,7 @@
 //! build.
 //!
 //! - `make X` is refused unless X is a target. It runs the quick variant in the repository, with the build profile of
-//!   the harness. Targets that `make test` or `make verify` already runs are skipped.
+//!   the harness. Targets that the tiers of tests/README.md already run are skipped.
 //! - `cargo run -p P --bin B` always runs the existing binary B from that profile, because `--release` would rebuild
 //!   the workspace. `cargo build` does nothing.
 //! - `cargo new` only creates the folder, and `cargo add` does nothing. `make first` tests the real commands.
@@ -60,21 +60,24 @@ impl Repository {
 
     /// The targets of the Makefile.
     pub(crate) fn make_targets(&self) -> BTreeSet<&str> {
-        let names = self.makefile_text.lines().filter_map(|line| {
-            let (name, _) = line.split_once(':')?;
-            let is_name = |c: char| c.is_ascii_lowercase() || c == '-';
-            (!name.is_empty() && name.chars().all(is_name)).then_some(name)
-        });
-        names.collect()
+        self.makefile_text
+            .lines()
+            .filter_map(|line| line.strip_prefix(".PHONY: "))
+            .flat_map(str::split_whitespace)
+            .collect()
     }
 
-    /// Returns the make targets that the test suite already covers: `test`, `verify`, and all targets that `verify`
-    /// runs.
+    /// Returns the make targets that other checks cover: the tiers and their targets. `archive-toml` compiles RocksDB,
+    /// so it has its own test in the last tier.
     pub(crate) fn tested_make_targets(&self) -> BTreeSet<&str> {
-        let mut lines = self.makefile_text.lines();
-        let tools = lines.find_map(|line| line.strip_prefix("VERIFY := "));
-        let tools = tools.into_iter().flat_map(str::split_whitespace);
-        tools.chain(["test", "verify"]).collect()
+        self.makefile_text
+            .lines()
+            .filter_map(|line| line.split_once(" := "))
+            .filter(|(variable, _)| ["CI_CHECKS", "VERIFY", "RELEASE_ONLY"].contains(variable))
+            .flat_map(|(_, targets)| targets.split_whitespace())
+            .chain(["lint", "test", "ci-checks", "verify", "verify-release"])
+            .chain(["archive-toml"])
+            .collect()
     }
 
     /// Whether one of the two crates with doctests includes the document, so that `cargo test` compiles its Rust code.
@@ -157,7 +160,7 @@ impl Repository {
             "{target} is not a make target"
         );
         if self.tested_make_targets().contains(target) {
-            println!("docs: make {target} is run by make test or make verify");
+            eprintln!("docs: another check runs make {target}");
             return Ok(None);
         }
         // Drop `-C FOLDER`, because the repository is not at the path that the document assumes.
