@@ -17,7 +17,13 @@ const MAX_MEMORY_MIB: u64 = 12 << 10;
 
 /// Prints and saves the measurements of a completed run. Returns whether all of them are within their limits.
 pub(crate) fn report_measurements(reports: &[Report], time: Duration) -> Result<bool> {
-    let mut figures = Measurements::new("model");
+    let is_quick = reports.iter().any(|report| report.is_quick_run);
+    let mut figures = if is_quick {
+        Measurements::without_time_limits("model")
+    } else {
+        Measurements::new("model")
+    };
+
     for model in models::MODEL_NAMES {
         let of = reports.iter().filter(|report| report.model_name == model);
         let states: u64 = of.map(|report| report.unique_state_count).sum();
@@ -27,7 +33,7 @@ pub(crate) fn report_measurements(reports: &[Report], time: Duration) -> Result<
     }
     // The minimum number of states is required only if all scenarios ran with their full bounds.
     let whole = reports.len() == models::all_scenarios(false).len();
-    if whole && !reports.iter().any(|report| report.is_quick_run) {
+    if whole && !is_quick {
         let largest = reports.iter().map(|report| report.unique_state_count).max();
         figures.add_at_least("largest_states", largest.unwrap_or(0), "states", MIN_STATES);
     }

@@ -7,7 +7,6 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use harness::chat::node::{Node, NodeArgs};
 use harness::chat::output::Delivery;
@@ -290,6 +289,6 @@ fn check_snapshot_folders(folder: &TempDir) {
         file: folder.join("delivered"),
         stalled: false,
     };
-    let from = first.link.call(subscribe, Duration::from_secs(10)).unwrap();
+    let from = first.link.call(subscribe, WAIT).unwrap();
     assert_eq!(from, Reply::Subscribed(cursor + 1));
 }

@@ -35,7 +35,7 @@ use std::time::Duration;
 use test_support::wait_for;
 
 /// The timeout for anything that a test waits for.
-const WAIT: Duration = Duration::from_secs(60);
+const WAIT: Duration = test_support::TIMEOUT;
 
 /// The path of a current program. It is in the folder of `DEMO_CHAT` if that is set, and is otherwise built.
 fn program(name: &str) -> PathBuf {
