@@ -49,12 +49,17 @@ WITHOUT_ROCKSDB = --workspace $(addprefix --exclude ,released bench parts) --no-
 
 # Links the RocksDB from source into the build that follows, so that the programs need nothing from the cache. A short
 # form keeps the RocksDB of the checkout.
-STATIC_ROCKSDB = $(if $(QUICK),scripts/rocksdb;,settings=$$(scripts/rocksdb-archive --env); eval "$$settings";)
+ifdef QUICK
+STATIC_ROCKSDB = scripts/rocksdb;
+else
+STATIC_ROCKSDB = ROCKSDB_LIB_DIR= scripts/rocksdb; settings=$$(scripts/rocksdb-archive --env); eval "$$settings"; \
+	echo "make $@ links the static RocksDB in $${ROCKSDB_LIB_DIR:-the target folder}";
+endif
 
 # The targets of the tiers, apart from `lint` and `test`. They start in this order, so the long ones come first.
-CI_CHECKS := crash database upgrade slow-tests released-tests tool-tests simulations api kill
-VERIFY := docs-check recipes dashboard damage order kubernetes first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes model semver audit
-RELEASE_ONLY := long-tests sequences checkers
+CI_CHECKS := simulations crash database slow-tests released-tests upgrade tool-tests api kill
+VERIFY := docs-check recipes dashboard damage order kubernetes first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes semver audit
+RELEASE_ONLY := long-tests model sequences checkers
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
 NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
@@ -89,6 +94,8 @@ demo test: PROFILE := dev
 ifeq ($(STORE),)
 # Only these two targets fall back to segments. The exit code 3 means that a tool is missing.
 FALLBACK = make $@ uses the store segments, because the tools for RocksDB are missing. `make rocksdb` names them.
+# With $(MAKE) in the recipe, even `make --dry-run` would install RocksDB.
+SUBMAKE = $(MAKE)
 demo test: setup
 	@code=0; scripts/rocksdb || code=$$?; \
 	case $$code in \
@@ -96,7 +103,7 @@ demo test: setup
 		3) store=segments; notice='$(FALLBACK)'; echo "$$notice" >&2; trap 'echo "$$notice" >&2' EXIT ;; \
 		*) exit $$code ;; \
 	esac; \
-	$(MAKE) $@ STORE=$$store --old-file=rocksdb
+	$(SUBMAKE) $@ STORE=$$store --old-file=rocksdb
 else
 # With QUICK=1, as in `docs-check`, the scripted conversation reuses the programs of `make test`.
 demo: $(STORE_SETUP) ## run three nodes, and chat on the first one (PORT=7001: the first of three ports; STORE=segments: no RocksDB)
@@ -150,7 +157,7 @@ slow-tests long-tests released-tests tool-tests bench-tests: PROFILE := dev
 
 slow-tests: programs
 	@scripts/setup docs
-	$(TEST) --tests -- --ignored slow::
+	$(TEST) --lib --tests -- --ignored slow::
 
 long-tests: programs
 	@scripts/setup faketime
@@ -211,7 +218,7 @@ doc: rocksdb ## build the API documentation
 .PHONY: bench
 bench: setup ## measure throughput, latency and CPU time of clusters
 	@mkdir -p $(FIGURES_DIR)
-	$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
+	@$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
 	$(PROGRAMS)/bench matrix $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
 
 # PWD is the folder from which make was called, not the one given with -C.
@@ -240,7 +247,7 @@ ifdef QUICK
 else ifeq ($(STORE),segments)
 	cargo build $(LOCKED) --profile $(PROFILE) $(PRODUCTS) --no-default-features
 else
-	$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) $(PRODUCTS)
+	@$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) $(PRODUCTS)
 endif
 
 .PHONY: programs
@@ -325,32 +332,34 @@ platforms: ## check the code for macOS, Windows, arm64 and musl, and run it in e
 semver:
 	scripts/semver
 
-# Runs the three simulators with fixed seeds, from the build of `make test`.
-.PHONY: simulations
-simulations: PROFILE := dev
-simulations: programs
-	$(BUILD) --bin sim --bin nodes --bin model $(AS_FOR_TESTS)
-	$(PROGRAMS)/sim --quick
-	$(PROGRAMS)/sim --twice 5
-	$(PROGRAMS)/nodes --seeds 100
-	$(PROGRAMS)/model check --quick
+# The simulators need no RocksDB. They are optimised even in CI, because that saves more time than their build takes.
+# Built together, they share their dependencies.
+SIMULATORS = $@
+BUILD_SIMULATORS = cargo build $(LOCKED) --release $(addprefix --package ,$(SIMULATORS))
 
-# On their own, the simulators are optimised, and need no RocksDB. Their short forms begin with a random seed.
-SIMULATOR = cargo run $(LOCKED) --release --package $@ --
-SEED_FLAGS = $(if $(SEED),--seed $(SEED),$(if $(QUICK),--quick --from $$((RANDOM * 1000)),$(if $(SEEDS),--seeds $(SEEDS))))
+.PHONY: simulations
+simulations:
+	$(MAKE) sim nodes model SIMULATORS='sim nodes model' QUICK=1 FIRST_SEED=0
+
+# The short forms begin with FIRST_SEED, or with a random seed.
+FIRST_SEED ?= $$((RANDOM * 1000))
+SEED_FLAGS = $(if $(SEED),--seed $(SEED),$(if $(QUICK),--quick --from $(FIRST_SEED),$(if $(SEEDS),--seeds $(SEEDS))))
 
 .PHONY: sim
 sim: setup
-	$(SIMULATOR) $(SEED_FLAGS)
-	$(if $(SEED),,$(SIMULATOR) --twice $(if $(QUICK),5,50))
+	$(BUILD_SIMULATORS)
+	$(TARGET)/release/sim $(SEED_FLAGS)
+	$(if $(SEED),,$(TARGET)/release/sim --twice $(if $(QUICK),5,50))
 
 .PHONY: nodes
 nodes: setup
-	$(SIMULATOR) $(SEED_FLAGS)
+	$(BUILD_SIMULATORS)
+	$(TARGET)/release/nodes $(SEED_FLAGS)
 
 .PHONY: model
 model: setup
-	$(SIMULATOR) check $(if $(QUICK),--quick)
+	$(BUILD_SIMULATORS)
+	$(TARGET)/release/model check $(if $(QUICK),--quick)
 
 .PHONY: explore
 explore: setup
@@ -384,7 +393,7 @@ sequences: rocksdb
 instructions:
 	@scripts/setup bench$(if $(QUICK), || true)
 	@mkdir -p $(FIGURES_DIR)
-	$(STATIC_ROCKSDB) cargo build $(LOCKED) --release --package parts --bin instructions
+	@$(STATIC_ROCKSDB) cargo build $(LOCKED) --release --package parts --bin instructions
 	$(TARGET)/release/instructions $(if $(QUICK),--quick) $(if $(KEEP),--keep)
 
 # bench/peers is a separate workspace with its own target subfolder. An interrupted run continues where it stopped.
@@ -394,7 +403,7 @@ PEERS_FLAGS = --profile $(PROFILE) $(if $(PEERS),--peers $(PEERS))
 .PHONY: peers
 peers: setup
 	@mkdir -p $(FIGURES_DIR)
-	$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
+	@$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
 	$(if $(QUICK),scripts/peers --test $(PEERS_FLAGS))
 	scripts/peers $(PEERS_FLAGS) --bench $(PROGRAMS)/bench $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
 

@@ -2,17 +2,6 @@
 
 use super::{Bug, Options, run_seed};
 
-/// Checks that one of the first 200 seeds finds the bug, as a violation of `invariant`. In other seeds, another check
-/// may notice the bug first.
-fn assert_bug_is_detected(bug: Bug, invariant: &str) {
-    let options = Options {
-        bug: Some(bug),
-        ..Options::default()
-    };
-    let mut violations = (0..200).filter_map(|seed| run_seed(seed, &options).violation);
-    assert!(violations.any(|why| why.starts_with(invariant)));
-}
-
 #[test]
 fn seeds_that_have_failed_before_pass() {
     for seed in [4956, 6748, 9371] {
@@ -25,46 +14,6 @@ fn seeds_that_have_failed_before_pass() {
 }
 
 #[test]
-fn detects_an_answer_lost_in_a_leader_change() {
-    assert_bug_is_detected(Bug::LostAnswer, "answered:");
-}
-
-#[test]
-fn detects_a_duplicated_proposal() {
-    assert_bug_is_detected(Bug::SentTwice, "applied-once:");
-}
-
-#[test]
-fn detects_a_read_answered_too_early() {
-    assert_bug_is_detected(Bug::EarlyRead, "read-fresh:");
-}
-
-#[test]
-fn detects_a_read_answered_after_lease_expiry() {
-    assert_bug_is_detected(Bug::LateRead, "read-fresh:");
-}
-
-#[test]
-fn detects_nodes_that_are_not_ready_under_a_backlog() {
-    assert_bug_is_detected(Bug::BacklogIsLag, "stays-ready:");
-}
-
-#[test]
-fn detects_a_database_that_ignores_sync() {
-    assert_bug_is_detected(Bug::IgnoredSync, "starts:");
-}
-
-#[test]
-fn detects_a_discarded_state() {
-    assert_bug_is_detected(Bug::DiscardedState, "state-kept:");
-}
-
-#[test]
-fn detects_a_new_variant_that_reaches_an_old_program() {
-    assert_bug_is_detected(Bug::UncheckedVariants, "variant-known:");
-}
-
-#[test]
 fn the_same_seed_produces_the_same_run() {
     for seed in 0..5 {
         let [one, other] = [seed; 2].map(|seed| run_seed(seed, &Options::default()));
@@ -74,5 +23,68 @@ fn the_same_seed_produces_the_same_run() {
             "seed {seed}"
         );
         assert_eq!(one.violation, None, "seed {seed}");
+    }
+}
+
+mod release_only {
+    use super::*;
+
+    /// Checks that one of the first 200 seeds finds the bug, as a violation of `invariant`. In other seeds, another
+    /// check may notice the bug first.
+    fn assert_bug_is_detected(bug: Bug, invariant: &str) {
+        let options = Options {
+            bug: Some(bug),
+            ..Options::default()
+        };
+        let mut violations = (0..200).filter_map(|seed| run_seed(seed, &options).violation);
+        assert!(violations.any(|why| why.starts_with(invariant)));
+    }
+
+    #[test]
+    #[ignore = "runs up to 200 seeds"]
+    fn detects_an_answer_lost_in_a_leader_change() {
+        assert_bug_is_detected(Bug::LostAnswer, "answered:");
+    }
+
+    #[test]
+    #[ignore = "runs up to 200 seeds"]
+    fn detects_a_duplicated_proposal() {
+        assert_bug_is_detected(Bug::SentTwice, "applied-once:");
+    }
+
+    #[test]
+    #[ignore = "runs up to 200 seeds"]
+    fn detects_a_read_answered_too_early() {
+        assert_bug_is_detected(Bug::EarlyRead, "read-fresh:");
+    }
+
+    #[test]
+    #[ignore = "runs up to 200 seeds"]
+    fn detects_a_read_answered_after_lease_expiry() {
+        assert_bug_is_detected(Bug::LateRead, "read-fresh:");
+    }
+
+    #[test]
+    #[ignore = "runs up to 200 seeds"]
+    fn detects_nodes_that_are_not_ready_under_a_backlog() {
+        assert_bug_is_detected(Bug::BacklogIsLag, "stays-ready:");
+    }
+
+    #[test]
+    #[ignore = "runs up to 200 seeds"]
+    fn detects_a_database_that_ignores_sync() {
+        assert_bug_is_detected(Bug::IgnoredSync, "starts:");
+    }
+
+    #[test]
+    #[ignore = "runs up to 200 seeds"]
+    fn detects_a_discarded_state() {
+        assert_bug_is_detected(Bug::DiscardedState, "state-kept:");
+    }
+
+    #[test]
+    #[ignore = "runs up to 200 seeds"]
+    fn detects_a_new_variant_that_reaches_an_old_program() {
+        assert_bug_is_detected(Bug::UncheckedVariants, "variant-known:");
     }
 }
