@@ -71,6 +71,23 @@ struct Loaded {
     tokens: Arc<[Token]>,
     /// Why the file could not be reloaded. While this is set, the tokens come from an earlier version of the file.
     error: Option<String>,
+    /// When the file was first found empty, although the time of its last change was still that of `version`.
+    truncated_at: Option<SystemTime>,
+}
+
+impl Loaded {
+    /// Whether the file has become empty so recently that a program is probably rewriting it.
+    fn is_being_written(&mut self, current: Version) -> bool {
+        let Some((mut changed_at, 0)) = current else {
+            return false;
+        };
+
+        // A file system can report the new length before the new time.
+        if self.version.is_some_and(|(time, _)| time == changed_at) {
+            changed_at = *self.truncated_at.get_or_insert_with(SystemTime::now);
+        }
+        changed_at.elapsed().is_ok_and(|age| age < CHECK_INTERVAL)
+    }
 }
 
 impl TokenFile {
@@ -99,11 +116,11 @@ impl TokenFile {
     pub(super) fn tokens(&self, force: bool) -> Arc<[Token]> {
         let mut loaded = self.lock();
         let version = self.version();
-        let is_recent = |at: SystemTime| at.elapsed().is_ok_and(|age| age < CHECK_INTERVAL);
-        let is_being_written = matches!(version, Some((at, 0)) if is_recent(at));
+        let is_being_written = loaded.is_being_written(version);
         // Correcting the permissions of a file does not change its version.
         if force || (version != loaded.version || loaded.error.is_some()) && !is_being_written {
             loaded.version = version;
+            loaded.truncated_at = None;
             match self.read() {
                 Ok(tokens) => {
                     tracing::info!("read {} tokens from {}", tokens.len(), self.path.display());
@@ -237,6 +254,25 @@ pub(super) fn end_when_revoked(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_file_with_its_old_time_revokes_the_tokens_only_if_it_stays_empty() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let write = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        };
+        let tokens = TokenFile::new(file.path().to_owned());
+
+        for _ in 0..2 {
+            write("read a-token-that-is-long-enough");
+            assert_eq!(tokens.tokens(false).len(), 1);
+
+            write("");
+            assert_eq!(tokens.tokens(false).len(), 1);
+            test_support::wait_until("the revocation", || tokens.tokens(false).is_empty());
+        }
+    }
 
     #[test]
     fn a_comment_can_follow_a_token() {
