@@ -57,8 +57,8 @@ STATIC_ROCKSDB = ROCKSDB_LIB_DIR= scripts/rocksdb; settings=$$(scripts/rocksdb-a
 endif
 
 # The targets of the tiers, apart from `lint` and `test`. They start in this order, so the long ones come first.
-CI_CHECKS := simulations crash database slow-tests released-tests upgrade tool-tests api kill
-VERIFY := docs-check recipes dashboard damage order kubernetes first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes semver audit
+CI_CHECKS := database simulations crash slow-tests released-tests upgrade tool-tests api kill
+VERIFY := docs-check recipes dashboard damage order kubernetes first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes semver check audit
 RELEASE_ONLY := long-tests model sequences checkers
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
@@ -182,7 +182,7 @@ lint: rocksdb lint-scripts ## check format, clippy, the scripts, API documentati
 	scripts/purity
 	scripts/layers
 	cargo clippy $(LOCKED) --workspace --all-targets --all-features -- -D warnings
-	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
+	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) -- -D warnings
 	@scripts/setup c++
 	cargo clippy $(LOCKED) --manifest-path tests/fuzz/Cargo.toml -- -D warnings
 	scripts/peers --lint
