@@ -15,7 +15,7 @@ use raft_actor::{
 };
 
 use crate::support::{
-    Cluster, MANUAL_SNAPSHOTS, NEVER, election_timeout, in_time, patient, wait_for, wait_until,
+    Cluster, MANUAL_SNAPSHOTS, election_timeout, in_time, patient, wait_for, wait_until,
 };
 
 /// A state machine that adds numbers. It refuses the command 13, panics on 66, and stops its actix system on 99.
@@ -741,7 +741,7 @@ mod slow {
         let config = cluster
             .config(1)
             .max_pending_proposals(BATCH_COUNT * PROPOSALS_PER_BATCH, 64 << 20);
-        let config = election_timeout(NEVER)(config);
+        let config = election_timeout(Duration::from_secs(5))(config);
         let config = config.propose_timeout(Duration::from_secs(300));
         let raft = Raft::start(config).await.unwrap();
         raft.propose("first").await.unwrap();
