@@ -1,4 +1,4 @@
-//! Runs the example `orders` with its default settings, and uses it only through `raftctl`, as an operator does.
+//! Runs the example `orders` with its default settings, and manages it only through `raftctl`, as an operator does.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,8 @@ use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use processes::{Process, Signal, command};
-use serde_json::Value;
-use test_support::{TIMEOUT, free_ports, wait_for};
+use serde_json::{Value, json};
+use test_support::{TIMEOUT, free_ports, http, wait_for};
 
 use crate::crash::mounts;
 use crate::report::Report;
@@ -15,6 +15,8 @@ use crate::report::Report;
 const DISK_BYTES: u64 = 150 << 20;
 /// Each write has almost 1 MiB, so these fill the disk twice.
 const WRITES: usize = 330;
+const IGNORE_ORDERS: &str =
+    "CREATE TRIGGER ignored BEFORE INSERT ON orders BEGIN SELECT RAISE(IGNORE); END";
 
 struct Orders {
     dir: PathBuf,
@@ -83,18 +85,17 @@ impl Orders {
             .map(drop)
     }
 
-    /// Runs a statement that cannot be compressed and changes no row.
+    /// Places large orders that cannot be compressed. With [`IGNORE_ORDERS`], they change no row.
     fn write_to_log(&self, count: usize) -> Result<()> {
         let mut random = fastrand::Rng::with_seed(1);
         let text: String = (0..1_000_000).map(|_| random.alphanumeric()).collect();
-        fs::write(
-            self.dir.join("large.sql"),
-            format!("DELETE FROM orders WHERE item = '{text}'"),
-        )?;
-        (0..count).try_for_each(|_| {
-            self.raftctl(&["sql", "--write", "--file", "large.sql"])
-                .map(drop)
-        })
+        let order = json!({"Place": {"item": text}}).to_string();
+        let [_, port] = self.ports[0];
+
+        for _ in 0..count {
+            http::call(port, "POST /v1/commands", &order)?;
+        }
+        Ok(())
     }
 }
 
@@ -116,6 +117,7 @@ pub(super) fn run_small_disk(report: &mut Report) -> Result<()> {
             "--write",
             "INSERT INTO orders (item) VALUES (zeroblob(3000000))",
         ])?;
+        orders.raftctl(&["sql", "--write", IGNORE_ORDERS])?;
         orders.write_to_log(WRITES / 2)?;
         // A full snapshot pauses the checkpoints.
         orders.raftctl(&["snapshot"])?;
