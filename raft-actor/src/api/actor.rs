@@ -107,7 +107,6 @@ impl RaftActor {
 
 /// Passes the read `job`, if there is one, to the node, and returns `reply` unchanged.
 pub(super) fn queue_read<R>(actor: &mut RaftActor, (reply, job): (R, Option<ReadJob>)) -> R {
-    actor.components.note_request();
     if let Some(job) = job {
         actor.node.do_send(QueueRead(job));
     }
@@ -123,7 +122,13 @@ macro_rules! forward {
 
             fn handle(&mut self, message: $message, _: &mut Self::Context) -> Self::Result {
                 let sent = self.$actor.send(message);
-                Box::pin(async move { sent.await.unwrap_or($fallback) })
+                let stop_failures = self.memory.stop_failures.clone();
+                Box::pin(async move {
+                    let response = sent.await.unwrap_or($fallback);
+                    // These requests are rare, so during a stop each one counts as failed, whatever its response.
+                    stop_failures.record();
+                    response
+                })
             }
         }
     )*};
@@ -181,7 +186,7 @@ impl Handler<Leave> for RaftActor {
         let (node, unconfirmed, actor) =
             (self.node.clone(), self.unconfirmed.clone(), ctx.address());
         Box::pin(async move {
-            let left = match unconfirmed.drain().await {
+            let left = match unconfirmed.drain_before_leaving().await {
                 Ok(()) => node
                     .send(message)
                     .await
@@ -204,7 +209,7 @@ impl Handler<LeaveWithChannel> for RaftActor {
         let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
         let mut views = self.published_state.subscribe();
         actix_rt::spawn(async move {
-            match unconfirmed.drain().await {
+            match unconfirmed.drain_before_leaving().await {
                 Ok(()) => drop(node.send(message).await),
                 late => drop(message.0.send(late)),
             }
@@ -252,6 +257,7 @@ impl Handler<Shutdown> for RaftActor {
     type Result = ResponseFuture<StopResult>;
 
     fn handle(&mut self, message: Shutdown, ctx: &mut Self::Context) -> Self::Result {
+        self.memory.stop_failures.begin_ending();
         let unconfirmed = self.unconfirmed.clone();
         if !unconfirmed.close() {
             self.queue.close();

@@ -68,7 +68,6 @@ impl<A: Actor> MessageResponse<A, ProposeBatch> for LoggedReply<DeferredReply<Ve
 
 /// Returns `reply` unchanged. If `must_notify` is set, first tells the node that proposals are queued.
 fn notify_node_of_proposal<R>(actor: &mut RaftActor, (reply, must_notify): (R, bool)) -> R {
-    actor.components.note_request();
     if must_notify {
         actor.node.do_send(ProposalsQueued);
     }

@@ -160,8 +160,14 @@ impl RaftActor {
             node: started.node,
             delivery: started.components.delivery.clone(),
             queue: started.handles.queue,
-            read_limiter: ReadLimiter::new(config.propose_timeout),
-            unconfirmed: UnconfirmedCommands::new(config.propose_timeout),
+            read_limiter: ReadLimiter::new(
+                config.propose_timeout,
+                started.handles.memory.stop_failures.clone(),
+            ),
+            unconfirmed: UnconfirmedCommands::new(
+                config.propose_timeout,
+                started.handles.memory.stop_failures.clone(),
+            ),
             failure_log: FailureLog::new(id).into(),
             subscribe_warning: LimitedWarning::new(id).into(),
             status_watchers: StatusWatchers::default(),

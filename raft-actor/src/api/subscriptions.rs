@@ -42,6 +42,7 @@ impl Handler<Subscribe> for RaftActor {
             .has_actor()
             .then(|| Rc::clone(&self.subscribe_warning));
         let (sent, node) = (self.delivery.send(message), ctx.address().downgrade());
+        let stop_failures = self.memory.stop_failures.clone();
         Box::pin(async move {
             let answer = sent.await.unwrap_or(Err(SubscribeError::NodeEnded));
             if let (Err(error), Some(warning)) = (&answer, warning) {
@@ -50,7 +51,7 @@ impl Handler<Subscribe> for RaftActor {
                     format_args!("an actor could not subscribe: {error}"),
                 );
             }
-            let mut subscription = answer?;
+            let mut subscription = answer.inspect_err(|_| stop_failures.record())?;
             subscription.node = Some(node.recipient());
             Ok(subscription)
         })

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::group::StopResult;
+use crate::shared::stop_failures::StopFailures;
 use crate::{MembershipError, NodeFailure};
 
 /// The maximum time that a stopping node waits for pending commands. The limit leaves time for the rest of the
@@ -19,6 +20,7 @@ const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct UnconfirmedCommands {
     counts: watch::Sender<CommandCounts>,
     drain_timeout: Duration,
+    stop_failures: StopFailures,
 }
 
 #[derive(Default)]
@@ -29,14 +31,11 @@ struct CommandCounts {
 }
 
 impl UnconfirmedCommands {
-    pub(crate) fn new(propose_timeout: Duration) -> Self {
-        let (counts, drain_timeout) = (
-            watch::Sender::default(),
-            propose_timeout.min(MAX_DRAIN_TIMEOUT),
-        );
+    pub(crate) fn new(propose_timeout: Duration, stop_failures: StopFailures) -> Self {
         Self {
-            counts,
-            drain_timeout,
+            counts: watch::Sender::default(),
+            drain_timeout: propose_timeout.min(MAX_DRAIN_TIMEOUT),
+            stop_failures,
         }
     }
 
@@ -71,6 +70,7 @@ impl UnconfirmedCommands {
 
     pub(crate) fn reopen(&self) {
         self.counts.send_modify(|counts| counts.is_closed = false);
+        self.stop_failures.cancel_leaving();
     }
 
     /// Refuses further commands, and waits for the pending ones.
@@ -82,6 +82,12 @@ impl UnconfirmedCommands {
         drained
             .map(drop)
             .map_err(|_| MembershipError::TimedOut { waited })
+    }
+
+    /// The first step of leaving the cluster. [`reopen`](Self::reopen) undoes it.
+    pub(crate) async fn drain_before_leaving(&self) -> Result<(), MembershipError> {
+        self.stop_failures.begin_leaving();
+        self.drain().await
     }
 
     /// Returns an error if an accepted command may be missing from the log. It is called after the node has ended.

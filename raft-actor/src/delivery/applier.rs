@@ -448,6 +448,7 @@ impl<P: ApplierPorts> Applier<P> {
     /// Stops applying, and ends the node.
     pub(super) fn fail(&mut self, failure: NodeFailure) {
         self.has_ended = true;
+        self.memory.stop_failures.begin_ending();
         self.memory.direct_reads.end();
         self.ports.fail(failure);
     }

@@ -1,6 +1,8 @@
 //! Named cursors: subscriber positions that survive a restart of the node.
 //!
-//! Invariant: a saved cursor is never ahead of the entries that its subscriber has handled.
+//! Invariants:
+//! - A saved cursor is never ahead of the entries that its subscriber has handled.
+//! - No cursor is saved after a request has [failed during a stop](crate::shared::stop_failures).
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -157,6 +159,10 @@ impl Cursors {
     /// Asks the storage to save the cursors that have moved. It does so before it handles a later request to close, and
     /// reports a failed write to the node itself.
     pub(crate) fn save(&mut self) {
+        if self.memory.stop_failures.has_failure() {
+            return;
+        }
+
         let cursors = self.take_changes();
         if !cursors.is_empty() {
             self.storage.do_send(MetadataUpdate {

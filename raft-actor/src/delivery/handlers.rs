@@ -1,7 +1,5 @@
 //! The message handlers of [`Delivery`].
 
-use std::sync::atomic::Ordering;
-
 use super::*;
 use crate::shared::message::{GetSubscribers, StopApplying};
 
@@ -67,11 +65,9 @@ impl Handler<StopApplying> for Delivery {
 impl Handler<StopDelivery> for Delivery {
     type Result = ();
 
-    fn handle(&mut self, message: StopDelivery, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: StopDelivery, ctx: &mut Self::Context) {
         self.subscriptions.end_all();
-        if !message.has_new_request.load(Ordering::Acquire) {
-            self.cursors.save();
-        }
+        self.cursors.save();
         ctx.stop();
     }
 }

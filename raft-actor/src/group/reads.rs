@@ -23,12 +23,13 @@ use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::Lifecycle;
 use crate::ledger::Lookup;
 use crate::machine::call_catching_panic;
-use crate::message::reply::{DeferredReply, deferred_reply};
+use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::message::{Consistency, Read, ReadIndex, ReadValue, Resolve};
 use crate::shared::message::ToDelivery;
 use crate::shared::proposal::{Budget, Settled, node_ended, to_committed};
 use crate::shared::reads::ReadState;
 use crate::shared::reads::{ConfirmedReads, ReadJob, ReadTimeoutHandle};
+use crate::shared::stop_failures::StopFailures;
 use crate::{Committed, ProposeError, ReadError, UnknownCause};
 
 /// The maximum number of pending reads on one node.
@@ -40,16 +41,43 @@ const MAX_WAIT_FOR_OWN_WRITES: Duration = Duration::from_secs(1);
 /// The reply for the caller of a read, and the job to pass to the node. There is no job if the read was refused.
 type AcceptedRead<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJob>);
 
+/// The reply to a read. It records a failure in [`StopFailures`], also if it is dropped without an answer.
+struct ReadReply<T, E> {
+    reply: Option<Reply<Result<T, E>>>,
+    stop_failures: StopFailures,
+}
+
+impl<T, E> ReadReply<T, E> {
+    fn send(mut self, result: Result<T, E>) {
+        if result.is_err() {
+            self.stop_failures.record();
+        }
+        if let Some(reply) = self.reply.take() {
+            reply.send(result);
+        }
+    }
+}
+
+impl<T, E> Drop for ReadReply<T, E> {
+    fn drop(&mut self) {
+        if self.reply.is_some() {
+            self.stop_failures.record();
+        }
+    }
+}
+
 /// Turns read requests into jobs, and limits their number.
 pub(crate) struct ReadLimiter {
     budget: Arc<Budget>,
+    stop_failures: StopFailures,
     pub(crate) timeout: Duration,
 }
 
 impl ReadLimiter {
-    pub(crate) fn new(timeout: Duration) -> Self {
+    pub(crate) fn new(timeout: Duration, stop_failures: StopFailures) -> Self {
         Self {
             budget: Budget::new(MAX_READS, usize::MAX),
+            stop_failures,
             timeout,
         }
     }
@@ -67,6 +95,10 @@ impl ReadLimiter {
             return (DeferredReply::ready(run(Err(ReadError::Busy))), None);
         };
         let (reply, answer) = deferred_reply(on_drop);
+        let answer = ReadReply {
+            reply: Some(answer),
+            stop_failures: self.stop_failures.clone(),
+        };
         let job = ReadJob {
             timeout_starts_after_formation: timeout.is_none(),
             consistency,
@@ -364,7 +396,7 @@ mod tests {
         let (sender, caller) = channel();
         let run =
             move |replica: Result<Option<ReadState<'_>>, ReadError>| sender.send(replica.err());
-        let reading = ReadLimiter::new(TIMEOUT);
+        let reading = ReadLimiter::new(TIMEOUT, StopFailures::default());
         let (_, job) = reading.new_job(Consistency::Linearizable, None, now, || Ok(()), run);
         (vec![job.unwrap()], caller)
     }

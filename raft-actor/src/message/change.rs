@@ -162,6 +162,9 @@ pub struct TransferLeadership {
 /// After any error except [`MembershipError::Failed`] and [`MembershipError::NodeEnded`], the node keeps running. You
 /// can repeat the request, even after a restart. After [`MembershipError::TimedOut`], the removal may still take
 /// effect; the node then stops with [`NodeFailure::Removed`](crate::NodeFailure::Removed).
+///
+/// Once a leaving node has refused a request, it saves no cursors, as during a [`Shutdown`](crate::Shutdown). If the
+/// node keeps running, it saves them again, and does not repeat the events that were handled meanwhile.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), MembershipError>")]
 pub struct Leave {

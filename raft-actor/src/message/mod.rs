@@ -62,9 +62,8 @@ pub struct TakeSnapshot;
 ///
 /// Subscribed actors then get up to 500 ms in total to handle the commands that the node has applied. This includes
 /// subscriptions that are polled as a `Stream` in an actix system, as with `ctx.add_stream`. A slower actor causes a
-/// warning, but no error. Finally, the node saves the positions of named cursors and closes its log. If a proposal or a
-/// read has arrived during that wait, a handler may have failed because of it, so the cursors keep their earlier
-/// positions.
+/// warning, but no error. Finally, the node saves the positions of named cursors and closes its log. If any request has
+/// failed since the shutdown began, a handler may have left its work undone, so the cursors keep their earlier positions.
 ///
 /// The response comes when the data folder and the address can be used again. It is an error if the node had failed, if
 /// its state machine did not finish a command within two seconds, or if the log could not be closed.

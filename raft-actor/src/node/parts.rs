@@ -1,7 +1,6 @@
 //! The components of a node (storage, delivery, listener and connections) that must stop when the node stops.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -34,8 +33,6 @@ pub(crate) struct Components {
     /// The connections to the current peers.
     pub(crate) peer_senders: PeerSenders,
     pub(crate) snapshot_sender: SnapshotSender,
-    /// Set by every proposal and read, and cleared when the node stops applying; see [`StopDelivery`].
-    pub(crate) has_new_request: Arc<AtomicBool>,
 }
 
 /// The node's connections to its peers, shared between its threads.
@@ -61,10 +58,6 @@ impl PeerSenders {
 }
 
 impl Components {
-    pub(crate) fn note_request(&self) {
-        self.has_new_request.store(true, Ordering::Release);
-    }
-
     /// Stops all components, and waits until the address and the data folder are free. [`Delivery`] answers its waiting
     /// callers immediately.
     ///
@@ -104,7 +97,6 @@ impl Components {
 
     /// Stops [`Delivery`]. Only a blocked state machine is an error, and a slow subscriber is not.
     async fn stop_delivery(&self, mode: StopMode) -> Result<(), NodeFailure> {
-        self.has_new_request.store(false, Ordering::Release);
         let stopped = timeout(DELIVERY_STOP_TIMEOUT, self.delivery.send(StopApplying)).await;
         let stopped = stopped.map_err(|_| NodeFailure::StateMachineBusy(DELIVERY_STOP_TIMEOUT))?;
         // A mailbox error means that the actor has already stopped.
@@ -122,9 +114,8 @@ impl Components {
                 );
             }
         }
-        let has_new_request = Arc::clone(&self.has_new_request);
         // The task keeps the request after a timeout, because actix would otherwise skip the message.
-        let stopped = actix_rt::spawn(self.delivery.send(StopDelivery { has_new_request }));
+        let stopped = actix_rt::spawn(self.delivery.send(StopDelivery));
         let _ = timeout(DELIVERY_STOP_TIMEOUT, stopped).await;
         Ok(())
     }

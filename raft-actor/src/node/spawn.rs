@@ -378,7 +378,6 @@ fn create_actors(
         listener,
         peer_senders,
         snapshot_sender: SnapshotSender::new(local_node.clone(), &limits),
-        has_new_request: Arc::default(),
     };
     let shell = Shell {
         node: address,

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use raft_core::{Commit, Entry, LogIndex};
 
 use super::direct_reads::DirectReads;
+use super::stop_failures::StopFailures;
 use super::waiting::SharedProposals;
 use crate::HealthWarning;
 use crate::shared::log_sizes::{LogSizes, MIB};
@@ -39,6 +40,7 @@ pub(crate) struct SharedMemory {
     pub(crate) log_sizes: LogSizes,
     /// The positions of the named cursors. They are updated whenever the cursors are saved.
     pub(crate) cursors: Mutex<Vec<LogIndex>>,
+    pub(crate) stop_failures: StopFailures,
     warning_sources: Mutex<Vec<Weak<Mutex<Vec<HealthWarning>>>>>,
 }
 

@@ -89,11 +89,7 @@ pub(crate) struct StopApplying;
 /// The second step in stopping the `Delivery` actor: it ends the subscriptions, and sends the cursors to the storage.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct StopDelivery {
-    /// Whether a proposal or a read has arrived since [`StopApplying`]. It has failed, and may have come from a handler
-    /// that has then finished without doing its work. So the cursors stay where the first step has saved them.
-    pub(crate) has_new_request: std::sync::Arc<std::sync::atomic::AtomicBool>,
-}
+pub(crate) struct StopDelivery;
 
 /// A message from the applier to the node.
 #[derive(Message)]

@@ -10,5 +10,6 @@ pub(crate) mod message;
 pub(crate) mod notes;
 pub(crate) mod proposal;
 pub(crate) mod reads;
+pub(crate) mod stop_failures;
 pub(crate) mod waiting;
 pub(crate) mod warnings;

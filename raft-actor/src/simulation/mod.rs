@@ -252,7 +252,8 @@ impl Node {
             add_configured_addresses(known, &addresses);
         }
         let (machine, cluster) = (Box::new(machine), ClusterId(cluster));
-        let read_limiter = ReadLimiter::new(config.propose_timeout);
+        // A simulated node has no cursors, so nothing depends on its failed reads.
+        let read_limiter = ReadLimiter::new(config.propose_timeout, Default::default());
         let mut replica = recover_replica(Some(machine), &opened, &config)?;
         let state = replica.prepare_to_run(&opened)?;
         let (start, store, _) =

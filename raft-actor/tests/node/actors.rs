@@ -3,6 +3,7 @@
 mod cursors;
 mod lifetimes;
 mod random;
+mod requests;
 mod shutdown;
 mod warnings;
 mod worker;

@@ -79,10 +79,17 @@ impl CommandSender {
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
-        let permit = self.commands.reserve().await.ok();
-        let permit = permit.filter(|_| self.raft.shared.unconfirmed.try_accept());
-        permit.ok_or(ProposeError::ShuttingDown)?.send(command);
-        Ok(())
+
+        match self.commands.reserve().await {
+            Ok(permit) if self.raft.shared.unconfirmed.try_accept() => {
+                permit.send(command);
+                Ok(())
+            }
+            _ => {
+                self.raft.shared.memory.stop_failures.record();
+                Err(ProposeError::ShuttingDown)
+            }
+        }
     }
 }
 

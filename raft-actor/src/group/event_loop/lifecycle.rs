@@ -163,6 +163,7 @@ impl<P: Ports> Group<P> {
 
     pub(crate) fn close_node(&mut self, mode: StopMode) {
         tracing::info!("shutting down");
+        self.memory.stop_failures.begin_ending();
         self.view.life = Lifecycle::Closing;
         self.fail_pending_proposals(&ProposeError::ShuttingDown);
         self.pending_reads.fail_all(&ReadError::NodeEnded);

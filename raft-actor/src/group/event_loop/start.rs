@@ -201,11 +201,15 @@ impl<L: Link> RecoveredGroup<L> {
         now: Instant,
     ) -> GroupHandles {
         let metrics = Registry::new(self.view.id);
+        let memory = Arc::new(SharedMemory::new(max_unapplied_bytes));
+        let stop_failures = memory.stop_failures.clone();
+        let queue = ProposalQueue::new(&self.view.config, &metrics, stop_failures, now);
+
         GroupHandles {
-            queue: Rc::new(ProposalQueue::new(&self.view.config, &metrics, now)),
+            queue: Rc::new(queue),
             metrics,
             published_state: PublishedState::new(),
-            memory: Arc::new(SharedMemory::new(max_unapplied_bytes)),
+            memory,
             snapshot_progress: SnapshotProgress::default(),
             incoming_snapshots: Arc::new(IncomingSnapshots {
                 snapshots: store.snapshots(),

@@ -20,6 +20,7 @@ use crate::message::OnBusy;
 use crate::message::reply::{Caller, DeferredReply, Reply, deferred_reply};
 use crate::shared::proposal::batch::replies;
 use crate::shared::proposal::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
+use crate::shared::stop_failures::StopFailures;
 use crate::{
     Cancel, Cancellation, CloseSession, Committed, NodeFailure, OpenSession, Propose, ProposeBatch,
     ProposeError, SessionId, metrics,
@@ -93,15 +94,21 @@ impl QueuedReply {
 }
 
 impl ProposalQueue {
-    pub(crate) fn new(config: &crate::Config, registry: &metrics::Registry, now: Instant) -> Self {
+    pub(crate) fn new(
+        config: &crate::Config,
+        registry: &metrics::Registry,
+        stop_failures: StopFailures,
+        now: Instant,
+    ) -> Self {
         Self {
             max_command_bytes: config.max_command_bytes,
             default_timeout: config.propose_timeout,
             session_timeout: config.session_timeout,
-            budget: Budget::with_metrics(
+            budget: Budget::recording(
                 config.max_pending_proposals,
                 config.max_pending_proposal_bytes,
                 Some(metrics::ProposalMetrics::new(registry)),
+                stop_failures,
             ),
             queued: RefCell::default(),
             batch_started_at: Cell::new(now),
@@ -411,6 +418,7 @@ impl ProposalQueue {
 
     /// Refuses proposals from now on, because the node has failed. Only the first failure is kept.
     pub(crate) fn fail(&self, failure: NodeFailure) {
+        self.budget.stop_failures.begin_ending();
         let mut admission = self.admission.borrow_mut();
         if !matches!(*admission, AdmissionState::Failed(_)) {
             *admission = AdmissionState::Failed(failure);

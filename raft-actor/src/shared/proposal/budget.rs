@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::shared::stop_failures::StopFailures;
 use crate::{ProposeError, metrics};
 
 /// Limits the number of pending proposals, and their total size in bytes.
@@ -13,6 +14,7 @@ pub(crate) struct Budget {
     max_bytes: usize,
     /// Counts the outcomes of the proposals of this process.
     pub(crate) metrics: Option<metrics::ProposalMetrics>,
+    pub(crate) stop_failures: StopFailures,
 }
 
 /// A reservation for one item in a [`Budget`]. Dropping the permit releases the reservation.
@@ -23,17 +25,19 @@ pub(crate) struct Permit {
 
 impl Budget {
     pub(crate) fn new(max_count: usize, max_bytes: usize) -> Arc<Self> {
-        Self::with_metrics(max_count, max_bytes, None)
+        Self::recording(max_count, max_bytes, None, StopFailures::default())
     }
 
-    /// Creates a budget that also records the outcomes of its proposals in `metrics`.
-    pub(crate) fn with_metrics(
+    /// Creates a budget that also records the outcomes of its proposals in `metrics` and `stop_failures`.
+    pub(crate) fn recording(
         max_count: usize,
         max_bytes: usize,
         metrics: Option<metrics::ProposalMetrics>,
+        stop_failures: StopFailures,
     ) -> Arc<Self> {
         Arc::new(Self {
             metrics,
+            stop_failures,
             count: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             max_count,
@@ -51,8 +55,9 @@ impl Budget {
         self.bytes.load(Ordering::Acquire)
     }
 
-    /// Records in the metrics that a proposal was refused immediately.
+    /// Records that a proposal was refused immediately.
     pub(crate) fn record_refusal(&self, error: &ProposeError) {
+        self.stop_failures.record();
         if let Some(metrics) = &self.metrics {
             metrics.record_error(error);
         }

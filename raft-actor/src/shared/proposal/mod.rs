@@ -302,6 +302,9 @@ impl Proposal {
                 flag.store(self.is_duplicate, Ordering::Release);
             }
         }
+        if outcome.is_err() {
+            self.waiter.permit.budget.stop_failures.record();
+        }
         if let Some(metrics) = &self.waiter.permit.budget.metrics {
             let outcome = outcome.as_ref().map(|settled| &settled.outcome);
             metrics.record_outcome(outcome, clock.elapsed_since(self.waiter.start));

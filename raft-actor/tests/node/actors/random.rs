@@ -161,7 +161,11 @@ async fn random_actors_receive_events_in_order_and_skip_none() {
     ];
     // Several runs share the time in which a restarted node waits.
     let runs = stream::iter(seeds).for_each_concurrent(10, async |seed| {
-        let result = AssertUnwindSafe(run(seed, &arbiters)).catch_unwind().await;
+        let scenarios = async {
+            run(seed, &arbiters).await;
+            requests::stop_at_random(seed).await;
+        };
+        let result = AssertUnwindSafe(scenarios).catch_unwind().await;
         assert!(result.is_ok(), "failed with SEED={seed}");
     });
     runs.await;

@@ -1,8 +1,5 @@
 //! What subscribers receive while their node shuts down.
 
-use std::cell::Cell;
-use std::rc::Rc;
-
 use super::*;
 
 #[actix::test]
@@ -69,55 +66,6 @@ async fn a_shutdown_saves_the_progress_of_a_slow_actor() {
         .await;
     cluster.restart(1).await;
     assert_eq!(cursor_start(&cluster[1]).await, indexes[39]);
-}
-
-/// Proposes or reads for each event, and only counts the successes.
-struct Requester {
-    node: Addr<RaftActor>,
-    reads: bool,
-    successes: Rc<Cell<usize>>,
-}
-
-impl Actor for Requester {
-    type Context = Context<Self>;
-}
-
-impl Handler<Delivered> for Requester {
-    type Result = AtomicResponse<Self, ()>;
-
-    fn handle(&mut self, _: Delivered, _: &mut Context<Self>) -> Self::Result {
-        let (node, reads, successes) = (self.node.clone(), self.reads, Rc::clone(&self.successes));
-        AtomicResponse::new(Box::pin(fut::wrap_future(async move {
-            sleep(Duration::from_millis(5)).await;
-            let is_ok = match reads {
-                true => matches!(node.send(ReadIndex::new()).await, Ok(Ok(_))),
-                false => matches!(node.send(Propose::of(&0).unwrap()).await, Ok(Ok(_))),
-            };
-            successes.update(|count| count + usize::from(is_ok));
-        })))
-    }
-}
-
-#[actix::test]
-async fn a_cursor_does_not_pass_a_backlog_whose_requests_the_stopping_node_refuses() {
-    for reads in [false, true] {
-        let (mut cluster, successes) = (local_node(), Rc::<Cell<usize>>::default());
-        let indexes = commit(&cluster[1], 0..1000).await;
-        let requester = Requester {
-            node: cluster[1].clone(),
-            reads,
-            successes: Rc::clone(&successes),
-        };
-        cluster[1]
-            .ask_ok(Subscribe::from_cursor(
-                CURSOR,
-                requester.start().recipient(),
-            ))
-            .await;
-        wait_until("some successes", async || successes.get() >= 3).await;
-        cluster.restart(1).await;
-        assert!(cursor_start(&cluster[1]).await <= indexes[successes.get() + 10]);
-    }
 }
 
 #[actix::test]

@@ -38,7 +38,12 @@ type ResultReceiver = Receiver<Result<Committed, ProposeError>>;
 fn new_test_node() -> (View, ProposalRouter, Rc<ProposalQueue>) {
     let view = follower_view(NodeId(1));
     let config = Config::new(view.id);
-    let queue = ProposalQueue::new(&config, &Registry::new(view.id), view.now.instant);
+    let queue = ProposalQueue::new(
+        &config,
+        &Registry::new(view.id),
+        Default::default(),
+        view.now.instant,
+    );
     (view, ProposalRouter::new(&config, 0), Rc::new(queue))
 }
 

@@ -1,0 +1,226 @@
+//! A cursor does not pass an event whose handler has made a request that the stopping node has refused.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use fastrand::Rng;
+
+use super::*;
+
+/// The request that a handler makes for each event.
+#[derive(Clone, Copy, Debug)]
+enum Request {
+    Propose,
+    ProposeBatch,
+    OpenSession,
+    Read,
+    GetMembers,
+    Channel,
+}
+
+impl Request {
+    const ALL: [Self; 6] = [
+        Self::Propose,
+        Self::ProposeBatch,
+        Self::OpenSession,
+        Self::Read,
+        Self::GetMembers,
+        Self::Channel,
+    ];
+
+    async fn succeeds(self, raft: &Raft, channel: &CommandSender) -> bool {
+        match self {
+            Self::Propose => raft.propose("next").await.is_ok(),
+            Self::ProposeBatch => raft.propose_batch(["next"]).await[0].is_ok(),
+            Self::OpenSession => matches!(raft.addr().send(OpenSession::new()).await, Ok(Ok(_))),
+            Self::Read => raft.read_index().await.is_ok(),
+            Self::GetMembers => raft.members().await.is_ok(),
+            Self::Channel => channel.send("next").await.is_ok(),
+        }
+    }
+}
+
+/// The indexes of the events, by the state of their requests.
+#[derive(Default)]
+struct Events {
+    begun: Vec<LogIndex>,
+    succeeded: Vec<LogIndex>,
+    failed: Vec<LogIndex>,
+}
+
+/// Makes a request for each event, and returns even if that request fails.
+#[derive(Clone)]
+struct Requester {
+    raft: Raft,
+    channel: CommandSender,
+    request: Request,
+    events: Rc<RefCell<Events>>,
+}
+
+impl Requester {
+    async fn subscribe(node: &Addr<RaftActor>, request: Request) -> Rc<RefCell<Events>> {
+        let raft = Raft::from_addr(node.clone()).await.unwrap();
+        let (channel, _) = raft.channels(Position::Now).await.unwrap();
+        let events = Rc::default();
+        let requester = Self {
+            raft,
+            channel,
+            request,
+            events: Rc::clone(&events),
+        };
+
+        let recipient = requester.start().recipient();
+        node.ask_ok(Subscribe::from_cursor(CURSOR, recipient)).await;
+        events
+    }
+
+    async fn make_request(self, index: LogIndex) {
+        sleep(Duration::from_millis(2)).await;
+        self.events.borrow_mut().begun.push(index);
+
+        if self.request.succeeds(&self.raft, &self.channel).await {
+            self.events.borrow_mut().succeeded.push(index);
+        } else {
+            self.events.borrow_mut().failed.push(index);
+        }
+    }
+}
+
+impl Actor for Requester {
+    type Context = Context<Self>;
+}
+
+impl Handler<Delivered> for Requester {
+    type Result = AtomicResponse<Self, ()>;
+
+    fn handle(&mut self, event: Delivered, _: &mut Context<Self>) -> Self::Result {
+        let request = self.clone().make_request(event.index);
+        AtomicResponse::new(Box::pin(request.into_actor(self)))
+    }
+}
+
+/// Returns the last entry that the cursor has passed, according to the disk of a stopped node.
+fn saved_position(cluster: &Cluster, id: u64) -> LogIndex {
+    let opened = cluster.disk(id).open(Some(NodeId(id))).unwrap();
+    opened.cursors.get(CURSOR).copied().unwrap_or_default()
+}
+
+/// Stops a leader or a follower while its subscriber makes requests.
+pub(super) async fn stop_at_random(seed: u64) {
+    let mut rng = Rng::with_seed(seed);
+    let request = rng.choice(Request::ALL).unwrap();
+    let id = rng.u64(1..=2);
+    let successes = rng.usize(1..20);
+
+    let cluster = Cluster::without_sockets(2).start_stable(NEVER).await;
+    commit(&cluster[id], 0..300).await;
+    let events = Requester::subscribe(&cluster[id], request).await;
+    wait_until("successes", async || {
+        events.borrow().succeeded.len() >= successes
+    })
+    .await;
+
+    if rng.bool() {
+        cluster[id].stop().await;
+    } else {
+        let timeout = Some(crate::support::LIMIT);
+        cluster[id].ask_ok(Leave { timeout }).await;
+    }
+
+    let saved = saved_position(&cluster, id);
+    if let Some(failed) = events.borrow().failed.first() {
+        assert!(saved < *failed, "{request:?}: {saved} has passed {failed}");
+    }
+}
+
+#[actix::test]
+async fn a_cursor_does_not_pass_a_backlog_whose_requests_the_stopping_node_refuses() {
+    for request in Request::ALL {
+        let cluster = local_node();
+        commit(&cluster[1], 0..1000).await;
+        let events = Requester::subscribe(&cluster[1], request).await;
+        wait_until("a success", async || !events.borrow().succeeded.is_empty()).await;
+
+        cluster.shut_down().await;
+        wait_until("the end of the handler", async || {
+            let events = events.borrow();
+            events.begun.len() == events.succeeded.len() + events.failed.len()
+        })
+        .await;
+        let last_success = *events.borrow().succeeded.last().unwrap();
+        assert!(saved_position(&cluster, 1) <= last_success, "{request:?}");
+    }
+}
+
+#[actix::test]
+async fn a_cursor_does_not_pass_an_event_whose_request_was_pending() {
+    for request in [Request::Propose, Request::Read, Request::GetMembers] {
+        let cluster = Cluster::without_sockets(2).start_stable(NEVER).await;
+        let indexes = commit(&cluster[2], 0..1).await;
+        cluster[2].ask_ok(ReadIndex::new()).await;
+        cluster.crash(1).await;
+        let events = Requester::subscribe(&cluster[2], request).await;
+        wait_until("the request", async || events.borrow().begun == indexes).await;
+
+        cluster[2].stop().await;
+        wait_until("the failure", async || events.borrow().failed == indexes).await;
+        assert!(saved_position(&cluster, 2) < indexes[0], "{request:?}");
+    }
+}
+
+#[actix::test]
+async fn a_pending_proposal_that_succeeds_does_not_hold_the_cursor_back() {
+    let cluster = local_node();
+    let indexes = commit(&cluster[1], 0..3).await;
+    let worker = Record::default().worker(Kind::Sync).start();
+    let subscription = cluster[1].ask_ok(with_cursor(&worker)).await;
+    subscription.caught_up().await.unwrap();
+
+    let proposed = cluster[1].send(Propose::of(&3).unwrap());
+    cluster.shut_down().await;
+    proposed.await.unwrap().unwrap();
+    assert!(saved_position(&cluster, 1) >= indexes[2]);
+}
+
+#[actix::test]
+async fn a_cursor_is_not_saved_while_a_leaving_node_refuses_requests() {
+    let cluster = Cluster::without_sockets(2).start_stable(NEVER).await;
+    let indexes = commit(&cluster[2], 0..5).await;
+    cluster[2].ask_ok(ReadIndex::new()).await;
+    cluster.crash(1).await;
+
+    let timeout = Some(NEVER);
+    cluster[2].do_send(Leave { timeout });
+    cluster[2]
+        .wait_for("leaving", |status| status.phase == Phase::Leaving)
+        .await;
+    let events = Requester::subscribe(&cluster[2], Request::Propose).await;
+    wait_until("the failures", async || events.borrow().failed == indexes).await;
+
+    // A running node saves its cursors twice a second.
+    sleep(Duration::from_millis(700)).await;
+    cluster[2].stop().await;
+    assert!(saved_position(&cluster, 2) < indexes[0]);
+}
+
+#[actix::test]
+async fn cursors_are_saved_again_after_a_leave_has_failed() {
+    let cluster = Cluster::without_sockets(2).start_stable(NEVER).await;
+    let indexes = commit(&cluster[2], 0..3).await;
+    cluster[2].ask_ok(ReadIndex::new()).await;
+    cluster.crash(1).await;
+
+    let timeout = Some(Duration::from_millis(500));
+    let left = cluster[2].spawn_send(Leave { timeout });
+    cluster[2].status().await;
+    let proposal = Propose::new("refused").timeout(Duration::from_millis(10));
+    cluster[2].ask(proposal).await.unwrap_err();
+    left.await.unwrap().unwrap_err();
+
+    let record = Record::default();
+    let worker = record.worker(Kind::Sync).start();
+    cluster[2].ask_ok(with_cursor(&worker)).await;
+    record.wait_until_finished(3).await;
+    cluster[2].stop().await;
+    assert!(saved_position(&cluster, 2) >= indexes[2]);
+}
