@@ -14,25 +14,24 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 
 use crate::api::proposals::FailureLog;
+use crate::api::stop::NodeEnd;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::api::watchers::StatusWatchers;
 use crate::delivery::Delivery;
-use crate::group::StopResult;
 use crate::group::event_loop::ports::StopMode;
 use crate::group::observer::PublishedState;
 use crate::group::proposals::queue::ProposalQueue;
 use crate::group::reads::ReadLimiter;
-use crate::message::StopNodeActors;
 use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
-use crate::node::parts::{Components, actor_died_error};
-use crate::node::{LeaveWithChannel, Node, QueueRead};
+use crate::node::parts::Components;
+use crate::node::{Node, QueueRead};
 use crate::shared::reads::ReadJob;
 use crate::shared::warnings::LimitedWarning;
 use crate::{
     AllowUpgrade, GetHealth, GetHealthWarnings, GetMissingLeader, GetStatus, GetVersions, Invite,
-    Leave, MembershipError, NodeFailure, NodeStatus, Phase, Read, ReadIndex, Resolve, Shutdown,
-    SnapshotError, TakeSnapshot, VersionStatus, WaitForEnd, Watch,
+    MembershipError, NodeFailure, NodeStatus, Phase, Read, ReadIndex, Resolve, SnapshotError,
+    TakeSnapshot, VersionStatus, Watch,
 };
 
 /// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
@@ -43,6 +42,7 @@ const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// these requests.
 pub struct RaftActor {
     pub(crate) node: Addr<Node>,
+    pub(crate) node_end: NodeEnd,
     pub(crate) delivery: Addr<Delivery>,
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) read_limiter: ReadLimiter,
@@ -64,12 +64,6 @@ pub struct RaftActor {
     pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,
 }
 
-/// A message that stops the actors of a node that has ended. It also stops their thread, unless the application shares
-/// that thread.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct StopActors;
-
 impl Actor for RaftActor {
     type Context = Context<Self>;
 
@@ -86,7 +80,7 @@ impl Actor for RaftActor {
 
 impl RaftActor {
     /// Reports a node failure if the node's actor has died. During a shutdown, that actor is expected to stop, and the
-    /// [`Shutdown`] handler does the cleanup.
+    /// [`Shutdown`](crate::Shutdown) handler does the cleanup.
     pub(crate) fn check_node_alive(&mut self) {
         if self.node.connected() || !self.queue.is_open() {
             return;
@@ -179,51 +173,6 @@ impl Handler<Resolve> for RaftActor {
     }
 }
 
-impl Handler<Leave> for RaftActor {
-    type Result = ResponseFuture<<Leave as Message>::Result>;
-
-    fn handle(&mut self, message: Leave, ctx: &mut Self::Context) -> Self::Result {
-        let (node, unconfirmed, actor) =
-            (self.node.clone(), self.unconfirmed.clone(), ctx.address());
-        Box::pin(async move {
-            let left = match unconfirmed.drain_before_leaving().await {
-                Ok(()) => node
-                    .send(message)
-                    .await
-                    .unwrap_or(Err(MembershipError::NodeEnded)),
-                late => late,
-            };
-            match &left {
-                Ok(()) => actor.do_send(StopActors),
-                Err(error) => unconfirmed.reopen_after_failed_leave(error),
-            }
-            left
-        })
-    }
-}
-
-impl Handler<LeaveWithChannel> for RaftActor {
-    type Result = ();
-
-    fn handle(&mut self, message: LeaveWithChannel, _: &mut Self::Context) {
-        let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
-        let mut views = self.published_state.subscribe();
-        actix_rt::spawn(async move {
-            match unconfirmed.drain_before_leaving().await {
-                Ok(()) => drop(node.send(message).await),
-                late => drop(message.0.send(late)),
-            }
-            // If the node did not leave the cluster, accept commands again. This task does so because the caller may
-            // have stopped waiting.
-            let after = views.wait_for(|view| view.phase != Phase::Leaving).await;
-            if after.is_ok_and(|view| matches!(view.phase, Phase::Running | Phase::Forming { .. }))
-            {
-                unconfirmed.reopen();
-            }
-        });
-    }
-}
-
 impl Handler<GetStatus> for RaftActor {
     type Result = ResponseFuture<NodeStatus>;
 
@@ -237,45 +186,6 @@ impl Handler<GetStatus> for RaftActor {
                 last.phase = Phase::Failed(failure.unwrap_or(died));
                 last
             })
-        })
-    }
-}
-
-impl Handler<WaitForEnd> for RaftActor {
-    type Result = ResponseFuture<StopResult>;
-
-    fn handle(&mut self, message: WaitForEnd, _: &mut Self::Context) -> Self::Result {
-        let (sent, unconfirmed) = (self.node.send(message), self.unconfirmed.clone());
-        Box::pin(async move {
-            sent.await.unwrap_or_else(|_| actor_died_error())?;
-            unconfirmed.check_all_committed()
-        })
-    }
-}
-
-impl Handler<Shutdown> for RaftActor {
-    type Result = ResponseFuture<StopResult>;
-
-    fn handle(&mut self, message: Shutdown, ctx: &mut Self::Context) -> Self::Result {
-        self.memory.stop_failures.begin_ending();
-        let unconfirmed = self.unconfirmed.clone();
-        if !unconfirmed.close() {
-            self.queue.close();
-        }
-        let (node, parts, actor) = (self.node.clone(), self.components.clone(), ctx.address());
-        Box::pin(async move {
-            // A drain timeout is ignored here, because the check below reports any commands that are still pending.
-            let _ = unconfirmed.drain().await;
-            let ending = match node.send(message).await {
-                Ok(ending) => ending.and_then(|()| unconfirmed.check_all_committed()),
-                // The node's actor has died, so stop any of its components that are still running.
-                Err(_) => parts
-                    .stop_all(StopMode::Abrupt)
-                    .await
-                    .and_then(|()| actor_died_error()),
-            };
-            actor.do_send(StopActors);
-            ending
         })
     }
 }
@@ -311,20 +221,6 @@ impl Handler<GetMissingLeader> for RaftActor {
 
     fn handle(&mut self, _: GetMissingLeader, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.published_state.missing_leader())
-    }
-}
-
-impl Handler<StopActors> for RaftActor {
-    type Result = ();
-
-    fn handle(&mut self, _: StopActors, ctx: &mut Self::Context) {
-        ctx.stop();
-        if self.has_own_thread {
-            Arbiter::current().stop();
-        } else {
-            self.node.do_send(StopNodeActors);
-            self.delivery.do_send(StopNodeActors);
-        }
     }
 }
 

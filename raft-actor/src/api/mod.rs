@@ -13,6 +13,7 @@ pub(crate) mod metrics;
 mod proposals;
 pub(crate) mod report;
 pub(crate) mod start;
+mod stop;
 pub(crate) mod subscriptions;
 pub(crate) mod unconfirmed;
 pub(crate) mod upgrade;

@@ -157,6 +157,7 @@ impl RaftActor {
         let config = prepared.config.clone();
         prepared.run(id, move |started| Self {
             last_status: started.status,
+            node_end: super::stop::wait_for_end(&started.node),
             node: started.node,
             delivery: started.components.delivery.clone(),
             queue: started.handles.queue,

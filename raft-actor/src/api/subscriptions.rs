@@ -11,6 +11,7 @@ use raft_core::LogIndex;
 
 use super::actor::forward;
 use crate::message::catch_up::CatchUp;
+use crate::message::reply::CancellableWait;
 use crate::{
     AppliedLog, CatchUpError, ForgetCursor, GetAppliedLog, NodeEnded, Raft, RaftActor, ReadError,
     ReadIndex, Subscribe, SubscribeError, SubscriptionEnd,
@@ -59,12 +60,12 @@ impl Handler<Subscribe> for RaftActor {
 }
 
 impl Handler<CatchUp> for RaftActor {
-    type Result = ResponseFuture<Result<LogIndex, CatchUpError>>;
+    type Result = CancellableWait<Result<LogIndex, CatchUpError>>;
 
     fn handle(&mut self, CatchUp(control): CatchUp, ctx: &mut Self::Context) -> Self::Result {
         let read_index = ctx.address().send(ReadIndex::new());
         let timeout = self.read_limiter.timeout;
-        Box::pin(async move {
+        CancellableWait::new(async move {
             let needed = match read_index.await {
                 Ok(Err(ReadError::NodeEnded)) | Err(_) => {
                     return Err(SubscriptionEnd::NodeEnded.into());

@@ -8,7 +8,7 @@
 use std::sync::{Arc, Mutex};
 
 use actix::dev::{MessageResponse, OneshotSender};
-use actix::{Actor, Message};
+use actix::{Actor, Message, ResponseFuture};
 
 /// The receiver of a response.
 pub(crate) enum Caller<R> {
@@ -153,5 +153,35 @@ impl<R> DeferredReply<R> {
             ReplyState::Answered(answer) => caller.send(answer),
             ReplyState::CallerWaiting(_) | ReplyState::ResponseSent => {}
         }
+    }
+}
+
+/// The result of a handler that only waits. Unlike a `ResponseFuture`, it is dropped when its caller has gone, so a
+/// request in a `select!` loop leaves nothing behind.
+pub struct CancellableWait<R>(ResponseFuture<R>);
+
+impl<R> CancellableWait<R> {
+    pub(crate) fn new(wait: impl Future<Output = R> + 'static) -> Self {
+        Self(Box::pin(wait))
+    }
+}
+
+impl<A, M, R> MessageResponse<A, M> for CancellableWait<R>
+where
+    A: Actor,
+    M: Message<Result = R>,
+    R: 'static,
+{
+    fn handle(self, _: &mut A::Context, caller: Option<OneshotSender<R>>) {
+        let Some(mut caller) = caller else {
+            return;
+        };
+
+        actix_rt::spawn(async move {
+            tokio::select! {
+                response = self.0 => drop(caller.send(response)),
+                () = caller.closed() => {}
+            }
+        });
     }
 }

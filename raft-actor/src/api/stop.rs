@@ -1,0 +1,147 @@
+//! The requests that stop a node, or wait for its end.
+//!
+//! Invariant: the node's actor has only one [`WaitForEnd`] to answer, however many callers wait or have given up.
+
+use actix::prelude::*;
+use futures_util::FutureExt as _;
+use futures_util::future::{LocalBoxFuture, Shared};
+
+use crate::group::StopResult;
+use crate::group::event_loop::ports::StopMode;
+use crate::message::StopNodeActors;
+use crate::message::reply::CancellableWait;
+use crate::node::parts::actor_died_error;
+use crate::node::{LeaveWithChannel, Node};
+use crate::{Leave, MembershipError, Phase, RaftActor, Shutdown, WaitForEnd};
+
+/// The result with which the node ends. It stays available after the node's actor has stopped.
+pub(crate) type NodeEnd = Shared<LocalBoxFuture<'static, StopResult>>;
+
+pub(super) fn wait_for_end(node: &Addr<Node>) -> NodeEnd {
+    node.send(WaitForEnd)
+        .map(|response| response.unwrap_or_else(|_| actor_died_error()))
+        .boxed_local()
+        .shared()
+}
+
+impl RaftActor {
+    /// Refuses further proposals, and returns a future that stops the node. This actor keeps running.
+    fn shut_down(&self) -> impl Future<Output = StopResult> + use<> {
+        self.memory.stop_failures.begin_ending();
+        let has_pending_commands = self.unconfirmed.close();
+        if !has_pending_commands {
+            self.queue.close();
+        }
+
+        let unconfirmed = self.unconfirmed.clone();
+        let node = self.node.clone();
+        let node_end = self.node_end.clone();
+        let components = self.components.clone();
+        async move {
+            // A drain timeout is ignored here, because the check below reports any commands that are still pending.
+            let _ = unconfirmed.drain().await;
+
+            match node.send(Shutdown).await {
+                Ok(result) => result?,
+                // The node's actor has stopped. If it has died, some of its components may still be running.
+                Err(_) => {
+                    components.stop_all(StopMode::Abrupt).await?;
+                    node_end.await?;
+                }
+            }
+            unconfirmed.check_all_committed()
+        }
+    }
+}
+
+impl Handler<Shutdown> for RaftActor {
+    type Result = ResponseFuture<StopResult>;
+
+    fn handle(&mut self, _: Shutdown, ctx: &mut Self::Context) -> Self::Result {
+        let shutdown = self.shut_down();
+        let actor = ctx.address();
+        Box::pin(async move {
+            let result = shutdown.await;
+            actor.do_send(StopActors);
+            result
+        })
+    }
+}
+
+impl Handler<WaitForEnd> for RaftActor {
+    type Result = CancellableWait<StopResult>;
+
+    fn handle(&mut self, _: WaitForEnd, _: &mut Self::Context) -> Self::Result {
+        let node_end = self.node_end.clone();
+        let unconfirmed = self.unconfirmed.clone();
+        CancellableWait::new(async move {
+            node_end.await?;
+            unconfirmed.check_all_committed()
+        })
+    }
+}
+
+impl Handler<Leave> for RaftActor {
+    type Result = ResponseFuture<<Leave as Message>::Result>;
+
+    fn handle(&mut self, message: Leave, ctx: &mut Self::Context) -> Self::Result {
+        let (node, unconfirmed, actor) =
+            (self.node.clone(), self.unconfirmed.clone(), ctx.address());
+        Box::pin(async move {
+            let left = match unconfirmed.drain_before_leaving().await {
+                Ok(()) => node
+                    .send(message)
+                    .await
+                    .unwrap_or(Err(MembershipError::NodeEnded)),
+                late => late,
+            };
+            match &left {
+                Ok(()) => actor.do_send(StopActors),
+                Err(error) => unconfirmed.reopen_after_failed_leave(error),
+            }
+            left
+        })
+    }
+}
+
+impl Handler<LeaveWithChannel> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, message: LeaveWithChannel, _: &mut Self::Context) {
+        let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
+        let mut views = self.published_state.subscribe();
+        actix_rt::spawn(async move {
+            match unconfirmed.drain_before_leaving().await {
+                Ok(()) => drop(node.send(message).await),
+                late => drop(message.0.send(late)),
+            }
+            // If the node did not leave the cluster, accept commands again. This task does so because the caller may
+            // have stopped waiting.
+            let after = views.wait_for(|view| view.phase != Phase::Leaving).await;
+            if after.is_ok_and(|view| matches!(view.phase, Phase::Running | Phase::Forming { .. }))
+            {
+                unconfirmed.reopen();
+            }
+        });
+    }
+}
+
+/// A message that stops the actors of a node that has ended. It also stops their thread, unless the application shares
+/// that thread.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct StopActors;
+
+impl Handler<StopActors> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, _: StopActors, ctx: &mut Self::Context) {
+        ctx.stop();
+        if self.has_own_thread {
+            Arbiter::current().stop();
+        } else {
+            self.node.do_send(StopNodeActors);
+            self.delivery.do_send(StopNodeActors);
+        }
+    }
+}
