@@ -25,6 +25,7 @@ use crate::group::reads::ReadLimiter;
 use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
 use crate::node::parts::Components;
+use crate::node::threads::SystemWatch;
 use crate::node::{Node, QueueRead};
 use crate::shared::reads::ReadJob;
 use crate::shared::warnings::LimitedWarning;
@@ -34,8 +35,8 @@ use crate::{
     TakeSnapshot, VersionStatus, Watch,
 };
 
-/// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
-const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often `RaftActor` checks whether the `Node` actor, the actix system and the watchers are still running.
+pub(super) const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The actor of a node. Start it with [`spawn`](Self::spawn), [`lead`](Self::lead) or [`join`](Self::join), and send it
 /// the messages of this crate. Applications without actix use [`Raft`](crate::Raft) instead, which has methods for
@@ -43,6 +44,7 @@ const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub struct RaftActor {
     pub(crate) node: Addr<Node>,
     pub(crate) node_end: NodeEnd,
+    pub(crate) system_watch: Option<SystemWatch>,
     pub(crate) delivery: Addr<Delivery>,
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) read_limiter: ReadLimiter,
@@ -51,7 +53,7 @@ pub struct RaftActor {
     pub(crate) subscribe_warning: Rc<LimitedWarning>,
     pub(crate) status_watchers: StatusWatchers,
     pub(crate) components: Components,
-    /// The status to report when the node's actor has died.
+    /// The status to report when the node's actor has stopped.
     pub(crate) last_status: NodeStatus,
     pub(crate) published_state: Rc<PublishedState>,
     pub(crate) metrics: Registry,
@@ -71,8 +73,9 @@ impl Actor for RaftActor {
         // `ProposalQueue` has limits, so the mailbox needs none. A bounded mailbox would not refuse messages. It would
         // only make senders wait, at the cost of two allocations for every proposal.
         ctx.set_mailbox_capacity(0);
-        raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, |actor, _| {
+        raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, |actor, ctx| {
             actor.check_node_alive();
+            actor.shut_down_if_system_stopped(ctx);
             actor.status_watchers.remove_stopped();
         });
     }
@@ -178,14 +181,18 @@ impl Handler<GetStatus> for RaftActor {
 
     fn handle(&mut self, message: GetStatus, _: &mut Self::Context) -> Self::Result {
         let sent = self.node.send(message);
-        let failure = self.queue.failure();
+        let node_end = self.node_end.clone();
         let mut last = self.last_status.clone();
         Box::pin(async move {
-            sent.await.unwrap_or_else(|_| {
-                let died = NodeFailure::PartStopped("the node's actor");
-                last.phase = Phase::Failed(failure.unwrap_or(died));
-                last
-            })
+            if let Ok(status) = sent.await {
+                return status;
+            }
+
+            last.phase = match node_end.await {
+                Ok(()) => Phase::ShuttingDown,
+                Err(failure) => Phase::Failed(failure),
+            };
+            last
         })
     }
 }

@@ -225,13 +225,14 @@ impl Raft {
     }
 
     async fn start_actor_system<S>(
-        config: Config,
+        mut config: Config,
         machine_kind: MachineKind,
         spawn: S,
     ) -> Result<Self, StartError>
     where
         S: AsyncFnOnce(Config) -> Result<Addr<RaftActor>, StartError> + Send + 'static,
     {
+        config.has_own_system = true;
         let system = NodeSystem::start(OnDrop::ShutDown, move || spawn(config)).await?;
         Ok(Self::new(system, machine_kind).await)
     }

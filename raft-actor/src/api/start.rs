@@ -55,9 +55,9 @@ impl RaftActor {
     /// log entries, and starts the actors of the node on threads of their own. A new cluster with a list of peers
     /// starts when all of its nodes are running. After that, a majority is enough.
     ///
-    /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::Leave), or until it fails.
-    /// Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd) waits until it has stopped,
-    /// and returns the reason.
+    /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::Leave), until `System::stop`
+    /// is called, or until it fails. Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd)
+    /// waits until it has stopped, and returns the reason.
     ///
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder or the address. This function
@@ -155,7 +155,8 @@ impl RaftActor {
     /// Starts the actors of the member `id`.
     fn run((prepared, id): (PreparedNode, NodeId)) -> Result<Addr<Self>, StartError> {
         let config = prepared.config.clone();
-        prepared.run(id, move |started| Self {
+        prepared.run(id, move |started, system_watch| Self {
+            system_watch,
             last_status: started.status,
             node_end: super::stop::wait_for_end(&started.node),
             node: started.node,

@@ -1,11 +1,15 @@
 //! The requests that stop a node, or wait for its end.
 //!
-//! Invariant: the node's actor has only one [`WaitForEnd`] to answer, however many callers wait or have given up.
+//! Invariants:
+//! - After `System::stop`, the node ends by itself. But `RaftActor` answers until it receives [`Shutdown`] or has no
+//!   address left, so that `main` can still learn the result.
+//! - The node's actor has only one [`WaitForEnd`] to answer, however many callers wait or have given up.
 
 use actix::prelude::*;
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, Shared};
 
+use super::actor::LIVENESS_CHECK_INTERVAL;
 use crate::group::StopResult;
 use crate::group::event_loop::ports::StopMode;
 use crate::message::StopNodeActors;
@@ -50,6 +54,30 @@ impl RaftActor {
                 }
             }
             unconfirmed.check_all_committed()
+        }
+    }
+
+    /// Shuts the node down after `System::stop`, which actix-web calls when it has received a signal.
+    pub(super) fn shut_down_if_system_stopped(&mut self, ctx: &mut Context<Self>) {
+        match &self.system_watch {
+            Some(watch) if watch.has_stopped() => self.system_watch = None,
+            _ => return,
+        }
+        tracing::info!(node = %self.last_status.id, "stopping, because the actix system has stopped");
+
+        let shutdown = self.shut_down().into_actor(self);
+        ctx.spawn(shutdown.map(|_, actor, ctx| {
+            // The actor of a failed node would keep running, and it has an address of this actor.
+            actor.node.do_send(StopNodeActors);
+            raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, Self::clean_up_after_end);
+        }));
+    }
+
+    /// Tells the watchers that the node has ended, and stops this actor when no more requests can arrive.
+    fn clean_up_after_end(&mut self, ctx: &mut Context<Self>) {
+        self.published_state = self.published_state.without_watchers();
+        if !ctx.connected() {
+            ctx.notify(StopActors);
         }
     }
 }

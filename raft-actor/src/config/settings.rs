@@ -131,6 +131,8 @@ settings! {
         // These fields have no row in the table below.
         current_thread: bool = false,
         delivery_arbiter: Option<ArbiterHandle> = None,
+        /// Whether a `Raft` has started an actix system for this node. It stops that system to end the node's threads.
+        has_own_system: bool = false,
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
         /// Whether a flag, a variable or a file has set the margin, even if to its default value.
         is_margin_given: bool = false,

@@ -52,6 +52,15 @@ impl PublishedState {
         })
     }
 
+    /// Returns the state of an ended node with new channels. The present ones close when this value is dropped.
+    pub(crate) fn without_watchers(&self) -> Rc<Self> {
+        let copy = Self::new();
+        copy.view.send_replace(self.view.borrow().clone());
+        copy.leader_state.send_replace(*self.leader_state.borrow());
+        copy.labels.send_replace(self.labels.borrow().clone());
+        copy
+    }
+
     pub(crate) fn subscribe(&self) -> watch::Receiver<NodeView> {
         self.view.subscribe()
     }

@@ -16,6 +16,7 @@ pub(crate) mod parts;
 pub(crate) mod resources;
 pub(crate) mod shell;
 pub(crate) mod spawn;
+pub(crate) mod threads;
 pub(crate) mod watched_store;
 pub(crate) mod write_report;
 

@@ -29,6 +29,7 @@ use crate::node::join::{join_cluster, prepare_first_node};
 use crate::node::list_start::prepare_from_list;
 use crate::node::parts::{Components, PeerSenders};
 use crate::node::shell::{ContextActions, Shell};
+use crate::node::threads::{SystemWatch, Threads};
 use crate::node::watched_store::WatchedStore;
 use crate::node::write_report::WriteReport;
 use crate::shared::log_sizes::LogSizes;
@@ -207,7 +208,7 @@ impl PreparedNode {
     pub(crate) fn run<A: Actor<Context = Context<A>>>(
         mut self,
         id: NodeId,
-        create_api: impl FnOnce(StartedNode) -> A + Send + 'static,
+        create_api: impl FnOnce(StartedNode, Option<SystemWatch>) -> A + Send + 'static,
     ) -> Result<Addr<A>, StartError> {
         if !self.config.cluster_name.is_empty() {
             tracing::info!(node = %id, "the cluster's name is {:?}", self.config.cluster_name);
@@ -223,6 +224,15 @@ impl PreparedNode {
             RecoveredGroup::recover(config, self.addresses, &state, self.store, cluster, now)?;
         recovery.0.view.known_members.tls_names = self.tls_names;
         let local = recovery.0.local_node(tls.clone(), &self.found);
+
+        let threads = Threads::new(&self.config).map_err(StartError::System)?;
+        let system_watch = threads.watch_system().map_err(StartError::System)?;
+        let node_thread = if is_current_thread {
+            None
+        } else {
+            Some(threads.start("raft-node").map_err(StartError::System)?)
+        };
+
         // The mailbox is unbounded from the start. A full one would delay messages until their futures are polled, and
         // so change the order of proposals.
         let (sender, receiver) = actix::dev::channel::channel(0);
@@ -230,15 +240,20 @@ impl PreparedNode {
             let ctx = Context::with_receiver(receiver);
             let api: Addr<A> = ctx.address();
             let is_api_running = Box::new(move || api.connected());
-            let started = create_actors(is_api_running, recovery, self.replica, local, bound, tls);
-            ctx.run(create_api(started));
+            let started = create_actors(
+                is_api_running,
+                recovery,
+                self.replica,
+                local,
+                bound,
+                tls,
+                &threads,
+            );
+            ctx.run(create_api(started, system_watch));
         };
-        if is_current_thread {
-            run();
-        } else {
-            let thread = Arbiter::builder().name(|_, _| "raft-node".into());
-            let arbiter = thread.try_build().map_err(StartError::System)?;
-            arbiter.spawn_fn(run);
+        match node_thread {
+            Some(thread) => _ = thread.spawn_fn(run),
+            None => run(),
         }
         Ok(Addr::new(sender))
     }
@@ -281,7 +296,9 @@ fn create_actors(
     local_node: LocalNode,
     bound: BoundListener,
     tls: Option<Tls>,
+    threads: &Threads,
 ) -> StartedNode {
+    let start_thread = |name| threads.start(name).expect("cannot start a thread");
     let (id, config) = (start.view.id, start.view.config.clone());
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     super::resources::watch_folder(&shared.incoming_snapshots.space, &shared.memory);
@@ -338,7 +355,7 @@ fn create_actors(
             shared.snapshot_progress.clone(),
         )),
     );
-    let log_reader = LogReads::start(watched.clone());
+    let log_reader = LogReads::start_on(&start_thread("raft-log-read"), watched.clone());
     let (write_report, peer_senders) = (WriteReport::default(), PeerSenders::default());
     let reporter = write_report.reporter(
         id,
@@ -348,9 +365,10 @@ fn create_actors(
     );
     let inline =
         config.sync_inline || config.current_thread && matches!(config.store, Store::Memory(_));
-    let storage = match inline {
-        true => LogStorage::start_on_current_thread(store, reporter),
-        false => LogStorage::start(store, reporter),
+    let storage = if inline {
+        LogStorage::start_on_current_thread(store, reporter)
+    } else {
+        LogStorage::start_on(&start_thread("raft-log-write"), store, reporter)
     };
     let storage = storage.addr;
     let (progress, progress_seen) = watch::channel(replica.progress());
@@ -371,7 +389,7 @@ fn create_actors(
         last_index: start.last_index,
         cursors,
     };
-    let delivery = start_delivery(making, &config);
+    let delivery = start_delivery(making, &config, || start_thread("raft-apply"));
     let components = Components {
         storage,
         delivery,
@@ -406,7 +424,11 @@ fn create_actors(
     }
 }
 
-fn start_delivery(args: DeliveryArgs, config: &Config) -> Addr<Delivery> {
+fn start_delivery(
+    args: DeliveryArgs,
+    config: &Config,
+    start_thread: impl FnOnce() -> ArbiterHandle,
+) -> Addr<Delivery> {
     // The mailbox is unbounded from the start. A full one would let committed entries overtake a `Subscribe`.
     let (sender, receiver) = actix::dev::channel::channel(0);
     let has_machine = args.replica.has_machine();
@@ -414,10 +436,7 @@ fn start_delivery(args: DeliveryArgs, config: &Config) -> Addr<Delivery> {
     match &config.delivery_arbiter {
         Some(arbiter) => _ = arbiter.spawn_fn(|| run(Thread::Configured)),
         // A state machine gets its own thread, because application code may be slow and must not delay Raft.
-        None if has_machine => {
-            let thread = Arbiter::builder().name(|_, _| "raft-apply".into());
-            thread.build().spawn_fn(|| run(Thread::Dedicated));
-        }
+        None if has_machine => _ = start_thread().spawn_fn(|| run(Thread::Dedicated)),
         None => run(Thread::SharedWithNode),
     }
     Addr::new(sender)

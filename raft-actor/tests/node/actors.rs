@@ -5,6 +5,7 @@ mod lifetimes;
 mod random;
 mod requests;
 mod shutdown;
+mod system_stop;
 mod warnings;
 mod worker;
 

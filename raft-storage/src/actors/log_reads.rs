@@ -23,7 +23,14 @@ impl LogReads {
     #[must_use]
     pub fn start(reader: Arc<dyn LogReader>) -> Addr<Self> {
         let thread = actix_rt::Arbiter::builder().name(|_, _| "raft-log-read".into());
-        Self::start_in_arbiter(&thread.build().handle(), |_| Self::new(reader, true))
+        Self::start_on(&thread.build().handle(), reader)
+    }
+
+    /// Starts the actor on `thread`, which ends when the actor stops.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_on(thread: &ArbiterHandle, reader: Arc<dyn LogReader>) -> Addr<Self> {
+        Self::start_in_arbiter(thread, |_| Self::new(reader, true))
     }
 
     /// Starts the actor on this thread, for simulations.

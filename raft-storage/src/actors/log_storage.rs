@@ -152,9 +152,18 @@ impl LogStorage {
         listener: impl WriteListener + 'static,
     ) -> LogStorageHandle {
         let thread = actix_rt::Arbiter::builder().name(|_, _| "raft-log-write".into());
-        let addr = Self::start_in_arbiter(&thread.build().handle(), |_| {
-            Self::new(store, Box::new(listener), true)
-        });
+        Self::start_on(&thread.build().handle(), store, listener)
+    }
+
+    /// Starts the actor on `thread`, which ends when the actor stops.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_on(
+        thread: &actix::ArbiterHandle,
+        store: Box<dyn LogStore>,
+        listener: impl WriteListener + 'static,
+    ) -> LogStorageHandle {
+        let addr = Self::start_in_arbiter(thread, |_| Self::new(store, Box::new(listener), true));
         LogStorageHandle { addr }
     }
 

@@ -424,14 +424,6 @@ impl ProposalQueue {
             *admission = AdmissionState::Failed(failure);
         }
     }
-
-    /// Why the node failed, or `None` if it has not failed.
-    pub(crate) fn failure(&self) -> Option<NodeFailure> {
-        match &*self.admission.borrow() {
-            AdmissionState::Failed(failure) => Some(failure.clone()),
-            AdmissionState::Open | AdmissionState::ShuttingDown => None,
-        }
-    }
 }
 
 fn clamped_session_timeout_ms(timeout: Duration) -> u64 {

@@ -1,0 +1,137 @@
+//! `System::stop`, which actix-web calls after a signal, shuts a node down cleanly.
+
+use super::*;
+use crate::support::{Host, election_timeout, patient};
+
+#[actix::test]
+async fn a_shutdown_right_after_the_stop_succeeds() {
+    let cluster = Cluster::without_sockets(1).machine(|_| Delay(0)).start();
+    commit(&cluster[1], 0..1).await;
+
+    System::current().stop();
+    wait_until("the stop", async || !Arbiter::current().alive()).await;
+    cluster[1].stop().await;
+}
+
+#[actix::test]
+async fn the_node_ends_by_itself_and_answers_until_a_shutdown() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = Cluster::new(1).config(1).data_dir(folder.path());
+    let node = RaftActor::spawn(config.clone()).unwrap();
+    let handle = Raft::from_addr(node.clone()).await.unwrap();
+    let worker = Record::default().worker(Kind::Sync).start();
+    let subscription = node.ask_ok(with_cursor(&worker)).await;
+    let indexes = commit(&node, 0..3).await;
+    subscription.caught_up().await.unwrap();
+
+    System::current().stop();
+    node.ask_ok(WaitForEnd).await;
+
+    // The address and the folder are free, and the cursor is saved.
+    let successor = Raft::start(config).await.unwrap();
+    assert!(cursor_start(successor.addr()).await > indexes[2]);
+    successor.shutdown().await.unwrap();
+
+    // The actor checks periodically whether it is still needed.
+    sleep(Duration::from_millis(300)).await;
+    let proposed = node.ask(Propose::new("late")).await;
+    assert_eq!(proposed, Err(ProposeError::ShuttingDown));
+    assert_eq!(node.ask(ReadIndex::new()).await, Err(ReadError::NodeEnded));
+    assert_eq!(node.status().await.phase, Phase::ShuttingDown);
+    assert!(!node.ask(GetHealth).await.ready);
+    assert_eq!(node.ask(WaitForEnd).await, Ok(()));
+    assert_eq!(in_time(handle.ended()).await, Ok(()));
+
+    node.stop().await;
+    wait_until("the end of the actor", async || !node.connected()).await;
+}
+
+#[actix::test]
+async fn watchers_learn_of_the_end_without_a_shutdown() {
+    let cluster = Cluster::without_sockets(1).start();
+    let mut views = cluster[1].ask(Watch).await;
+    let leadership = cluster[1].ask(WatchLeadership).await;
+
+    System::current().stop();
+    in_time(leadership.while_leader(async |_| {})).await;
+    in_time(views.wait_for(|_| false)).await.unwrap_err();
+}
+
+#[actix::test]
+async fn a_leader_hands_over() {
+    let mut cluster = Cluster::without_sockets(3).configure(election_timeout(NEVER));
+    cluster.reconfigure(1, patient);
+    cluster.spawn(1);
+    // These nodes have systems of their own, and never begin an election by themselves.
+    let others = [cluster.handle(2).await, cluster.handle(3).await];
+    cluster.wait_until_healthy().await;
+    let mut views = cluster[1].ask(Watch).await;
+
+    System::current().stop();
+    cluster[1].ask_ok(WaitForEnd).await;
+
+    assert_ne!(views.borrow_and_update().role, Role::Leader);
+    others[0].propose("after the hand-over").await.unwrap();
+}
+
+#[actix::test]
+async fn waiting_callers_are_answered() {
+    let mut cluster = Cluster::without_sockets(3);
+    cluster.spawn(1);
+    let proposed = cluster[1].spawn_send(Propose::new("needs a majority"));
+    let read = cluster[1].spawn_send(ReadIndex::new());
+    cluster[1].status().await;
+
+    System::current().stop();
+    assert_eq!(proposed.await.unwrap(), Err(ProposeError::ShuttingDown));
+    assert_eq!(read.await.unwrap(), Err(ReadError::NodeEnded));
+}
+
+#[actix::test]
+async fn a_later_shutdown_reports_a_failure() {
+    let cluster = Cluster::without_sockets(1).start();
+    commit(&cluster[1], 0..1).await;
+    cluster.disk(1).crash();
+    cluster[1].do_send(OpenSession::new());
+    let failure = cluster[1].ask(WaitForEnd).await.unwrap_err();
+
+    System::current().stop();
+    sleep(Duration::from_millis(300)).await;
+    let phase = cluster[1].status().await.phase;
+    assert_eq!(phase, Phase::Failed(failure.clone()));
+    assert_eq!(cluster[1].ask(Shutdown).await, Err(failure));
+}
+
+#[derive(Default)]
+struct Service;
+
+impl Actor for Service {
+    type Context = Context<Self>;
+}
+
+impl Supervised for Service {}
+impl SystemService for Service {}
+
+#[actix::test]
+async fn the_state_machine_runs_in_the_callers_system() {
+    let system_id = System::current().id();
+    let cluster = Cluster::without_sockets(1).machine(|_| Delay(0)).start();
+    assert_eq!(System::current().id(), system_id);
+
+    let service = Read::new(|_: &Delay| Service::from_registry());
+    assert!(cluster[1].ask_ok(service).await.value == Service::from_registry());
+
+    cluster[1].do_send(Read::new(|_: &Delay| System::current().stop()));
+    cluster[1].ask_ok(WaitForEnd).await;
+}
+
+#[test]
+fn a_node_outlives_a_system_that_is_dropped_without_a_stop() {
+    let node = System::new().block_on(Host::without_socket().lead());
+
+    System::new().block_on(async {
+        sleep(Duration::from_millis(300)).await;
+        node.commit("one").await;
+        node.stop().await;
+    });
+}
