@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 
+use crate::api::handle::HandleSystem;
 use crate::api::proposals::FailureLog;
 use crate::api::stop::NodeEnd;
 use crate::api::unconfirmed::UnconfirmedCommands;
@@ -52,6 +53,7 @@ pub struct RaftActor {
     pub(crate) failure_log: Rc<FailureLog>,
     pub(crate) subscribe_warning: Rc<LimitedWarning>,
     pub(crate) status_watchers: StatusWatchers,
+    pub(crate) handle_system: HandleSystem,
     pub(crate) components: Components,
     /// The status to report when the node's actor has stopped.
     pub(crate) last_status: NodeStatus,

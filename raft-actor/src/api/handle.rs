@@ -29,6 +29,7 @@ pub use channels::{CommandReceiver, CommandSender};
 pub use events::{Event, Events};
 pub use leader_task::{Leadership, WatchLeadership};
 pub use session::Session;
+pub(crate) use system::HandleSystem;
 use system::{GetSharedState, NodeSystem, OnDrop, SharedState};
 pub use typed::{TypedEvent, TypedEvents, TypedRaft};
 pub use updates::{RecvAppliedError, Updates};
@@ -234,25 +235,27 @@ impl Raft {
     {
         config.has_own_system = true;
         let system = NodeSystem::start(OnDrop::ShutDown, move || spawn(config)).await?;
-        Ok(Self::new(system, machine_kind).await)
-    }
-
-    async fn new(system: NodeSystem, machine_kind: MachineKind) -> Self {
-        Self {
+        Ok(Self {
             shared: system.node.send(GetSharedState).await.unwrap_or_default(),
             system: Arc::new(system),
             machine_kind,
-        }
+        })
     }
 
     /// Returns a handle to a node that was started as an actor. Dropping this handle does not shut the node down. It
     /// does not know the node's state machine, so [`apply`](Self::apply) also proposes commands of another type.
     ///
+    /// The handles of one node share a thread, which ends when the last of them is dropped.
+    ///
     /// # Errors
     /// [`StartError::System`] if the handle's thread cannot be started.
     pub async fn from_addr(node: Addr<RaftActor>) -> Result<Self, StartError> {
-        let system = NodeSystem::start(OnDrop::KeepRunning, async || Ok(node)).await?;
-        Ok(Self::new(system, MachineKind::Bytes).await)
+        let shared = node.send(GetSharedState).await.unwrap_or_default();
+        Ok(Self {
+            system: shared.handle_system.get_or_start(node).await?,
+            machine_kind: MachineKind::Bytes,
+            shared,
+        })
     }
 
     /// For raft-http: like [`start_with`](Self::start_with), but the node runs in the caller's actix system.

@@ -4,6 +4,7 @@ use actix::Addr;
 use raft_core::NodeId;
 
 use super::unconfirmed::UnconfirmedCommands;
+use crate::api::handle::HandleSystem;
 use crate::api::proposals::FailureLog;
 use crate::api::watchers::StatusWatchers;
 use crate::group::reads::ReadLimiter;
@@ -173,6 +174,7 @@ impl RaftActor {
             failure_log: FailureLog::new(id).into(),
             subscribe_warning: LimitedWarning::new(id).into(),
             status_watchers: StatusWatchers::default(),
+            handle_system: HandleSystem::default(),
             components: started.components,
             published_state: started.handles.published_state,
             metrics: started.handles.metrics,

@@ -4,6 +4,8 @@ mod cursors;
 mod lifetimes;
 mod random;
 mod requests;
+#[cfg(target_os = "linux")]
+mod resources;
 mod shutdown;
 mod system_stop;
 mod warnings;

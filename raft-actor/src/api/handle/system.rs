@@ -6,11 +6,12 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::future::{Either, select};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +36,28 @@ pub(crate) struct SharedState {
     pub(super) tls_ca: Option<std::path::PathBuf>,
     pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,
     pub(crate) has_database: bool,
-    pub(crate) memory: std::sync::Arc<crate::shared::memory::SharedMemory>,
+    pub(crate) memory: Arc<crate::shared::memory::SharedMemory>,
+    pub(super) handle_system: HandleSystem,
+}
+
+/// The system that all handles from [`Raft::from_addr`](crate::Raft::from_addr) share, as long as one of them exists.
+#[derive(Clone, Default)]
+pub(crate) struct HandleSystem(Arc<Mutex<Weak<NodeSystem>>>);
+
+impl HandleSystem {
+    pub(super) async fn get_or_start(
+        &self,
+        node: Addr<RaftActor>,
+    ) -> Result<Arc<NodeSystem>, StartError> {
+        let mut existing = self.0.lock().await;
+        if let Some(system) = existing.upgrade() {
+            return Ok(system);
+        }
+
+        let system = Arc::new(NodeSystem::start(OnDrop::KeepRunning, async || Ok(node)).await?);
+        *existing = Arc::downgrade(&system);
+        Ok(system)
+    }
 }
 
 /// Asks for the [`SharedState`] of a node.
@@ -56,6 +78,7 @@ impl Handler<GetSharedState> for RaftActor {
             sql_hook: self.sql_hook,
             has_database: self.has_database,
             memory: self.memory.clone(),
+            handle_system: self.handle_system.clone(),
         })
     }
 }

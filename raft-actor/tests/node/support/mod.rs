@@ -14,6 +14,7 @@ pub(crate) mod database;
 mod hosts;
 mod lines;
 mod node;
+pub(crate) mod process;
 mod proxy;
 mod subscribers;
 pub(crate) mod sums;
