@@ -4,23 +4,33 @@
 //! changes.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use actix::prelude::*;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::shared::scan::ScanLimiter;
 use crate::{NodeView, RaftActor, StatusChanged, WatchStatus};
 
-/// For each watcher, the task that sends it the changes.
+/// See the [module](self).
 #[derive(Default)]
-pub(crate) struct StatusWatchers(HashMap<Recipient<StatusChanged>, JoinHandle<()>>);
+pub(crate) struct StatusWatchers {
+    /// For each watcher, the task that sends it the changes.
+    tasks: HashMap<Recipient<StatusChanged>, JoinHandle<()>>,
+    scan_limiter: ScanLimiter,
+}
 
 impl StatusWatchers {
     pub(crate) fn remove_stopped(&mut self) {
-        for (_, task) in self.0.extract_if(|watcher, _| !watcher.connected()) {
+        if !self.scan_limiter.allow(self.tasks.len(), Instant::now()) {
+            return;
+        }
+
+        for (_, task) in self.tasks.extract_if(|watcher, _| !watcher.connected()) {
             task.abort();
         }
-        self.0.shrink_to(2 * self.0.len());
+        self.tasks.shrink_to(2 * self.tasks.len());
     }
 }
 
@@ -31,7 +41,7 @@ impl Handler<WatchStatus> for RaftActor {
         let views = self.published_state.subscribe();
         let task = actix_rt::spawn(send_status_changes(views, to.clone()));
         // A supervised actor repeats its request after each restart.
-        if let Some(earlier) = self.status_watchers.0.insert(to, task) {
+        if let Some(earlier) = self.status_watchers.tasks.insert(to, task) {
             earlier.abort();
         }
     }

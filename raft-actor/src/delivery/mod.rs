@@ -42,6 +42,7 @@ use crate::platform::time_since_boot;
 use crate::shared::link::send_frame;
 use crate::shared::link::{SendFailure, Urgency};
 use crate::shared::memory::SharedMemory;
+use crate::shared::scan::ScanLimiter;
 
 use crate::shared::message::{ComponentFailed, FromDelivery, StopDelivery, ToDelivery};
 pub(crate) use applier::{Applier, ApplierPorts};
@@ -103,6 +104,7 @@ pub(crate) struct Delivery {
     applier: Applier<ActorPorts>,
     cursors: Cursors,
     subscriptions: Subscriptions,
+    scan_limiter: ScanLimiter,
     thread: Thread,
     /// When this actor first noticed that the node's actor had disappeared without stopping it.
     node_gone_since: Option<Instant>,
@@ -208,6 +210,7 @@ impl Delivery {
                 actors,
             ),
             subscriptions: Subscriptions::new(parts.id),
+            scan_limiter: ScanLimiter::default(),
             thread,
             node_gone_since: None,
         }
@@ -247,11 +250,15 @@ impl Delivery {
     fn run_periodic_tasks(&mut self, ctx: &mut Context<Self>) {
         self.applier.run_periodic_tasks();
         self.run_deferred(ctx);
-        self.subscriptions.remove_abandoned();
-        if !self.applier.has_ended {
-            self.cursors.save_if_due(Instant::now());
+
+        let now = Instant::now();
+        if self.scan_limiter.allow(self.subscriptions.len(), now) {
+            self.subscriptions.remove_abandoned();
+            self.update_metrics();
         }
-        self.update_metrics();
+        if !self.applier.has_ended {
+            self.cursors.save_if_due(now);
+        }
     }
 
     /// Whether the node's actor has been gone for [`NODE_GONE_TIMEOUT`], for example because its thread has ended.

@@ -91,7 +91,7 @@ impl Subscriptions {
     /// Returns the subscriptions that a clean shutdown waits for.
     pub(super) fn of_actors(&self) -> Vec<SubscriptionControl> {
         let subscribers = self.tasks.iter().filter_map(|it| it.subscriber.upgrade());
-        let actors = subscribers.filter(|it| it.control.has_actor());
+        let actors = subscribers.filter(|it| it.control.has_actor() && abandonment(it).is_none());
         actors.map(|it| it.control.clone()).collect()
     }
 

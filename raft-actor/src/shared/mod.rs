@@ -10,6 +10,7 @@ pub(crate) mod message;
 pub(crate) mod notes;
 pub(crate) mod proposal;
 pub(crate) mod reads;
+pub(crate) mod scan;
 pub(crate) mod stop_failures;
 pub(crate) mod waiting;
 pub(crate) mod warnings;

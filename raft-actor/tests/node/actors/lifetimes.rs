@@ -181,3 +181,29 @@ async fn a_restarted_watcher_receives_each_later_status_once() {
     )
     .await;
 }
+
+#[actix::test]
+async fn many_subscribers_and_watchers_are_scanned_once_a_second() {
+    for is_watcher in [false, true] {
+        let cluster = local_node();
+        cluster[1].ask_ok(ReadIndex::new()).await;
+        let mut workers = Vec::new();
+        for _ in 0..150 {
+            let worker = Record::default().worker(Kind::Sync).start();
+            if is_watcher {
+                cluster[1]
+                    .ask(WatchStatus(worker.clone().recipient()))
+                    .await;
+            } else {
+                cluster[1].ask_ok(from_start(&worker)).await;
+            }
+            workers.push(worker);
+        }
+
+        // Each of these actors needs a scan of its own.
+        let began = Instant::now();
+        stop_and_wait_until_freed(workers.pop().unwrap()).await;
+        stop_and_wait_until_freed(workers.pop().unwrap()).await;
+        assert!(began.elapsed() >= Duration::from_secs(1), "{is_watcher}");
+    }
+}
