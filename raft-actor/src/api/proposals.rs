@@ -1,6 +1,6 @@
 //! The handlers of messages that become proposals.
 //!
-//! Invariant: if a command was sent with `do_send`, its failure is logged, because no caller receives the error.
+//! Invariant: the failure of a command is logged if it was sent with `do_send`, or if its caller no longer waits.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,7 +39,10 @@ impl FailureLog {
             let error = error.to_string();
             warning.log(
                 Instant::now(),
-                format_args!("a proposal that was sent with `do_send` has failed, and is not retried: {error:?}"),
+                format_args!(
+                    "a proposal whose caller has gone or that was sent with `do_send` has failed, and is not \
+                     retried: {error:?}"
+                ),
             );
         });
         let log_each = Arc::clone(&log);

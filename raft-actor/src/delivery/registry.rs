@@ -3,7 +3,8 @@
 //! Invariants:
 //! - The subscription of a stopped actor ends even if the log is idle.
 //! - A running actor never loses its cursor to another actor.
-//! - If the subscription of a running actor ends by a failure, the node logs a warning.
+//! - If the subscription of a running actor ends by a failure, the node logs a warning. It also does so if the actor of
+//!   a cursor stops with unhandled events.
 
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
@@ -38,6 +39,7 @@ struct Task {
     cursor_name: Option<String>,
     /// The reference is weak, because an address keeps its actor running.
     subscriber: Weak<SubscriberState>,
+    failure_warning: Rc<LimitedWarning>,
 }
 
 impl Task {
@@ -51,6 +53,14 @@ impl Task {
         };
         self.handle.abort();
         subscriber.end(reason);
+        if subscriber.was_cursor_interrupted.get() {
+            warn_of_end(
+                &self.failure_warning,
+                &subscriber,
+                self.cursor_name.clone(),
+                reason,
+            );
+        }
         false
     }
 }
@@ -221,7 +231,7 @@ impl Delivery {
         );
         let handle = actix_rt::spawn(async move {
             match subscription.run().await {
-                Ok(end) if abandonment(&state).is_none() => {
+                Ok(end) if abandonment(&state).is_none() || state.was_cursor_interrupted.get() => {
                     warn_of_end(&warning, &state, name, end)
                 }
                 Ok(_) => {}
@@ -233,6 +243,7 @@ impl Delivery {
             handle,
             cursor_name,
             subscriber,
+            failure_warning: Rc::clone(&self.subscriptions.failure_warning),
         });
         Ok(crate::Subscription {
             next,

@@ -36,6 +36,8 @@ pub(crate) struct SubscriberState {
     cursor: RefCell<Option<Rc<Cursor>>>,
     /// The requests of one batch, oldest first.
     unfinished: RefCell<VecDeque<Request>>,
+    /// Whether the subscription had a cursor, and its actor has stopped before it had handled all its messages.
+    pub(super) was_cursor_interrupted: Cell<bool>,
 }
 
 /// A message whose result the node waits for. Actix skips the message if its request is dropped.
@@ -60,6 +62,7 @@ impl SubscriberState {
             position: Cell::new(next.prev()),
             cursor: RefCell::new(cursor),
             unfinished: RefCell::default(),
+            was_cursor_interrupted: Cell::new(false),
         })
     }
 
@@ -165,6 +168,10 @@ impl SubscriberState {
     /// subscription's task must not continue afterwards. Only the first `reason` is kept.
     pub(super) fn end(&self, reason: SubscriptionEnd) {
         let _ = tokio::task::unconstrained(self.wait_until_handled()).now_or_never();
+        if reason == SubscriptionEnd::SubscriberGone && self.has_cursor() && self.has_unfinished() {
+            self.was_cursor_interrupted.set(true);
+        }
+
         // Oldest first, an actor on another thread could skip one event and still handle the next.
         self.unfinished.take().into_iter().rev().for_each(drop);
         self.cursor.take();

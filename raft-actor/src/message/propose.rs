@@ -17,8 +17,11 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 ///
 /// The response is [`Committed`] once the command is committed, and the leader or this node has applied it.
 /// Otherwise, a [`ProposeError`] says whether the command certainly has no effect, or whether that is
-/// [unknown](ProposeError::Unknown). With `do_send`, no caller receives that error, so the node logs it as a warning, at
-/// a limited rate.
+/// [unknown](ProposeError::Unknown). If no caller receives that error, as with `do_send`, the node logs it as a warning,
+/// at a limited rate.
+///
+/// Actix discards a message whose request is dropped before the node has received it. An actor drops its futures when it
+/// stops, so pass the request to `actix::spawn` if the command must outlive its sender.
 ///
 /// Until the timeout, the proposal waits for a leader if there is none, and is sent again if the leader changes or does
 /// not respond. It is applied only once, because it gets an id from the node's own session. If you want to repeat

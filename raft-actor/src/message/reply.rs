@@ -11,13 +11,13 @@ use actix::dev::{MessageResponse, OneshotSender};
 use actix::{Actor, Message, ResponseFuture};
 
 /// The receiver of a response.
-pub(crate) enum Caller<R> {
-    Channel(OneshotSender<R>),
-    Observer(Arc<Observer<R>>),
+pub(crate) struct Caller<R> {
+    /// `None` if the message was sent with `do_send`.
+    channel: Option<OneshotSender<R>>,
+    observer: Option<Arc<Observer<R>>>,
 }
 
-/// A function that receives the responses to messages that were sent with `do_send`. It is boxed to keep a [`Reply`]
-/// small.
+/// A function that receives the responses for which no caller waits. It is boxed to keep a [`Reply`] small.
 pub(crate) struct Observer<R>(Box<dyn Fn(R) + Send + Sync>);
 
 impl<R> Observer<R> {
@@ -31,20 +31,32 @@ impl<R> Caller<R> {
         channel: Option<OneshotSender<R>>,
         observer: &Arc<Observer<R>>,
     ) -> Self {
-        channel.map_or_else(|| Self::Observer(Arc::clone(observer)), Self::Channel)
+        Self {
+            channel,
+            observer: Some(Arc::clone(observer)),
+        }
     }
 
     pub(crate) fn send(self, answer: R) {
-        match self {
-            Self::Channel(channel) => drop(channel.send(answer)),
-            Self::Observer(observer) => (observer.0)(answer),
+        let sent = match self.channel {
+            Some(channel) => channel.send(answer),
+            None => Err(answer),
+        };
+
+        if let Err(answer) = sent
+            && let Some(observer) = self.observer
+        {
+            (observer.0)(answer);
         }
     }
 }
 
 impl<R> From<OneshotSender<R>> for Caller<R> {
     fn from(channel: OneshotSender<R>) -> Self {
-        Self::Channel(channel)
+        Self {
+            channel: Some(channel),
+            observer: None,
+        }
     }
 }
 
@@ -102,7 +114,7 @@ impl<R> Reply<R> {
         }
     }
 
-    /// Answers the caller. Does nothing if the caller is no longer waiting.
+    /// Answers the caller, or its [`Observer`] if the caller is no longer waiting.
     pub(crate) fn send(mut self, answer: R) {
         self.send_once(answer);
     }

@@ -75,3 +75,40 @@ async fn the_end_of_a_subscription_is_logged_only_if_its_actor_runs() {
         assert_eq!(count_lines(&logs, "unless it subscribes again"), warnings);
     }
 }
+
+#[actix::test]
+async fn proposals_whose_callers_have_gone_log_their_failures() {
+    let (logs, _guard) = CapturedLogs::capture("warn");
+    let mut cluster = Cluster::without_sockets(3).configure(Config::current_thread);
+    cluster.spawn(1);
+
+    let single = cluster[1].send(Propose::new("x"));
+    let batch = cluster[1].send(ProposeBatch(vec![Propose::new("x"); 2]));
+    cluster[1].status().await;
+    drop(single);
+    drop(batch);
+
+    cluster[1].stop().await;
+    assert_eq!(count_lines(&logs, LOST), 3);
+}
+
+#[actix::test]
+async fn a_cursors_actor_that_ends_with_unhandled_events_is_logged() {
+    for kind in Kind::ALL {
+        let (logs, _guard) = CapturedLogs::capture("warn");
+        let cluster = local_node();
+        commit(&cluster[1], 0..3).await;
+
+        let panicking = Record::with_faults([(1, Fault::Panic)]).worker(kind);
+        let subscription = cluster[1].ask_ok(with_cursor(&panicking.start())).await;
+        in_time(subscription.ended()).await;
+        assert_eq!(count_lines(&logs, "cursor \"worker\" has ended"), 1);
+
+        let idle = Record::default().worker(kind).start();
+        let subscription = cluster[1].ask_ok(with_cursor(&idle)).await;
+        subscription.caught_up().await.unwrap();
+        idle.do_send(Stop);
+        in_time(subscription.ended()).await;
+        assert_eq!(count_lines(&logs, "cursor \"worker\" has ended"), 1);
+    }
+}
