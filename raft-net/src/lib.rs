@@ -58,6 +58,7 @@ mod refusal;
 #[doc(hidden)]
 pub mod simulation;
 mod snapshot;
+mod span;
 mod tls;
 mod transport;
 mod util;
@@ -104,6 +105,8 @@ pub use snapshot::{
     SnapshotProgress, SnapshotReceiver, SnapshotSender, SnapshotSent, SnapshotTransfer,
     TransferError, WhyNotTaken,
 };
+#[doc(hidden)]
+pub use span::optional_span;
 pub use tls::{
     CertificateProblem, Tls, TlsFile, TlsFileError, TlsFileProblem, TlsFiles, TlsName,
     TlsNameError, TlsStats,

@@ -136,7 +136,7 @@ impl StatusPublisher {
             leader_state: LeaderState::default(),
             connection_event_count: 0,
             last_leader: None,
-            span: tracing::error_span!(parent: None, "node", id = %id),
+            span: raft_net::optional_span(|| tracing::error_span!(parent: None, "node", id = %id)),
             metrics: NodeMetrics::new(metrics),
             next_sample_at: Duration::ZERO,
             pending_writes: VecDeque::new(),
@@ -193,14 +193,16 @@ impl<P: Ports> Group<P> {
     pub(super) fn renew_span(&mut self, term: Term, role: Role) {
         // Create a new span instead of updating the old one, because many formatters append a recorded value to the
         // previous value. The span has no parent, so that it does not inherit the fields of the current span.
-        self.observer.span = tracing::error_span!(
-            parent: None,
-            "node",
-            id = %self.view.id,
-            cluster = self.view.cluster.map(tracing::field::display),
-            term = term.0,
-            role = %role,
-        );
+        self.observer.span = raft_net::optional_span(|| {
+            tracing::error_span!(
+                parent: None,
+                "node",
+                id = %self.view.id,
+                cluster = self.view.cluster.map(tracing::field::display),
+                term = term.0,
+                role = %role,
+            )
+        });
     }
 
     /// Publishes the changes to the node's status and metrics since the last call. It runs after every event, and so at

@@ -27,6 +27,7 @@ mod labels;
 mod leader_task;
 mod leaving;
 mod local_errors;
+mod log_crate;
 mod log_lines;
 mod machine;
 mod membership;

@@ -127,7 +127,7 @@ pub(crate) async fn accept(
                 }
                 let closer = CloseHandle::child_of(stop);
                 let permit = limiter.register(address, closer.clone());
-                let span = tracing::info_span!("accepted", %remote);
+                let span = crate::optional_span(|| tracing::info_span!("accepted", %remote));
                 let task = Arc::clone(handler).serve(stream, remote, closer, permit);
                 tasks.spawn_local(task.instrument(span));
             }

@@ -89,7 +89,7 @@ impl BoundListener {
                 never = watch_tls_files(tls.as_ref()) => match never {},
             }
         };
-        let span = tracing::info_span!("joining", at = %self.local_addr);
+        let span = crate::optional_span(|| tracing::info_span!("joining", at = %self.local_addr));
         Ok(JoiningListener {
             bound_listener: self,
             stop_guard: stop.drop_guard(),

@@ -166,8 +166,9 @@ impl Actor for Listener {
         };
         let (acceptor, stop) = (Arc::clone(&self.acceptor), self.stop_token.clone());
         let ended = self.ended_token.clone().drop_guard();
-        let span =
-            tracing::info_span!("listen", node = %acceptor.local.node(), at = %self.local_addr);
+        let span = crate::optional_span(
+            || tracing::info_span!("listen", node = %acceptor.local.node(), at = %self.local_addr),
+        );
         let task = async move {
             let accepting = AssertUnwindSafe(run(socket, &acceptor, &stop));
             let reason = match accepting.catch_unwind().await {

@@ -111,7 +111,9 @@ impl Actor for PeerConnection {
     fn started(&mut self, ctx: &mut Self::Context) {
         if let Some(connector) = self.connector.take() {
             let main = &connector.main;
-            let span = tracing::info_span!("dial", node = %main.local.node(), peer = %main.peer);
+            let span = crate::optional_span(
+                || tracing::info_span!("dial", node = %main.local.node(), peer = %main.peer),
+            );
             let address = ctx.address();
             let task = async move {
                 connector.run().await;

@@ -166,7 +166,9 @@ impl SnapshotSender {
             progress,
             encoder: FrameEncoder::for_snapshots(),
         };
-        let span = tracing::info_span!("snapshot", node = %self.local.node(), %peer);
+        let span = crate::optional_span(
+            || tracing::info_span!("snapshot", node = %self.local.node(), %peer),
+        );
         let done = {
             let report = Arc::clone(&report);
             move |result| match result {
