@@ -56,6 +56,9 @@ pub use actors::{
 };
 pub use batch::Batch;
 pub use database::StoreKind;
+#[cfg(feature = "rocksdb")]
+#[doc(hidden)]
+pub use database::rocks::exit::{ExitGuard, GuardedDb};
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use deprecated::{Claim, Durable, Item, Misfit, Opened, Record, Written};

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use raft_storage::{ExitGuard, GuardedDb};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BlockBasedOptions, Cache, ChecksumType, ColumnFamily, DBCompressionType, DBRecoveryMode,
@@ -26,7 +27,7 @@ const TABLE_FORMAT_VERSION: i32 = 5;
 pub(super) type Db = DBWithThreadMode<SingleThreaded>;
 
 pub(super) struct Database {
-    pub(super) db: Db,
+    pub(super) db: GuardedDb<Db>,
     /// The state folder.
     pub(super) folder: PathBuf,
     /// Whether a read on another thread has met damage, until the node asks for it.
@@ -46,6 +47,8 @@ impl Database {
             // database would not open.
             File::options().write(true).open(log)?.sync_all()?;
         }
+
+        let guard = ExitGuard::acquire();
         let open = |database: &_| Db::open_cf_with_opts(database, &path, families(options));
         let mut database = database_options(options)?;
         // Only `track_and_verify_wals` detects that one log file has lost its end while the next one has survived. It
@@ -55,7 +58,7 @@ impl Database {
         }
         let database = database.get_options_from_string("track_and_verify_wals=true")?;
         Ok(Self {
-            db: open(&database).map_err(read_error)?,
+            db: GuardedDb::new(open(&database).map_err(read_error)?, &guard),
             folder: folder.to_owned(),
             is_damaged: AtomicBool::new(false),
         })
@@ -100,7 +103,7 @@ impl Database {
     /// Creates a RocksDB checkpoint, which consists mostly of hard links, in the subfolder [`DATABASE`] of the result.
     pub(super) fn link_files(&self) -> Result<TempDir, Fatal> {
         let copy = self.temporary_folder()?;
-        Checkpoint::new(&self.db)?
+        Checkpoint::new(&*self.db)?
             .create_checkpoint(copy.path().join(DATABASE))
             .map_err(read_error)?;
         Ok(copy)

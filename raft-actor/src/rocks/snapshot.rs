@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use raft_storage::{ExitGuard, GuardedDb};
 use rocksdb::{
     Cache, DBRawIteratorWithThreadMode, DEFAULT_COLUMN_FAMILY_NAME, Env, ReadOptions, WriteBatch,
     WriteOptions,
@@ -48,6 +49,8 @@ pub(super) fn first_state(own: &Database, path: &Path) -> Result<SnapshotWriter,
     if !path.is_dir() {
         return Ok(copy_file(path)?);
     }
+
+    let guard = ExitGuard::acquire();
     // Only the stored options say where the write-ahead log is.
     let (mut options, _) =
         rocksdb::Options::load_latest(path, Env::new()?, true, Cache::new_lru_cache(0)).map_err(
@@ -63,6 +66,9 @@ pub(super) fn first_state(own: &Database, path: &Path) -> Result<SnapshotWriter,
         .into());
     }
     let source = Db::open_for_read_only(&options, path, false).map_err(read_error)?;
+    let source = GuardedDb::new(source, &guard);
+    drop(guard);
+
     let folder = own.temporary_folder()?;
     let target = Database::open(folder.path(), &Options::new())?;
     let mut without_log = WriteOptions::default();
@@ -97,11 +103,15 @@ fn full_scan<'a>(
 
 /// Reads the whole database in `folder`, which makes RocksDB verify the checksum of each block.
 fn verify(folder: &Path) -> Result<(), rocksdb::Error> {
+    let guard = ExitGuard::acquire();
     let options = Options::new().max_open_files(32);
     let families = families(&options);
     let names = families.each_ref().map(|(name, _)| *name);
     let db =
         Db::open_cf_with_opts_for_read_only(&database_options(&options)?, folder, families, false)?;
+    let db = GuardedDb::new(db, &guard);
+    drop(guard);
+
     for family in names.iter().filter_map(|name| db.cf_handle(name)) {
         let mut rows = full_scan(|options| db.raw_iterator_cf_opt(&family, options));
         while rows.valid() {

@@ -17,6 +17,8 @@ mod database;
 mod delivery;
 mod disks;
 mod elections;
+#[cfg(all(feature = "rocksdb", target_os = "linux", target_env = "gnu"))]
+mod exit;
 mod first;
 mod forming;
 mod handle;

@@ -11,6 +11,7 @@
 //! table file, the store fails.
 
 mod check;
+pub(crate) mod exit;
 mod options;
 mod scan;
 mod tables;
@@ -37,6 +38,7 @@ use crate::{
     format::run,
     snapshot::random_id,
 };
+use exit::{ExitGuard, GuardedDb};
 use options::{LOG, STATE};
 
 const BACKGROUND_ERRORS_PROPERTY: &str = "rocksdb.background-errors";
@@ -49,7 +51,7 @@ const MERGE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An open RocksDB database that holds the log and the node's other records.
 pub(crate) struct RocksDb {
-    db: DB,
+    db: GuardedDb<DB>,
     path: PathBuf,
     /// `None` if the database is read-only. A read-only database shows the data as it was when it was opened.
     write_options: Option<WriteOptions>,
@@ -117,26 +119,30 @@ impl RocksDb {
         if purpose == OpenMode::Create {
             return Self::open_writable(path, true);
         }
+        let guard = ExitGuard::acquire();
         let families = options::column_families(&existing_families(path)?, u64::MAX);
         let options = options::read_only_options(purpose == OpenMode::ReadWhileInUse);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false);
-        Self::from_db(path, db, None)
+        Self::from_db(path, db, &guard, None)
     }
 
     /// Opens the database for writing. If `fresh` is set, a missing database is created.
     fn open_writable(path: &Path, fresh: bool) -> Result<Self, StorageError> {
+        let guard = ExitGuard::acquire();
         let families = options::column_families(&existing_families(path)?, max_file_bytes(path));
         let db = DB::open_cf_descriptors(&options::database_options(fresh), path, families);
-        Self::from_db(path, db, Some(options::write_options()))
+        Self::from_db(path, db, &guard, Some(options::write_options()))
     }
 
     fn from_db(
         path: &Path,
         db: Result<DB, rocksdb::Error>,
+        guard: &ExitGuard,
         write_options: Option<WriteOptions>,
     ) -> Result<Self, StorageError> {
+        let db = db.map_err(database_error(path, "be opened"))?;
         Ok(Self {
-            db: db.map_err(database_error(path, "be opened"))?,
+            db: GuardedDb::new(db, guard),
             path: path.to_owned(),
             write_options,
             torn_manifest: None,
