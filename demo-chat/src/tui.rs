@@ -150,7 +150,7 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
                 Event::Status(status) => {
                     let mut app = app.borrow_mut();
                     is_stale |= app.overlay == Some(Overlay::Logs) || app.status.as_ref() != Some(&status);
-                    app.status = Some(*status);
+                    app.set_status(*status);
                 }
             },
             key = keys.next(), if lost_terminal.is_none() => match key {

@@ -15,6 +15,8 @@ use crate::wish::{Said, Wish};
 const WAITING_MAX: usize = 256;
 /// The maximum number of messages that are kept with a failed or unknown outcome. The oldest is dropped first.
 const TROUBLES_MAX: usize = 20;
+/// The beginning of the text of a [`raft_actor::MissingLeader`].
+const MISSING_LEADER: &str = "no leader has been known";
 const WHEEL_ROWS: usize = 3;
 
 /// An action that the event loop performs in response to a key.
@@ -104,6 +106,21 @@ impl App {
             page: (80, 20),
             numbers: 0,
         }
+    }
+
+    /// Records the node's status. If the node has a leader, removes the advice about a missing one from the notice.
+    pub(crate) fn set_status(&mut self, status: NodeStatus) {
+        if status.leader.is_some()
+            && let Some(notice) = &self.notice
+            && let Some((failed_command, _)) = notice.split_once(MISSING_LEADER)
+        {
+            self.notice = match failed_command {
+                "" => None,
+                _ => Some(format!("{failed_command}there was no leader")),
+            };
+        }
+
+        self.status = Some(status);
     }
 
     /// Removes the user's delivered messages from `own`, so that they are not shown twice.
@@ -299,6 +316,29 @@ mod tests {
             press(app, KeyCode::Char(c), KeyModifiers::NONE);
         }
         press(app, KeyCode::Enter, KeyModifiers::NONE)
+    }
+
+    #[test]
+    fn the_advice_about_a_missing_leader_ends_when_a_leader_returns() {
+        let advice = "no leader has been known for 12 s: run `raftctl recover`";
+        let failed = format!("failed /leave: {advice}");
+        let mut leaderless = crate::status::example();
+        leaderless.leader = None;
+
+        for (notice, afterwards) in [
+            (advice, None),
+            (&failed, Some("failed /leave: there was no leader")),
+            ("done /transfer", Some("done /transfer")),
+        ] {
+            let mut app = app();
+            app.notice = Some(notice.to_owned());
+
+            app.set_status(leaderless.clone());
+            assert_eq!(app.notice.as_deref(), Some(notice));
+
+            app.set_status(crate::status::example());
+            assert_eq!(app.notice.as_deref(), afterwards);
+        }
     }
 
     #[test]
