@@ -17,10 +17,10 @@
 //!
 //! #[actix::main]
 //! async fn main() -> anyhow::Result<()> {
+//!     tracing_subscriber::fmt().init(); // Shows the node's log.
 //!     let id = std::env::args().nth(1).expect("pass 1, 2 or 3").parse()?;
 //!     let address = |n: u16| format!("127.0.0.1:{}", 7000 + n);
 //!     let config = Config::at(address(id)).cluster([1, 2, 3].map(address)).data_dir(format!("data/{id}"));
-//!     println!("waiting for the other nodes");
 //!     let raft = RaftActor::start(config).await?;
 //!     raft.send(Subscribe::from_start(Printer.start().recipient::<Delivered>())).await??;
 //!     println!("{:?}", raft.send(Propose::new(format!("hello from {id}"))).await?);
