@@ -164,7 +164,8 @@ pub struct TransferLeadership {
 /// effect; the node then stops with [`NodeFailure::Removed`](crate::NodeFailure::Removed).
 ///
 /// Once a leaving node has refused a request, it saves no cursors, as during a [`Shutdown`](crate::Shutdown). If the
-/// node keeps running, it saves them again, and does not repeat the events that were handled meanwhile.
+/// node keeps running, it saves them again from the next commit on. They then pass the events whose requests were
+/// refused, as after any other error that a handler ignores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), MembershipError>")]
 pub struct Leave {

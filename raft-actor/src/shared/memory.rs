@@ -102,6 +102,8 @@ impl SharedMemory {
 
     /// Adds the entries of `commit` to the backlog. If the memory limit is reached, removes them from `commit` instead.
     pub(crate) fn add_commit(&self, commit: &mut Commit) {
+        self.stop_failures.clear_if_running();
+
         if self.is_full() {
             commit.entries = [].into();
             self.on_disk_through

@@ -32,11 +32,15 @@ impl StopFailures {
         lock(&self.0).is_leaving = true;
     }
 
-    /// Records that the node could not leave its cluster. If it keeps running, it must save its cursors again.
+    /// Records that the node could not leave its cluster. A failure stays recorded, because a shutdown often follows.
     pub(crate) fn cancel_leaving(&self) {
+        lock(&self.0).is_leaving = false;
+    }
+
+    /// Called for each commit. A node that continues after it could not leave must save its cursors again.
+    pub(crate) fn clear_if_running(&self) {
         let mut state = lock(&self.0);
-        state.is_leaving = false;
-        if !state.is_ending {
+        if !state.is_ending && !state.is_leaving {
             state.has_failure = false;
         }
     }

@@ -203,24 +203,43 @@ async fn a_cursor_is_not_saved_while_a_leaving_node_refuses_requests() {
     assert!(saved_position(&cluster, 2) < indexes[0]);
 }
 
+/// Returns a node that has three events, and has refused a request during a `Leave` that has failed.
+async fn node_after_failed_leave() -> (Cluster, Vec<LogIndex>) {
+    let cluster = local_node();
+    let indexes = commit(&cluster[1], 0..3).await;
+
+    // The only voter cannot leave. It may find that out before the request arrives.
+    wait_until("a refusal", async || {
+        let left = cluster[1].spawn_send(Leave::default());
+        cluster[1].status().await;
+        let opened = cluster[1].ask(OpenSession::new()).await;
+        left.await.unwrap().unwrap_err();
+        opened == Err(ProposeError::ShuttingDown)
+    })
+    .await;
+    (cluster, indexes)
+}
+
+async fn handle_all_and_shut_down(cluster: &Cluster) {
+    let worker = Record::default().worker(Kind::Sync).start();
+    let subscription = cluster[1].ask_ok(with_cursor(&worker)).await;
+    subscription.caught_up().await.unwrap();
+    cluster.shut_down().await;
+}
+
 #[actix::test]
-async fn cursors_are_saved_again_after_a_leave_has_failed() {
-    let cluster = Cluster::without_sockets(2).start_stable(NEVER).await;
-    let indexes = commit(&cluster[2], 0..3).await;
-    cluster[2].ask_ok(ReadIndex::new()).await;
-    cluster.crash(1).await;
+async fn a_shutdown_right_after_a_failed_leave_saves_no_cursor() {
+    let (cluster, indexes) = node_after_failed_leave().await;
 
-    let timeout = Some(Duration::from_millis(500));
-    let left = cluster[2].spawn_send(Leave { timeout });
-    cluster[2].status().await;
-    let proposal = Propose::new("refused").timeout(Duration::from_millis(10));
-    cluster[2].ask(proposal).await.unwrap_err();
-    left.await.unwrap().unwrap_err();
+    handle_all_and_shut_down(&cluster).await;
+    assert!(saved_position(&cluster, 1) < indexes[0]);
+}
 
-    let record = Record::default();
-    let worker = record.worker(Kind::Sync).start();
-    cluster[2].ask_ok(with_cursor(&worker)).await;
-    record.wait_until_finished(3).await;
-    cluster[2].stop().await;
-    assert!(saved_position(&cluster, 2) >= indexes[2]);
+#[actix::test]
+async fn cursors_are_saved_again_when_the_node_continues_after_a_failed_leave() {
+    let (cluster, _) = node_after_failed_leave().await;
+    let indexes = commit(&cluster[1], 3..4).await;
+
+    handle_all_and_shut_down(&cluster).await;
+    assert!(saved_position(&cluster, 1) >= indexes[0]);
 }
