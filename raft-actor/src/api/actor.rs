@@ -112,6 +112,23 @@ pub(super) fn queue_read<R>(actor: &mut RaftActor, (reply, job): (R, Option<Read
     reply
 }
 
+/// The response to a message that another actor answers.
+pub(super) trait ForwardedResponse {
+    fn is_error(&self) -> bool {
+        false
+    }
+}
+
+impl<T, E> ForwardedResponse for Result<T, E> {
+    fn is_error(&self) -> bool {
+        self.is_err()
+    }
+}
+
+impl ForwardedResponse for () {}
+impl ForwardedResponse for bool {}
+impl ForwardedResponse for VersionStatus {}
+
 /// Implements the handlers of messages that another actor answers. Each row names a message, the field that holds
 /// that actor's address, and the response to send if that actor has stopped.
 macro_rules! forward {
@@ -124,8 +141,9 @@ macro_rules! forward {
                 let stop_failures = self.memory.stop_failures.clone();
                 Box::pin(async move {
                     let response = sent.await.unwrap_or($fallback);
-                    // These requests are rare, so during a stop each one counts as failed, whatever its response.
-                    stop_failures.record();
+                    if $crate::api::actor::ForwardedResponse::is_error(&response) {
+                        stop_failures.record();
+                    }
                     response
                 })
             }

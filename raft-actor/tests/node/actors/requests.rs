@@ -169,7 +169,7 @@ async fn a_cursor_does_not_pass_an_event_whose_request_was_pending() {
 }
 
 #[actix::test]
-async fn a_pending_proposal_that_succeeds_does_not_hold_the_cursor_back() {
+async fn requests_that_succeed_during_a_shutdown_do_not_hold_the_cursor_back() {
     let cluster = local_node();
     let indexes = commit(&cluster[1], 0..3).await;
     let worker = Record::default().worker(Kind::Sync).start();
@@ -177,7 +177,9 @@ async fn a_pending_proposal_that_succeeds_does_not_hold_the_cursor_back() {
     subscription.caught_up().await.unwrap();
 
     let proposed = cluster[1].send(Propose::of(&3).unwrap());
-    cluster.shut_down().await;
+    let stopped = cluster[1].spawn_send(Shutdown);
+    cluster[1].ask(GetVersions).await;
+    stopped.await.unwrap().unwrap();
     proposed.await.unwrap().unwrap();
     assert!(saved_position(&cluster, 1) >= indexes[2]);
 }
