@@ -233,6 +233,9 @@ impl Raft {
     where
         S: AsyncFnOnce(Config) -> Result<Addr<RaftActor>, StartError> + Send + 'static,
     {
+        #[cfg(feature = "rocksdb")]
+        raft_storage::ExitGuard::prepare();
+
         config.has_own_system = true;
         let system = NodeSystem::start(OnDrop::ShutDown, move || spawn(config)).await?;
         Ok(Self {

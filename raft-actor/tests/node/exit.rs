@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use futures_executor::block_on;
+use futures_util::FutureExt as _;
 use raft_actor::rocks::{Application, Rocks, Transaction};
 use raft_actor::{ApplyError, Config, EntryContext, NodeId, OnDisk, Raft, StoreKind};
 
@@ -100,5 +101,13 @@ fn another_node_can_start_during_the_exit() {
         let first = block_on(Raft::start(config("first"))).unwrap();
         block_on(first.shutdown()).unwrap();
         run_later(delay, || drop(block_on(Raft::start(config("second")))));
+    });
+}
+
+#[test]
+fn the_exit_can_interrupt_the_first_start() {
+    check_exit_code(|delay| {
+        let _ = Raft::start(config("node")).now_or_never();
+        std::thread::sleep(delay);
     });
 }

@@ -10,7 +10,7 @@
 use std::ffi::c_int;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
 /// A disk that hangs must not prevent the exit.
@@ -38,6 +38,12 @@ fn lock_state() -> MutexGuard<'static, State> {
 pub struct ExitGuard;
 
 impl ExitGuard {
+    /// Call this before you start a thread that opens a database. That thread could miss the beginning of the exit.
+    pub fn prepare() {
+        static PREPARED: Once = Once::new();
+        PREPARED.call_once(register_exit_handler);
+    }
+
     /// Never returns if the process has begun to exit.
     #[must_use]
     pub fn acquire() -> Self {
