@@ -36,7 +36,7 @@ use crate::{
     TakeSnapshot, VersionStatus, Watch,
 };
 
-/// How often `RaftActor` checks whether the `Node` actor, the actix system and the watchers are still running.
+/// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
 pub(super) const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The actor of a node. Start it with [`spawn`](Self::spawn), [`lead`](Self::lead) or [`join`](Self::join), and send it
@@ -75,9 +75,9 @@ impl Actor for RaftActor {
         // `ProposalQueue` has limits, so the mailbox needs none. A bounded mailbox would not refuse messages. It would
         // only make senders wait, at the cost of two allocations for every proposal.
         ctx.set_mailbox_capacity(0);
-        raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, |actor, ctx| {
+        self.watch_system(ctx);
+        raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, |actor, _| {
             actor.check_node_alive();
-            actor.shut_down_if_system_stopped(ctx);
             actor.status_watchers.remove_stopped();
         });
     }

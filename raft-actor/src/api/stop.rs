@@ -16,7 +16,7 @@ use crate::message::StopNodeActors;
 use crate::message::reply::CancellableWait;
 use crate::node::parts::actor_died_error;
 use crate::node::{LeaveWithChannel, Node};
-use crate::{Leave, MembershipError, Phase, RaftActor, Shutdown, WaitForEnd};
+use crate::{GetStatus, Leave, MembershipError, Phase, RaftActor, Shutdown, WaitForEnd};
 
 /// The result with which the node ends. It stays available after the node's actor has stopped.
 pub(crate) type NodeEnd = Shared<LocalBoxFuture<'static, StopResult>>;
@@ -57,20 +57,17 @@ impl RaftActor {
         }
     }
 
-    /// Shuts the node down after `System::stop`, which actix-web calls when it has received a signal.
-    pub(super) fn shut_down_if_system_stopped(&mut self, ctx: &mut Context<Self>) {
-        match &self.system_watch {
-            Some(watch) if watch.has_stopped() => self.system_watch = None,
-            _ => return,
-        }
-        tracing::info!(node = %self.last_status.id, "stopping, because the actix system has stopped");
+    /// Sends this actor [`SystemStopped`] when its actix system has stopped.
+    pub(super) fn watch_system(&mut self, ctx: &Context<Self>) {
+        let Some(watch) = self.system_watch.take() else {
+            return;
+        };
 
-        let shutdown = self.shut_down().into_actor(self);
-        ctx.spawn(shutdown.map(|_, actor, ctx| {
-            // The actor of a failed node would keep running, and it has an address of this actor.
-            actor.node.do_send(StopNodeActors);
-            raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, Self::clean_up_after_end);
-        }));
+        let actor = ctx.address();
+        actix_rt::spawn(async move {
+            watch.wait_for_stop().await;
+            actor.do_send(SystemStopped);
+        });
     }
 
     /// Tells the watchers that the node has ended, and stops this actor when no more requests can arrive.
@@ -93,6 +90,33 @@ impl Handler<Shutdown> for RaftActor {
             actor.do_send(StopActors);
             result
         })
+    }
+}
+
+/// Reports a call of `System::stop`, such as the one that actix-web makes after a signal.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct SystemStopped;
+
+impl Handler<SystemStopped> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, _: SystemStopped, ctx: &mut Self::Context) {
+        tracing::info!(node = %self.last_status.id, "stopping, because the actix system has stopped");
+
+        let status = self.node.send(GetStatus).into_actor(self);
+        ctx.spawn(status.map(|status, actor, _| {
+            if let Ok(status) = status {
+                actor.last_status = status;
+            }
+        }));
+
+        let shutdown = self.shut_down().into_actor(self);
+        ctx.spawn(shutdown.map(|_, actor, ctx| {
+            // The actor of a failed node would keep running, and it has an address of this actor.
+            actor.node.do_send(StopNodeActors);
+            raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, Self::clean_up_after_end);
+        }));
     }
 }
 

@@ -68,9 +68,9 @@ pub struct TakeSnapshot;
 /// The response comes when the data folder and the address can be used again. It is an error if the node had failed, if
 /// its state machine did not finish a command within two seconds, or if the log could not be closed.
 ///
-/// `System::stop` begins the same shutdown. A later `Shutdown` waits for it, and returns its result. The exception is a
-/// node with [`current_thread`](crate::Config::current_thread) or [`delivery_arbiter`](crate::Config::delivery_arbiter),
-/// which fails if its system stops first.
+/// `System::stop` also begins a shutdown, but ends the actors on the application's other arbiters at once. A later
+/// `Shutdown` waits for the end, and returns the result. A node with [`current_thread`](crate::Config::current_thread)
+/// or [`delivery_arbiter`](crate::Config::delivery_arbiter) fails if its system stops first.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Result<(), NodeFailure>")]
 pub struct Shutdown;

@@ -9,6 +9,7 @@
 use std::io;
 
 use actix::{Arbiter, ArbiterHandle, System};
+use tokio::sync::oneshot;
 
 use crate::Config;
 
@@ -78,8 +79,14 @@ fn create_private_system() -> io::Result<System> {
 pub(crate) struct SystemWatch(Arbiter);
 
 impl SystemWatch {
-    pub(crate) fn has_stopped(&self) -> bool {
-        !self.0.alive()
+    /// Waits until `System::stop` is called.
+    pub(crate) async fn wait_for_stop(self) {
+        let (sender, dropped) = oneshot::channel::<()>();
+        self.0.spawn(async move {
+            let _sender = sender;
+            std::future::pending().await
+        });
+        let _ = dropped.await;
     }
 }
 

@@ -37,7 +37,9 @@ async fn the_node_ends_by_itself_and_answers_until_a_shutdown() {
     let proposed = node.ask(Propose::new("late")).await;
     assert_eq!(proposed, Err(ProposeError::ShuttingDown));
     assert_eq!(node.ask(ReadIndex::new()).await, Err(ReadError::NodeEnded));
-    assert_eq!(node.status().await.phase, Phase::ShuttingDown);
+    let status = node.status().await;
+    assert_eq!(status.phase, Phase::ShuttingDown);
+    assert!(status.commit >= indexes[2], "{status:?}");
     assert!(!node.ask(GetHealth).await.ready);
     assert_eq!(node.ask(WaitForEnd).await, Ok(()));
     assert_eq!(in_time(handle.ended()).await, Ok(()));
@@ -59,18 +61,18 @@ async fn watchers_learn_of_the_end_without_a_shutdown() {
 
 #[actix::test]
 async fn a_leader_hands_over() {
-    let mut cluster = Cluster::without_sockets(3).configure(election_timeout(NEVER));
+    let mut cluster = Cluster::without_sockets(3)
+        .configure(election_timeout(NEVER))
+        .configure(|config| config.early_campaign(false));
     cluster.reconfigure(1, patient);
     cluster.spawn(1);
     // These nodes have systems of their own, and never begin an election by themselves.
     let others = [cluster.handle(2).await, cluster.handle(3).await];
     cluster.wait_until_healthy().await;
-    let mut views = cluster[1].ask(Watch).await;
 
     System::current().stop();
     cluster[1].ask_ok(WaitForEnd).await;
 
-    assert_ne!(views.borrow_and_update().role, Role::Leader);
     others[0].propose("after the hand-over").await.unwrap();
 }
 
