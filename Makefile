@@ -41,7 +41,7 @@ EXAMPLES = $(basename $(notdir $(wildcard examples/src/bin/*.rs)))
 ALL_PROGRAMS = $(addprefix --bin ,demo-chat raftctl harness $(EXAMPLES)) $(if $(filter dev,$(PROFILE)),--examples)
 STORE_FLAG = $(if $(STORE),--store $(STORE))
 
-WORKSPACES = . tests/fuzz bench/peers
+WORKSPACES = . tests/fuzz bench/peers examples/web-chat
 LIBRARIES = $(addprefix --package ,raft-actor-core raft-actor-storage raft-actor-net raft-actor)
 PRODUCTS = $(addprefix --package ,demo-chat raftctl examples)
 # The packages that are left out always need RocksDB.
@@ -58,7 +58,7 @@ endif
 
 # The targets of the tiers, apart from `lint` and `test`. They start in this order, so the long ones come first.
 CI_CHECKS := database simulations crash slow-tests released-tests upgrade tool-tests api kill
-VERIFY := docs-check recipes dashboard damage order kubernetes first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes semver check audit
+VERIFY := docs-check recipes web-chat dashboard damage order kubernetes first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes semver check audit
 RELEASE_ONLY := long-tests model sequences checkers
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
@@ -198,6 +198,7 @@ lint-scripts:
 	@for file in scripts/* .ci/run; do bash -n "$$file"; done
 	scripts/portability
 	$(TSC) raft-http/src/dashboard/*.js $$(find demo-chat/src -name '*.js')
+	$(TSC) --module es2022 --moduleDetection force examples/web-chat/page/chat.js
 	$(TSC) --module nodenext --typeRoots tests/dashboard/node_modules/@types --types node tests/dashboard/*.mjs
 	source scripts/lib.sh; PATH=$$cache/tools/http/clients/bin:$$PATH; \
 	ruff format --check $(RUFF_FLAGS) $(PYTHON_FILES); \
@@ -302,6 +303,14 @@ dashboard: programs
 	@scripts/setup dashboard || { $(if $(QUICK),echo "SKIPPED: the dashboard's tests"; exit 0,exit 1); }; \
 	set -x; DEMO_CHAT=$(PROGRAMS)/demo-chat node --test-reporter=spec $(if $(PART),--test-name-pattern="$(PART)") \
 		tests/dashboard/tests.mjs
+
+# The example on actix-web is a separate workspace.
+WEB_CHAT = $(LOCKED) --manifest-path examples/web-chat/Cargo.toml
+.PHONY: web-chat
+web-chat: programs
+	@scripts/setup lint
+	cargo clippy $(WEB_CHAT) --all-targets -- -D warnings
+	RAFTCTL=$(PROGRAMS)/raftctl scripts/tests $(WEB_CHAT) --no-fail-fast -- --include-ignored
 
 # Makes the README's picture, docs/dashboard.png.
 .PHONY: picture
