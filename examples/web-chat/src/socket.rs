@@ -5,6 +5,7 @@
 //! - A socket has one proposal at a time, and actix-ws queues up to 32 outgoing messages. At these limits, only this
 //!   client waits.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use actix_web::web;
@@ -121,7 +122,7 @@ async fn receive_drafts(
             Ok(AggregatedMessage::Close(_)) => break,
             Ok(_) => {}
             // actix-ws reports a disconnect before the messages that are still in its buffer.
-            Err(ProtocolError::Io(_)) => {}
+            Err(ProtocolError::Io(error)) if error.kind() != ErrorKind::InvalidData => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -112,6 +112,11 @@ fn lines_and_messages_have_limits() -> Result<()> {
         |kind| Message::Frame(Frame::message(vec![b' '; 5_000], OpCode::Data(kind), false));
     for messages in [
         vec![Message::text("not JSON")],
+        vec![Message::Frame(Frame::message(
+            vec![0xff],
+            OpCode::Data(Data::Text),
+            true,
+        ))],
         vec![draft("ann", "key", 2, &"x".repeat(9_000))],
         vec![fragment(Data::Text), fragment(Data::Continue)],
     ] {
