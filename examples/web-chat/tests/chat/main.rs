@@ -4,6 +4,7 @@
 mod client;
 mod cluster;
 mod failover;
+mod manual;
 mod operations;
 mod requests;
 mod resuming;
