@@ -6,6 +6,7 @@ use std::rc::Rc;
 use fastrand::Rng;
 
 use super::*;
+use crate::support::{LIMIT, STEADY};
 
 /// The request that a handler makes for each event.
 #[derive(Clone, Copy, Debug)]
@@ -123,7 +124,7 @@ pub(super) async fn stop_at_random(seed: u64) {
     if rng.bool() {
         cluster[id].stop().await;
     } else {
-        let timeout = Some(crate::support::LIMIT);
+        let timeout = Some(LIMIT);
         cluster[id].ask_ok(Leave { timeout }).await;
     }
 
@@ -205,43 +206,45 @@ async fn a_cursor_is_not_saved_while_a_leaving_node_refuses_requests() {
     assert!(saved_position(&cluster, 2) < indexes[0]);
 }
 
-/// Returns a node that has three events, and has refused a request during a `Leave` that has failed.
-async fn node_after_failed_leave() -> (Cluster, Vec<LogIndex>) {
-    let cluster = local_node();
-    let indexes = commit(&cluster[1], 0..3).await;
+/// Stops node 1. Node 2 then cannot leave, and refuses a proposal while it tries.
+async fn fail_to_leave(cluster: &Cluster) {
+    cluster.crash(1).await;
 
-    // The only voter cannot leave. It may find that out before the request arrives.
+    // On a busy machine, the attempt can end before the proposal arrives.
     wait_until("a refusal", async || {
-        let left = cluster[1].spawn_send(Leave::default());
-        cluster[1].status().await;
-        let opened = cluster[1].ask(OpenSession::new()).await;
+        let timeout = Some(Duration::from_millis(200));
+        let left = cluster[2].spawn_send(Leave { timeout });
+        cluster[2].status().await;
+
+        let proposal = Propose::of(&9).unwrap().timeout(Duration::from_millis(10));
+        let proposed = cluster[2].ask(proposal).await;
         left.await.unwrap().unwrap_err();
-        opened == Err(ProposeError::ShuttingDown)
+        proposed == Err(ProposeError::ShuttingDown)
     })
     .await;
-    (cluster, indexes)
-}
-
-async fn handle_all_and_shut_down(cluster: &Cluster) {
-    let worker = Record::default().worker(Kind::Sync).start();
-    let subscription = cluster[1].ask_ok(with_cursor(&worker)).await;
-    subscription.caught_up().await.unwrap();
-    cluster.shut_down().await;
 }
 
 #[actix::test]
-async fn a_shutdown_right_after_a_failed_leave_saves_no_cursor() {
-    let (cluster, indexes) = node_after_failed_leave().await;
+async fn after_a_failed_leave_cursors_are_saved_from_the_next_commit_on() {
+    for commits_again in [false, true] {
+        let mut cluster = Cluster::without_sockets(2).start_stable(STEADY).await;
+        let indexes = commit(&cluster[2], 0..3).await;
+        cluster[2].ask_ok(ReadIndex::new()).await;
 
-    handle_all_and_shut_down(&cluster).await;
-    assert!(saved_position(&cluster, 1) < indexes[0]);
-}
+        fail_to_leave(&cluster).await;
+        if commits_again {
+            cluster.spawn(1);
+            commit(&cluster[2], 3..4).await;
+            cluster[2].ask_ok(ReadIndex::new()).await;
+        }
 
-#[actix::test]
-async fn cursors_are_saved_again_when_the_node_continues_after_a_failed_leave() {
-    let (cluster, _) = node_after_failed_leave().await;
-    let indexes = commit(&cluster[1], 3..4).await;
+        let record = Record::default();
+        let worker = record.worker(Kind::Sync).start();
+        cluster[2].ask_ok(with_cursor(&worker)).await;
+        record.wait_until_finished(3).await;
+        cluster[2].stop().await;
 
-    handle_all_and_shut_down(&cluster).await;
-    assert!(saved_position(&cluster, 1) >= indexes[0]);
+        let is_saved = saved_position(&cluster, 2) >= indexes[0];
+        assert_eq!(is_saved, commits_again);
+    }
 }
