@@ -612,6 +612,18 @@ impl Node {
         self.group.leader_handover.stalls.count > 0
     }
 
+    /// How long the peers must keep serving until the node counts all of them as reliable.
+    #[must_use]
+    pub fn remaining_backoff(&self) -> Duration {
+        let view = &self.group.view;
+        view.peers
+            .values()
+            .filter_map(|peer| peer.reported.as_ref()?.reliable_from)
+            .map(|from| from.saturating_duration_since(view.now.instant))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Whether this process has handed over because of its clock.
     #[must_use]
     pub fn has_yielded_for_clock(&self) -> bool {

@@ -31,6 +31,8 @@ pub(crate) const MAX_APPLY_LAG: Duration = Duration::from_secs(3);
 const MAX_STALE_LEADERSHIP: Duration = Duration::from_secs(2);
 /// The time after which nodes have forgotten that leaders have stalled, in milliseconds.
 const STALL_EXPIRY_MS: u64 = 30_100;
+/// How long a voter counts as unreliable after one interruption. Each further failure as the leader doubles this time.
+const FIRST_BACKOFF: Duration = Duration::from_secs(6);
 /// How late a timer may fire, in milliseconds: without a fault, and if the leader ends.
 const MAX_TIMER_DELAY_MS: [u64; 2] = [300, 3_000];
 /// How long the persistent fault on one node lasts, in milliseconds.
@@ -122,9 +124,9 @@ impl World {
             Event::TrialBacklog => return self.run_backlog(faulty, id),
             Event::TrialBlockedRead => return self.block_idle_leader(),
             Event::TrialSlowTask => return self.run_slow_leader_tasks(),
-            Event::TrialSlowDisk => return self.slow_down_leader_disk(),
+            Event::TrialSlowDisk => return self.after_backoff(Self::slow_down_leader_disk),
             Event::TrialChangeUnderBacklog => return self.change_leader_under_backlog(faulty),
-            Event::TrialHandovers => return self.run_handovers(),
+            Event::TrialHandovers => return self.after_backoff(Self::run_handovers),
             _ => return self.run_idle_cluster(faulty),
         }
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
@@ -141,6 +143,20 @@ impl World {
 
     pub(crate) fn end_persistent_fault(&mut self) {
         self.heal_faults(Self::finish_run);
+    }
+
+    /// Begins `trial` once no voter stays unreliable for longer than [`FIRST_BACKOFF`]. A leader with a slow disk or a
+    /// wrong clock hands over only to a reliable voter, and the time limits allow for only that much delay.
+    fn after_backoff(&mut self, trial: fn(&mut Self)) {
+        let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
+        let backoff = nodes.map(Node::remaining_backoff).max().unwrap_or_default();
+
+        if backoff <= FIRST_BACKOFF {
+            trial(self);
+        } else {
+            trace!(self, "a voter stays unreliable for {backoff:?}");
+            self.run_at(self.queue.now() + backoff - FIRST_BACKOFF, trial);
+        }
     }
 
     /// Makes the leader's disk slow. The leader must hand over, unless it crashes first with committed entries that it

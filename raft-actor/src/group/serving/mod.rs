@@ -130,7 +130,7 @@ pub(crate) struct PeerReportState {
     applied_at_start: LogIndex,
     /// The time from which the peer counts as reliable, if it remains able to serve requests until then. `None` until
     /// it first reports that it can serve them.
-    reliable_from: Option<Instant>,
+    pub(crate) reliable_from: Option<Instant>,
     /// How many times the peer became unable to serve requests while it was the leader.
     failures: u32,
 }
