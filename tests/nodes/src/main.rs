@@ -6,6 +6,11 @@ use std::time::Instant;
 use clap::Parser;
 use nodes::{Counts, Options, run_seed};
 
+/// The number of seeds with `--quick`.
+const QUICK_SEEDS: u64 = 1_000;
+/// An event can be too rare by chance, so `--quick` then continues up to this number of seeds.
+const MAX_QUICK_SEEDS: u64 = 4_000;
+
 /// Simulates clusters of whole nodes in virtual time, each from one seed.
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -18,7 +23,7 @@ struct Arguments {
     /// Run one seed, and print what happens.
     #[arg(long)]
     seed: Option<u64>,
-    /// Run 1,000 seeds.
+    /// Run 1,000 seeds, and more while an event is too rare.
     #[arg(long)]
     quick: bool,
     /// Ignore these checks, to see what else a known bug causes.
@@ -47,20 +52,32 @@ fn main() -> ExitCode {
                 .as_slice(),
         );
     }
-    let seeds = if arguments.quick {
-        1_000
+
+    let seed_counts = if arguments.quick {
+        QUICK_SEEDS..=MAX_QUICK_SEEDS
     } else {
-        arguments.seeds
+        arguments.seeds..=arguments.seeds
     };
-    let (began, mut counts, mut steps) = (Instant::now(), Counts::default(), 0);
+    let min_events = seed_counts.start() / 100;
+
+    let began = Instant::now();
+    let mut counts = Counts::default();
+    let mut seeds = 0;
+    let mut steps = 0;
     let mut violations = Vec::new();
-    for seed in arguments.from..arguments.from + seeds {
+    for seed in arguments.from..arguments.from + seed_counts.end() {
         let outcome = run_seed(seed, &options);
         counts.merge(&outcome.counts);
         steps += outcome.step_count;
         violations.extend(outcome.violation.map(|violation| (seed, violation)));
+
+        seeds += 1;
+        if seed_counts.contains(&seeds) && counts.all_reach(min_events) {
+            break;
+        }
     }
-    let rare = counts.print(seeds / 100);
+
+    let rare = counts.print(min_events);
     let seconds = began.elapsed().as_secs_f64();
     println!("{seeds} seeds, {steps} steps in {seconds:.1} s");
     let found = report_violations(&violations);

@@ -56,6 +56,12 @@ macro_rules! events {
                 }
             }
 
+            /// Whether every event has happened at least `min` times.
+            #[must_use]
+            pub fn all_reach(&self, min: u64) -> bool {
+                self.0.iter().all(|count| *count >= min)
+            }
+
             /// Prints all counts. Returns the number of events that happened fewer than `min` times.
             pub fn print(&self, min: u64) -> u64 {
                 for (event, count) in Event::ALL.iter().zip(self.0) {

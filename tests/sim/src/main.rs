@@ -39,6 +39,8 @@ struct Arguments {
 
 /// The number of seeds with `--quick`.
 const QUICK_SEEDS: u64 = 120;
+/// An event can be missing by chance, so `--quick` then runs up to this number of further seeds.
+const MAX_EXTRA_SEEDS: u64 = 480;
 
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
@@ -50,8 +52,14 @@ fn main() -> Result<ExitCode> {
         (true, None) => QUICK_SEEDS,
         (false, None) => arguments.seeds,
     };
+    let max_extra_seeds = if arguments.quick && arguments.twice.is_none() {
+        MAX_EXTRA_SEEDS
+    } else {
+        0
+    };
     let runner = SeedRunner {
         seeds: arguments.from..arguments.from + seed_count,
+        max_extra_seeds,
         thread_count: arguments.threads,
         stops_at_first_violation: arguments.stop_at_first,
         runs_seeds_twice: arguments.twice.is_some(),
@@ -67,7 +75,7 @@ fn main() -> Result<ExitCode> {
     figures.add_without_limit("seeds", report.seed_count, "count");
     figures.add_without_limit("steps", report.total_steps, "count");
     figures.add_exactly("violations", report.violations.len(), "count", 0);
-    if !runner.runs_seeds_twice && report.seed_count == seed_count {
+    if !runner.runs_seeds_twice && report.seed_count >= seed_count {
         let least = if arguments.quick { 1 } else { seed_count / 20 };
         figures.add_exactly("rare_events", report.counts.print(least), "count", 0);
     }

@@ -19,6 +19,8 @@ const PROGRESS_INTERVAL: u64 = 25;
 pub struct SeedRunner {
     /// The seeds to run.
     pub seeds: Range<u64>,
+    /// How many further seeds may be run while an event has not happened.
+    pub max_extra_seeds: u64,
     /// The number of worker threads.
     pub thread_count: usize,
     /// Whether to stop at the first violation.
@@ -64,7 +66,15 @@ impl SeedRunner {
                 });
             }
         });
-        std::mem::take(&mut lock(&report))
+
+        let mut report = std::mem::take(&mut *lock(&report));
+        for seed in self.seeds.end..self.seeds.end + self.max_extra_seeds {
+            if report.counts.all_reach(1) || !report.violations.is_empty() {
+                break;
+            }
+            self.record(self.run_seed(seed), &mut report);
+        }
+        report
     }
 
     fn run_seed(&self, seed: u64) -> Outcome {
