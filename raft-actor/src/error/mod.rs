@@ -470,8 +470,11 @@ pub enum NodeFailure {
         // With a plain `&str`, serde would derive only `Deserialize<'static>`. The full path prevents that.
         #[serde(deserialize_with = "crate::serialized::static_text")] &'static std::primitive::str,
     ),
-    /// The named component of the node stopped unexpectedly, probably because of a panic.
-    #[error("{0} stopped unexpectedly, probably because of a panic")]
+    /// The named component of the node stopped unexpectedly. It has probably panicked, or it ran on an arbiter of the
+    /// application, and that arbiter or its system has stopped.
+    #[error(
+        "{0} stopped unexpectedly, probably because of a panic or because its arbiter was stopped"
+    )]
     PartStopped(
         // With a plain `&str`, serde would derive only `Deserialize<'static>`. The full path prevents that.
         #[serde(deserialize_with = "crate::serialized::static_text")] &'static std::primitive::str,

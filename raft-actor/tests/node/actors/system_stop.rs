@@ -70,6 +70,13 @@ async fn a_leader_hands_over() {
     let others = [cluster.handle(2).await, cluster.handle(3).await];
     cluster.wait_until_healthy().await;
 
+    // The hand-over then needs no answer, which a busy machine could delay beyond the shutdown's limit.
+    let have_all_entries = |status: &NodeStatus| {
+        let mut followers = status.members.iter().flat_map(|member| &member.progress);
+        followers.all(|progress| progress.matched == status.last.index)
+    };
+    cluster[1].wait_for("the followers", have_all_entries).await;
+
     System::current().stop();
     cluster[1].ask_ok(WaitForEnd).await;
 
@@ -102,6 +109,19 @@ async fn a_later_shutdown_reports_a_failure() {
     let phase = cluster[1].status().await.phase;
     assert_eq!(phase, Phase::Failed(failure.clone()));
     assert_eq!(cluster[1].ask(Shutdown).await, Err(failure));
+}
+
+#[actix::test]
+async fn a_node_on_an_arbiter_of_the_application_names_the_cause_of_its_failure() {
+    let arbiter = Arbiter::new();
+    let cluster = Cluster::without_sockets(1)
+        .configure(|config| config.delivery_arbiter(arbiter.handle()))
+        .start();
+    commit(&cluster[1], 0..1).await;
+
+    arbiter.stop();
+    let failure = cluster[1].ask(WaitForEnd).await.unwrap_err().to_string();
+    assert!(failure.contains("its arbiter was stopped"), "{failure}");
 }
 
 #[derive(Default)]
