@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_executor::block_on;
 use futures_util::FutureExt as _;
 use raft_actor::rocks::{Application, Rocks, Transaction};
 use raft_actor::{ApplyError, Config, EntryContext, NodeId, OnDisk, Raft, StoreKind};
+use raft_storage::ExitGuard;
 
 use crate::support::LIMIT;
 use crate::support::process::{assert_passes, child_command, is_child};
@@ -110,4 +111,16 @@ fn the_exit_can_interrupt_the_first_start() {
         let _ = Raft::start(config("node")).now_or_never();
         std::thread::sleep(delay);
     });
+}
+
+#[test]
+fn the_exit_waits_for_a_hanging_call_but_not_for_ever() {
+    if is_child() {
+        std::mem::forget(ExitGuard::acquire());
+        return run_later(LIMIT, || std::process::abort());
+    }
+
+    let began = Instant::now();
+    assert_passes(&mut child_command());
+    assert!(began.elapsed() >= Duration::from_secs(2));
 }
