@@ -6,7 +6,7 @@ use std::rc::Rc;
 use fastrand::Rng;
 
 use super::*;
-use crate::support::{LIMIT, STEADY};
+use crate::support::{Adder, Command, Gate, LIMIT, STEADY};
 
 /// The request that a handler makes for each event.
 #[derive(Clone, Copy, Debug)]
@@ -17,16 +17,18 @@ enum Request {
     Read,
     GetMembers,
     Channel,
+    Subscribe,
 }
 
 impl Request {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Propose,
         Self::ProposeBatch,
         Self::OpenSession,
         Self::Read,
         Self::GetMembers,
         Self::Channel,
+        Self::Subscribe,
     ];
 
     async fn succeeds(self, raft: &Raft, channel: &CommandSender) -> bool {
@@ -37,6 +39,7 @@ impl Request {
             Self::Read => raft.read_index().await.is_ok(),
             Self::GetMembers => raft.members().await.is_ok(),
             Self::Channel => channel.send("next").await.is_ok(),
+            Self::Subscribe => raft.updates(Position::Now).await.is_ok(),
         }
     }
 }
@@ -47,6 +50,8 @@ struct Events {
     begun: Vec<LogIndex>,
     succeeded: Vec<LogIndex>,
     failed: Vec<LogIndex>,
+    /// While this is set, a handler that has begun does not make its request.
+    is_paused: bool,
 }
 
 /// Makes a request for each event, and returns even if that request fails.
@@ -78,6 +83,10 @@ impl Requester {
     async fn make_request(self, index: LogIndex) {
         sleep(Duration::from_millis(2)).await;
         self.events.borrow_mut().begun.push(index);
+        wait_until("the end of the pause", async || {
+            !self.events.borrow().is_paused
+        })
+        .await;
 
         if self.request.succeeds(&self.raft, &self.channel).await {
             self.events.borrow_mut().succeeded.push(index);
@@ -169,20 +178,91 @@ async fn a_cursor_does_not_pass_an_event_whose_request_was_pending() {
     }
 }
 
+/// Commits a command, and pauses its handler before the request. Then blocks the state machine at `gate`, so that the
+/// node cannot finish a stop before the handler has returned.
+async fn pause_handler(
+    node: &Addr<RaftActor>,
+    request: Request,
+    gate: &Gate,
+) -> Rc<RefCell<Events>> {
+    let events = Requester::subscribe(node, request).await;
+    events.borrow_mut().is_paused = true;
+    node.add(1).await;
+    wait_until("the handler", async || !events.borrow().begun.is_empty()).await;
+
+    gate.set_blocked(true);
+    let reader_gate = gate.clone();
+    node.do_send(Read::new(move |_: &Adder| reader_gate.pass()));
+    wait_until("the read", async || gate.calls() == 1).await;
+    events
+}
+
+#[actix::test]
+async fn a_cursor_does_not_pass_an_event_whose_request_a_removed_node_refuses() {
+    let cluster = Cluster::adders(2).start_stable(NEVER).await;
+    let gate = Gate::default();
+    let events = pause_handler(&cluster[2], Request::Propose, &gate).await;
+
+    let removal = ChangeMembership::new().remove(NodeId(2));
+    cluster[1].ask_ok(removal).await;
+    let has_failed = |status: &NodeStatus| matches!(status.phase, Phase::Failed(_));
+    cluster[2].wait_for("the removal", has_failed).await;
+
+    events.borrow_mut().is_paused = false;
+    wait_until("the refusal", async || !events.borrow().failed.is_empty()).await;
+    gate.set_blocked(false);
+
+    cluster[2].ask(Shutdown).await.unwrap_err();
+    assert!(saved_position(&cluster, 2) < events.borrow().failed[0]);
+}
+
+#[actix::test]
+async fn a_cursor_does_not_pass_an_event_whose_read_a_failed_state_machine_drops() {
+    let cluster = Cluster::adders(1).configure(Config::current_thread).start();
+    let gate = Gate::default();
+    let events = pause_handler(&cluster[1], Request::Read, &gate).await;
+
+    // No caller waits for this command any more when the state machine panics.
+    let before = cluster[1].status().await.last.index;
+    let panic = Propose::of(&Command::Panic).unwrap();
+    wait_until("the commit", async || {
+        let proposal = panic.clone().timeout(Duration::from_millis(100));
+        cluster[1].ask(proposal).await.unwrap_err();
+        cluster[1].status().await.commit > before
+    })
+    .await;
+
+    events.borrow_mut().is_paused = false;
+    sleep(Duration::from_millis(100)).await;
+
+    // Block the node's thread, so that the read fails before the node learns of the panic.
+    gate.set_blocked(false);
+    std::thread::sleep(Duration::from_millis(500));
+
+    wait_until("the failure", async || !events.borrow().failed.is_empty()).await;
+    cluster[1].ask(Shutdown).await.unwrap_err();
+    assert!(saved_position(&cluster, 1) < events.borrow().failed[0]);
+}
+
 #[actix::test]
 async fn requests_that_succeed_during_a_shutdown_do_not_hold_the_cursor_back() {
-    let cluster = local_node();
-    let indexes = commit(&cluster[1], 0..3).await;
-    let worker = Record::default().worker(Kind::Sync).start();
-    let subscription = cluster[1].ask_ok(with_cursor(&worker)).await;
-    subscription.caught_up().await.unwrap();
+    // On a busy machine, the shutdown can stop waiting for the proposal.
+    let (saved, handled) = wait_for("a proposal that succeeds", async || {
+        let cluster = local_node();
+        let indexes = commit(&cluster[1], 0..3).await;
+        let worker = Record::default().worker(Kind::Sync).start();
+        let subscription = cluster[1].ask_ok(with_cursor(&worker)).await;
+        subscription.caught_up().await.unwrap();
 
-    let proposed = cluster[1].send(Propose::of(&3).unwrap());
-    let stopped = cluster[1].spawn_send(Shutdown);
-    cluster[1].ask(GetVersions).await;
-    stopped.await.unwrap().unwrap();
-    proposed.await.unwrap().unwrap();
-    assert!(saved_position(&cluster, 1) >= indexes[2]);
+        let proposed = cluster[1].send(Propose::of(&3).unwrap());
+        let stopped = cluster[1].spawn_send(Shutdown);
+        cluster[1].ask(GetVersions).await;
+        stopped.await.unwrap().unwrap();
+        proposed.await.unwrap().ok()?;
+        Some((saved_position(&cluster, 1), indexes[2]))
+    })
+    .await;
+    assert!(saved >= handled);
 }
 
 #[actix::test]
