@@ -137,8 +137,9 @@ impl Handler<Leave> for RaftActor {
     type Result = ResponseFuture<<Leave as Message>::Result>;
 
     fn handle(&mut self, message: Leave, ctx: &mut Self::Context) -> Self::Result {
-        let (node, unconfirmed, actor) =
-            (self.node.clone(), self.unconfirmed.clone(), ctx.address());
+        let node = self.node.clone();
+        let unconfirmed = self.unconfirmed.clone();
+        let actor = ctx.address();
         Box::pin(async move {
             let left = match unconfirmed.drain_before_leaving().await {
                 Ok(()) => node
@@ -160,7 +161,8 @@ impl Handler<LeaveWithChannel> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, message: LeaveWithChannel, _: &mut Self::Context) {
-        let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
+        let node = self.node.clone();
+        let unconfirmed = self.unconfirmed.clone();
         let mut views = self.published_state.subscribe();
         actix_rt::spawn(async move {
             match unconfirmed.drain_before_leaving().await {
