@@ -13,6 +13,7 @@ use processes::Random;
 use raft_actor::simulation::{Node, Work};
 use raft_actor::{Compare, HealthWarning, LogIndex, NodeId, Verdict};
 
+use crate::database::SharedDatabase;
 use crate::events::Event;
 use crate::machine::{CountingMachine, read_numbers, read_state};
 use crate::simulation::{TIMEOUT, World, trace};
@@ -92,6 +93,19 @@ fn is_outvoted(node: &Node) -> bool {
     matches!(node.difference(), Some(HealthWarning::Outvoted { .. }))
 }
 
+/// Returns the number of commands and the edit of a state that was just set aside. A node whose database has failed
+/// writes no snapshot, and keeps the files of that database instead.
+fn read_set_aside(mut snapshot: &[u8], database: Option<&SharedDatabase>) -> Option<(u64, u64)> {
+    if snapshot.is_empty() {
+        let state = database?.lock().stored_state()?;
+        return Some((state.applied_count, state.edit));
+    }
+
+    let (count, ..) = read_state(&mut snapshot).ok()?;
+    let [edit] = read_numbers(&mut snapshot).ok()?;
+    Some((count, edit))
+}
+
 impl World {
     pub(crate) fn request_comparison(&mut self) {
         self.send_compare(Compare::default());
@@ -125,11 +139,9 @@ impl World {
         let (Some(node), watched) = (&mut host.node, &mut host.watched_state) else {
             return;
         };
+        let database = host.on_disk.as_ref().map(|on_disk| &on_disk.database);
         for bytes in node.take_states_set_aside() {
-            let from = &mut bytes.as_slice();
-            let state =
-                read_state(from).and_then(|(count, ..)| Ok((count, read_numbers::<1>(from)?[0])));
-            watched.set_aside.extend(state);
+            watched.set_aside.extend(read_set_aside(&bytes, database));
             self.counts.add(Event::StateSetAside);
         }
         let copied_at = node.copied_at();

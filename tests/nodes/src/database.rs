@@ -86,6 +86,11 @@ impl Database {
         self.current.as_ref()?.records.keys().next_back().copied()
     }
 
+    /// Returns the state after the last committed transaction.
+    pub(crate) fn stored_state(&self) -> Option<State> {
+        Some(self.current.as_ref()?.state)
+    }
+
     /// Simulates the end of the process. Half of the time, the power fails as well.
     pub(crate) fn end_process(&mut self) {
         if !self.unsynced.is_empty() && self.random.permille(500) {
@@ -195,7 +200,7 @@ impl CountingMachine {
         let stored = self
             .database()
             .ok()
-            .and_then(|it| Some(it.current.as_ref()?.state));
+            .and_then(|database| database.stored_state());
         self.state = stored.unwrap_or_default();
         stored.is_some()
     }

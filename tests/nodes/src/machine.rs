@@ -46,7 +46,7 @@ impl ApplyDelay {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct State {
     active_version: u32,
-    applied_count: u64,
+    pub(crate) applied_count: u64,
     digest: u64,
     /// This value is 0 unless the state has a planted difference.
     pub(crate) edit: u64,
