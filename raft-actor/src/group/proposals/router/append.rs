@@ -26,12 +26,16 @@ impl<P: Ports> Group<P> {
         if self.should_hold_proposals() {
             return;
         }
+
+        // An id that the caller has chosen may already be in the log, from an earlier call. Watch it first, because
+        // `assign_ids` can hold the proposal back.
         let mut gathered = self.queue.take_all();
+        self.memory
+            .watches
+            .add(gathered.iter_mut(), self.view.last_entry());
+
         let library = self.encoding_version();
         self.router.assign_ids(&mut gathered, library, now);
-        // An id that the caller has chosen may already be in the log, from an earlier call.
-        let named = gathered.iter_mut().filter(|it| it.ticket.is_none());
-        self.memory.watches.add(named, self.view.last_entry());
         if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
             let to = ReplyTo::OwnSession(self.ports.own_session_reply());
             gathered.extend(self.queue.own_session_proposal(to, now));
