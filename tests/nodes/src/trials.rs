@@ -33,6 +33,8 @@ const MAX_STALE_LEADERSHIP: Duration = Duration::from_secs(2);
 const STALL_EXPIRY_MS: u64 = 30_100;
 /// How long a voter counts as unreliable after one interruption. Each further failure as the leader doubles this time.
 const FIRST_BACKOFF: Duration = Duration::from_secs(6);
+/// The backoff doubles at most five times.
+const MAX_BACKOFF: Duration = Duration::from_secs(192);
 /// How late a timer may fire, in milliseconds: without a fault, and if the leader ends.
 const MAX_TIMER_DELAY_MS: [u64; 2] = [300, 3_000];
 /// How long the persistent fault on one node lasts, in milliseconds.
@@ -153,6 +155,8 @@ impl World {
 
         if backoff <= FIRST_BACKOFF {
             trial(self);
+        } else if backoff > MAX_BACKOFF {
+            self.fail(format!("hands-over: a backoff lasts {backoff:?}"));
         } else {
             trace!(self, "a voter stays unreliable for {backoff:?}");
             self.run_at(self.queue.now() + backoff - FIRST_BACKOFF, trial);
