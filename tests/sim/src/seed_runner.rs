@@ -99,7 +99,8 @@ impl SeedRunner {
             report.violations.insert(outcome.seed, violation);
         }
         if self.prints_progress && report.seed_count.is_multiple_of(PROGRESS_INTERVAL) {
-            let (done, all) = (report.seed_count, self.seeds.end - self.seeds.start);
+            let done = report.seed_count;
+            let all = done.max(self.seeds.end - self.seeds.start);
             eprintln!(
                 "{done} of {all} seeds, {} violations",
                 report.violations.len()
