@@ -149,7 +149,7 @@ verify-release: ## run the long form of every check, with the limits on time; ne
 	$(if $(STORE)$(PART)$(DATABASE),$(error make $@ skips nothing, so STORE=, PART= and DATABASE= must be empty))
 	$(MAKE) rocksdb ROCKSDB=source
 	@STORE=segments scripts/verify long test
-	@ROCKSDB=source PROPTEST_RNG_SEED=$$RANDOM scripts/verify long lint test $(CI_CHECKS) $(VERIFY) $(RELEASE_ONLY)
+	@set -x; ROCKSDB=source PROPTEST_RNG_SEED=$$RANDOM scripts/verify long lint test $(CI_CHECKS) $(VERIFY) $(RELEASE_ONLY)
 
 # The tests that `make test` leaves out.
 .PHONY: slow-tests long-tests released-tests tool-tests bench-tests
