@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Instant;
 
 use fastrand::Rng;
 
@@ -178,8 +179,8 @@ async fn a_cursor_does_not_pass_an_event_whose_request_was_pending() {
     }
 }
 
-/// Commits a command, and pauses its handler before the request. Then blocks the state machine at `gate`, so that the
-/// node cannot finish a stop before the handler has returned.
+/// Commits a command, and pauses its handler before the request. Then blocks the state machine at `gate`. A stopping
+/// node waits up to 2 s for the state machine, so the handler can return before the cursors are saved.
 async fn pause_handler(
     node: &Addr<RaftActor>,
     request: Request,
@@ -246,7 +247,6 @@ async fn a_cursor_does_not_pass_an_event_whose_read_a_failed_state_machine_drops
 
 #[actix::test]
 async fn requests_that_succeed_during_a_shutdown_do_not_hold_the_cursor_back() {
-    // On a busy machine, the shutdown can stop waiting for the proposal.
     let (saved, handled) = wait_for("a proposal that succeeds", async || {
         let cluster = local_node();
         let indexes = commit(&cluster[1], 0..3).await;
@@ -254,11 +254,17 @@ async fn requests_that_succeed_during_a_shutdown_do_not_hold_the_cursor_back() {
         let subscription = cluster[1].ask_ok(with_cursor(&worker)).await;
         subscription.caught_up().await.unwrap();
 
+        let began = Instant::now();
         let proposed = cluster[1].send(Propose::of(&3).unwrap());
         let stopped = cluster[1].spawn_send(Shutdown);
         cluster[1].ask(GetVersions).await;
         stopped.await.unwrap().unwrap();
-        proposed.await.unwrap().ok()?;
+
+        if let Err(error) = proposed.await.unwrap() {
+            // A shutdown waits one second for a proposal, which a busy machine can exceed.
+            assert!(began.elapsed() >= Duration::from_secs(1), "{error}");
+            return None;
+        }
         Some((saved_position(&cluster, 1), indexes[2]))
     })
     .await;
