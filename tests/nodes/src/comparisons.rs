@@ -133,6 +133,13 @@ impl World {
                     || host.node.as_ref().is_some_and(Node::is_copy))
     }
 
+    /// Called after each step, because a dispute can end just before an ordinary snapshot replaces the state.
+    pub(crate) fn watch_disputed_state(&mut self, at: usize) {
+        if self.hosts[at].watched_state.disputed_edit.is_some() {
+            self.watch_state(at);
+        }
+    }
+
     /// Checks `state-kept`.
     pub(crate) fn watch_state(&mut self, at: usize) {
         let (host, planted_at) = (&mut self.hosts[at], self.comparisons.planted_at);

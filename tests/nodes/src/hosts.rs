@@ -267,6 +267,7 @@ impl World {
         let result = call(node, now);
         self.step_count += 1;
         self.run_digest = self.run_digest.rotate_left(7) ^ now.as_nanos() as u64 ^ at as u64;
+        self.watch_disputed_state(at);
         self.after_call(at);
         Some(result)
     }
