@@ -10,6 +10,7 @@ use raft_actor::{Committed, Propose, ProposeBatch, ProposeError, Read, ReadValue
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
 
+use crate::comparisons::is_outvoted;
 use crate::events::Event;
 use crate::history::CommandId;
 use crate::machine::{Command, CountingMachine};
@@ -277,10 +278,13 @@ impl World {
 
     /// Checks `outcome-known` for an error that a caller has just received.
     pub(crate) fn check_outcome_known(&self, at: usize, command: CommandId, error: &ProposeError) {
-        // A node can receive the command in a snapshot in which its session has already expired.
+        // A node can receive the command in a snapshot in which its session has already expired. An outvoted node
+        // withholds its outcomes, because they may be wrong.
         if let ProposeError::Unknown { id: Some(id), .. } = error
             && self.has_applied(at, command)
-            && (self.hosts[at].node.as_ref()).is_some_and(|node| !node.has_forgotten(*id))
+            && let Some(node) = &self.hosts[at].node
+            && !node.has_forgotten(*id)
+            && !is_outvoted(node)
         {
             self.fail(format!(
                 "outcome-known: n{at} has applied command {command}, but says: {error}"

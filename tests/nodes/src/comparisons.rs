@@ -89,7 +89,7 @@ impl Comparisons {
     }
 }
 
-fn is_outvoted(node: &Node) -> bool {
+pub(crate) fn is_outvoted(node: &Node) -> bool {
     matches!(node.difference(), Some(HealthWarning::Outvoted { .. }))
 }
 
