@@ -1,6 +1,6 @@
 //! The time of day in SQL, and timers that fail.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
 use raft_actor::monitoring::HealthWarning;
@@ -196,13 +196,42 @@ async fn timer_warning<A: Application>(db: &Db<A>) -> Option<String> {
 mod slow {
     use super::*;
 
+    /// The limit for a step that waits for calls of a timer with too much work. Each call takes up to 10 s of CPU time.
+    const STEP_TIMEOUT: Duration = TIMEOUT.saturating_mul(10);
+
+    /// Writes a row after each of the timer's first `count` calls, and returns the log times of these calls.
+    async fn write_after_timer_calls(db: &Db<Sessions<CORRECT>>, count: usize) -> Vec<u64> {
+        let mut updates = db.raft().updates(Position::Start).await.unwrap();
+        let mut calls_ms = Vec::new();
+
+        while calls_ms.len() < count {
+            let update = tokio::time::timeout(STEP_TIMEOUT, updates.recv()).await;
+            if let Update::Timer { at, .. } = update.expect("the timer is not called").unwrap() {
+                calls_ms.push(at.log_time_ms);
+                db.execute("INSERT INTO other VALUES (1)", [])
+                    .await
+                    .unwrap();
+            }
+        }
+        calls_ms
+    }
+
+    async fn wait_for_warning(db: &Db<Sessions<CORRECT>>, is_expected: bool) {
+        let started = Instant::now();
+        while timer_warning(db).await.is_some() != is_expected {
+            assert!(
+                started.elapsed() < STEP_TIMEOUT,
+                "expected a warning: {is_expected}"
+            );
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     #[tokio::test]
     #[ignore = "slow"]
     async fn a_timer_with_too_much_work_blocks_no_writes_is_reported_and_is_cured_by_an_index() {
         let cluster = TestCluster::new(1).unwrap();
-        let config = cluster
-            .config(NodeId(1))
-            .propose_timeout(Duration::from_secs(120));
+        let config = cluster.config(NodeId(1)).propose_timeout(STEP_TIMEOUT);
         let db = Db::<Sessions<CORRECT>>::start_with(config, Options::new())
             .await
             .unwrap();
@@ -212,13 +241,13 @@ mod slow {
                     INSERT INTO visits SELECT 0 FROM sessions a, sessions b WHERE b.id < 20";
         let mut migrations = vec![Migration::new("1", format!("{SESSIONS}; {rows}"))];
         db.migrate(&migrations).await.unwrap();
-        wait_until("the warning", async || {
-            db.execute("INSERT INTO other VALUES (1)", [])
-                .await
-                .unwrap();
-            timer_warning(&db).await.is_some()
-        })
-        .await;
+
+        let calls_ms = write_after_timer_calls(&db, 4).await;
+        for (pair, pause_ms) in calls_ms.windows(2).zip([2000, 4000, 8000]) {
+            assert!(pair[1] >= pair[0] + pause_ms, "{calls_ms:?}");
+        }
+
+        wait_for_warning(&db, true).await;
         let warning = timer_warning(&db).await.unwrap();
         assert!(warning.contains("too much work"), "{warning}");
         assert!(
@@ -232,24 +261,8 @@ mod slow {
             "CREATE INDEX by_session ON visits (session)",
         ));
         db.migrate(&migrations).await.unwrap();
-        wait_until("the end of the warning", async || {
-            timer_warning(&db).await.is_none()
-        })
-        .await;
+        wait_for_warning(&db, false).await;
         assert_eq!(select(&db, "SELECT count(*) FROM sessions").await, "1");
-
-        let (mut updates, mut calls_ms) = (
-            db.raft().updates(Position::Start).await.unwrap(),
-            Vec::new(),
-        );
-        while calls_ms.len() < 4 {
-            if let Update::Timer { at, .. } = updates.recv().await.unwrap() {
-                calls_ms.push(at.log_time_ms);
-            }
-        }
-        for (pair, pause_ms) in calls_ms.windows(2).zip([2000, 4000, 8000]) {
-            assert!(pair[1] >= pair[0] + pause_ms, "{calls_ms:?}");
-        }
     }
 
     #[test]
