@@ -157,7 +157,7 @@ slow-tests long-tests released-tests tool-tests bench-tests: PROFILE := dev
 
 slow-tests: programs
 	@scripts/setup docs
-	$(TEST) --lib --tests -- --ignored slow::
+	THREADS_PER_CORE=1 $(TEST) --lib --tests -- --ignored slow::
 
 long-tests: programs
 	@scripts/setup faketime
