@@ -20,14 +20,15 @@ fn config(dir: &Path, name: &str, n: u16, size: u16) -> Config {
     let config = Config::at(address(n))
         .cluster((1..=size).map(address))
         .data_dir(dir.join(format!("{name}/{n}")))
-        .propose_timeout(Duration::from_secs(120))
         .snapshots(SnapshotPolicy {
             every_entries: 0,
             every_bytes: 0,
             margin_entries: 120,
         });
     // A single node needs no stable leader, and waits for its election timeout at each start.
-    if size == 1 { config } else { patient(config) }
+    let config = if size == 1 { config } else { patient(config) };
+    // The first read after a restore waits for the replay of 10,000 commands.
+    config.propose_timeout(Duration::from_secs(600))
 }
 
 /// Runs raftctl in `dir`, checks its exit code, and returns all its output.

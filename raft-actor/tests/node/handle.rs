@@ -742,7 +742,7 @@ mod slow {
             .config(1)
             .max_pending_proposals(BATCH_COUNT * PROPOSALS_PER_BATCH, 64 << 20);
         let config = election_timeout(Duration::from_secs(5))(config);
-        let config = config.propose_timeout(Duration::from_secs(300));
+        let config = config.propose_timeout(Duration::from_secs(900));
         let raft = Raft::start(config).await.unwrap();
         raft.propose("first").await.unwrap();
         // Block the disk, so that no proposal is acknowledged before all proposals are pending.

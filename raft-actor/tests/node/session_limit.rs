@@ -17,16 +17,20 @@ mod slow {
         let mut cluster = Cluster::adders(3)
             .start_stable(Duration::from_secs(4))
             .await;
-        // Request more sessions than the limit allows, through two nodes at once.
-        let opening: Vec<_> = (0..10_002_u64)
-            .map(|n| cluster[n % 2 + 1].spawn_send(OpenSession::new()))
-            .collect();
-        let (mut opened, mut refused) = (Vec::new(), 0);
-        for session in opening {
-            match session.await.unwrap() {
-                Ok(session) => opened.push(session),
-                Err(ProposeError::TooManySessions) => refused += 1,
-                Err(error) => panic!("{error}"),
+        // Request two sessions more than the limit allows, through two nodes at once. The requests of a round share
+        // their timeout.
+        let mut opened = Vec::new();
+        let mut refused = 0;
+        for _ in 0..6 {
+            let opening: Vec<_> = (0..1_667_u64)
+                .map(|n| cluster[n % 2 + 1].spawn_send(OpenSession::new()))
+                .collect();
+            for session in opening {
+                match session.await.unwrap() {
+                    Ok(session) => opened.push(session),
+                    Err(ProposeError::TooManySessions) => refused += 1,
+                    Err(error) => panic!("{error}"),
+                }
             }
         }
         assert_eq!((opened.len(), refused), (10_000, 2));

@@ -430,7 +430,10 @@ mod slow {
         // Together, they need more memory than the server allows.
         let mut stalled = Vec::new();
         for _ in 0..30 {
-            stalled.push(Events::open(&served.http(1), "bytes=true").await);
+            let mut events = Events::open(&served.http(1), "bytes=true").await;
+            // Otherwise, one wait below would include the server's work for all these readers.
+            events.next_but_progress().await;
+            stalled.push(events);
         }
         let http = served.http(1);
         let mut position = String::new();
@@ -446,7 +449,7 @@ mod slow {
         }
         for mut events in stalled {
             let mut indexes = Vec::new();
-            while indexes.len() < 8
+            while indexes.len() < 7
                 && let Some(event) = events.next_but_progress().await
             {
                 indexes.push(event.data["index"].as_u64().unwrap());
@@ -455,7 +458,7 @@ mod slow {
                 indexes.windows(2).all(|pair| pair[1] == pair[0] + 1),
                 "{indexes:?}"
             );
-            if indexes.len() < 8 {
+            if indexes.len() < 7 {
                 return;
             }
         }

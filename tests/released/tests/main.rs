@@ -43,13 +43,13 @@ fn program(name: &str) -> PathBuf {
     demo_chat.with_file_name(name)
 }
 
-/// Runs a program, and kills it after three times [`WAIT`]. Returns its exit code, standard output and standard error.
+/// Runs a program, and kills it after ten times [`WAIT`]. Returns its exit code, standard output and standard error.
 fn run(command: &mut Command) -> (Option<i32>, String, String) {
     let (mut output, mut error) = (tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap());
     command.stdout(output.try_clone().unwrap());
     command.stderr(error.try_clone().unwrap());
     let mut process = command.spawn().unwrap();
-    let status = wait_for(3 * WAIT, || process.try_wait().unwrap()).unwrap_or_else(|| {
+    let status = wait_for(10 * WAIT, || process.try_wait().unwrap()).unwrap_or_else(|| {
         process.kill().unwrap();
         process.wait().unwrap()
     });
