@@ -312,9 +312,13 @@ fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
     );
     let client = raft_http::Client::new([nodes[0].0.url()]).unwrap();
     let query = serde_json::from_str(r#"{"sql": "SELECT v FROM t", "timeout_ms": 200}"#).unwrap();
-    let current = client.call::<Value>(raft_http::Method::POST, "/v1/sql/query", Some(&query));
-    let error = runtime.block_on(current).unwrap_err();
-    assert!(error.to_string().contains("after 200ms"), "{error}");
+    // Queries that wait for the leader do not count towards the limit of two.
+    let current = || client.call::<Value>(raft_http::Method::POST, "/v1/sql/query", Some(&query));
+    let outcomes = runtime.block_on(async { tokio::join!(current(), current(), current()) });
+    for outcome in <[_; 3]>::from(outcomes) {
+        let error = outcome.unwrap_err();
+        assert!(error.to_string().contains("after 200ms"), "{error}");
+    }
     for (_, db) in nodes {
         runtime.block_on(db.raft().shutdown()).unwrap();
     }

@@ -59,6 +59,14 @@ async fn download_backup(
     Extension(slot): Extension<Arc<Semaphore>>,
     Query(BackupParameters { stale }): Query<BackupParameters>,
 ) -> Result<Response, Problem> {
+    let consistency = if stale {
+        Consistency::Stale
+    } else {
+        // Without a majority, this request must leave the permit to a stale backup.
+        node.raft.read_index().await.map_err(BackupError::Read)?;
+        Consistency::Linearizable
+    };
+
     let busy = |_| {
         Problem::new(
             Code::Busy,
@@ -66,10 +74,7 @@ async fn download_backup(
         )
     };
     let permit = slot.try_acquire_owned().map_err(busy)?;
-    let consistency = match stale {
-        true => Consistency::Stale,
-        false => Consistency::Linearizable,
-    };
+
     // Opening cannot be interrupted, so a task keeps the permit even if this request is dropped.
     let opening = tokio::spawn(async move { (node.raft.open_backup(consistency).await, permit) });
     let (backup, permit) = opening.await.map_err(|_| NodeEnded)?;

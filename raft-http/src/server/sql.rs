@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use raft_actor::Consistency;
-use raft_actor::sql::{SqlError, SqlHook, Value};
+use raft_actor::sql::{SqlError, SqlHook, Table, Value};
 use serde::Serializer as _;
 use serde_json::json;
 use tokio::time::timeout;
@@ -65,29 +65,17 @@ async fn query_sql(
     if request.timeout_ms > Some(MAX_TIMEOUT_MS) {
         return Err(invalid("the timeout can be at most 10 minutes"));
     }
-    let busy = |_| {
-        Problem::new(
-            Code::Busy,
-            "two SQL queries are already running: try again later",
-        )
-    };
-    let _permit = node.sql_queries.try_acquire().map_err(busy)?;
-    let consistency = match request.stale {
-        true => Consistency::Stale,
-        false => Consistency::Linearizable,
-    };
+
     let too_slow = |_| {
         Problem::new(
             Code::ReadTimeout,
             format_args!("the query was interrupted after {limit:?}"),
         )
     };
-    let table = timeout(
-        limit,
-        (hook.query)(node.raft.clone(), request.sql, consistency, append_row),
-    )
-    .await;
-    let table = table.map_err(too_slow)?.map_err(problem)?;
+    let table = timeout(limit, run_query(&node, &hook, request))
+        .await
+        .map_err(too_slow)??;
+
     let mut json = table.rows;
     json.splice(
         ..0,
@@ -95,6 +83,22 @@ async fn query_sql(
     );
     json.extend(b"]}");
     Ok(json_response(json))
+}
+
+async fn run_query(node: &Node, hook: &SqlHook, query: SqlQuery) -> Result<Table, Problem> {
+    // Queries that wait for the leader must leave the permits to stale queries.
+    if !query.stale {
+        node.raft.read_index().await?;
+    }
+
+    let Ok(_permit) = node.sql_queries.try_acquire() else {
+        let detail = "two SQL queries are already running: try again later";
+        return Err(Problem::new(Code::Busy, detail));
+    };
+
+    // The state is now at least as new as the query requires.
+    let table = (hook.query)(node.raft.clone(), query.sql, Consistency::Stale, append_row).await;
+    table.map_err(problem)
 }
 
 /// Run SQL statements as one transaction

@@ -22,18 +22,19 @@ async fn a_node_that_is_cut_off_gives_only_a_stale_backup() {
     let mut served = Served::counters_with(2, |config| config.propose_timeout(SHORT_TIMEOUT)).await;
     served.nodes.disconnect(NodeId(1));
     served.nodes.kill(NodeId(2)).await.unwrap();
-    let (refused, stale) = (
-        served.http(1).get(PATH).await,
-        served.http(1).get(&format!("{PATH}?stale=true")).await,
-    );
-    assert!(
-        refused.json["detail"]
-            .as_str()
-            .unwrap()
-            .contains("stale=true"),
-        "{refused:?}"
-    );
-    assert_eq!((refused.status, stale.status), (503, 200));
+
+    // A request that waits for the leader does not count as a download.
+    let http = served.http(1);
+    let stale_path = format!("{PATH}?stale=true");
+    let (first, second, stale) =
+        tokio::join!(http.get(PATH), http.get(PATH), http.get(&stale_path));
+
+    assert_eq!(stale.status, 200);
+    for refused in [first, second] {
+        let detail = refused.json["detail"].as_str().unwrap();
+        assert!(detail.contains("stale=true"), "{refused:?}");
+        assert_eq!(refused.status, 503);
+    }
 }
 
 #[tokio::test]
