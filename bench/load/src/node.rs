@@ -257,8 +257,8 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                     HttpClients::BatchSize(size) => {
                         clients::run_over_http(server, size, load, &commands, window)
                     }
-                    HttpClients::Library => {
-                        clients::run_with_library(server, load, &commands, window)
+                    HttpClients::Library | HttpClients::Unmerged => {
+                        clients::run_with_library(server, clients, load, &commands, window)
                     }
                 });
                 let measured = wait_for_clients(&members, clients, window, None).await;

@@ -16,6 +16,8 @@ pub(crate) enum HttpClients {
     BatchSize(usize),
     /// All clients share one `raft_http::Client`.
     Library,
+    /// Each client has its own `raft_http::Client`, so no calls are merged.
+    Unmerged,
 }
 
 /// How clients use `Db` inside a node.

@@ -64,6 +64,9 @@ pub(crate) struct Options {
     /// each client queries random keys of `--state`.
     #[arg(long, conflicts_with_all = ["http", "rate", "memory"])]
     http_client: bool,
+    /// Give each task of `--http-client` its own client, so that each call has its own request.
+    #[arg(long, requires = "http_client")]
+    unmerged: bool,
     /// Run plain SQL through `Db` inside the node, and read the written values back. With `--bare`, make the same calls
     /// on a SQLite file, and sync each write. This needs `--state sqlite`, or `--state tpcb` for its typed command.
     #[arg(long, conflicts_with_all = ["http", "http_client", "rate", "memory"])]
@@ -138,7 +141,11 @@ pub(crate) struct Options {
 impl Options {
     fn setup(&self) -> Setup {
         let has_state = self.state != State::None;
-        let library = self.http_client.then_some(HttpClients::Library);
+        let library = if self.unmerged {
+            Some(HttpClients::Unmerged)
+        } else {
+            self.http_client.then_some(HttpClients::Library)
+        };
         Setup {
             store: self.store,
             nodes: self.nodes,

@@ -79,6 +79,8 @@ pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Writes, "ours_rocksdb", "nats_key_value", &[]),
     compare(Reads, "ours_rocksdb", "etcd", &[]),
     compare(Reads, "ours_sqlite", "etcd", &[]),
+    compare(Reads, "ours_rocksdb_single", "etcd", &[]),
+    compare(Reads, "ours_sqlite_single", "etcd", &[]),
     compare(Million, "ours_rocksdb", "bare_rocksdb", &[(1_024, 0.7)]),
     compare(Million, "ours_rocksdb", "etcd", &[]),
     compare(Million, "ours_sqlite", "etcd", &[(1_024, 1.0)]),
@@ -94,7 +96,8 @@ pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Tpcb, "ours_bank_embedded", "postgres", &[(1, 1.2), (64, 2.5)]),
     compare(Tpcb, "ours_bank_http", "postgres", &[(64, 2.0)]),
     compare(Balance, "ours_bank_embedded", "postgres", &[(1, 0.6)]),
-    compare(Balance, "ours_bank_http", "postgres", &[]),
+    compare(Balance, "ours_bank_http", "postgres", &[(64, 1.2)]),
+    compare(Balance, "ours_bank_single", "postgres", &[]),
 ];
 
 const fn compare(

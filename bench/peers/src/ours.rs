@@ -42,7 +42,7 @@ const MODES: &[RunMode] = &[
         name: "ours_rocksdb",
         arguments: "--state rocksdb --http-client",
         description: "raft-actor, three processes, state in RocksDB; the clients are in a separate process, and share \
-                      one `raft_http::Client`, which merges their writes into batches",
+                      one `raft_http::Client`, which merges their calls",
     },
     RunMode {
         name: "ours_sqlite",
@@ -53,6 +53,16 @@ const MODES: &[RunMode] = &[
         name: "ours_rocksdb_unmerged",
         arguments: "--state rocksdb --http",
         description: "like `ours_rocksdb`, but each client has its own connection, and sends one request per command",
+    },
+    RunMode {
+        name: "ours_rocksdb_single",
+        arguments: "--state rocksdb --http-client --unmerged",
+        description: "like `ours_rocksdb`, but each client has its own `raft_http::Client`, so no calls are merged",
+    },
+    RunMode {
+        name: "ours_sqlite_single",
+        arguments: "--state sqlite --http-client --unmerged",
+        description: "like `ours_sqlite`, but each client has its own `raft_http::Client`, so no calls are merged",
     },
     RunMode {
         name: "bare_rocksdb",
@@ -86,7 +96,12 @@ const MODES: &[RunMode] = &[
         name: "ours_bank_http",
         arguments: "--state tpcb --http-client",
         description: "like `ours_bank_embedded`, but the clients are in a separate process, and share one \
-                      `raft_http::Client`, which merges their writes into batches",
+                      `raft_http::Client`, which merges their calls",
+    },
+    RunMode {
+        name: "ours_bank_single",
+        arguments: "--state tpcb --http-client --unmerged",
+        description: "like `ours_bank_http`, but each client has its own `raft_http::Client`, so no calls are merged",
     },
     RunMode {
         name: "ours_log",

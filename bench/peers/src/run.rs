@@ -355,7 +355,13 @@ pub(crate) mod tests {
         let names = Vec::from_iter(subjects.into_iter().map(Subject::name));
         assert_eq!(
             names,
-            ["reads.etcd", "reads.ours_rocksdb", "reads.ours_sqlite"]
+            [
+                "reads.etcd",
+                "reads.ours_rocksdb",
+                "reads.ours_sqlite",
+                "reads.ours_rocksdb_single",
+                "reads.ours_sqlite_single"
+            ]
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Callers that share one [`raft_http::Client`], as the tasks of a server would.
+//! Callers of [`raft_http::Client`]. They share one client, as the tasks of a server would, or have one each.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,11 +10,13 @@ use raft_http::{Client, Command};
 
 use super::closed::PAUSE_AFTER_ERROR;
 use crate::commands::Commands;
+use crate::protocol::HttpClients;
 use crate::tpcb::Payment;
 
 /// Runs one task for each caller until `window` ends. All tasks run on the current thread.
 pub(crate) fn run_with_library(
     server: SocketAddr,
+    clients: HttpClients,
     workload: Workload,
     commands: &Commands,
     window: MeasurementWindow,
@@ -23,12 +25,16 @@ pub(crate) fn run_with_library(
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let client = Client::new([server])?;
+        let shared = Client::new([server])?;
         let responses = Arc::new(Mutex::new(Responses::new()?));
         let mut tasks = tokio::task::JoinSet::new();
         for _ in 0..workload.concurrency() {
+            let client = match clients {
+                HttpClients::Unmerged => Client::new([server])?,
+                _ => shared.clone(),
+            };
             tasks.spawn(call(
-                client.clone(),
+                client,
                 workload.operation,
                 commands.clone(),
                 window,
