@@ -33,7 +33,8 @@ pub(super) struct Request {
     method: Method,
     path: String,
     pub(super) accept: &'static str,
-    body: Option<Bytes>,
+    content_type: &'static str,
+    pub(super) body: Option<Bytes>,
 }
 
 impl Request {
@@ -42,6 +43,7 @@ impl Request {
             method,
             path: path.into(),
             accept: "*/*",
+            content_type: "application/json",
             body: None,
         }
     }
@@ -51,6 +53,12 @@ impl Request {
             |error| ClientError::permanent(format_args!("the request is not JSON: {error}"));
         self.body = Some(serde_json::to_vec(body).map_err(invalid)?.into());
         Ok(self)
+    }
+
+    pub(super) fn body(mut self, content_type: &'static str, body: Vec<u8>) -> Self {
+        self.content_type = content_type;
+        self.body = Some(body.into());
+        self
     }
 
     /// A request that only reads has no effect, however it fails.
@@ -70,7 +78,7 @@ pub(super) struct Attempts {
     /// How long the next attempt may take.
     pub(super) timeout: Duration,
     pub(super) failures: usize,
-    node: usize,
+    pub(super) node: usize,
 }
 
 impl Attempts {
@@ -82,6 +90,13 @@ impl Attempts {
             failures: 0,
             node: client.shared.current.load(Relaxed),
         }
+    }
+
+    /// Returns a copy for a request that serves several calls, each of which has its own deadline.
+    pub(super) fn without_deadline(&self) -> Self {
+        let mut copy = self.clone();
+        copy.renew(MAX_TIMEOUT);
+        copy
     }
 
     /// Sets a new deadline, for a call that never gives up.
@@ -133,14 +148,25 @@ impl Attempts {
         &mut self,
         request: &Request,
     ) -> Result<T, ClientError> {
+        let result = self.send(request).await;
+        self.repeat_after(result, request).await
+    }
+
+    /// Like [`repeat`](Self::repeat), after a first attempt with this result.
+    pub(super) async fn repeat_after<T: DeserializeOwned>(
+        &mut self,
+        mut result: Result<T, ClientError>,
+        request: &Request,
+    ) -> Result<T, ClientError> {
         let mut earlier = None;
         loop {
-            match self.send(request).await {
+            match result {
                 Err(error) if error.is_temporary() && self.advance().await => {
                     earlier = Some(error.or_earlier(earlier))
                 }
                 result => return result.map_err(|error| error.or_earlier(earlier)),
             }
+            result = self.send(request).await;
         }
     }
 
@@ -210,7 +236,7 @@ impl Attempts {
             builder = builder.header(AUTHORIZATION, authorization);
         }
         if request.body.is_some() {
-            builder = builder.header(CONTENT_TYPE, "application/json");
+            builder = builder.header(CONTENT_TYPE, request.content_type);
         }
         let message = builder.body(Full::new(request.body.clone().unwrap_or_default()));
         let message = message.map_err(|error| {
@@ -271,7 +297,8 @@ impl Attempts {
         Ok(body.to_bytes())
     }
 
-    fn limit(&self) -> Instant {
+    /// Returns the time at which a step of an attempt times out if it begins now.
+    pub(super) fn limit(&self) -> Instant {
         self.deadline
             .min(Instant::now() + self.timeout.min(MAX_TIMEOUT))
     }

@@ -40,6 +40,8 @@ pub(super) struct Endpoint {
     tls: Option<super::tls::Tls>,
     /// Unused connections with the time of their last response, oldest first.
     idle: Mutex<Vec<(Instant, Connection)>>,
+    /// Until this time, each query has a request of its own.
+    single_queries_until: Mutex<Option<Instant>>,
 }
 
 impl Endpoint {
@@ -97,6 +99,7 @@ impl Endpoint {
             #[cfg(feature = "tls")]
             tls: ca.map(|ca| super::tls::Tls::load(ca, config)).transpose()?,
             idle: Mutex::default(),
+            single_queries_until: Mutex::default(),
         })
     }
 
@@ -125,6 +128,14 @@ impl Endpoint {
 
     pub(super) fn release(&self, connection: Connection) {
         lock(&self.idle).push((Instant::now(), connection));
+    }
+
+    pub(super) fn may_merge_queries(&self) -> bool {
+        lock(&self.single_queries_until).is_none_or(|until| Instant::now() >= until)
+    }
+
+    pub(super) fn stop_merging_queries(&self, pause: Duration) {
+        *lock(&self.single_queries_until) = Some(Instant::now() + pause);
     }
 
     /// Describes a failure of a connection. The text of hyper's errors does not include their cause.

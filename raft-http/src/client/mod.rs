@@ -1,7 +1,8 @@
 //! The client: proposals and queries that are repeated on any node, and streams.
 //!
 //! `endpoint.rs` connects to one server, and `attempts.rs` takes a call from one server to the next. `session.rs` makes
-//! proposals safe to repeat, `queue.rs` merges concurrent ones, and `events.rs` reads streams.
+//! proposals safe to repeat, and `queue.rs` merges concurrent ones. `queries` merges concurrent queries, and `events.rs`
+//! reads streams.
 //!
 //! Invariants:
 //! - A request that changes something is repeated only if it has a proposal id, or certainly had no effect.
@@ -12,6 +13,7 @@ mod config;
 mod endpoint;
 mod error;
 mod events;
+mod queries;
 mod queue;
 mod session;
 #[cfg(feature = "tls")]
@@ -94,6 +96,7 @@ struct Shared {
     /// The session of [`Client::propose`]. It is locked while it is being opened.
     session: tokio::sync::Mutex<Option<Arc<Mutex<SessionState>>>>,
     queue: Mutex<queue::Queue>,
+    queries: queries::Queries,
 }
 
 impl Client {
@@ -131,6 +134,7 @@ impl Client {
             attempt_timeout: config.attempt_timeout,
             session: tokio::sync::Mutex::default(),
             queue: Mutex::default(),
+            queries: queries::Queries::new(),
         });
         Ok(Self {
             shared,
@@ -159,14 +163,17 @@ impl Client {
 
     /// Queries the state machine. The answer reflects every command that was acknowledged before, on any node.
     ///
+    /// A single call is sent at once. Concurrent calls can wait a millisecond or two, and then share a request. Each call
+    /// has its own answer and timeout, and does not wait for slower ones. If a server or a proxy refuses merged queries,
+    /// the client sends single ones to that address for a minute.
+    ///
+    /// Dropping a call cancels its query as soon as no other call waits for the same request.
+    ///
     /// # Errors
     /// The query is invalid, or no node has answered before the timeout.
     pub async fn query(&self, query: &(impl Serialize + ?Sized)) -> Result<Answer, ClientError> {
-        let request = Request::new(Method::POST, "/v1/queries").json(query)?;
-        Attempts::new(self)
-            .repeat(&request)
-            .await
-            .map_err(without_effect)
+        let request = Request::new(Method::POST, queries::PATH).json(query)?;
+        queries::query(self, &request).await.map_err(without_effect)
     }
 
     /// Calls any route, such as `/v1/cluster`, and parses the response. An empty response is the JSON `null`.

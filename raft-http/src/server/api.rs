@@ -3,22 +3,15 @@
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use raft_actor::{
-    Committed, Consistency, Delivered, Fatal, Propose, QueryContext, Raft, Read, ReadError,
-    ReadValue, StateMachine, TypedRaft,
-};
+use raft_actor::{Committed, Delivered, Fatal, Propose, StateMachine, TypedRaft};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
 use super::dashboard::Dashboard;
+use super::queries::{RunQueries, Runner};
 use super::{Right, strict};
 use crate::wire::{Applied, Base64, Code, Json, Problem};
 
@@ -104,58 +97,6 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
     Json::new(&value.command_as::<T>().ok()?).ok()
 }
 
-type QueryFuture = BoxFuture<'static, Result<ReadValue<Json>, Problem>>;
-/// The last argument says whether unknown fields are rejected.
-type QueryFn =
-    dyn Fn(&Raft, &Json, Consistency, bool) -> Result<QueryFuture, Problem> + Send + Sync;
-
-/// The maximum number of running queries. A query counts as running while it has a pinned state, or while its answer
-/// does not yet count towards the memory limit.
-const MAX_RUNNING_QUERIES: usize = 16;
-/// The pause before a query tries again to pin a state, for example while SQLite restarts its WAL.
-const PIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
-
-async fn wait_for_permit(
-    raft: &Raft,
-    permits: Arc<Semaphore>,
-) -> Result<OwnedSemaphorePermit, Problem> {
-    let permit = timeout(raft.propose_timeout(), permits.acquire_owned()).await;
-    let busy = || {
-        Problem::new(
-            Code::Busy,
-            format!("{MAX_RUNNING_QUERIES} queries are already running"),
-        )
-    };
-    permit.ok().and_then(Result::ok).ok_or_else(busy)
-}
-
-async fn send<S: 'static, T: Send + 'static>(
-    raft: &Raft,
-    read: Read<S, T>,
-) -> Result<ReadValue<T>, ReadError> {
-    raft.addr()
-        .send(read)
-        .await
-        .unwrap_or(Err(ReadError::NodeEnded))
-}
-
-fn parse_query<Q: DeserializeOwned>(query: &Json, is_strict: bool) -> Result<Q, Problem> {
-    let invalid = |why| Problem::new(Code::Invalid, format_args!("the query is invalid: {why}"));
-    match is_strict {
-        true => strict::parse(query).map_err(invalid),
-        false => query.parse().map_err(|error| invalid(error.to_string())),
-    }
-}
-
-fn answer_to_json(answer: &impl Serialize) -> Result<Json, Problem> {
-    let failed = |why| Problem::new(Code::Internal, format!("the answer is not JSON: {why}"));
-    Json::new(answer).map_err(failed)
-}
-
-fn query_failed(why: impl std::fmt::Display) -> Problem {
-    Problem::new(Code::Internal, format_args!("the query failed: {why}"))
-}
-
 /// The commands and queries of your application.
 ///
 /// A request with the content type `application/octet-stream` is always proposed as it is. This type decides what
@@ -178,7 +119,7 @@ pub struct Api {
     codec: Box<dyn Codec>,
     pub(super) is_strict: bool,
     pub(super) has_sql: bool,
-    pub(super) query: Option<Box<QueryFn>>,
+    pub(super) queries: Option<Arc<dyn RunQueries>>,
     pub(super) routes: Vec<(Right, Router)>,
     pub(super) dashboard: Option<Dashboard>,
 }
@@ -205,7 +146,7 @@ impl Api {
             codec: Box::new(codec),
             is_strict: false,
             has_sql: true,
-            query: None,
+            queries: None,
             routes: Vec::new(),
             dashboard: Some(Dashboard::default()),
         }
@@ -232,39 +173,7 @@ impl Api {
         Q: DeserializeOwned + Send + 'static,
         A: Serialize + Send + 'static,
     {
-        let (answer, permits) = (
-            Arc::new(answer),
-            Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
-        );
-        self.query = Some(Box::new(move |raft, query, consistency, is_strict| {
-            let (query, raft, permits) = (
-                parse_query(query, is_strict)?,
-                raft.clone(),
-                Arc::clone(&permits),
-            );
-            let (answer, free) = (Arc::clone(&answer), Arc::clone(&permits));
-            // Any number of reads can be confirmed together. A confirmed read that finds no free permit waits for a
-            // permit.
-            let read = Read::new(move |machine| match free.try_acquire_owned() {
-                Ok(permit) => Ok((answer(machine, query), permit)),
-                Err(_) => Err(move |machine: &S| answer(machine, query)),
-            });
-            Ok(Box::pin(async move {
-                let ReadValue { value, index } = send(&raft, read.consistency(consistency)).await?;
-                let ((value, _permit), index) = match value {
-                    Ok(answered) => (answered, index),
-                    Err(answer) => {
-                        let permit = wait_for_permit(&raft, permits).await?;
-                        // The state is now at least as new as the first read required.
-                        let read = Read::new(move |machine| (answer(machine), permit));
-                        let read = send(&raft, read.consistency(Consistency::Stale)).await?;
-                        (read.value, read.index)
-                    }
-                };
-                let value = answer_to_json(&value)?;
-                Ok(ReadValue { value, index })
-            }))
-        }));
+        self.queries = Some(Arc::new(Runner::new(answer)));
         self
     }
 
@@ -276,9 +185,9 @@ impl Api {
     /// request, and the log time in milliseconds. If either function fails or panics, the client receives the error
     /// message with the status 500.
     ///
-    /// At most 16 handles exist at a time. A further query waits for up to `propose_timeout`, and then gets the status
-    /// 503. If the client disconnects, a query on raft-actor-sqlite's `Reader` is interrupted. Any other query runs to
-    /// its end.
+    /// At most 16 handles exist at a time, and a query needs none while it waits for the leader. A further query waits
+    /// for up to `propose_timeout`, and then gets the status 503. If the client disconnects, a query on
+    /// raft-actor-sqlite's `Reader` is interrupted. Any other query runs to its end.
     #[must_use]
     pub fn blocking_queries<S, P, Q, A>(
         mut self,
@@ -291,41 +200,7 @@ impl Api {
         Q: DeserializeOwned + Send + 'static,
         A: Serialize,
     {
-        let (pin, answer) = (Arc::new(pin), Arc::new(answer));
-        let permits = Arc::new(Semaphore::new(MAX_RUNNING_QUERIES));
-        self.query = Some(Box::new(move |raft, query, consistency, is_strict| {
-            let (query, raft) = (parse_query(query, is_strict)?, raft.clone());
-            let (pin, answer) = (Arc::clone(&pin), Arc::clone(&answer));
-            let permits = Arc::clone(&permits);
-            Ok(Box::pin(async move {
-                // This future is dropped if the client disconnects. That drops `client`, but the permit stays with the
-                // handle.
-                let (client, mut consistency) = (Arc::new(()), consistency);
-                let mut permit = wait_for_permit(&raft, permits).await?;
-                let (pinned, now_ms, permit, index) = loop {
-                    let (pin, client) = (Arc::clone(&pin), Arc::downgrade(&client));
-                    let read = Read::with_time(move |machine, now_ms| {
-                        let pinned =
-                            QueryContext::enter(client, || pin(machine).map_err(query_failed));
-                        (pinned, now_ms, permit)
-                    });
-                    let ReadValue { value, index } =
-                        send(&raft, read.consistency(consistency)).await?;
-                    match value {
-                        (Some(pinned), now_ms, permit) => break (pinned, now_ms, permit, index),
-                        // The state is now at least as new as the first read required.
-                        (None, _, unused) => (permit, consistency) = (unused, Consistency::Stale),
-                    }
-                    tokio::time::sleep(PIN_RETRY_INTERVAL).await;
-                };
-                let running = spawn_blocking(move || {
-                    let _permit = permit;
-                    answer_to_json(&answer(pinned?, query, now_ms).map_err(query_failed)?)
-                });
-                let value = running.await.map_err(query_failed)??;
-                Ok(ReadValue { value, index })
-            }))
-        }));
+        self.queries = Some(Arc::new(Runner::blocking(pin, answer)));
         self
     }
 

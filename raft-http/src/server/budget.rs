@@ -4,6 +4,8 @@
 //! unfinished requests cannot block small ones.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
@@ -55,6 +57,42 @@ struct CountedBytes {
 impl AsRef<[u8]> for CountedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
+    }
+}
+
+/// Counts the parts of a response that is sent while it is being produced.
+pub(super) struct StreamBudget {
+    shared: Arc<Shared>,
+    /// What is left of [`UNCOUNTED_BYTES`], which all parts share.
+    uncounted: AtomicUsize,
+}
+
+impl StreamBudget {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self {
+            shared,
+            uncounted: AtomicUsize::new(UNCOUNTED_BYTES),
+        }
+    }
+
+    /// Returns `part` as bytes that count until they are dropped.
+    pub(super) fn count(&self, mut part: Vec<u8>) -> Result<Bytes, Problem> {
+        let subtract = |left: usize| left.checked_sub(part.len());
+        if self
+            .uncounted
+            .fetch_update(Relaxed, Relaxed, subtract)
+            .is_ok()
+        {
+            return Ok(part.into());
+        }
+
+        let mut counted = Counted::default();
+        counted.grow_to(&self.shared, UNCOUNTED_BYTES + part.len())?;
+        part.shrink_to_fit();
+        Ok(Bytes::from_owner(CountedBytes {
+            bytes: part.into(),
+            _counted: Arc::new(counted),
+        }))
     }
 }
 

@@ -1,26 +1,24 @@
-//! The routes for commands, sessions, proposals and queries.
+//! The routes for commands, sessions and proposals.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use axum::Extension;
 use axum::extract::Request;
 use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
 use http::header::CONNECTION;
-use raft_actor::{Cancellation, Committed, Consistency, OpenSession, Propose, ProposeError, Raft};
+use raft_actor::{Cancellation, Committed, OpenSession, Propose, ProposeError, Raft};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
-use super::connection::Activity;
 use super::node::{Cluster, Node};
 use super::request::{Body, Id, Nothing, Query, check_nesting, header, invalid, parse};
-use super::response::{Reply, closes_connection};
+use super::response::Reply;
 use super::routes::Routes;
 use crate::wire::{
-    Answer, Applied, Batch, BatchCommand, BatchResult, BatchResults, Code, DONE_BELOW_HEADER, Json,
-    NewSession, PROPOSAL_HEADER, Problem, ProposalState, ProposalStatus,
+    Applied, Batch, BatchCommand, BatchResult, BatchResults, Code, DONE_BELOW_HEADER, Json,
+    NewSession, PROPOSAL_HEADER, Problem, ProposalState, ProposalStatus, closes_connection,
 };
 
 const MAX_BATCH_COMMANDS: usize = 1024;
@@ -30,17 +28,13 @@ const MAX_BATCH_RESPONSE_BYTES: usize = 8 << 20;
 /// Responses up to this size do not count towards [`MAX_BATCH_RESPONSE_BYTES`], so large ones cannot displace them.
 const SMALL_RESPONSE_BYTES: usize = 4 << 10;
 
-pub(super) fn write_routes() -> Routes {
+pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(propose))
         .routes(routes!(propose_batch))
         .routes(routes!(open_session))
         .routes(routes!(close_session))
         .routes(routes!(resolve, cancel))
-}
-
-pub(super) fn query_routes() -> Routes {
-    Routes::new().routes(routes!(query))
 }
 
 /// Returns the proposal that a request is about, as the client wrote it.
@@ -396,61 +390,4 @@ fn proposal_status(
         Err(error) => return Err(error.into()),
     }
     Ok(Reply(status))
-}
-
-#[derive(Deserialize, utoipa::IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-struct QueryOptions {
-    /// Answer from this node's state without asking the leader. The answer can be out of date.
-    #[serde(default)]
-    stale: bool,
-}
-
-/// Query the state machine
-///
-/// The answer reflects every command that was acknowledged before, on any node. The program defines the queries.
-#[utoipa::path(
-    post,
-    path = "/v1/queries",
-    params(QueryOptions),
-    request_body = Json,
-    responses((status = 200, description = "The answer", body = Answer)),
-)]
-async fn query(
-    node: Node,
-    Query(options): Query<QueryOptions>,
-    activity: Option<Extension<Activity>>,
-    body: Body,
-) -> Result<Reply<Answer>, Problem> {
-    let no_queries = || {
-        Problem::new(
-            Code::NoQueries,
-            "this program does not answer queries: read /v1/log instead",
-        )
-    };
-    let answer = node.api.query.as_ref().ok_or_else(no_queries)?;
-    let consistency = if options.stale {
-        Consistency::Stale
-    } else {
-        Consistency::Linearizable
-    };
-    let (query, cluster) = (body.json()?, node.cluster().await?);
-    let read = answer(&node.raft, &query, consistency, node.api.is_strict)?;
-    let read = match activity {
-        // An application's own server drops the request when its client has gone.
-        None => read.await?,
-        Some(activity) => tokio::select! {
-            biased;
-            read = read => read?,
-            () = activity.client_gone() => {
-                return Err(Problem::new(Code::Busy, "the query was cancelled, because its client has closed the connection"));
-            }
-        },
-    };
-    Ok(Reply(Answer {
-        index: read.index.0,
-        position: cluster.qualify(read.index),
-        value: read.value,
-    }))
 }

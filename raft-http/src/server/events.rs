@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use serde::Serialize;
 
+use super::response::UNBUFFERED;
 use crate::wire::Problem;
 
 pub(super) const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
@@ -63,11 +64,9 @@ pub(super) fn response(
         ("content-type", EVENT_STREAM),
         // The client may reach another node when it reconnects.
         ("connection", "close"),
-        // Without these two headers, proxies hold events back to compress or to buffer them.
-        ("cache-control", "no-store, no-transform"),
-        ("x-accel-buffering", "no"),
     ];
-    (headers, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response()
+    let body = Body::from_stream(chunks.map(Ok::<_, Infallible>));
+    (headers, UNBUFFERED, body).into_response()
 }
 
 /// Returns the response for a stream that cannot start.

@@ -31,6 +31,7 @@ mod observe;
 mod pacing;
 mod platform;
 mod prediction;
+mod queries;
 mod request;
 mod response;
 mod routes;

@@ -13,13 +13,17 @@ use http::header::CONNECTION;
 
 use super::access::ClientName;
 use super::node::Shared;
-use super::response::closes_connection;
+use crate::wire::closes_connection;
 
 const METHODS: [&str; 7] = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
 
 /// Marks the response to a request that needs the permission `admin`.
 #[derive(Clone)]
 pub(super) struct Administrative;
+
+/// Marks the response to a request whose handler records its metrics.
+#[derive(Clone)]
+pub(super) struct HasOwnMetrics;
 
 pub(super) async fn observe(
     State(shared): State<Arc<Shared>>,
@@ -42,7 +46,9 @@ pub(super) async fn observe(
     };
     let route = route.as_ref().map_or(unmatched, MatchedPath::as_str);
     let (status, took) = (response.status().as_u16(), started.elapsed());
-    if let Some(metrics) = shared.metrics() {
+    if let Some(metrics) = shared.metrics()
+        && response.extensions().get::<HasOwnMetrics>().is_none()
+    {
         metrics.record_request(method, route, status, took);
     }
     let client = response

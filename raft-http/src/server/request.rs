@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE};
+use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use http_body_util::BodyExt as _;
@@ -40,6 +40,16 @@ pub(super) fn header<'a>(
             "the header {name} must appear once, and be ASCII"
         ))),
     }
+}
+
+/// Returns the content type without its parameters, or an empty text.
+pub(super) fn media_type(headers: &HeaderMap) -> &str {
+    headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .and_then(|text| text.split(';').next())
+        .unwrap_or_default()
+        .trim()
 }
 
 /// Returns whether the client asks for server-sent events.
@@ -102,39 +112,17 @@ impl FromRequest<Arc<Shared>> for Body {
     type Rejection = Problem;
 
     async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<Self, Problem> {
-        let (parts, source) = request.into_parts();
-        let content_type = parts
-            .headers
-            .get(CONTENT_TYPE)
-            .and_then(|value| value.to_str().ok());
-        let media_type = content_type
-            .and_then(|text| text.split(';').next())
-            .unwrap_or_default()
-            .trim();
+        let media_type = media_type(request.headers());
         let is_json = media_type.eq_ignore_ascii_case(JSON);
-        let is_absent = content_type.is_none() && source.is_end_stream();
+        let is_absent =
+            !request.headers().contains_key(CONTENT_TYPE) && request.body().is_end_stream();
+
         // Web pages can send all other types to any address without the browser asking the server first.
         if !(is_json || is_absent || media_type.eq_ignore_ascii_case("application/octet-stream")) {
             let detail = "the Content-Type must be application/json (curl --json), or application/octet-stream";
             return Err(Problem::new(Code::UnsupportedMediaType, detail));
         }
-        if parts
-            .headers
-            .get(http::header::CONTENT_ENCODING)
-            .is_some_and(|encoding| encoding != "identity")
-        {
-            return Err(Problem::new(
-                Code::UnsupportedMediaType,
-                "the body must not be compressed",
-            ));
-        }
-        let (bytes, _counted) = receive(shared, source).await?;
-        Ok(Self {
-            bytes,
-            is_json: is_json || is_absent,
-            headers: parts.headers,
-            _counted,
-        })
+        Self::receive(request, shared, is_json || is_absent).await
     }
 }
 
@@ -169,6 +157,30 @@ pub(super) async fn receive(
 }
 
 impl Body {
+    /// Receives a body whose content type the caller has checked.
+    pub(super) async fn receive(
+        request: Request,
+        shared: &Arc<Shared>,
+        is_json: bool,
+    ) -> Result<Self, Problem> {
+        let (parts, source) = request.into_parts();
+        let encoding = parts.headers.get(CONTENT_ENCODING);
+        if encoding.is_some_and(|encoding| encoding != "identity") {
+            return Err(Problem::new(
+                Code::UnsupportedMediaType,
+                "the body must not be compressed",
+            ));
+        }
+
+        let (bytes, _counted) = receive(shared, source).await?;
+        Ok(Self {
+            bytes,
+            is_json,
+            headers: parts.headers,
+            _counted,
+        })
+    }
+
     /// Parses the body as JSON.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         parse(check_nesting(self.text()?)?)

@@ -13,11 +13,11 @@ use crate::wire::{Code, Effect, Problem};
 pub(super) const JSON: &str = "application/json";
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 
-/// Whether a response with this status closes its connection. A client with a pool of connections to a load balancer
-/// would otherwise stay on a node that cannot serve it.
-pub(super) fn closes_connection(status: u16) -> bool {
-    matches!(status, 503 | 504)
-}
+/// The headers of a stream. Without them, proxies hold its parts back to compress or to buffer them.
+pub(super) const UNBUFFERED: [(&str, &str); 2] = [
+    ("cache-control", "no-store, no-transform"),
+    ("x-accel-buffering", "no"),
+];
 
 /// A response with JSON, and a line break for terminals.
 pub(super) struct Reply<T>(pub(super) T);

@@ -24,7 +24,8 @@ use super::request::{receive, wants_events};
 use super::response::{JSON, PROBLEM_JSON};
 use super::tokens::end_when_revoked;
 use super::{
-    Api, Right, admin, backup, budget, cluster, commands, compare, events, health, log, sql,
+    Api, Right, admin, backup, budget, cluster, commands, compare, events, health, log, queries,
+    sql,
 };
 use crate::wire::{Code, Problem};
 
@@ -68,8 +69,8 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
     let mut all =
         Routes::with_openapi(Description::openapi()).merge(describe(health::routes(), &[]));
     for (right, group, routes) in [
-        (Right::Write, Group::Clients, commands::write_routes()),
-        (Right::Read, Group::Clients, commands::query_routes()),
+        (Right::Write, Group::Clients, commands::routes()),
+        (Right::Read, Group::Clients, queries::routes()),
         (Right::Read, Group::Clients, log::routes()),
         (Right::Read, Group::Operators, cluster::routes()),
         (Right::Read, Group::Metrics, health::metrics_routes()),

@@ -25,6 +25,8 @@ mod commands;
 mod compare;
 mod log;
 mod problem;
+#[cfg(any(feature = "server", feature = "client"))]
+mod queries;
 mod sql;
 mod values;
 
@@ -34,5 +36,7 @@ pub use commands::*;
 pub use compare::*;
 pub use log::*;
 pub use problem::*;
+#[cfg(any(feature = "server", feature = "client"))]
+pub(crate) use queries::*;
 pub use sql::*;
 pub use values::*;

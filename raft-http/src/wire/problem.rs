@@ -62,6 +62,13 @@ impl fmt::Display for Problem {
 
 impl std::error::Error for Problem {}
 
+/// Whether a response with this status closes its connection. A client with a pool of connections to a load balancer
+/// would otherwise stay on a node that cannot serve it.
+#[cfg(any(feature = "server", feature = "client"))]
+pub(crate) fn closes_connection(status: u16) -> bool {
+    matches!(status, 503 | 504)
+}
+
 /// Whether a request that failed has changed anything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]

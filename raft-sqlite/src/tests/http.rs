@@ -1,6 +1,7 @@
 //! Queries over HTTP.
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -161,6 +162,25 @@ async fn abandoned_queries_end_and_block_no_other_read() {
             .unwrap()
             .contains("cancelled")
     );
+    db.raft().shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn abandoned_merged_queries_end() {
+    let cluster = TestCluster::new(1).unwrap();
+    let (db, server, running) = serve(&cluster).await;
+
+    let mut client = Client::new(&server);
+    let body = format!("{}\n", json!(ENDLESS)).repeat(2);
+    let headers = format!(
+        "Content-Type: application/x-ndjson\r\nContent-Length: {}",
+        body.len()
+    );
+    write!(client.0, "{QUERY} HTTP/1.1\r\n{headers}\r\n\r\n{body}").unwrap();
+    wait_until("the queries", async || running.load(SeqCst) == 2).await;
+
+    client.0.shutdown(Shutdown::Write).unwrap();
+    wait_until("their end", async || running.load(SeqCst) == 0).await;
     db.raft().shutdown().await.unwrap();
 }
 

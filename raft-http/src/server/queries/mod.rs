@@ -1,0 +1,131 @@
+//! The route for queries.
+//!
+//! `merged.rs` answers a request with several queries. `runner.rs` confirms queries and starts them on the node, and
+//! `jobs.rs` finishes them.
+
+mod jobs;
+mod merged;
+mod runner;
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{FromRequest as _, Request, State};
+use axum::response::{IntoResponse as _, Response};
+use raft_actor::{Consistency, ReadValue};
+use serde::Deserialize;
+use tokio::sync::oneshot;
+use utoipa_axum::routes;
+
+use super::connection::Activity;
+use super::node::{Cluster, Node, Shared};
+use super::request::{Body, Query, media_type};
+use super::response::Reply;
+use super::routes::Routes;
+use crate::wire::{Answer, Code, JSON_LINES, Json, Problem};
+use runner::Call;
+pub(super) use runner::{RunQueries, Runner};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(query))
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct QueryOptions {
+    /// Answer from this node's state without asking the leader. The answer can be out of date.
+    #[serde(default)]
+    stale: bool,
+}
+
+/// Query the state machine
+///
+/// The answer reflects every command that was acknowledged before, on any node. The program defines the queries.
+///
+/// With the content type `application/x-ndjson`, the body has up to 256 queries, one in each line. The response then has
+/// a line for each query, in any order: `query` is its number from 0, and `result` or `error` is its outcome.
+#[utoipa::path(
+    post,
+    path = "/v1/queries",
+    params(QueryOptions),
+    request_body = Json,
+    responses((status = 200, description = "The answer", body = Answer)),
+)]
+async fn query(
+    node: Node,
+    State(shared): State<Arc<Shared>>,
+    Query(options): Query<QueryOptions>,
+    activity: Option<Extension<Activity>>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let consistency = if options.stale {
+        Consistency::Stale
+    } else {
+        Consistency::Linearizable
+    };
+    let activity = activity.map(|Extension(activity)| activity);
+
+    if media_type(request.headers()).eq_ignore_ascii_case(JSON_LINES) {
+        return merged::answer(node, shared, consistency, activity, request).await;
+    }
+
+    let body = Body::from_request(request, &shared).await?;
+    tokio::select! {
+        biased;
+        answer = answer_single(&node, consistency, &body) => Ok(Reply(answer?).into_response()),
+        problem = client_gone(activity.as_ref()) => Err(problem),
+    }
+}
+
+async fn answer_single(
+    node: &Node,
+    consistency: Consistency,
+    body: &Body,
+) -> Result<Answer, Problem> {
+    let runner = runner(node)?;
+    let query = body.json()?;
+    let cluster = node.cluster().await?;
+
+    let (sender, outcome) = oneshot::channel();
+    let reply = Box::new(move |outcome| drop(sender.send(outcome)));
+    let calls = vec![Call { query, reply }];
+    // Dropping this future drops `client`, which cancels the query.
+    let client = Arc::new(());
+    runner
+        .run(node, calls, consistency, Arc::downgrade(&client))
+        .await;
+
+    let read = outcome.await.map_err(|_| raft_actor::NodeEnded)??;
+    Ok(to_answer(cluster, read))
+}
+
+fn runner(node: &Node) -> Result<Arc<dyn RunQueries>, Problem> {
+    node.api.queries.clone().ok_or_else(|| {
+        Problem::new(
+            Code::NoQueries,
+            "this program does not answer queries: read /v1/log instead",
+        )
+    })
+}
+
+/// Waits until the client has closed its connection. An application's own server has no `activity`, and drops the
+/// request instead.
+async fn client_gone(activity: Option<&Activity>) -> Problem {
+    match activity {
+        Some(activity) => activity.client_gone().await,
+        None => std::future::pending().await,
+    }
+    Problem::new(
+        Code::Busy,
+        "the query was cancelled, because its client has closed the connection",
+    )
+}
+
+fn to_answer(cluster: &Cluster, read: ReadValue<Json>) -> Answer {
+    Answer {
+        index: read.index.0,
+        position: cluster.qualify(read.index),
+        value: read.value,
+    }
+}

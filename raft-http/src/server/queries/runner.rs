@@ -1,0 +1,295 @@
+//! Confirms the queries of a request, and starts them within the limit of running queries.
+//!
+//! One read confirms all queries of a request, and starts those for which permits are free. The others wait for permits,
+//! and start in stale reads: the state is then at least as new as the first read required.
+//!
+//! Invariants:
+//! - No query holds a permit while it waits for its confirmation.
+//! - A request has one read at a time, so it counts once towards the node's limit of pending reads.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use raft_actor::{Consistency, Fatal, QueryContext, Raft, Read, ReadError, ReadValue};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+
+use super::jobs::{FinishFn, Job, ReplyFn, catch_panic, run_on_threads};
+use crate::server::node::Node;
+use crate::server::strict;
+use crate::wire::{Code, Json, Problem};
+
+/// The maximum number of running queries. A query counts as running while it has a pinned state, or while its answer
+/// does not yet count towards the memory limit.
+const MAX_RUNNING_QUERIES: usize = 16;
+/// The pause before a query tries again to pin a state, for example while SQLite restarts its WAL.
+const PIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// After this time, a read starts no further query, because commands and the queries that have started wait for it.
+const MAX_READ_TIME: Duration = Duration::from_millis(1);
+
+/// A query that has not started.
+pub(in crate::server) struct Call<Q> {
+    pub(super) query: Q,
+    pub(super) reply: ReplyFn,
+}
+
+/// A [`Runner`] without the program's types.
+pub(in crate::server) trait RunQueries: Send + Sync {
+    /// Returns when all `calls` have started or failed. Dropping the `Arc` of `client` cancels those that are running.
+    fn run(
+        self: Arc<Self>,
+        node: &Node,
+        calls: Vec<Call<Json>>,
+        consistency: Consistency,
+        client: Weak<()>,
+    ) -> BoxFuture<'_, ()>;
+}
+
+enum Start<Q> {
+    Running(FinishFn),
+    /// The database cannot pin a state now.
+    Retry(Q),
+}
+
+/// Receives the state machine, the query, the log time in milliseconds, and the query's client.
+type StartFn<S, Q> = dyn Fn(&S, Q, u64, &Weak<()>) -> Result<Start<Q>, Problem> + Send + Sync;
+
+/// Runs queries of the type `Q` on the state machine `S`.
+pub(in crate::server) struct Runner<S, Q> {
+    start: Box<StartFn<S, Q>>,
+    may_block: bool,
+    permits: Arc<Semaphore>,
+}
+
+/// The queries of one request that have not started.
+struct Waiting<Q> {
+    calls: Mutex<VecDeque<Call<Q>>>,
+    client: Weak<()>,
+}
+
+impl<Q> Waiting<Q> {
+    fn calls(&self) -> MutexGuard<'_, VecDeque<Call<Q>>> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The result of one read.
+#[derive(Default)]
+struct Started {
+    jobs: Vec<Job>,
+    unused_permits: Vec<OwnedSemaphorePermit>,
+    must_pause: bool,
+}
+
+impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
+    /// Creates the runner of [`Api::queries`](crate::Api::queries).
+    pub(in crate::server) fn new<A: Serialize + Send + 'static>(
+        answer: impl Fn(&S, Q) -> A + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            start: Box::new(move |machine, query, _, _| {
+                let value = answer(machine, query);
+                Ok(Start::Running(Box::new(move || answer_to_json(&value))))
+            }),
+            may_block: false,
+            permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
+        }
+    }
+
+    /// Creates the runner of [`Api::blocking_queries`](crate::Api::blocking_queries).
+    pub(in crate::server) fn blocking<P: Send + 'static, A: Serialize>(
+        pin: impl Fn(&S) -> Result<P, Fatal> + Send + Sync + 'static,
+        answer: impl Fn(P, Q, u64) -> Result<A, Fatal> + Send + Sync + 'static,
+    ) -> Self {
+        let answer = Arc::new(answer);
+        let start = move |machine: &S, query, now_ms, client: &Weak<()>| {
+            let pinned = match QueryContext::enter(Weak::clone(client), || pin(machine)) {
+                Some(pinned) => pinned.map_err(query_failed)?,
+                None => return Ok(Start::Retry(query)),
+            };
+
+            let answer = Arc::clone(&answer);
+            Ok(Start::Running(Box::new(move || {
+                let value = answer(pinned, query, now_ms).map_err(query_failed)?;
+                answer_to_json(&value)
+            })))
+        };
+
+        Self {
+            start: Box::new(start),
+            may_block: true,
+            permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
+        }
+    }
+
+    /// Starts all queries. An error applies to those that are still waiting.
+    async fn start_all(
+        self: &Arc<Self>,
+        raft: &Raft,
+        waiting: &Arc<Waiting<Q>>,
+        consistency: Consistency,
+    ) -> Result<(), Problem> {
+        let mut permits = self.read(raft, waiting, consistency, Vec::new()).await?;
+        let confirmed_at = Instant::now();
+        let mut acquiring = FuturesUnordered::new();
+
+        while !waiting.calls().is_empty() {
+            // With only one place in the semaphore's queue, merged queries would wait much longer than single ones.
+            let wanted = waiting.calls().len().min(MAX_RUNNING_QUERIES);
+            while permits.len() + acquiring.len() < wanted {
+                acquiring.push(Arc::clone(&self.permits).acquire_owned());
+            }
+
+            if permits.is_empty() {
+                let time_left = raft
+                    .propose_timeout()
+                    .saturating_sub(confirmed_at.elapsed());
+                let Ok(Some(Ok(permit))) = timeout(time_left, acquiring.next()).await else {
+                    let detail = format!("{MAX_RUNNING_QUERIES} queries are already running");
+                    return Err(Problem::new(Code::Busy, detail));
+                };
+                permits.push(permit);
+            }
+            while let Some(Some(Ok(permit))) = acquiring.next().now_or_never() {
+                permits.push(permit);
+            }
+
+            permits = self
+                .read(raft, waiting, Consistency::Stale, permits)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Starts queries in one read of the state machine. Returns the permits that it has not used.
+    async fn read(
+        self: &Arc<Self>,
+        raft: &Raft,
+        waiting: &Arc<Waiting<Q>>,
+        consistency: Consistency,
+        permits: Vec<OwnedSemaphorePermit>,
+    ) -> Result<Vec<OwnedSemaphorePermit>, ReadError> {
+        let runner = Arc::clone(self);
+        // The node keeps a read until its timeout, but must not keep the queries of a client that has gone.
+        let waiting = Arc::downgrade(waiting);
+        let read = Read::with_time(move |machine, now_ms| match waiting.upgrade() {
+            Some(waiting) => runner.start_some(machine, now_ms, &waiting, permits),
+            None => Started::default(),
+        });
+
+        let sent = raft.addr().send(read.consistency(consistency)).await;
+        let ReadValue {
+            value: started,
+            index,
+        } = sent.unwrap_or(Err(ReadError::NodeEnded))?;
+
+        if self.may_block {
+            run_on_threads(started.jobs, index);
+        } else {
+            for job in started.jobs {
+                job.run(index);
+            }
+        }
+
+        if started.must_pause {
+            sleep(PIN_RETRY_INTERVAL).await;
+        }
+        Ok(started.unused_permits)
+    }
+
+    /// Starts a query for each of `permits`, and for each permit that is free. This runs between two commands.
+    fn start_some(
+        &self,
+        machine: &S,
+        now_ms: u64,
+        waiting: &Waiting<Q>,
+        mut permits: Vec<OwnedSemaphorePermit>,
+    ) -> Started {
+        let began = Instant::now();
+        let free_permit = || Arc::clone(&self.permits).try_acquire_owned().ok();
+        let next_call = || waiting.calls().pop_front();
+        let mut started = Started::default();
+
+        while let Some(permit) = permits.pop().or_else(free_permit)
+            && let Some(Call { query, reply }) = next_call()
+        {
+            match catch_panic(|| (self.start)(machine, query, now_ms, &waiting.client)) {
+                Ok(Start::Running(finish)) => started.jobs.push(Job {
+                    finish,
+                    reply,
+                    permit,
+                }),
+                Ok(Start::Retry(query)) => {
+                    waiting.calls().push_front(Call { query, reply });
+                    permits.push(permit);
+                    started.must_pause = true;
+                }
+                Err(problem) => reply(Err(problem)),
+            }
+
+            if started.must_pause || began.elapsed() > MAX_READ_TIME {
+                break;
+            }
+        }
+
+        started.unused_permits = permits;
+        started
+    }
+}
+
+impl<S: 'static, Q: DeserializeOwned + Send + 'static> RunQueries for Runner<S, Q> {
+    fn run(
+        self: Arc<Self>,
+        node: &Node,
+        calls: Vec<Call<Json>>,
+        consistency: Consistency,
+        client: Weak<()>,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut valid = VecDeque::with_capacity(calls.len());
+            for Call { query, reply } in calls {
+                match catch_panic(|| parse_query(&query, node.api.is_strict)) {
+                    Ok(query) => valid.push_back(Call { query, reply }),
+                    Err(problem) => reply(Err(problem)),
+                }
+            }
+            if valid.is_empty() {
+                return;
+            }
+
+            let waiting = Arc::new(Waiting {
+                calls: Mutex::new(valid),
+                client,
+            });
+            if let Err(problem) = self.start_all(&node.raft, &waiting, consistency).await {
+                for call in waiting.calls().drain(..) {
+                    (call.reply)(Err(problem.clone()));
+                }
+            }
+        })
+    }
+}
+
+fn parse_query<Q: DeserializeOwned>(query: &Json, is_strict: bool) -> Result<Q, Problem> {
+    let parsed = if is_strict {
+        strict::parse(query)
+    } else {
+        query.parse().map_err(|error| error.to_string())
+    };
+    parsed.map_err(|why| Problem::new(Code::Invalid, format_args!("the query is invalid: {why}")))
+}
+
+fn answer_to_json(answer: &impl Serialize) -> Result<Json, Problem> {
+    let failed = |why| Problem::new(Code::Internal, format!("the answer is not JSON: {why}"));
+    Json::new(answer).map_err(failed)
+}
+
+fn query_failed(why: Fatal) -> Problem {
+    Problem::new(Code::Internal, format_args!("the query failed: {why}"))
+}

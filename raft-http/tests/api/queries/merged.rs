@@ -1,0 +1,220 @@
+//! Requests with several queries.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use raft_http::Api;
+use raft_http::wire::Json;
+use serde_json::{Value, json};
+use tokio::net::TcpSocket;
+
+use super::{add, start};
+use crate::limits::MIB;
+use crate::support::{Counters, Http, PATIENCE, Served, eventually, in_time, patient_cluster};
+
+pub(super) const JSON_LINES: &str = "application/x-ndjson";
+
+/// The response to merged queries.
+pub(super) struct Lines {
+    body: Incoming,
+    buffer: Vec<u8>,
+    query_count: usize,
+}
+
+impl Lines {
+    pub(super) async fn open(http: &Http, parameters: &str, queries: &[&str]) -> Self {
+        // The system must not read much on behalf of a client that stalls.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(256 << 10).unwrap();
+        let stream = socket.connect(http.address.parse().unwrap()).await.unwrap();
+
+        let path = format!("/v1/queries{parameters}");
+        let response = http
+            .with("content-type", JSON_LINES)
+            .open_on(stream, "POST", &path, queries.join("\n"))
+            .await;
+        assert_eq!(response.status(), 200);
+        assert_eq!(response.headers()["content-type"], JSON_LINES);
+        assert_eq!(response.headers()["x-accel-buffering"], "no");
+
+        Self {
+            body: response.into_body(),
+            buffer: Vec::new(),
+            query_count: queries.len(),
+        }
+    }
+
+    pub(super) async fn next(&mut self) -> Option<Value> {
+        while !self.buffer.contains(&b'\n') {
+            let frame = in_time(self.body.frame()).await?.unwrap();
+            self.buffer.extend_from_slice(frame.data_ref().unwrap());
+        }
+
+        let text = String::from_utf8(std::mem::take(&mut self.buffer)).unwrap();
+        let (line, rest) = text.split_once('\n').unwrap();
+        self.buffer = rest.into();
+        Some(serde_json::from_str(line).unwrap())
+    }
+
+    /// Checks that each query has one line, and returns the lines in the order of the queries.
+    pub(super) async fn all(mut self) -> Vec<Value> {
+        let mut lines = Vec::new();
+        while let Some(line) = self.next().await {
+            lines.push(line);
+        }
+
+        lines.sort_by_key(|line| line["query"].as_u64());
+        let numbers = lines.iter().map(|line| line["query"].clone());
+        assert!(numbers.eq(0..self.query_count));
+        lines
+    }
+}
+
+pub(super) async fn serve(api: impl Fn() -> Api) -> Served {
+    let nodes = patient_cluster(1).start_with(Counters::default);
+    let change = |config: raft_http::HttpConfig| config.idle_timeout(10 * PATIENCE);
+    Served::serve(nodes.await.unwrap(), 1, api, change).await
+}
+
+#[tokio::test]
+async fn each_query_has_its_own_outcome_and_counts_in_the_metrics() {
+    let (served, http, _) = start(|config| config).await;
+    let too_deep = format!("{}{}", "[".repeat(101), "]".repeat(101));
+    let cases = [
+        (r#""fail""#, 500, "the disk is broken"),
+        (r#""panic""#, 500, "a bug in answer"),
+        ("7", 400, "the query is invalid"),
+        ("{", 400, "EOF"),
+        (&too_deep, 400, "nested"),
+    ];
+    let mut queries = cases.map(|(query, ..)| query).to_vec();
+    queries.push(r#""a""#);
+
+    let lines = Lines::open(&http, "", &queries).await.all().await;
+    for (line, (_, status, detail)) in lines.iter().zip(cases) {
+        assert_eq!(line["error"]["status"], status, "{line}");
+        assert!(
+            line["error"]["detail"].as_str().unwrap().contains(detail),
+            "{line}"
+        );
+    }
+    assert_eq!(lines[5]["result"]["value"], 1);
+
+    let metrics = served.raft(1).metrics();
+    for (status, count) in [(200, 1), (400, 3), (500, 2)] {
+        let expected = format!("route=\"/v1/queries\",status=\"{status}\"}} {count}\n");
+        assert!(metrics.contains(&expected), "{metrics}");
+    }
+}
+
+#[tokio::test]
+async fn a_panic_or_a_line_break_in_one_answer_affects_no_other() {
+    let parse = |_: &Counters, text: String| serde_json::from_str::<Json>(&text).unwrap();
+    let served = serve(|| Api::new().queries(parse)).await;
+
+    let queries = [r#""[1,\r\n2]""#, r#""not JSON""#, r#""3""#];
+    let lines = Lines::open(&served.http(1), "", &queries).await.all().await;
+    assert_eq!(lines[0]["result"]["value"], json!([1, 2]));
+    assert_eq!(lines[1]["error"]["code"], "internal");
+    assert_eq!(lines[2]["result"]["value"], 3);
+}
+
+#[tokio::test]
+async fn blocked_queries_hold_up_no_other_and_keep_their_position() {
+    let (_served, http, probe) = start(|config| config).await;
+    // One permit remains for the other queries.
+    let mut queries = vec![r#""wait""#; 15];
+    queries.extend([r#""a""#; 40]);
+
+    let mut lines = Lines::open(&http, "", &queries).await;
+    for _ in 0..40 {
+        let line = lines.next().await.unwrap();
+        assert!(line["query"].as_u64().unwrap() >= 15, "{line}");
+        assert_eq!(line["result"]["value"], 1);
+    }
+
+    let written = add(&http, "a").await["index"].as_u64().unwrap();
+    probe.released.store(1, SeqCst);
+    for _ in 0..15 {
+        let line = lines.next().await.unwrap();
+        assert_eq!(line["result"]["value"], 1);
+        assert!(line["result"]["index"].as_u64().unwrap() < written);
+    }
+    assert_eq!(lines.next().await, None);
+}
+
+#[tokio::test]
+async fn a_query_that_has_waited_for_a_permit_has_the_position_of_its_own_state() {
+    let (_served, http, probe) = start(|config| config).await;
+    let lines = Lines::open(&http, "", &[r#""wait""#; 20]).await;
+    eventually(async || (probe.answering.load(SeqCst) >= 16).then_some(())).await;
+
+    let written = add(&http, "a").await["index"].as_u64().unwrap();
+    probe.released.store(1, SeqCst);
+
+    for (number, line) in lines.all().await.iter().enumerate() {
+        let has_waited = number >= 16;
+        assert_eq!(line["result"]["value"], 1 + u64::from(has_waited));
+        assert_eq!(
+            line["result"]["index"].as_u64().unwrap() >= written,
+            has_waited
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_request_needs_between_1_and_256_queries() {
+    let (_served, http, probe) = start(|config| config).await;
+    let http = http.with("content-type", "Application/X-NDJSON; charset=utf-8");
+    let send = async |count| {
+        let body = format!("\u{feff}{}\r\n", "\"a\"\r\n".repeat(count));
+        http.send("POST", "/v1/queries", body).await
+    };
+
+    send(0).await.problem(400, "invalid", "none");
+    let problem = send(257).await.problem(413, "too_large", "none");
+    assert_eq!(
+        problem["detail"],
+        "the request has 257 queries, but the limit is 256"
+    );
+    assert_eq!(probe.pinned.load(SeqCst), 0);
+
+    assert_eq!(send(256).await.status, 200);
+    assert_eq!(probe.answering.load(SeqCst), 256);
+}
+
+#[tokio::test]
+async fn a_client_that_reads_nothing_holds_limited_memory_and_no_permit() {
+    let large = Json::new(&"x".repeat(MIB)).unwrap();
+    let answered = Arc::new(AtomicUsize::new(0));
+    let api = || {
+        let large = large.clone();
+        let answered = Arc::clone(&answered);
+        Api::new().queries(move |_: &Counters, is_large: bool| {
+            answered.fetch_add(1, SeqCst);
+            is_large.then(|| large.clone())
+        })
+    };
+    let served = serve(api).await;
+    let http = served.http(1);
+
+    let stalled = Lines::open(&http, "", &["true"; 100]).await;
+    eventually(async || (answered.load(SeqCst) == 100).then_some(())).await;
+    for line in Lines::open(&http, "", &["false"; 100]).await.all().await {
+        assert!(line["result"].is_object(), "{line}");
+    }
+
+    // The limit is 48 MiB. The buffers of the connection hold a few more answers.
+    let lines = stalled.all().await;
+    let refused = lines
+        .iter()
+        .filter(|line| line["error"]["code"] == "busy")
+        .count();
+    assert!((25..=53).contains(&refused), "{refused}");
+
+    for line in Lines::open(&http, "", &["true"; 4]).await.all().await {
+        assert!(line["result"].is_object(), "{line}");
+    }
+}
