@@ -78,6 +78,7 @@ impl Report {
             None => String::new(),
             Some(HttpClients::BatchSize(size)) => format!("; commands per HTTP request: {size}"),
             Some(HttpClients::Library) => "; the clients share a raft_http::Client".to_owned(),
+            Some(HttpClients::Unmerged) => "; each client has a raft_http::Client".to_owned(),
         };
         let network = setup
             .round_trip_ms
