@@ -8,10 +8,13 @@ mod client;
 mod cluster;
 mod commands;
 mod dashboard;
+mod effects;
 mod limits;
 mod log;
 mod operation;
+mod permissions;
 mod queries;
+mod retries;
 #[cfg(feature = "cli")]
 mod service;
 mod support;

@@ -1,0 +1,102 @@
+//! The server does not report the effect `none` for a request that may have changed something.
+
+use raft_actor::testing::TestCluster;
+use raft_actor::{ApplyError, EntryContext, MembershipError, SimpleStateMachine};
+use raft_http::Api;
+use raft_http::wire::{Effect, Problem};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::json;
+use test_support::TIMEOUT;
+
+use crate::support::{Counters, Http, Served};
+
+/// Prepares a cluster of one node, which cannot lose its leadership. It keeps the default election timeout, because a
+/// long timeout delays the first election too much on a machine that stalls.
+pub(crate) fn single_node() -> TestCluster {
+    TestCluster::new(1)
+        .unwrap()
+        .configure(|config| config.propose_timeout(TIMEOUT))
+}
+
+/// Opens a session, and returns its first proposal id.
+async fn new_proposal_id(http: &Http) -> String {
+    let opened = http.send("POST", "/v1/sessions", "").await.ok();
+    format!("{}.1", opened["session"].as_str().unwrap())
+}
+
+#[tokio::test]
+async fn a_rejected_request_for_an_applied_proposal_has_an_unknown_effect() {
+    let nodes = single_node().start_with(Counters::default).await.unwrap();
+    let cluster = Served::serve(nodes, 1, Api::of::<Counters>, |config| config).await;
+    let http = cluster.http(1);
+    let id = new_proposal_id(&http).await;
+    http.with("raft-proposal", &id)
+        .post("/v1/commands", json!({"key": "a", "by": 1}))
+        .await
+        .ok();
+
+    let retry = json!({"commands": [{"proposal": id, "command": "nonsense"}]});
+    let batch = http.post("/v1/batches", retry).await.ok();
+    let error = &batch["results"][0]["error"];
+    assert_eq!(error["code"], "invalid");
+    assert_eq!(error["effect"], "unknown");
+    assert_eq!(error["proposal"], id);
+
+    let foreign = http.with("origin", "http://example.test");
+    for method in ["GET", "DELETE"] {
+        let answer = foreign
+            .send(method, &format!("/v1/proposals/{id}"), "")
+            .await;
+        let error = answer.problem(403, "foreign_origin", "unknown");
+        assert_eq!(error["proposal"], id);
+    }
+}
+
+/// Adds up its commands, and returns responses that cannot be encoded.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Sum(u64);
+
+#[derive(Deserialize)]
+struct UnencodableResponse;
+
+impl Serialize for UnencodableResponse {
+    fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+        Err(serde::ser::Error::custom("this type has no encoding"))
+    }
+}
+
+impl SimpleStateMachine for Sum {
+    type Command = u64;
+    type Response = UnencodableResponse;
+
+    fn apply(&mut self, _: EntryContext, amount: u64) -> Result<Self::Response, ApplyError> {
+        self.0 += amount;
+        Ok(UnencodableResponse)
+    }
+}
+
+#[tokio::test]
+async fn a_command_whose_response_cannot_be_encoded_is_reported_as_applied() {
+    let nodes = single_node().start_with(Sum::default).await.unwrap();
+    let cluster = Served::serve(nodes, 1, Api::of::<Sum>, |config| config).await;
+    let http = cluster.http(1);
+    let id = new_proposal_id(&http).await;
+
+    let answer = http
+        .with("raft-proposal", &id)
+        .post("/v1/commands", json!(1))
+        .await;
+    answer.problem(422, "refused", "applied");
+
+    // The state `refused` would say that the command has changed nothing.
+    for method in ["GET", "DELETE"] {
+        let answer = http.send(method, &format!("/v1/proposals/{id}"), "").await;
+        answer.problem(422, "refused", "applied");
+    }
+}
+
+#[test]
+fn a_change_of_members_has_an_unknown_effect_if_the_leaders_answer_is_unreadable() {
+    let problem = Problem::from(MembershipError::Malformed);
+    assert_eq!(problem.effect, Effect::Unknown);
+}
