@@ -550,7 +550,11 @@ impl ClientSession {
         let status: Result<ProposalStatus, _> = Attempts::new(&self.client).repeat(&request).await;
         let is_done = match &status {
             Ok(status) => status.state != ProposalState::NotYet,
-            Err(error) => matches!(error.code(), Some(Code::Done | Code::ResponseForgotten)),
+            // Here, `refused` means that the command was applied, but its response cannot be encoded.
+            Err(error) => matches!(
+                error.code(),
+                Some(Code::Done | Code::ResponseForgotten | Code::Refused)
+            ),
         };
         if is_done {
             let mut state = lock(&self.state);

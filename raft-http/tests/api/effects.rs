@@ -1,22 +1,13 @@
-//! The server does not report the effect `none` for a request that may have changed something.
+//! The effect that is reported for a request that has changed something, or may have.
 
-use raft_actor::testing::TestCluster;
 use raft_actor::{ApplyError, EntryContext, MembershipError, SimpleStateMachine};
-use raft_http::Api;
 use raft_http::wire::{Effect, Problem};
+use raft_http::{Api, Client};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use test_support::TIMEOUT;
 
-use crate::support::{Counters, Http, Served};
-
-/// Prepares a cluster of one node, which cannot lose its leadership. It keeps the default election timeout, because a
-/// long timeout delays the first election too much on a machine that stalls.
-pub(crate) fn single_node() -> TestCluster {
-    TestCluster::new(1)
-        .unwrap()
-        .configure(|config| config.propose_timeout(TIMEOUT))
-}
+use crate::support::{Counters, Http, Served, single_node};
 
 /// Opens a session, and returns its first proposal id.
 async fn new_proposal_id(http: &Http) -> String {
@@ -93,6 +84,31 @@ async fn a_command_whose_response_cannot_be_encoded_is_reported_as_applied() {
         let answer = http.send(method, &format!("/v1/proposals/{id}"), "").await;
         answer.problem(422, "refused", "applied");
     }
+}
+
+#[tokio::test]
+async fn a_resumed_session_settles_a_command_whose_response_cannot_be_encoded() {
+    let nodes = single_node().start_with(Sum::default).await.unwrap();
+    let cluster = Served::serve(nodes, 1, Api::of::<Sum>, |config| config).await;
+    let client = Client::new([cluster.http(1).address])
+        .unwrap()
+        .with_timeout(TIMEOUT);
+
+    let session = client.open_session().await.unwrap();
+    let sequence = session.reserve();
+    let saved = session.state();
+    session.propose_as(sequence, json!(1)).await.unwrap_err();
+
+    let resumed = client.resume_session(saved);
+    assert_eq!(
+        resumed.resolve(sequence).await.unwrap_err().effect(),
+        Effect::Applied
+    );
+    assert!(resumed.state().outstanding.is_empty());
+    assert_eq!(
+        resumed.cancel(sequence).await.unwrap_err().effect(),
+        Effect::Applied
+    );
 }
 
 #[test]

@@ -12,8 +12,7 @@ use raft_http::{Access, Api, Right};
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::effects::single_node;
-use crate::support::{Http, Served, in_time};
+use crate::support::{Http, Served, in_time, single_node};
 
 const TOKEN: &str = "the-old-secret-token";
 

@@ -63,6 +63,14 @@ pub(crate) fn patient_cluster(size: u64) -> TestCluster {
     TestCluster::new(size).unwrap().configure(patient)
 }
 
+/// Prepares a cluster of one node, which cannot lose its leadership. It keeps the default election timeout, because a
+/// long timeout delays the first election too much on a machine that stalls.
+pub(crate) fn single_node() -> TestCluster {
+    TestCluster::new(1)
+        .unwrap()
+        .configure(|config| config.propose_timeout(PATIENCE))
+}
+
 /// A cluster whose nodes each have a server.
 pub(crate) struct Served {
     pub(crate) nodes: TestCluster,
