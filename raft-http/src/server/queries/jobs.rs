@@ -2,9 +2,9 @@
 //!
 //! Invariant: while a job waits, a thread is starting for it. So a slow query delays no other.
 
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::vec;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raft_actor::{LogIndex, ReadValue};
 use tokio::sync::OwnedSemaphorePermit;
@@ -34,29 +34,55 @@ impl Job {
     }
 }
 
-/// Runs `jobs` on threads that may block.
-pub(super) fn run_on_threads(jobs: Vec<Job>, index: LogIndex) {
-    if !jobs.is_empty() {
-        start_thread(Arc::new(Mutex::new(jobs.into_iter())), index);
-    }
+/// Runs jobs on threads that may block. Each job holds a permit, which limits the length of this queue.
+///
+/// Waking a thread costs more than a point read. So a thread runs jobs until none is left, and only one further thread
+/// is woken at a time.
+#[derive(Default)]
+pub(super) struct JobQueue(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    jobs: VecDeque<(Job, LogIndex)>,
+    /// Has a strong reference while a thread is starting. A flag would stay set if the thread's runtime stopped first.
+    starting_thread: Weak<()>,
 }
 
-/// Waking a thread costs more than a point read. So a thread runs jobs until none is left, and wakes only one further
-/// thread.
-fn start_thread(jobs: Arc<Mutex<vec::IntoIter<Job>>>, index: LogIndex) {
-    spawn_blocking(move || {
-        let lock = || jobs.lock().unwrap_or_else(PoisonError::into_inner);
+impl JobQueue {
+    pub(super) fn push(self: &Arc<Self>, jobs: Vec<Job>, index: LogIndex) {
+        let mut state = self.lock();
+        state.jobs.extend(jobs.into_iter().map(|job| (job, index)));
+        self.start_thread_if_needed(state);
+    }
 
-        let mut next = lock().next();
-        if lock().len() > 0 {
-            start_thread(Arc::clone(&jobs), index);
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn start_thread_if_needed(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.jobs.is_empty() || state.starting_thread.strong_count() > 0 {
+            return;
         }
 
-        while let Some(job) = next {
+        let starting = Arc::new(());
+        state.starting_thread = Arc::downgrade(&starting);
+        drop(state);
+
+        let queue = Arc::clone(self);
+        spawn_blocking(move || {
+            drop(starting);
+            queue.run_jobs();
+        });
+    }
+
+    fn run_jobs(self: &Arc<Self>) {
+        let mut state = self.lock();
+        while let Some((job, index)) = state.jobs.pop_front() {
+            self.start_thread_if_needed(state);
             job.run(index);
-            next = lock().next();
+            state = self.lock();
         }
-    });
+    }
 }
 
 /// Runs the program's code, so that a panic affects no other query.

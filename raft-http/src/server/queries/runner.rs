@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::jobs::{FinishFn, Job, ReplyFn, catch_panic, run_on_threads};
+use super::jobs::{FinishFn, Job, JobQueue, ReplyFn, catch_panic};
 use crate::server::node::Node;
 use crate::server::strict;
 use crate::wire::{Code, Json, Problem};
@@ -63,7 +63,8 @@ type StartFn<S, Q> = dyn Fn(&S, Q, u64, &Weak<()>) -> Result<Start<Q>, Problem> 
 /// Runs queries of the type `Q` on the state machine `S`.
 pub(in crate::server) struct Runner<S, Q> {
     start: Box<StartFn<S, Q>>,
-    may_block: bool,
+    /// Only queries that may block need other threads.
+    queue: Option<Arc<JobQueue>>,
     permits: Arc<Semaphore>,
 }
 
@@ -97,7 +98,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
                 let value = answer(machine, query);
                 Ok(Start::Running(Box::new(move || answer_to_json(&value))))
             }),
-            may_block: false,
+            queue: None,
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
         }
     }
@@ -123,7 +124,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
 
         Self {
             start: Box::new(start),
-            may_block: true,
+            queue: Some(Arc::default()),
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
         }
     }
@@ -189,8 +190,8 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
             index,
         } = sent.unwrap_or(Err(ReadError::NodeEnded))?;
 
-        if self.may_block {
-            run_on_threads(started.jobs, index);
+        if let Some(queue) = &self.queue {
+            queue.push(started.jobs, index);
         } else {
             for job in started.jobs {
                 job.run(index);
