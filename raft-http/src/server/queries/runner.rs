@@ -4,7 +4,7 @@
 //! and start in stale reads: the state is then at least as new as the first read required.
 //!
 //! Invariants:
-//! - No query holds a permit while it waits for its confirmation.
+//! - No query counts as running while it waits for its confirmation.
 //! - A request has one read at a time, so it counts once towards the node's limit of pending reads.
 
 use std::collections::VecDeque;
@@ -28,6 +28,9 @@ use crate::wire::{Code, Json, Problem};
 /// The maximum number of running queries. A query counts as running while it has a pinned state, or while its answer
 /// does not yet count towards the memory limit.
 const MAX_RUNNING_QUERIES: usize = 16;
+/// The maximum number of requests that wait for their confirmation, including those whose clients have gone. It leaves
+/// a part of the node's 10,000 pending reads to stale queries and to the program.
+const MAX_UNCONFIRMED_REQUESTS: usize = 8000;
 /// The pause before a query tries again to pin a state, for example while SQLite restarts its WAL.
 const PIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// After this time, a read starts no further query, because commands and the queries that have started wait for it.
@@ -66,6 +69,7 @@ pub(in crate::server) struct Runner<S, Q> {
     /// Only queries that may block need other threads.
     queue: Option<Arc<JobQueue>>,
     permits: Arc<Semaphore>,
+    unconfirmed: Arc<Semaphore>,
 }
 
 /// The queries of one request that have not started.
@@ -100,6 +104,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
             }),
             queue: None,
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
+            unconfirmed: Arc::new(Semaphore::new(MAX_UNCONFIRMED_REQUESTS)),
         }
     }
 
@@ -126,6 +131,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
             start: Box::new(start),
             queue: Some(Arc::default()),
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
+            unconfirmed: Arc::new(Semaphore::new(MAX_UNCONFIRMED_REQUESTS)),
         }
     }
 
@@ -175,13 +181,21 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         waiting: &Arc<Waiting<Q>>,
         consistency: Consistency,
         permits: Vec<OwnedSemaphorePermit>,
-    ) -> Result<Vec<OwnedSemaphorePermit>, ReadError> {
+    ) -> Result<Vec<OwnedSemaphorePermit>, Problem> {
+        let unconfirmed = match consistency {
+            Consistency::Linearizable => Some(self.count_unconfirmed()?),
+            Consistency::Stale => None,
+        };
+
         let runner = Arc::clone(self);
         // The node keeps a read until its timeout, but must not keep the queries of a client that has gone.
         let waiting = Arc::downgrade(waiting);
-        let read = Read::with_time(move |machine, now_ms| match waiting.upgrade() {
-            Some(waiting) => runner.start_some(machine, now_ms, &waiting, permits),
-            None => Started::default(),
+        let read = Read::with_time(move |machine, now_ms| {
+            drop(unconfirmed);
+            match waiting.upgrade() {
+                Some(waiting) => runner.start_some(machine, now_ms, &waiting, permits),
+                None => Started::default(),
+            }
         });
 
         let sent = raft.addr().send(read.consistency(consistency)).await;
@@ -202,6 +216,16 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
             sleep(PIN_RETRY_INTERVAL).await;
         }
         Ok(started.unused_permits)
+    }
+
+    fn count_unconfirmed(&self) -> Result<OwnedSemaphorePermit, Problem> {
+        let permit = Arc::clone(&self.unconfirmed).try_acquire_owned();
+        permit.map_err(|_| {
+            let detail = format!(
+                "{MAX_UNCONFIRMED_REQUESTS} requests with queries are waiting for the leader"
+            );
+            Problem::new(Code::Busy, detail)
+        })
     }
 
     /// Starts a query for each of `permits`, and for each permit that is free. This runs between two commands.

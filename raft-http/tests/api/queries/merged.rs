@@ -12,7 +12,7 @@ use tokio::net::TcpSocket;
 
 use super::{add, start};
 use crate::limits::MIB;
-use crate::support::{Counters, Http, PATIENCE, Served, eventually, in_time, patient_cluster};
+use crate::support::{Counters, Http, PATIENCE, Served, eventually, in_time, single_node};
 
 pub(super) const JSON_LINES: &str = "application/x-ndjson";
 
@@ -73,7 +73,7 @@ impl Lines {
 }
 
 pub(super) async fn serve(api: impl Fn() -> Api) -> Served {
-    let nodes = patient_cluster(1).start_with(Counters::default);
+    let nodes = single_node().start_with(Counters::default);
     let change = |config: raft_http::HttpConfig| config.idle_timeout(10 * PATIENCE);
     Served::serve(nodes.await.unwrap(), 1, api, change).await
 }

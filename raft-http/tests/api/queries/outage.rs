@@ -1,0 +1,115 @@
+//! Queries on a node that has lost its majority.
+
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use futures_util::FutureExt as _;
+use raft_actor::NodeId;
+use raft_actor::testing::TestCluster;
+use raft_http::{Access, Api};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tower_service::Service as _;
+
+use super::merged::Lines;
+use super::{add, query};
+use crate::support::{Counters, PATIENCE, Served, eventually, in_time, patient};
+
+/// Answers each query with the counter `a`.
+fn api<Q: DeserializeOwned + Send + 'static>() -> Api {
+    Api::of::<Counters>().blocking_queries(
+        |counters: &Counters| Ok(counters.0.get("a").copied()),
+        |value, _: Q, _| Ok(value),
+    )
+}
+
+/// Starts two nodes whose counter `a` is 1, and kills node 2. No read times out during a test.
+async fn lose_majority(api: fn() -> Api) -> Served {
+    let nodes = TestCluster::new(2)
+        .unwrap()
+        .configure(|config| patient(config).propose_timeout(10 * PATIENCE))
+        .start_with(Counters::default);
+    let mut served = Served::serve(nodes.await.unwrap(), 2, api, |config| config).await;
+
+    add(&served.http(1), "a").await;
+    served.raft(1).read_index().await.unwrap();
+    served.nodes.kill(NodeId(2)).await.unwrap();
+    served
+}
+
+#[tokio::test]
+async fn queries_that_wait_for_a_majority_do_not_block_a_stale_query() {
+    static RECEIVED: AtomicUsize = AtomicUsize::new(0);
+
+    /// A query that counts how often the server has parsed it.
+    struct Counted;
+    impl<'de> serde::Deserialize<'de> for Counted {
+        fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            RECEIVED.fetch_add(1, SeqCst);
+            String::deserialize(from).map(|_| Self)
+        }
+    }
+
+    let mut served = lose_majority(api::<Counted>).await;
+    let http = served.http(1);
+
+    let mut merged = Lines::open(&http, "", &[r#""a""#; 100]).await;
+    let mut single = JoinSet::new();
+    for _ in 0..100 {
+        let http = http.clone();
+        single.spawn(async move { query(&http, "a").await });
+    }
+    eventually(async || (RECEIVED.load(SeqCst) == 200).then_some(())).await;
+
+    let stale = http.post("/v1/queries?stale=true", json!("a")).await;
+    assert_eq!(stale.ok()["value"], 1);
+    let stale = Lines::open(&http, "?stale=true", &[r#""a""#]).await;
+    assert_eq!(stale.all().await[0]["result"]["value"], 1);
+    assert!(single.try_join_next().is_none());
+    assert!(merged.next().now_or_never().is_none());
+
+    served.nodes.restart(NodeId(2)).await.unwrap();
+    for answer in single.join_all().await {
+        assert_eq!(answer.ok()["value"], 1);
+    }
+    for line in merged.all().await {
+        assert_eq!(line["result"]["value"], 1, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn waiting_requests_have_a_limit_that_leaves_room_for_stale_reads() {
+    let served = lose_majority(api::<()>).await;
+    // A router needs no connections.
+    let mut router = raft_http::router(served.raft(1), api::<()>(), Access::new())
+        .await
+        .unwrap();
+    let mut post = |path| {
+        let request = http::Request::post(path).header("content-type", "application/json");
+        router.call(request.body("null".to_owned()).unwrap())
+    };
+    assert_eq!(
+        in_time(post("/v1/queries?stale=true"))
+            .await
+            .unwrap()
+            .status(),
+        200
+    );
+
+    let mut requests = JoinSet::new();
+    for _ in 0..8001 {
+        requests.spawn(post("/v1/queries"));
+        tokio::task::yield_now().await;
+    }
+
+    let refused = in_time(requests.join_next()).await.unwrap().unwrap();
+    assert_eq!(refused.unwrap().status(), 503);
+    assert_eq!(
+        in_time(post("/v1/queries?stale=true"))
+            .await
+            .unwrap()
+            .status(),
+        200
+    );
+    assert!(requests.try_join_next().is_none());
+}
