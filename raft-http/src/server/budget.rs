@@ -23,6 +23,13 @@ pub(super) const MAX_BUFFERED_BYTES: usize = 48 << 20;
 /// The bytes at the start of each body that do not count towards [`MAX_BUFFERED_BYTES`].
 const UNCOUNTED_BYTES: usize = 16 << 10;
 
+pub(super) fn out_of_memory() -> Problem {
+    Problem::new(
+        Code::Busy,
+        "too many large requests and responses are pending: try again later",
+    )
+}
+
 /// A body's share of the limit. Dropping it frees the share.
 #[derive(Default)]
 pub(super) struct Counted(Option<OwnedSemaphorePermit>);
@@ -35,9 +42,8 @@ impl Counted {
             .min(MAX_BUFFERED_BYTES / 2)
             .saturating_sub(UNCOUNTED_BYTES + held);
         if more > 0 {
-            let detail = "too many large requests and responses are pending: try again later";
             let permit = Arc::clone(&shared.body_budget).try_acquire_many_owned(more as u32);
-            let mut permit = permit.map_err(|_| Problem::new(Code::Busy, detail))?;
+            let mut permit = permit.map_err(|_| out_of_memory())?;
             self.0
                 .take()
                 .into_iter()
@@ -75,21 +81,23 @@ impl StreamBudget {
         }
     }
 
-    /// Returns `part` as bytes that count until they are dropped.
-    pub(super) fn count(&self, mut part: Vec<u8>) -> Result<Bytes, Problem> {
+    /// Returns `part` as bytes that count until they are dropped, or `None` if the limit is reached.
+    pub(super) fn count(&self, mut part: Vec<u8>) -> Option<Bytes> {
         let subtract = |left: usize| left.checked_sub(part.len());
         if self
             .uncounted
             .fetch_update(Relaxed, Relaxed, subtract)
             .is_ok()
         {
-            return Ok(part.into());
+            return Some(part.into());
         }
 
         let mut counted = Counted::default();
-        counted.grow_to(&self.shared, UNCOUNTED_BYTES + part.len())?;
+        counted
+            .grow_to(&self.shared, UNCOUNTED_BYTES + part.len())
+            .ok()?;
         part.shrink_to_fit();
-        Ok(Bytes::from_owner(CountedBytes {
+        Some(Bytes::from_owner(CountedBytes {
             bytes: part.into(),
             _counted: Arc::new(counted),
         }))

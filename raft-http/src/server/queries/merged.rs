@@ -7,6 +7,8 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use axum::Extension;
@@ -22,7 +24,7 @@ use tokio::time::timeout;
 use super::jobs::Outcome;
 use super::runner::Call;
 use super::{client_gone, runner, to_answer};
-use crate::server::budget::StreamBudget;
+use crate::server::budget::{StreamBudget, out_of_memory};
 use crate::server::connection::Activity;
 use crate::server::node::{Cluster, Node, Shared};
 use crate::server::observe::HasOwnMetrics;
@@ -31,7 +33,7 @@ use crate::server::response::UNBUFFERED;
 use crate::wire::{Answer, Code, JSON_LINES, MAX_MERGED_QUERIES, Problem, QueryResult, into_line};
 
 /// How long an outcome waits for the others. A write to the socket costs more than a point read.
-const MAX_DELAY: Duration = Duration::from_millis(1);
+const MAX_OUTCOME_DELAY: Duration = Duration::from_millis(1);
 /// Short lines are joined into chunks of up to this size.
 const CHUNK_BYTES: usize = 16 << 10;
 
@@ -49,15 +51,16 @@ pub(super) async fn answer(
     let queries = split_lines(body.text()?)?;
 
     let (line_sender, line_receiver) = mpsc::unbounded_channel();
-    let (finished, unfinished) = oneshot::channel();
+    let (finished, guard) = oneshot::channel();
     let writer = Arc::new(Writer {
         node: node.clone(),
         cluster: node.cluster().await?.clone(),
         route,
         started,
+        unanswered: AtomicUsize::new(queries.len()),
         budget: StreamBudget::new(shared),
         lines: line_sender,
-        _unfinished: unfinished,
+        _guard: guard,
     });
 
     let mut calls = Vec::with_capacity(queries.len());
@@ -99,36 +102,64 @@ fn split_lines(text: &str) -> Result<Vec<&str>, Problem> {
     }
 }
 
-/// Turns outcomes into lines. It is dropped when the last query has its outcome.
+/// Turns outcomes into lines. It is dropped when the last query has its outcome, or was cancelled.
 struct Writer {
     node: Node,
     cluster: Cluster,
     route: Option<MatchedPath>,
     started: Instant,
+    unanswered: AtomicUsize,
     budget: StreamBudget,
-    lines: mpsc::UnboundedSender<Bytes>,
-    _unfinished: oneshot::Receiver<()>,
+    lines: mpsc::UnboundedSender<Line>,
+    _guard: oneshot::Receiver<()>,
 }
 
 impl Writer {
     fn write(&self, number: usize, outcome: Outcome) {
-        let mut status = outcome.as_ref().err().map_or(200, |problem| problem.status);
-        let answer = outcome.map(|read| to_answer(&self.cluster, read));
+        if self.lines.is_closed() {
+            return;
+        }
 
+        let status = outcome.as_ref().err().map_or(200, |problem| problem.status);
+        let answer = outcome.map(|read| to_answer(&self.cluster, read));
         let line = match self.budget.count(encode(number, answer)) {
-            Ok(line) => line,
-            Err(busy) => {
-                status = busy.status;
-                encode(number, Err(busy)).into()
+            Some(bytes) => {
+                self.record(status);
+                Line::Encoded(bytes)
+            }
+            None => {
+                self.record(Code::Busy.status());
+                Line::Dropped { number }
             }
         };
 
+        self.unanswered.fetch_sub(1, Relaxed);
+        let _ = self.lines.send(line);
+    }
+
+    fn record(&self, status: u16) {
         let route = self.route.as_ref().map_or("other", MatchedPath::as_str);
         self.node
             .metrics
             .record_request("POST", route, status, self.started.elapsed());
-        let _ = self.lines.send(line);
     }
+}
+
+impl Drop for Writer {
+    /// Counts the cancelled queries like a single query whose client has gone.
+    fn drop(&mut self) {
+        for _ in 0..self.unanswered.load(Relaxed) {
+            self.record(Code::Busy.status());
+        }
+    }
+}
+
+enum Line {
+    Encoded(Bytes),
+    /// There is no memory for the outcome of this query, so even the error is encoded only when it is sent.
+    Dropped {
+        number: usize,
+    },
 }
 
 fn encode(number: usize, outcome: Result<Answer, Problem>) -> Vec<u8> {
@@ -148,10 +179,10 @@ fn encode(number: usize, outcome: Result<Answer, Problem>) -> Vec<u8> {
 
 /// The body of the response. Dropping it cancels the remaining queries.
 struct Chunks {
-    lines: mpsc::UnboundedReceiver<Bytes>,
-    /// The lines that wait for no others.
-    ready: VecDeque<Bytes>,
-    /// Closes when the [`Writer`] is dropped.
+    lines: mpsc::UnboundedReceiver<Line>,
+    /// The lines that are sent without further delay.
+    ready: VecDeque<Line>,
+    /// Closes when the [`Writer`] drops its guard.
     finished: oneshot::Sender<()>,
     /// Makes the queries count towards the limit on memory.
     _request: Body,
@@ -180,23 +211,28 @@ impl Chunks {
     async fn next(&mut self) -> Option<Bytes> {
         if self.ready.is_empty() {
             self.ready.push_back(self.lines.recv().await?);
-            let _ = timeout(MAX_DELAY, self.finished.closed()).await;
+            let _ = timeout(MAX_OUTCOME_DELAY, self.finished.closed()).await;
             while let Ok(line) = self.lines.try_recv() {
                 self.ready.push_back(line);
             }
         }
 
         let mut chunk = Vec::new();
-        while let Some(line) = self.ready.front()
-            && chunk.len() + line.len() <= CHUNK_BYTES
-        {
-            chunk.extend_from_slice(line);
-            self.ready.pop_front();
-        }
+        while let Some(line) = self.ready.pop_front() {
+            let bytes = match line {
+                Line::Encoded(bytes) => bytes,
+                Line::Dropped { number } => encode(number, Err(out_of_memory())).into(),
+            };
 
-        if chunk.is_empty() {
-            // A copy of a long line would not count towards the limit on memory.
-            return self.ready.pop_front();
+            if chunk.len() + bytes.len() <= CHUNK_BYTES {
+                chunk.extend_from_slice(&bytes);
+            } else if chunk.is_empty() {
+                // A copy of a long line would not count towards the limit on memory.
+                return Some(bytes);
+            } else {
+                self.ready.push_front(Line::Encoded(bytes));
+                break;
+            }
         }
         Some(chunk.into())
     }

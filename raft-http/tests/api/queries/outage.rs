@@ -113,3 +113,12 @@ async fn waiting_requests_have_a_limit_that_leaves_room_for_stale_reads() {
     );
     assert!(requests.try_join_next().is_none());
 }
+
+#[tokio::test]
+async fn abandoned_merged_queries_count_as_errors() {
+    let served = lose_majority(api::<()>).await;
+    drop(Lines::open(&served.http(1), "", &["null"; 7]).await);
+
+    let expected = "route=\"/v1/queries\",status=\"503\"} 7\n";
+    eventually(async || served.raft(1).metrics().contains(expected).then_some(())).await;
+}
