@@ -164,8 +164,10 @@ impl Client {
     /// Queries the state machine. The answer reflects every command that was acknowledged before, on any node.
     ///
     /// A single call is sent at once. Concurrent calls can wait a millisecond or two, and then share a request. Each call
-    /// has its own answer and timeout, and does not wait for slower ones. If a server or a proxy refuses merged queries,
-    /// the client sends single ones to that address for a minute.
+    /// has its own answer and timeout. With `Api::blocking_queries`, a slow query delays no other while fewer than 16
+    /// are running.
+    ///
+    /// If a server or a proxy refuses merged queries, the client sends single ones to that address for a minute.
     ///
     /// Dropping a call cancels its query as soon as no other call waits for the same request.
     ///

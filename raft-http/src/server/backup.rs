@@ -62,7 +62,8 @@ async fn download_backup(
     let consistency = if stale {
         Consistency::Stale
     } else {
-        // Without a majority, this request must leave the permit to a stale backup.
+        // Without a majority, this request must leave the permit to a stale backup. The backup confirms again,
+        // because a stale one would not wait for a busy state machine.
         node.raft.read_index().await.map_err(BackupError::Read)?;
         Consistency::Linearizable
     };

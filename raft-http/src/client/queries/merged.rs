@@ -21,14 +21,14 @@ use crate::wire::{Code, Effect, JSON_LINES, QueryResult, closes_connection, into
 
 /// How long an address gets only single queries after it has refused merged ones. Its server may be upgraded meanwhile.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
-/// The same after a broken connection or a proxy's 5xx. That can be a refusal, but is more likely an outage.
+/// The pause after a broken connection or a proxy's 5xx. That can be a refusal, but is more likely an outage.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 /// The calls of a request that was sent.
 struct Replies {
-    /// One for each query, until it has its outcome.
+    /// A sender for each query, until the query has its outcome.
     senders: Vec<Option<oneshot::Sender<Outcome>>>,
-    /// A server cannot announce the end of a connection in the middle of a response.
+    /// Whether a query had an error after which a server closes the connection of a single query.
     must_close_connection: bool,
 }
 

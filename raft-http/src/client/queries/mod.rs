@@ -22,8 +22,8 @@ use crate::wire::{Answer, Effect, MAX_MERGED_QUERIES};
 pub(super) const PATH: &str = "/v1/queries";
 /// While this many requests are in flight, further calls wait and are merged.
 const MAX_IN_FLIGHT: usize = 2;
-/// The longest time that they wait, because the requests in flight may be slow.
-const MAX_DELAY: Duration = Duration::from_millis(1);
+/// The longest time that a call waits to be sent, because the requests in flight may be slow.
+const MAX_SEND_DELAY: Duration = Duration::from_millis(1);
 /// The size limit for a merged request. A server accepts this much even if it is short of memory.
 const MAX_BYTES: usize = 16 << 10;
 
@@ -126,7 +126,7 @@ async fn collect_and_send(
     mut others: mpsc::UnboundedReceiver<Call>,
 ) {
     let client = attempts.client.clone();
-    let _permit = timeout(MAX_DELAY, client.shared.queries.in_flight.acquire()).await;
+    let _permit = timeout(MAX_SEND_DELAY, client.shared.queries.in_flight.acquire()).await;
     // The callers that have just received an answer may make their next call.
     tokio::task::yield_now().await;
 
