@@ -1,6 +1,7 @@
 //! Concurrent calls of `Client::query`.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -8,6 +9,7 @@ use futures_util::future::join_all;
 use futures_util::stream;
 use http::{HeaderMap, StatusCode};
 use raft_http::axum::body::Body;
+use raft_http::axum::extract::ConnectInfo;
 use raft_http::axum::response::{IntoResponse as _, Response};
 use raft_http::axum::{self, Router};
 use raft_http::wire::{Code, Effect, Json, Problem};
@@ -37,6 +39,7 @@ struct Scripted {
 }
 
 struct Received {
+    from: SocketAddr,
     is_merged: bool,
     body: String,
     reply: oneshot::Sender<Response>,
@@ -58,10 +61,11 @@ impl Received {
 impl Scripted {
     async fn start() -> Self {
         let (sender, requests) = mpsc::unbounded_channel();
-        let handle = async move |headers: HeaderMap, body: String| {
+        let handle = async move |ConnectInfo(from), headers: HeaderMap, body: String| {
             let is_merged = headers["content-type"] == JSON_LINES;
             let (reply, response) = oneshot::channel();
             let _ = sender.send(Received {
+                from,
                 is_merged,
                 body,
                 reply,
@@ -75,7 +79,10 @@ impl Scripted {
             requests,
             unanswered: Vec::new(),
         };
-        tokio::spawn(axum::serve(listener, Router::new().fallback(handle)).into_future());
+        let service = Router::new()
+            .fallback(handle)
+            .into_make_service_with_connect_info::<SocketAddr>();
+        tokio::spawn(axum::serve(listener, service).into_future());
 
         for _call in scripted.call([0, 0]) {
             let request = scripted.next().await;
@@ -273,6 +280,18 @@ async fn an_overloaded_node_still_gets_merged_queries() {
 
     let _calls = scripted.call([12, 13]);
     scripted.accept_merged("12\n13\n").await;
+}
+
+#[tokio::test]
+async fn a_connection_is_not_reused_after_a_line_with_the_status_503() {
+    let mut scripted = Scripted::start().await;
+    let _calls = scripted.call([10, 11]);
+    let request = scripted.next().await;
+    let first_connection = request.from;
+
+    let lines = answer_line(0, 10) + &error_line(1, Code::NoLeader);
+    request.begin_response().send(Ok(lines)).unwrap();
+    assert_ne!(scripted.next().await.from, first_connection);
 }
 
 #[tokio::test]
