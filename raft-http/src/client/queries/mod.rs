@@ -127,8 +127,6 @@ async fn collect_and_send(
 ) {
     let client = attempts.client.clone();
     let _permit = timeout(MAX_SEND_DELAY, client.shared.queries.in_flight.acquire()).await;
-    // The callers that have just received an answer may make their next call.
-    tokio::task::yield_now().await;
 
     let mut calls = vec![first];
     others.close();
