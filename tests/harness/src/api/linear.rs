@@ -91,7 +91,8 @@ pub(crate) fn test_linearizability(report: &mut Report, mut random: Random) -> R
     Ok(())
 }
 
-fn check_history(report: &Report, name: &str, history: &[Operation]) -> Outcome {
+/// Checks a history, and prints its size.
+pub(crate) fn check_history(report: &Report, name: &str, history: &[Operation]) -> Outcome {
     let started = Instant::now();
     let verdict = check(history, Limits::default());
     let unknown = history.iter().filter(|o| o.answer.is_none()).count();
@@ -104,7 +105,7 @@ fn check_history(report: &Report, name: &str, history: &[Operation]) -> Outcome 
 }
 
 /// Saves a history to a file for debugging.
-fn save_history(report: &Report, name: &str, history: &[Operation]) -> Result<()> {
+pub(crate) fn save_history(report: &Report, name: &str, history: &[Operation]) -> Result<()> {
     let file = report.dir().join(format!("{name}.history"));
     let mut out = fs::File::create(&file).with_context(|| format!("create {}", file.display()))?;
     for o in history {

@@ -5,7 +5,7 @@ mod diverge;
 mod exactly_once;
 pub(crate) mod first;
 mod large_state;
-mod linear;
+pub(crate) mod linear;
 mod order;
 mod slow;
 

@@ -19,6 +19,8 @@ pub(super) enum Program {
     /// demo-chat, which has no state machine. Its nodes have the ids 1, 2 and so on.
     Chat,
     Kv,
+    /// `documents`, which uses `blocking_queries`. Its nodes have the ids 1, 2 and so on.
+    Documents,
 }
 
 impl Program {
@@ -27,6 +29,7 @@ impl Program {
         match self {
             Self::Chat => json!({"from": key, "text": text}),
             Self::Kv => json!({"Put": {"key": key, "value": text}}),
+            Self::Documents => json!({"Put": {"id": key, "document": text}}),
         }
     }
 }
@@ -136,6 +139,10 @@ impl Cluster {
                 Program::Chat => (
                     programs::demo_chat_path()?,
                     format!("node --id={id} --peers={}", peers.join(",")),
+                ),
+                Program::Documents => (
+                    programs::programs_dir()?.join("documents"),
+                    format!("--id={id} --peers={}", peers.join(",")),
                 ),
                 Program::Kv => (
                     programs::programs_dir()?.join("kv"),

@@ -1,8 +1,9 @@
-//! Tests raft-http from outside, on the processes of `demo-chat --http` and `kv`.
+//! Tests raft-http from outside, on the processes of `demo-chat --http`, `kv` and `documents`.
 //!
 //! - [`kill`] nodes and [`clients`] are killed under load
 //! - [`limits`] slow and idle connections
 //! - [`probes`] what supervisors and operators see when nodes are behind, frozen or dead
+//! - [`queries`] merged queries, under kills and partitions of the [`network`]
 //! - [`tools`] proxies, a client and a fuzzer from other projects
 //! - [`ordinary`] connection pools, HTTP libraries and a browser
 //! - [`kubernetes`] the StatefulSet of the recipes, as a subcommand of its own
@@ -15,9 +16,11 @@ mod cluster;
 mod kill;
 pub(crate) mod kubernetes;
 mod limits;
+mod network;
 mod ordinary;
 mod probes;
 mod python;
+pub(crate) mod queries;
 mod tools;
 
 use std::time::Duration;
@@ -38,6 +41,8 @@ pub(crate) enum HttpScenario {
     Limits,
     /// Checks health, status and backups while nodes are behind, frozen or killed, and that no token is logged.
     Probes,
+    /// Kills and isolates nodes while clients merge their queries: the history is linearizable.
+    Queries,
     /// Runs proxies, HTTP libraries, Chromium and schemathesis against `kv`.
     Tools,
 }
@@ -55,6 +60,7 @@ pub(crate) fn run_http_tests(
             HttpScenario::Kill => kill::run(report, random, without_ids),
             HttpScenario::Limits => limits::run(report),
             HttpScenario::Probes => probes::run(report),
+            HttpScenario::Queries => queries::faults::run(report, random),
             HttpScenario::Tools => tools::run(report),
         })
     })

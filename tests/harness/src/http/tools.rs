@@ -11,6 +11,7 @@ use test_support::free_ports;
 use test_support::http::{call, connect, subscribe};
 
 use super::cluster::{Cluster, Program, index_and_text};
+use super::queries::compatibility::query_through_nginx;
 use super::{add_duration, eventually, ordinary, stable_leader_flags};
 use crate::report::Report;
 use crate::workers::WorkerThreads;
@@ -30,6 +31,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     // schemathesis comes last, because it can remove members.
     for (name, path, check) in [
         ("nginx", "nginx", stream_through_nginx as Check),
+        ("nginx", "nginx", query_through_nginx),
         ("haproxy", "haproxy", follow_leader_with_haproxy),
         (
             "eventsource",

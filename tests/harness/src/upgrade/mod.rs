@@ -10,6 +10,7 @@
 //! - [`rolled_back`]: a voter that is rolled back to fcc1f02 after the switch must not stop the cluster.
 //! - [`checkpoint`]: bd4b8758 refuses the folder of a node whose state is in a database.
 //! - [`other_fingerprint`]: e5aaa45f stays in service beside a program whose fingerprint differs.
+//! - [`query_released_server`]: the current HTTP client sends concurrent queries to the released `documents`.
 //!
 //! `scripts/released` builds the released programs.
 
@@ -27,8 +28,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
+use crate::http::queries::compatibility::query_released_server;
 use crate::programs;
 use crate::releases::Release;
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
@@ -161,6 +163,10 @@ fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release)
             for database in [Database::Sqlite, Database::Rocksdb] {
                 state::test_state_machine_upgrade(&run, report, Some(database))?;
             }
+
+            // Every release with databases has this example.
+            query_released_server(report, &released.join("documents"))
+                .context("concurrent queries")?;
         }
         folder
             .join()
