@@ -1,16 +1,20 @@
 //! Queries that have seen the state machine, and the threads that finish them.
 //!
-//! Invariant: while a job waits, a thread is starting for it. So a slow query delays no other.
+//! Invariant: while a job waits in the queue, a thread is starting for it. So a slow query delays no other.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use raft_actor::{LogIndex, ReadValue};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::spawn_blocking;
+use tokio::task::{spawn_blocking, yield_now};
 
 use crate::wire::{Code, Json, Problem};
+
+/// After this time, a task that encodes answers lets the server attend to its connections.
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 pub(super) type Outcome = Result<ReadValue<Json>, Problem>;
 /// Passes the outcome of a query to its response. It never waits for the client.
@@ -27,10 +31,27 @@ pub(super) struct Job {
 
 impl Job {
     /// Finishes a query that has seen the state at `index`.
-    pub(super) fn run(self, index: LogIndex) {
+    fn run(self, index: LogIndex) {
         let outcome = catch_panic(self.finish).map(|value| ReadValue { value, index });
         (self.reply)(outcome);
         drop(self.permit);
+    }
+}
+
+/// Runs jobs that only encode their answers. It does not yield after the last query of a request, because the answer to
+/// a single query does not yet count towards the limit on memory.
+pub(super) async fn run_in_task(jobs: Vec<Job>, index: LogIndex, has_further_queries: bool) {
+    let mut remaining = jobs.len();
+    let mut slice_start = Instant::now();
+
+    for job in jobs {
+        job.run(index);
+        remaining -= 1;
+
+        if (remaining > 0 || has_further_queries) && slice_start.elapsed() > TIME_SLICE {
+            yield_now().await;
+            slice_start = Instant::now();
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::jobs::{FinishFn, Job, JobQueue, ReplyFn, catch_panic};
+use super::jobs::{FinishFn, Job, JobQueue, ReplyFn, catch_panic, run_in_task};
 use crate::server::node::Node;
 use crate::server::strict;
 use crate::wire::{Code, Json, Problem};
@@ -189,10 +189,10 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
 
         let runner = Arc::clone(self);
         // The node keeps a read until its timeout, but must not keep the queries of a client that has gone.
-        let waiting = Arc::downgrade(waiting);
+        let weak_waiting = Arc::downgrade(waiting);
         let read = Read::with_time(move |machine, now_ms| {
             drop(unconfirmed);
-            match waiting.upgrade() {
+            match weak_waiting.upgrade() {
                 Some(waiting) => runner.start_some(machine, now_ms, &waiting, permits),
                 None => Started::default(),
             }
@@ -207,9 +207,8 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         if let Some(queue) = &self.queue {
             queue.push(started.jobs, index);
         } else {
-            for job in started.jobs {
-                job.run(index);
-            }
+            let has_further_queries = !waiting.calls().is_empty();
+            run_in_task(started.jobs, index, has_further_queries).await;
         }
 
         if started.must_pause {

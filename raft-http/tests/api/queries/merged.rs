@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
 
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use raft_http::Api;
 use raft_http::wire::Json;
+use raft_http::{Access, Api};
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
+use tower_service::Service as _;
 
 use super::{add, start};
 use crate::limits::MIB;
@@ -217,4 +219,41 @@ async fn a_client_that_reads_nothing_holds_limited_memory_and_no_permit() {
     for line in Lines::open(&http, "", &["true"; 4]).await.all().await {
         assert!(line["result"].is_object(), "{line}");
     }
+}
+
+#[tokio::test]
+async fn other_tasks_run_while_large_answers_are_encoded() {
+    static ENCODED: AtomicUsize = AtomicUsize::new(0);
+
+    /// Encoding this answer takes a while, as for a large value.
+    struct Large;
+    impl serde::Serialize for Large {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            std::thread::sleep(Duration::from_millis(2));
+            ENCODED.fetch_add(1, SeqCst);
+            to.serialize_unit()
+        }
+    }
+
+    // A router runs on the thread of this test.
+    let served = serve(Api::new).await;
+    let api = Api::new().queries(|_: &Counters, (): ()| Large);
+    let mut router = raft_http::router(served.raft(1), api, Access::new())
+        .await
+        .unwrap();
+    let request = http::Request::post("/v1/queries")
+        .header("content-type", JSON_LINES)
+        .body("null\n".repeat(64));
+    let _response = router.call(request.unwrap()).await.unwrap();
+
+    in_time(async {
+        let mut before = 0;
+        while before < 64 {
+            tokio::task::yield_now().await;
+            let encoded = ENCODED.load(SeqCst);
+            assert!(encoded - before <= 2, "from {before} to {encoded}");
+            before = encoded;
+        }
+    })
+    .await;
 }
