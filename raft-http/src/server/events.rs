@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use serde::Serialize;
 
-use super::response::UNBUFFERED;
+use super::response::{UNBUFFERED, escape_unicode_line_breaks};
 use crate::wire::Problem;
 
 pub(super) const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
@@ -27,13 +27,7 @@ pub(super) fn write(chunk: &mut Vec<u8>, name: &str, id: Option<&str>, data: &im
     // Wire types contain nothing that JSON cannot represent.
     let start = chunk.len();
     let _ = serde_json::to_writer(&mut *chunk, data);
-    if !chunk[start..].is_ascii() {
-        let json = String::from_utf8_lossy(&chunk[start..]).replace('\u{85}', r"\u0085");
-        let json = json
-            .replace('\u{2028}', r"\u2028")
-            .replace('\u{2029}', r"\u2029");
-        chunk.splice(start.., json.into_bytes());
-    }
+    escape_unicode_line_breaks(chunk, start);
     // The id comes last, because some clients store it at once, and would skip an event that is then cut off.
     if let Some(id) = id {
         chunk.extend_from_slice(b"\nid: ");

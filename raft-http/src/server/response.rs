@@ -39,6 +39,17 @@ pub(super) fn json_response(mut body: Vec<u8>) -> Response {
     response
 }
 
+/// Keeps the JSON from `start` onwards in one line for clients that split lines at every Unicode line break.
+pub(super) fn escape_unicode_line_breaks(bytes: &mut Vec<u8>, start: usize) {
+    if !bytes[start..].is_ascii() {
+        let json = String::from_utf8_lossy(&bytes[start..])
+            .replace('\u{85}', r"\u0085")
+            .replace('\u{2028}', r"\u2028")
+            .replace('\u{2029}', r"\u2029");
+        bytes.splice(start.., json.into_bytes());
+    }
+}
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = Reply(&self).into_response();

@@ -29,7 +29,7 @@ use crate::server::connection::Activity;
 use crate::server::node::{Cluster, Node, Shared};
 use crate::server::observe::HasOwnMetrics;
 use crate::server::request::{Body, check_nesting, invalid, parse};
-use crate::server::response::UNBUFFERED;
+use crate::server::response::{UNBUFFERED, escape_unicode_line_breaks};
 use crate::wire::{Answer, Code, JSON_LINES, MAX_MERGED_QUERIES, Problem, QueryResult, into_line};
 
 /// How long an outcome waits for the others. A write to the socket costs more than a point read.
@@ -174,7 +174,9 @@ fn encode(number: usize, outcome: Result<Answer, Problem>) -> Vec<u8> {
     }
 
     // Wire types contain nothing that JSON cannot represent.
-    into_line(serde_json::to_vec(&line).unwrap_or_default())
+    let mut json = serde_json::to_vec(&line).unwrap_or_default();
+    escape_unicode_line_breaks(&mut json, 0);
+    into_line(json)
 }
 
 /// The body of the response. Dropping it cancels the remaining queries.

@@ -48,6 +48,7 @@ impl Lines {
         }
     }
 
+    /// Returns the next line. The answers of these tests are ASCII, apart from line breaks, which must be escaped.
     pub(super) async fn next(&mut self) -> Option<Value> {
         while !self.buffer.contains(&b'\n') {
             let frame = in_time(self.body.frame()).await?.unwrap();
@@ -56,6 +57,7 @@ impl Lines {
 
         let text = String::from_utf8(std::mem::take(&mut self.buffer)).unwrap();
         let (line, rest) = text.split_once('\n').unwrap();
+        assert!(line.is_ascii(), "{line:?}");
         self.buffer = rest.into();
         Some(serde_json::from_str(line).unwrap())
     }
@@ -116,11 +118,15 @@ async fn a_panic_or_a_line_break_in_one_answer_affects_no_other() {
     let parse = |_: &Counters, text: String| serde_json::from_str::<Json>(&text).unwrap();
     let served = serve(|| Api::new().queries(parse)).await;
 
-    let queries = [r#""[1,\r\n2]""#, r#""not JSON""#, r#""3""#];
+    let queries = [
+        r#""[1,\r\n2]""#,
+        r#""not JSON""#,
+        r#""\"\u0085\u2028\u2029\"""#,
+    ];
     let lines = Lines::open(&served.http(1), "", &queries).await.all().await;
     assert_eq!(lines[0]["result"]["value"], json!([1, 2]));
     assert_eq!(lines[1]["error"]["code"], "internal");
-    assert_eq!(lines[2]["result"]["value"], 3);
+    assert_eq!(lines[2]["result"]["value"], "\u{85}\u{2028}\u{2029}");
 }
 
 #[tokio::test]
