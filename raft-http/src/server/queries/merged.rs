@@ -28,9 +28,11 @@ use crate::server::budget::{StreamBudget, out_of_memory};
 use crate::server::connection::Activity;
 use crate::server::node::{Cluster, Node, Shared};
 use crate::server::observe::HasOwnMetrics;
-use crate::server::request::{Body, check_nesting, invalid, parse};
+use crate::server::request::{Body, check_nesting, invalid};
 use crate::server::response::{UNBUFFERED, escape_unicode_line_breaks};
-use crate::wire::{Answer, Code, JSON_LINES, MAX_MERGED_QUERIES, Problem, QueryResult, into_line};
+use crate::wire::{
+    Answer, Code, JSON_LINES, Json, MAX_MERGED_QUERIES, Problem, QueryResult, into_line,
+};
 
 /// How long an outcome waits for the others. A write to the socket costs more than a point read.
 const MAX_OUTCOME_DELAY: Duration = Duration::from_millis(1);
@@ -67,7 +69,7 @@ pub(super) async fn answer(
     for (number, text) in queries.into_iter().enumerate() {
         let writer = Arc::clone(&writer);
         let reply = Box::new(move |outcome| writer.write(number, outcome));
-        match check_nesting(text).and_then(parse) {
+        match parse_line(text) {
             Ok(query) => calls.push(Call { query, reply }),
             Err(problem) => reply(Err(problem)),
         }
@@ -100,6 +102,11 @@ fn split_lines(text: &str) -> Result<Vec<&str>, Problem> {
             format_args!("the request has {count} queries, but the limit is {MAX_MERGED_QUERIES}"),
         )),
     }
+}
+
+fn parse_line(line: &str) -> Result<Json, Problem> {
+    serde_json::from_str(check_nesting(line)?)
+        .map_err(|error| invalid(format_args!("the query is invalid: {error}")))
 }
 
 /// Turns outcomes into lines. It is dropped when the last query has its outcome, or was cancelled.

@@ -70,7 +70,9 @@ async fn query(
         return merged::answer(node, shared, consistency, activity, request).await;
     }
 
-    let body = Body::from_request(request, &shared).await?;
+    let body = Body::from_request(request, &shared)
+        .await
+        .map_err(name_content_types)?;
     tokio::select! {
         biased;
         answer = answer_single(&node, consistency, &body) => Ok(Reply(answer?).into_response()),
@@ -98,6 +100,17 @@ async fn answer_single(
 
     let read = outcome.await.map_err(|_| raft_actor::NodeEnded)??;
     Ok(to_answer(cluster, read))
+}
+
+/// Replaces the general advice on content types, which is wrong for queries.
+fn name_content_types(mut problem: Problem) -> Problem {
+    if problem.code == Code::UnsupportedMediaType {
+        problem.detail = format!(
+            "the body must not be compressed, and its Content-Type must be application/json (curl --json), or \
+             {JSON_LINES} for several queries"
+        );
+    }
+    problem
 }
 
 fn runner(node: &Node) -> Result<Arc<dyn RunQueries>, Problem> {

@@ -90,7 +90,7 @@ async fn each_query_has_its_own_outcome_and_counts_in_the_metrics() {
         (r#""fail""#, 500, "the disk is broken"),
         (r#""panic""#, 500, "a bug in answer"),
         ("7", 400, "the query is invalid"),
-        ("{", 400, "EOF"),
+        ("{", 400, "the query is invalid: EOF"),
         (&too_deep, 400, "nested"),
     ];
     let mut queries = cases.map(|(query, ..)| query).to_vec();
@@ -191,6 +191,16 @@ async fn a_request_needs_between_1_and_256_queries() {
 
     assert_eq!(send(256).await.status, 200);
     assert_eq!(probe.answering.load(SeqCst), 256);
+}
+
+#[tokio::test]
+async fn the_error_for_another_content_type_names_the_right_one() {
+    let (_served, http, _) = start(|config| config).await;
+    let http = http.with("content-type", "application/jsonl");
+
+    let answer = http.send("POST", "/v1/queries", "1\n2").await;
+    let problem = answer.problem(415, "unsupported_media_type", "none");
+    assert!(problem["detail"].as_str().unwrap().contains(JSON_LINES));
 }
 
 #[tokio::test]
