@@ -78,6 +78,7 @@ impl Queries {
             }
         }
 
+        // `count` and `bytes` limit this channel. A call that does not fit starts another request.
         let (sender, receiver) = mpsc::unbounded_channel();
         unsent.push(Unsent {
             runtime,

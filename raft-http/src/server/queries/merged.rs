@@ -52,6 +52,7 @@ pub(super) async fn answer(
     let runner = runner(&node)?;
     let queries = split_lines(body.text()?)?;
 
+    // This channel gets at most one line for each query, and the budget limits their size.
     let (line_sender, line_receiver) = mpsc::unbounded_channel();
     let (finished, guard) = oneshot::channel();
     let writer = Arc::new(Writer {
