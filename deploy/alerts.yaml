@@ -14,6 +14,7 @@
 # the manual that says what to do.
 groups:
   - name: raft
+    interval: 15s # With the default of 1m, RaftNoLeader would take two minutes.
     rules:
       # The other alerts are silent without metrics, so this one also fires if the job has no targets.
       - alert: RaftNodeDown
