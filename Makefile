@@ -39,6 +39,8 @@ BUILD = cargo build $(LOCKED) $(PACKAGES) --profile $(PROFILE)
 AS_FOR_TESTS = $(if $(filter dev,$(PROFILE)),--test demo)
 EXAMPLES = $(basename $(notdir $(wildcard examples/src/bin/*.rs)))
 ALL_PROGRAMS = $(addprefix --bin ,demo-chat raftctl harness $(EXAMPLES)) $(if $(filter dev,$(PROFILE)),--examples)
+# Cargo does not copy scripts to the programs that it builds.
+COPY_SCRIPTS = cmp -s raftctl/raftctl-undo $(PROGRAMS)/raftctl-undo || cp raftctl/raftctl-undo $(PROGRAMS)/
 STORE_FLAG = $(if $(STORE),--store $(STORE))
 
 WORKSPACES = . tests/fuzz bench/peers examples/web-chat
@@ -195,7 +197,7 @@ RUFF_FLAGS = --no-cache --line-length 120 --target-version py39
 .PHONY: lint-scripts
 lint-scripts:
 	@scripts/setup types python
-	@for file in scripts/* .ci/run; do bash -n "$$file"; done
+	@for file in scripts/* .ci/run raftctl/raftctl-undo; do bash -n "$$file"; done
 	scripts/portability
 	$(TSC) raft-http/src/dashboard/*.js $$(find demo-chat/src -name '*.js')
 	$(TSC) --module es2022 --moduleDetection force examples/web-chat/page/chat.js
@@ -250,11 +252,13 @@ else ifeq ($(STORE),segments)
 else
 	@$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) $(PRODUCTS)
 endif
+	@$(COPY_SCRIPTS)
 
 .PHONY: programs
 programs: rocksdb
 	@mkdir -p $(FIGURES_DIR)
 	$(BUILD) $(ALL_PROGRAMS)
+	@$(COPY_SCRIPTS)
 
 # The checks with real processes. PART= selects a part, SEED= repeats an earlier run. Some parts need root, or the
 # TOOLS of scripts/setup. Without them, the short form lists the parts that it skips.
