@@ -92,11 +92,15 @@ class Cluster:
         self.lose_volumes()
 
     def lose_volumes(self):
-        """Leaves each node an empty volume, as a new file system is."""
+        """Leaves each node an empty volume. Only some file systems have lost+found, so only the first node gets it."""
         for host in self.hosts:
             shutil.rmtree(self.folder / host, ignore_errors=True)
             for volume in ["var/lib/kv", "data"]:
-                (self.folder / host / volume / "lost+found").mkdir(parents=True)
+                (self.folder / host / volume).mkdir(parents=True)
+                if host == self.hosts[0]:
+                    (self.folder / host / volume / "lost+found").mkdir()
+        # On a new machine, systemd creates this folder only at the first start.
+        (self.folder / self.hosts[-1] / "var/lib/kv").rmdir()
 
     def localise(self, host, text):
         changes = {f"{peer}:7001": address for peer, address in self.raft.items()}
@@ -259,8 +263,10 @@ def check_restore(cluster, only_joins):
     cluster.kill()
     cluster.lose_volumes()
     if only_joins:
-        for words in cluster.commands.values():
-            words[:] = [word.replace("--cluster-start=", "--cluster-start=join=") for word in words]
+        cluster.commands = {
+            host: [word.replace("--cluster-start=", "--cluster-start=join=") for word in words]
+            for host, words in cluster.commands.items()
+        }
         command = [*cluster.command_line(cluster.hosts[0]), "--join-timeout=1s"]
         code = subprocess.run(command, env=cluster.environment, capture_output=True, timeout=TIMEOUT_SECONDS).returncode
         require(code == 2, f"{cluster.recipe}: a node that only joins exits with {code} without a cluster")
@@ -298,7 +304,10 @@ def check_names(query, caption, metrics):
 
 
 def main():
-    alerts = [rule for group in read_yaml("alerts.yaml")["groups"] for rule in group["rules"]]
+    groups = read_yaml("alerts.yaml")["groups"]
+    # promtool's tests use their own interval, so they cannot check this.
+    require(all("interval" in group for group in groups), "a group of alerts is evaluated only once a minute")
+    alerts = [rule for group in groups for rule in group["rules"]]
     tests = read_yaml("tests/alerts.yaml")["tests"]
     fired = {case["alertname"] for test in tests for case in test.get("alert_rule_test", []) if case.get("exp_alerts")}
     healthy = {series["series"].split("{")[0] for series in tests[0]["input_series"]}
@@ -322,7 +331,7 @@ def main():
     for program, recipe, commands, scheme, store, only_joins in [
         (PROGRAMS / "kv", "systemd", unit, "https", "rocksdb", False),
         (PROGRAMS / "kv", "Compose", compose_commands(), "http", "segments", True),
-        (SERVICE, "systemd", unit, "https", "segments", False),
+        (SERVICE, "systemd", unit, "https", "segments", True),
         (SERVICE, "Compose", compose_commands(), "http", "segments", True),
         (SERVICE, "Kubernetes", compose_commands(), "http", "segments", False),
     ]:
