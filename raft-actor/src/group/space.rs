@@ -4,7 +4,8 @@
 //! Invariants:
 //! - The node's thread never waits for the disk. It reads the result of the last measurement.
 //! - A snapshot is rejected only after a new measurement, and never if the free space is unknown.
-//! - The file `reserve` never keeps a snapshot from fitting. It returns when that snapshot is written or restored.
+//! - The file `reserve` gives up the space that a snapshot needs. It grows again when that snapshot is written or
+//!   restored.
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -43,9 +44,6 @@ struct MonitorState {
     log_room_bytes: Option<u64>,
     /// `MarginTooLarge` and `LogFillsDisk`.
     log_warnings: [Option<HealthWarning>; 2],
-    /// The total size of the reserve, the snapshots and the database when the reserve last existed. The reserve gets back
-    /// what the other two do not use, or the log would consume a part of it after each snapshot.
-    reserve_and_state_bytes: u64,
     /// How many of the [`RECOVERY_MEASUREMENTS`] remain. It is `None` before the first measurement.
     recovery_left: Option<u32>,
     /// The latest snapshot from a leader, until it is applied: the index of its last entry, and the space that it needs.
@@ -138,16 +136,10 @@ impl SpaceMonitor {
         if !self.needs_reserve() {
             return FolderSpace::release_reserve(dir, None);
         }
-        let used = folder.snapshot_bytes + folder.database_bytes;
-        let mut state = lock(&self.state);
-        if folder.reserve_bytes > 0 {
-            state.reserve_and_state_bytes = folder.reserve_bytes + used;
-        }
-        let earlier = state.reserve_and_state_bytes.saturating_sub(used);
-        let offered = state.offered;
-        drop(state);
+
+        let offered = lock(&self.state).offered;
         if offered.is_none_or(|(_, space)| space.missing_bytes().is_some())
-            && let Err(error) = folder.create_reserve(dir, &self.margin_settings, earlier)
+            && let Err(error) = folder.create_reserve(dir, &self.margin_settings)
         {
             tracing::debug!(%error, "cannot reserve disk space for the next start");
         }

@@ -135,7 +135,7 @@ impl StateFolders {
         sync_folder(folder)
     }
 
-    /// Deletes the data folder's file `reserve` if `bytes` do not fit beside it.
+    /// Shortens the data folder's file `reserve` if `bytes` do not fit beside it.
     #[doc(hidden)]
     pub fn make_room(&self, bytes: u64) {
         parent(&self.0).inspect(|data_dir| FolderSpace::make_room(data_dir, bytes));
@@ -206,8 +206,9 @@ mod tests {
     fn the_reserve_gives_way_to_a_trial() {
         let data_dir = tempfile::tempdir().unwrap();
         let reserve = data_dir.path().join("reserve");
-        std::fs::write(&reserve, "").unwrap();
+        std::fs::write(&reserve, vec![0; 1 << 20]).unwrap();
         let folders = StateFolders::new(data_dir.path());
-        assert!(!folders.with_trial_folder(|_| reserve.exists()).unwrap());
+        let space = folders.with_trial_folder(|_| FolderSpace::measure(data_dir.path()));
+        assert_eq!(space.unwrap().unwrap().reserve_bytes, 0);
     }
 }

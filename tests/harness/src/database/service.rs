@@ -137,7 +137,13 @@ pub(super) fn run_small_disk(report: &mut Report) -> Result<()> {
         node.signal(Signal::TERM);
         node.wait(TIMEOUT)?;
 
-        let node = orders.start(0, &["--snapshot-margin-bytes", "1GiB"])?;
+        let node = orders.start(
+            0,
+            &[
+                "--snapshot-margin-bytes=1GiB",
+                "--snapshot-every-bytes=1MiB",
+            ],
+        )?;
         orders.wait_for_output(&["status"], "would then fill the disk")?;
         orders.wait_for_table()?;
         ensure!(
@@ -145,9 +151,13 @@ pub(super) fn run_small_disk(report: &mut Report) -> Result<()> {
             "a margin that was set is cut for space"
         );
         node.wait(TIMEOUT)?;
-        // The reserve has up to a sixth of the disk, but may just have been deleted for a checkpoint.
-        let reserve = fs::metadata(orders.dir.join("0/reserve"));
-        let unused_bytes = disk.free_bytes()? + reserve.map_or(0, |it| it.len());
+        // The reserve has up to a sixth of the disk, and the frequent checkpoints must not have used it up.
+        let reserve_bytes = fs::metadata(orders.dir.join("0/reserve")).map_or(0, |file| file.len());
+        ensure!(
+            reserve_bytes > DISK_BYTES / 10,
+            "the reserve has shrunk to {reserve_bytes} bytes"
+        );
+        let unused_bytes = disk.free_bytes()? + reserve_bytes;
         ensure!(
             unused_bytes < DISK_BYTES / 6 + DISK_BYTES / 8,
             "the node has stopped, although {unused_bytes} bytes are free or reserved"
