@@ -834,6 +834,16 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
         "\nThe replicas differ. Node 3 is in the minority",
     );
     cluster.until(&["members"], 0, "  differs  ");
+
+    cluster.until(&["priority", "3", "9"], 0, "");
+    for (_, server) in &cluster.nodes {
+        test_support::wait_until("a prediction that ignores the priority", || {
+            let output = until(server.url(), &["transfer", "--dry-run", "--json"], 0, "");
+            let prediction: Value = serde_json::from_str(&output).unwrap();
+            prediction["leader"] != "3" && prediction["preferred"].is_null()
+        });
+    }
+
     let urls = Vec::from_iter(cluster.nodes.iter().rev().map(|(_, server)| server.url()));
     for (nodes, source) in [(urls.join(","), "2"), (urls[0].to_owned(), "3")] {
         let file = cluster.places.data_dir(NodeId(9)).with_extension(source);

@@ -50,6 +50,8 @@ pub struct DryRun {
     configuration: Configuration,
     members: Vec<MemberStatus>,
     unhealthy: BTreeMap<NodeId, UnhealthyReason>,
+    /// The members whose priority does not count, as this node sees them.
+    unfit_to_lead: Vec<NodeId>,
 }
 
 impl DryRun {
@@ -73,11 +75,13 @@ impl DryRun {
 
     /// Returns a voter that has a higher [priority](ChangeMembership::priority) than `leader`. That voter takes the
     /// leadership as soon as it is ready. If there are several, returns the voter with the highest priority.
+    ///
+    /// A voter does not count while it has a wrong clock, damaged data, a failed snapshot or the state of a minority.
     #[must_use]
     pub fn preferred_over(&self, leader: NodeId) -> Option<NodeId> {
         let priority = |id| self.configuration.priority(id);
         let voters = self.configuration.voters.iter().copied();
-        let preferred = voters.filter(|id| priority(*id) > priority(leader));
+        let preferred = voters.filter(|id| priority(*id) > priority(leader) && self.is_fit(*id));
         preferred.max_by_key(|id| (priority(*id), self.is_healthy(*id)))
     }
 
@@ -156,7 +160,12 @@ impl DryRun {
         let votes = |id| self.configuration.voters.contains(&id);
         let candidates = self.members.iter().filter_map(|member| {
             let (id, matched) = (member.id, member.progress.as_ref()?.matched);
-            (votes(id) && self.is_healthy(id)).then_some((member.priority, matched, Reverse(id)))
+            (votes(id) && self.is_healthy(id)).then_some((
+                self.is_fit(id),
+                member.priority,
+                matched,
+                Reverse(id),
+            ))
         });
         let best = candidates.max().map(|(.., Reverse(id))| id);
         match to.into().or(best).filter(|to| votes(*to)) {
@@ -168,6 +177,10 @@ impl DryRun {
 
     fn is_healthy(&self, id: NodeId) -> bool {
         !self.unhealthy.contains_key(&id)
+    }
+
+    fn is_fit(&self, id: NodeId) -> bool {
+        !self.unfit_to_lead.contains(&id)
     }
 
     /// Applies `steps`, and leaves the joint configuration if they need one.
@@ -199,6 +212,7 @@ impl Handler<BeginDryRun> for RaftActor {
 
     fn handle(&mut self, _: BeginDryRun, ctx: &mut Self::Context) -> Self::Result {
         let (node, since) = (ctx.address(), Instant::now());
+        let unfit_to_lead = self.published_state.unfit_to_lead.borrow().clone();
         Box::pin(async move {
             while since.elapsed() < DEFAULT_TIMEOUT {
                 let ended = |_| MembershipError::NodeEnded;
@@ -222,6 +236,7 @@ impl Handler<BeginDryRun> for RaftActor {
                         configuration: own.configuration,
                         unhealthy: unhealthy.chain(tolerance.why).collect(),
                         members: members.members,
+                        unfit_to_lead,
                     });
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -56,6 +56,7 @@ impl<P: Ports> Group<P> {
         let addresses = |id| view.peer_addresses(id, self.ports.local().addresses(id));
         *shared.missing_leader.borrow_mut() = health.leaderless.check(view, folder, addresses);
         shared.is_outnumbered.set(self.search.is_outnumbered(view));
+        shared.unfit_to_lead.replace(self.unfit_to_lead());
         self.publish_warnings();
         self.log_tolerance();
     }

@@ -37,6 +37,8 @@ pub(crate) struct PublishedState {
     pub(crate) warnings: RefCell<Vec<HealthWarning>>,
     /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
     pub(super) is_outnumbered: Cell<bool>,
+    /// The members whose priority does not count, for example because of a wrong clock.
+    pub(crate) unfit_to_lead: RefCell<Vec<NodeId>>,
 }
 
 impl PublishedState {
@@ -49,6 +51,7 @@ impl PublishedState {
             missing_leader: RefCell::new(None),
             warnings: RefCell::default(),
             is_outnumbered: Cell::new(false),
+            unfit_to_lead: RefCell::default(),
         })
     }
 

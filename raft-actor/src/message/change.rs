@@ -134,12 +134,13 @@ pub struct MembershipChanged {
 /// | The leader's state machine is blocked or far behind. | a voter that has applied more entries |
 /// | A follower needs a snapshot that the leader cannot take. | a voter whose own snapshot has not failed. If there is no such voter, the leader stays. |
 /// | A follower needs entries that are damaged on the leader. | a healthy voter that can send these entries or a snapshot |
+/// | The leader's clock differs from the clocks of a majority. | a voter of that majority, without damaged data or a failed snapshot |
 /// | The leader's disk is much slower than the disks of most voters. | a voter with a fast disk, and with the same or a higher priority |
 /// | Another voter has a higher priority. | that voter |
 ///
 /// The reasons in the last two rows are not urgent. So such a transfer waits while a follower receives a snapshot, and its
-/// successor must have no damaged data and no recently failed snapshot. A node that is shutting down or leaving is never
-/// the successor.
+/// successor must have no wrong clock, no damaged data and no recently failed snapshot. A node that is shutting down or
+/// leaving is never the successor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "Result<NodeId, MembershipError>")]
 pub struct TransferLeadership {

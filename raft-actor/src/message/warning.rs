@@ -213,7 +213,7 @@ warnings! {
     },
     /// This node's system clock is about 5 seconds or more from the clocks of most other nodes. While this node leads,
     /// entries get a wrong [time of day](crate::EntryContext::unix_time_ms). If the clocks of a majority of the voters
-    /// agree with each other, the node hands the leadership over, at most once in ten minutes.
+    /// agree with each other, the node hands the leadership over.
     #[error(
         "this node's clock is {} s {} the other nodes, and sets the time of day while this node leads: synchronise the \
          clocks",

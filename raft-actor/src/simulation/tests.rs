@@ -9,6 +9,7 @@ mod serving;
 mod single;
 mod subscriptions;
 mod time;
+mod wrong_clock;
 
 use std::io;
 

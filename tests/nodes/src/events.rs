@@ -114,6 +114,7 @@ sim::events! {
     PreferredClockWrong = "a preferred node did not lead, because its clock was wrong",
     TwoWrongClocks = "two voters had wrong clocks",
     ThreeWrongClocks = "three voters had wrong clocks",
+    SuccessorCrashed = "the successor of a node with a wrong clock crashed",
     SeveralSlowDisks = "several voters had slow disks",
     NoSnapshotAnywhere = "a follower needed a snapshot that no voter could take",
     ReadyUnderBacklog = "all nodes were ready, although none had applied what was committed 3 seconds ago",

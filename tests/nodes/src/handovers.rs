@@ -5,6 +5,8 @@
 //! - `hands-over`: in the end, there is a leader. It has a slow disk only if no fast voter could replace it, and a clock
 //!   that a majority contradicts only if it has handed over before the trial, or if databases fail.
 //! - `catches-up`: the follower catches up if any other voter can take a snapshot.
+//!
+//! If a clock is wrong, the successor then crashes, and the rules for clocks must hold while it is down.
 
 use std::time::Duration;
 
@@ -20,6 +22,8 @@ const OFFLINE_MS: u64 = 3_000;
 const TRIAL_MS: u64 = 30_000;
 /// How long the trial lasts if no node can take a snapshot. This is longer than a node remembers a single failure.
 const LONG_TRIAL_MS: u64 = 110_000;
+/// How long the successor of a node with a wrong clock is down. It is longer than that node's first two pauses.
+const SUCCESSOR_DOWN_MS: u64 = 22_000;
 
 impl World {
     pub(crate) fn run_handovers(&mut self) {
@@ -126,6 +130,43 @@ impl World {
                     Node::take_snapshot,
                     |_, _| {},
                 );
+            }
+
+            if must_yield.is_empty() || outvoted.contains(&leader) {
+                world.end_persistent_fault();
+            } else {
+                let max_changes = 1 + preferred.len() + outvoted.len();
+                world.crash_successor(leader, must_yield, max_changes);
+            }
+        });
+    }
+
+    /// Crashes a leader whose clock is right. The hosts in `must_yield` can win the election, but must hand over again.
+    fn crash_successor(&mut self, successor: usize, must_yield: Vec<usize>, max_changes: usize) {
+        for host in &mut self.hosts {
+            host.has_slow_disk = false;
+        }
+
+        let until = self.queue.now() + Duration::from_millis(SUCCESSOR_DOWN_MS);
+        let before = self.past_leaders.len();
+        self.hosts[successor].down_until = until;
+        self.crash(successor);
+        self.counts.add(Event::SuccessorCrashed);
+        self.keep_proposing(500, successor, until);
+
+        self.run_at(until, move |world| {
+            let changes = world.past_leaders.len() - before;
+            match world.leader {
+                None => world.fail("hands-over: there is no leader".to_owned()),
+                Some(leader) if must_yield.contains(&leader) => {
+                    world.fail(format!(
+                        "hands-over: n{leader} leads again, but its clock is wrong"
+                    ));
+                }
+                Some(_) if changes > max_changes => {
+                    world.fail(format!("stable: the leader has changed {changes} times"));
+                }
+                Some(_) => {}
             }
             world.end_persistent_fault();
         });

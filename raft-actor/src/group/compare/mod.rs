@@ -49,7 +49,7 @@ pub(crate) struct Comparer {
     has_fingerprints: bool,
     /// The markers up to this index are from before this node's current state.
     ignored_through: LogIndex,
-    own: ReplicaStatus,
+    pub(crate) own: ReplicaStatus,
     /// The status that the peers have received last, and when.
     sent: (ReplicaStatus, Instant),
     /// The digest for the fingerprint that is being computed. Dropping the `Arc` cancels the work.

@@ -7,9 +7,9 @@
 //! - A leader waits longer if other leaders have just stalled too. The cause is then probably work that every leader
 //!   does, such as a slow read in a leader's task, and a transfer would only start that work again.
 //! - The leadership moves only by a transfer, which first ends the leader's lease.
-//! - A voter ignores the pre-votes of a node that cannot serve in only two cases: a better candidate can be elected, or
-//!   the voter has just started and does not know the other candidates yet. It ignores them for at most
-//!   [`MAX_IGNORED_ELECTIONS`] election timeouts.
+//! - A voter ignores the pre-votes of a node that cannot serve or has a wrong clock in only two cases: a better candidate
+//!   can be elected, or the voter has just started and does not know the other candidates yet. It ignores them for at
+//!   most [`MAX_IGNORED_ELECTIONS`] election timeouts.
 
 use std::time::{Duration, Instant};
 
@@ -146,6 +146,7 @@ impl<P: Ports> Group<P> {
             has_failed_snapshot: self.snapshots.has_failed(view.now.instant),
             is_stopping: view.life.running().is_none() || self.leave_state.is_requested(),
             unix_time_ms: Some(view.now.unix_time_ms),
+            has_wrong_clock: view.has_wrong_clock(view.id),
         }
     }
 
@@ -256,6 +257,9 @@ impl<P: Ports> Group<P> {
     /// to win the election. That voter either has a log that is as up to date as the sender's, or belongs to a majority
     /// that does not need the sender's vote. It does not matter whether this node can serve: after a restart, it often
     /// cannot until there is a leader.
+    ///
+    /// In the same way, a sender with a wrong clock loses to a voter with a right one. Even a leader that hands over at
+    /// once gives its time of day to the commands that have waited for the election.
     pub(crate) fn ignores_pre_vote(&self, from: NodeId, vote: &PreVote) -> bool {
         let view = &self.view;
         let Some(raft) = view.raft() else {
@@ -264,20 +268,28 @@ impl<P: Ports> Group<P> {
         let limit = TICK * view.core_config.election_timeout_ticks_max * MAX_IGNORED_ELECTIONS;
         let voters = &raft.configuration().voters;
         let mut others = voters.iter().copied().filter(|id| *id != from);
-        let mut able = others.clone().filter(|id| match *id == view.id {
-            true => self.would_serve_as_leader(),
-            false => view.has_reported(*id) && view.can_serve(*id),
-        });
+        let serves = |id| {
+            if id == view.id {
+                self.would_serve_as_leader()
+            } else {
+                view.has_reported(id) && view.can_serve(id)
+            }
+        };
+        let sender_serves = view.can_serve(from);
+        let mut better = others
+            .clone()
+            .filter(|id| serves(*id) && !(sender_serves && view.has_wrong_clock(*id)));
+
         let last_of = |id| match id == view.id {
             true => Some(raft.last()),
             false => view.peers.get(&id)?.report()?.last,
         };
         !vote.transfer
             && raft.configuration().votes(from)
-            && !view.can_serve(from)
+            && (!sender_serves || view.has_wrong_clock(from))
             && view.now.instant < self.leader_handover.leader_seen_at + limit
-            && (able.clone().count() >= majority(voters.len())
-                || able.any(|id| last_of(id) >= Some(vote.last))
+            && (better.clone().count() >= majority(voters.len())
+                || better.any(|id| last_of(id) >= Some(vote.last))
                 || others.any(|id| view.awaits_first_report(id)))
     }
 }

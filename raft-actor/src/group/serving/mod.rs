@@ -85,6 +85,9 @@ pub(crate) struct StatusReport {
     /// The sender's system clock, in milliseconds since 1970. Older releases do not send it.
     #[serde(skip)]
     pub(crate) unix_time_ms: Option<u64>,
+    /// Whether the sender knows that its clock is [wrong](wrong_clock). Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) has_wrong_clock: bool,
 }
 
 impl StatusReport {
@@ -98,6 +101,7 @@ impl StatusReport {
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_failed_snapshot))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_stopping))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.unix_time_ms))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_wrong_clock))
             .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
@@ -117,6 +121,7 @@ impl StatusReport {
             report.has_failed_snapshot = rmp_serde::from_read(&mut rest).unwrap_or_default();
             report.is_stopping = rmp_serde::from_read(&mut rest).unwrap_or_default();
             report.unix_time_ms = rmp_serde::from_read(&mut rest).unwrap_or_default();
+            report.has_wrong_clock = rmp_serde::from_read(&mut rest).unwrap_or_default();
         }
         Some((report, labels))
     }

@@ -79,11 +79,10 @@ impl<L: Link> GroupView<L> {
 
     /// The qualities of a leader that rank above its priority, the most important one first.
     fn fitness(&self, id: NodeId) -> [bool; 3] {
-        let is_clock_right = !self.serving.wrong_clocks.peers.contains(&id);
         [
             self.is_reliable(id),
             self.can_update_followers(id),
-            is_clock_right,
+            !self.has_wrong_clock(id),
         ]
     }
 
@@ -143,6 +142,22 @@ impl<P: Ports> Group<P> {
             }
             Reason::Priority => priority(id) > priority(view.id) && would_stay(id),
         })
+    }
+
+    /// Returns the nodes whose priority does not count, even when they are ready. That can include this node.
+    pub(crate) fn unfit_to_lead(&self) -> Vec<NodeId> {
+        let view = &self.view;
+        let is_unfit = |id: &NodeId| !view.can_update_followers(*id) || view.has_wrong_clock(*id);
+        let mut unfit: Vec<_> = view.peers.keys().copied().filter(is_unfit).collect();
+
+        if self.is_damaged()
+            || self.snapshots.has_failed(view.now.instant)
+            || self.comparer.own.is_in_minority
+            || view.has_wrong_clock(view.id)
+        {
+            unfit.push(view.id);
+        }
+        unfit
     }
 
     /// Transfers the leadership if there is a [successor](Self::successor). Returns whether the transfer has begun.

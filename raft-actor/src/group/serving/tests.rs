@@ -46,12 +46,14 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
     };
     let bytes = [
         1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2, 0xc0,
+        0xc2,
     ];
     assert_eq!(report.encode(None).unwrap(), bytes[..]);
     let labels = [("a".to_owned(), "b".to_owned())].into();
     (report.is_stopping, report.unix_time_ms) = (true, Some(9));
+    report.has_wrong_clock = true;
     let labelled = report.encode(Some(&labels)).unwrap();
-    assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3\x09");
+    assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3\x09\xc3");
     let (decoded, rest) = StatusReport::decode(&labelled).unwrap();
     // Older releases read the labels in the same way, and ignore what follows.
     assert_eq!(
@@ -59,6 +61,8 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         (report, labels)
     );
     (report.is_stopping, report.unix_time_ms) = (false, None);
+    report.has_wrong_clock = false;
+    assert_eq!(StatusReport::decode(&bytes[..20]).unwrap().0, report);
     let longer = [&bytes[..], b"more"].concat();
     assert_eq!(StatusReport::decode(&longer).unwrap().0, report);
     report.has_failed_snapshot = false;
@@ -307,7 +311,54 @@ mod group {
     use raft_core::PreVote;
 
     use super::*;
+    use crate::group::serving::successor::Reason;
     use crate::simulation::Node;
+
+    #[actix::test]
+    async fn a_leader_with_a_wrong_clock_hands_over_only_to_a_voter_that_can_stay() {
+        let hands_over = |edit: fn(&mut StatusReport)| {
+            let [mut leader, one, other] = cluster_views();
+            let mut node = Node::from_view(&mut leader);
+            let group = node.group();
+            report(&mut group.view, one.id, edit);
+            report(&mut group.view, other.id, edit);
+            group.hand_over(Reason::WrongClock)
+        };
+
+        assert!(hands_over(|_| {}));
+        assert!(!hands_over(|report| report.is_damaged = true));
+        assert!(!hands_over(|report| report.has_failed_snapshot = true));
+        assert!(!hands_over(|report| report.has_wrong_clock = true));
+    }
+
+    #[actix::test]
+    async fn a_candidate_with_a_wrong_clock_is_ignored_only_if_a_right_clock_can_win() {
+        let is_ignored = |is_third_wrong, further_entries: u64| {
+            let (mut view, candidate, third) = follower();
+            let mut node = Node::from_view(&mut view);
+            let group = node.group();
+            group.view.serving.progress.index = LogIndex(10);
+            report(&mut group.view, candidate, |report| {
+                report.has_wrong_clock = true
+            });
+            report(&mut group.view, third, |report| {
+                report.has_wrong_clock = is_third_wrong
+            });
+
+            let mut last = group.view.raft().unwrap().last();
+            last.index.0 += further_entries;
+            let vote = PreVote {
+                term: last.term.next(),
+                last,
+                transfer: false,
+            };
+            group.ignores_pre_vote(candidate, &vote)
+        };
+
+        assert!(is_ignored(true, 0));
+        assert!(is_ignored(false, 1));
+        assert!(!is_ignored(true, 1));
+    }
 
     #[actix::test]
     async fn a_pre_vote_is_ignored_only_if_a_voter_that_serves_can_win() {

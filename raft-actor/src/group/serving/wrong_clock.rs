@@ -3,8 +3,11 @@
 //! A clock is *wrong* if a majority of all voters have recent clocks that agree with each other and differ from it. The
 //! [warning](crate::group::time_of_day) needs less: it also appears if it is unknown which clock is right.
 //!
-//! Invariant: a node checks its peers more strictly than itself, and keeps the result while a voter is missing. So a
-//! successor does not return the leadership to the node with the wrong clock.
+//! Invariants:
+//! - A clock stays wrong while the missing voters could complete that majority. So the failure of a successor does not
+//!   leave the leadership with the node that has handed over.
+//! - A node checks its peers more strictly than itself, and also accepts their own verdicts. So a successor does not
+//!   return the leadership to the node with the wrong clock, even after a restart.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -20,19 +23,59 @@ use crate::group::view::GroupView;
 
 /// Two nodes' measurements of the same clocks can differ by this much, because reports have different ages.
 const MEASURING_ERROR_MS: u64 = 500;
-/// The minimum time between two transfers. An older release returns the leadership at once to a node with a higher
-/// priority.
-const TRANSFER_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// The pause after a first transfer. It doubles with each further transfer, because an older release returns the
+/// leadership at once to a node with a higher priority.
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_secs(10 * 60);
+/// After this time without a transfer, the next one counts as the first.
+const BACKOFF_EXPIRY: Duration = Duration::from_secs(20 * 60);
 /// The pause after a transfer that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct WrongClocks {
-    pub(super) peers: BTreeSet<NodeId>,
-    /// Since when this node's own clock has been wrong.
+    peers: BTreeSet<NodeId>,
+    /// Since when a majority has contradicted this node's own clock.
     own_since: Option<Instant>,
-    /// The term and the time in which the last transfer began.
-    pub(crate) last_transfer: Option<(Term, Instant)>,
+    /// Whether that has lasted long enough to count.
+    is_own_wrong: bool,
+    pub(crate) last_transfer: Option<Transfer>,
+}
+
+/// A transfer that this node has begun because of its clock. It has succeeded if the term has ended since.
+#[derive(Clone, Copy)]
+pub(crate) struct Transfer {
+    term: Term,
+    began: Instant,
+    pause_after_success: Duration,
+}
+
+impl WrongClocks {
+    fn is_transfer_due(&self, term: Term, now: Instant) -> bool {
+        let is_paused = match self.last_transfer {
+            Some(last) if last.term < term => now < last.began + last.pause_after_success,
+            Some(last) => now < last.began + RETRY_DELAY,
+            None => false,
+        };
+        self.is_own_wrong && !is_paused
+    }
+
+    fn record_transfer(&mut self, term: Term, now: Instant) {
+        let recent = self
+            .last_transfer
+            .filter(|last| now < last.began + BACKOFF_EXPIRY);
+        let pause_after_success = match recent {
+            Some(last) if last.term < term => MAX_PAUSE.min(2 * last.pause_after_success),
+            Some(failed) => failed.pause_after_success,
+            None => FIRST_PAUSE,
+        };
+
+        self.last_transfer = Some(Transfer {
+            term,
+            began: now,
+            pause_after_success,
+        });
+    }
 }
 
 impl<L> GroupView<L> {
@@ -43,55 +86,87 @@ impl<L> GroupView<L> {
         reported.or((id == self.id).then_some(0))
     }
 
-    /// Whether the clock of node `id` is wrong, or would be with an error of `slack_ms` in the measurements.
-    fn has_wrong_clock(&self, id: NodeId, voters: &BTreeSet<NodeId>, slack_ms: u64) -> bool {
-        let own = self.clock_difference_ms(id);
-        let differs =
-            |it: &i64| own.is_some_and(|own| own.abs_diff(*it) >= MAX_CLOCK_ERROR_MS - slack_ms);
-        let clocks = voters.iter().filter_map(|it| self.clock_difference_ms(*it));
-        let others = clocks.filter(differs);
-        others.clone().any(|low| {
-            let agrees = |it: &i64| low <= *it && low.abs_diff(*it) < MAX_CLOCK_ERROR_MS + slack_ms;
-            others.clone().filter(agrees).count() >= majority(voters.len())
+    /// Returns the verdict on the clock of node `id`, which can be this node.
+    pub(super) fn has_wrong_clock(&self, id: NodeId) -> bool {
+        let state = &self.serving.wrong_clocks;
+        if id == self.id {
+            return state.is_own_wrong;
+        }
+
+        let report = self.peers.get(&id).and_then(|peer| peer.report());
+        state.peers.contains(&id) || report.is_some_and(|report| report.has_wrong_clock)
+    }
+
+    /// Whether a majority contradicts the clock of node `id`, or would do so with an error of `slack_ms` in the
+    /// measurements. If the clock `was_wrong`, the missing voters count towards that majority.
+    fn is_contradicted(
+        &self,
+        id: NodeId,
+        voters: &BTreeSet<NodeId>,
+        was_wrong: bool,
+        slack_ms: u64,
+    ) -> bool {
+        let Some(clock) = self.clock_difference_ms(id) else {
+            return was_wrong;
+        };
+
+        let others = voters.iter().filter(|voter| **voter != id);
+        let known = others
+            .clone()
+            .filter_map(|voter| self.clock_difference_ms(*voter));
+        let mut needed = majority(voters.len());
+
+        if was_wrong {
+            let known_count = known.clone().count();
+            needed = needed.saturating_sub(others.count() - known_count);
+            if known_count == 0 {
+                return needed == 0;
+            }
+        }
+
+        let differing =
+            known.filter(|other| clock.abs_diff(*other) >= MAX_CLOCK_ERROR_MS - slack_ms);
+        differing.clone().any(|low| {
+            let agrees =
+                |other: &i64| low <= *other && low.abs_diff(*other) < MAX_CLOCK_ERROR_MS + slack_ms;
+            differing.clone().filter(agrees).count() >= needed
         })
     }
 
-    /// Checks the clocks of all voters. Returns whether this node should not lead because of its clock.
-    fn check_clocks(&mut self) -> bool {
-        let Some(raft) = self.raft() else {
-            return false;
+    /// Updates the verdicts on all clocks.
+    fn check_clocks(&mut self) {
+        let Some(raft) = self.raft() else { return };
+        let voters = &raft.configuration().voters;
+        let previous = &self.serving.wrong_clocks;
+
+        let is_wrong = |id: &NodeId| {
+            self.is_contradicted(*id, voters, previous.peers.contains(id), MEASURING_ERROR_MS)
         };
-        let (term, voters) = (raft.term(), &raft.configuration().voters);
-        let stays_wrong = |id| {
-            let differs = |ms: i64| ms.unsigned_abs() >= MAX_CLOCK_ERROR_MS - MEASURING_ERROR_MS;
-            self.serving.wrong_clocks.peers.contains(&id)
-                && self.clock_difference_ms(id).is_none_or(differs)
-                && voters
-                    .iter()
-                    .any(|it| self.clock_difference_ms(*it).is_none())
-        };
-        let is_wrong =
-            |id: &NodeId| self.has_wrong_clock(*id, voters, MEASURING_ERROR_MS) || stays_wrong(*id);
         let peers = self.peers.keys().copied().filter(is_wrong).collect();
-        let is_own_wrong = self.has_wrong_clock(self.id, voters, 0);
-        let (now, state) = (self.now.instant, &mut self.serving.wrong_clocks);
+        let is_own_contradicted = self.is_contradicted(self.id, voters, previous.is_own_wrong, 0);
+
+        let now = self.now.instant;
+        let state = &mut self.serving.wrong_clocks;
         state.peers = peers;
-        state.own_since = is_own_wrong.then(|| state.own_since.unwrap_or(now));
-        let is_paused =
-            |(of, at)| now < at + RETRY_DELAY || of < term && now < at + TRANSFER_INTERVAL;
-        let has_lasted = |since| now >= since + MIN_DIFFERENCE_TIME;
-        state.own_since.is_some_and(has_lasted) && !state.last_transfer.is_some_and(is_paused)
+        state.own_since = is_own_contradicted.then(|| state.own_since.unwrap_or(now));
+        state.is_own_wrong = state
+            .own_since
+            .is_some_and(|since| now >= since + MIN_DIFFERENCE_TIME);
     }
 }
 
 impl<P: Ports> Group<P> {
     pub(super) fn transfer_leadership_if_clock_is_wrong(&mut self) {
-        if self.view.check_clocks() && self.hand_over(Reason::WrongClock) {
-            let began = self
-                .view
-                .raft()
-                .map(|it| (it.term(), self.view.now.instant));
-            self.view.serving.wrong_clocks.last_transfer = began;
+        self.view.check_clocks();
+
+        let Some(raft) = self.view.raft() else { return };
+        let term = raft.term();
+        let now = self.view.now.instant;
+
+        if self.view.serving.wrong_clocks.is_transfer_due(term, now)
+            && self.hand_over(Reason::WrongClock)
+        {
+            self.view.serving.wrong_clocks.record_transfer(term, now);
         }
     }
 }
@@ -100,7 +175,7 @@ impl<P: Ports> Group<P> {
 mod tests {
     use super::*;
     use crate::group::serving::StatusReport;
-    use crate::group::view::tests::{View, cluster_views, follower_view};
+    use crate::group::view::tests::{View, follower_view};
 
     const HOUR: Option<i64> = Some(3_600_000);
 
@@ -123,8 +198,9 @@ mod tests {
                 },
             );
         }
-        let own = view.check_clocks().then_some(1).into_iter();
-        own.chain(view.serving.wrong_clocks.peers.iter().map(|id| id.0))
+        view.check_clocks();
+        (1..=3)
+            .filter(|id| view.has_wrong_clock(NodeId(*id)))
             .collect()
     }
 
@@ -157,16 +233,51 @@ mod tests {
     }
 
     #[test]
-    fn a_node_pauses_for_ten_minutes_unless_its_transfer_has_failed() {
-        for (elections, pause) in [(1, 600), (0, 6)] {
-            let mut views = cluster_views();
-            let view = views.iter_mut().find(|it| it.id == NodeId(1)).unwrap();
-            let term = Term(view.raft().unwrap().term().0 - elections);
-            view.serving.wrong_clocks.last_transfer = Some((term, view.now.instant));
-            let seconds = (2..1000)
-                .step_by(2)
-                .find(|_| report_clocks(view, [HOUR, HOUR]) == [1]);
-            assert_eq!(seconds, Some(pause));
+    fn a_node_keeps_its_own_verdict_while_the_remaining_clock_differs() {
+        let view = &mut follower_view(NodeId(1));
+        report_clocks(view, [HOUR, HOUR]);
+        for ahead_ms in [[HOUR, HOUR], [HOUR, None], [None, None], [None, HOUR]] {
+            assert_eq!(report_clocks(view, ahead_ms), [1], "{ahead_ms:?}");
         }
+
+        // Without a majority, the verdict does not return. A difference that has not lasted is not kept either.
+        for ahead_ms in [[None, Some(0)], [None, HOUR], [HOUR, HOUR], [None, HOUR]] {
+            assert!(report_clocks(view, ahead_ms).is_empty(), "{ahead_ms:?}");
+        }
+    }
+
+    /// Returns the seconds between the transfers of a node that leads whenever `term_at` returns a term for a second.
+    fn pauses(term_at: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
+        let start = Instant::now();
+        let mut state = WrongClocks {
+            is_own_wrong: true,
+            ..WrongClocks::default()
+        };
+        let mut transfers = Vec::new();
+
+        for second in 0..3000 {
+            let now = start + Duration::from_secs(second);
+            if let Some(term) = term_at(second).map(Term)
+                && state.is_transfer_due(term, now)
+            {
+                state.record_transfer(term, now);
+                transfers.push(second);
+            }
+        }
+        transfers.windows(2).map(|pair| pair[1] - pair[0]).collect()
+    }
+
+    #[test]
+    fn the_pause_doubles_up_to_ten_minutes_if_the_leadership_always_returns() {
+        assert_eq!(pauses(Some), [10, 20, 40, 80, 160, 320, 600, 600, 600]);
+    }
+
+    #[test]
+    fn failed_and_old_transfers_do_not_lengthen_the_pause() {
+        let fails_twice = |second: u64| Some(second.max(10));
+        assert_eq!(pauses(fails_twice)[..4], [5, 5, 10, 20]);
+
+        let follows_for_long = |second| (!(31..1230).contains(&second)).then_some(second);
+        assert_eq!(pauses(follows_for_long)[..4], [10, 20, 1200, 10]);
     }
 }

@@ -44,6 +44,8 @@ pub(super) struct Cluster {
     pub(super) held_disks: BTreeSet<u64>,
     /// The nodes whose appliers do nothing.
     pub(super) blocked_appliers: BTreeSet<u64>,
+    /// The nodes whose system clocks are an hour ahead.
+    pub(super) wrong_clocks: BTreeSet<u64>,
     base: Instant,
     disks: Vec<MemoryDisk>,
     nodes: BTreeMap<u64, Node>,
@@ -60,6 +62,7 @@ impl Cluster {
             now: Duration::ZERO,
             held_disks: BTreeSet::new(),
             blocked_appliers: BTreeSet::new(),
+            wrong_clocks: BTreeSet::new(),
             base: Instant::now(),
             disks: (1..=size).map(new_disk).collect(),
             nodes: BTreeMap::new(),
@@ -204,7 +207,12 @@ impl Cluster {
     fn tick(&mut self) {
         self.now += TICK;
         for (id, node) in &mut self.nodes {
-            node.set_unix_time(START_UNIX_TIME_MS + self.now.as_millis() as u64);
+            let error_ms = if self.wrong_clocks.contains(id) {
+                3_600_000
+            } else {
+                0
+            };
+            node.set_unix_time(START_UNIX_TIME_MS + self.now.as_millis() as u64 + error_ms);
             node.tick(self.now, !self.blocked_appliers.contains(id));
         }
         self.connect();
