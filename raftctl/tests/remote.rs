@@ -833,6 +833,11 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
         3,
         "\nThe replicas differ. Node 3 is in the minority",
     );
+    cluster.until(
+        &["status"],
+        3,
+        "this node is in the minority: take it away from its clients",
+    );
     cluster.until(&["members"], 0, "  differs  ");
 
     cluster.until(&["priority", "3", "9"], 0, "");

@@ -66,16 +66,17 @@ macro_rules! warnings {
 }
 
 warnings! {
-    /// The states or the responses of the replicas differ. Reads can return different results on different nodes.
+    /// The states or the responses of the replicas differ. Reads can return different results on different nodes, and
+    /// a client that writes such a result back spreads the wrong value.
     /// [`Raft::compare`](crate::Raft::compare) names the parts that differ. The warning ends when the replicas are equal
     /// again, for example after [`Raft::trust`](crate::Raft::trust).
     ///
     /// The usual causes are an edited database, and a [`StateMachine`](crate::StateMachine) that depends on the
     /// iteration order of a `HashMap`, the time or random numbers.
     #[error(
-        "the replicas differ{}: the first difference is between entries {} and {index}. Replace no node, and run \
-         `raftctl compare`",
-        if *is_in_minority { ", and this node is in the minority" } else { "" },
+        "the replicas differ{} away from its clients, but replace no node. Run `raftctl compare`: the first difference \
+         is between entries {} and {index}",
+        if *is_in_minority { ", and this node is in the minority: take it" } else { ": take the node that differs" },
         agreed.next()
     )]
     ReplicasDiffer: Now {

@@ -375,7 +375,9 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
         }
         MemberState::Snapshot => "is receiving a snapshot",
         _ if member.damaged == Some(true) => "has damaged data",
-        _ if member.in_minority == Some(true) => "is in the minority: run `raftctl compare`",
+        _ if member.in_minority == Some(true) => {
+            "is in the minority: take it away from its clients, and run `raftctl compare`"
+        }
         MemberState::CatchingUp => "is catching up",
         _ => return None,
     };

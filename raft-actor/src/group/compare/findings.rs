@@ -149,13 +149,13 @@ impl<P: Ports> Group<P> {
             Verdict::MinorityDiffers => {
                 let minority = found.compared().filter(|it| it.is_in_minority);
                 let minority = Vec::from_iter(minority.map(|it| it.id.0));
-                tracing::error!(%index, ?minority, "a minority of the replicas differs in {parts}: replace no node, and run `raftctl compare`");
+                tracing::error!(%index, ?minority, "a minority of the replicas differs in {parts}: take that minority away from its clients, replace no node, and run `raftctl compare`");
                 self.note_difference(index);
                 let own = found.member(self.view.id);
                 self.set_note(MINORITY, own.filter(|it| it.is_in_minority).map(|_| index));
             }
             Verdict::Tie => {
-                tracing::error!(%index, "the replicas differ in {parts}, and no majority agrees: replace no node, and run `raftctl compare`");
+                tracing::error!(%index, "the replicas differ in {parts}, and no majority agrees: stop the clients that write, replace no node, and run `raftctl compare`");
                 self.note_difference(index);
             }
         }
