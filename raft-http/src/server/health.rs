@@ -72,16 +72,20 @@ async fn livez(State(shared): State<Arc<Shared>>) -> Result<&'static str, Proble
 #[utoipa::path(get, path = "/readyz", responses((status = 200, description = "The node is ready", body = String)))]
 async fn readyz(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'static str, Problem> {
     let Err(mut problem) = check_ready(&node).await else {
-        return shared.check_prepared().map(|()| "ready\n");
+        return shared.check_prepared().await.map(|()| "ready\n");
     };
     if problem.code == Code::NotReady
-        && let Ok(Ok(warnings)) =
-            tokio::time::timeout(HEALTH_TIMEOUT, node.raft.health_warnings()).await
-        && let Some(cause) = warnings.iter().find(|it| stops_applying(it))
+        && let Some(cause) = why_not_applying(&node).await
     {
         problem.detail += &format!(": {cause}");
     }
     Err(problem)
+}
+
+/// Returns the warning that explains why the node does not serve.
+pub(super) async fn why_not_applying(node: &Node) -> Option<HealthWarning> {
+    let answer = tokio::time::timeout(HEALTH_TIMEOUT, node.raft.health_warnings()).await;
+    answer.ok()?.ok()?.into_iter().find(stops_applying)
 }
 
 fn stops_applying(warning: &HealthWarning) -> bool {
@@ -101,7 +105,7 @@ async fn leader(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'stati
             Code::NotLeader,
             format_args!("node {leader} leads"),
         )),
-        _ => shared.check_prepared().map(|()| "leader\n"),
+        _ => shared.check_prepared().await.map(|()| "leader\n"),
     }
 }
 

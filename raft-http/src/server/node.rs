@@ -9,12 +9,13 @@ use axum::extract::FromRequestParts;
 use http::request::Parts;
 use raft_actor::metrics::HttpMetrics;
 use raft_actor::{
-    LogIndex, NodeEnded, NodeId, ProposalId, Raft, RaftActor, SessionId, StateMachine, TypedRaft,
+    LogIndex, NodeEnded, NodeId, ProposalId, Raft, RaftActor, SessionId,
+    StateMachine, TypedRaft,
 };
 use tokio::sync::{Semaphore, watch};
 
 use super::budget::MAX_BUFFERED_BYTES;
-use super::{Access, Api, ServeError, routes};
+use super::{Access, Api, ServeError, health, routes};
 use crate::wire::{Code, Problem};
 
 /// The number of digits of the cluster id with which positions and sessions begin.
@@ -85,12 +86,20 @@ impl Shared {
         self.node.get().map(|node| &node.metrics)
     }
 
-    pub(super) fn check_prepared(&self) -> Result<(), Problem> {
-        let detail = "the program is running its startup code, or waits for a leader to do so: try again later";
-        match self.is_preparing.load(Ordering::Acquire) {
-            true => Err(Problem::new(Code::Starting, detail)),
-            false => Ok(()),
+    pub(super) async fn check_prepared(&self) -> Result<(), Problem> {
+        if !self.is_preparing.load(Ordering::Acquire) {
+            return Ok(());
         }
+
+        // The startup code cannot finish on a node that applies nothing.
+        if let Ok(node) = self.node()
+            && let Some(cause) = health::why_not_applying(node).await
+        {
+            return Err(Problem::new(Code::NotReady, cause));
+        }
+
+        let detail = "the program is running its startup code, or waits for a leader to do so: try again later";
+        Err(Problem::new(Code::Starting, detail))
     }
 
     pub(super) fn node(&self) -> Result<&Node, Problem> {

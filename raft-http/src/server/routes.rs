@@ -139,7 +139,7 @@ async fn guard(
             Code::Busy,
             "the server has too many connections: try again later",
         )),
-        _ => shared.check_prepared(),
+        _ => shared.check_prepared().await,
     };
     let revocable = shared
         .access

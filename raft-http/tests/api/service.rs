@@ -10,7 +10,7 @@ use raft_http::{Api, Service};
 use serde::{Deserialize, Serialize};
 use test_support::http::{exchange, port_in, send};
 
-use crate::support::patient;
+use crate::support::{eventually, patient};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Seat {
@@ -72,6 +72,56 @@ fn clients_wait_for_the_startup_code_and_unknown_fields_are_refused() {
             })
     });
     assert_eq!(code, ExitCode::SUCCESS);
+}
+
+/// The next release of the program.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct NewerSeat;
+
+impl SimpleStateMachine for NewerSeat {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn supported_version(&self) -> u32 {
+        1
+    }
+}
+
+#[test]
+fn a_program_that_is_too_old_to_run_its_startup_code_says_so() {
+    let cluster = TestCluster::new(1).unwrap();
+    let config = patient(cluster.config(NodeId(1)));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let newer = Raft::start_with(config.clone(), NewerSeat).await.unwrap();
+        eventually(async || (newer.versions().await.unwrap().machine == 1).then_some(())).await;
+        newer.shutdown().await.unwrap();
+    });
+
+    let (sender, started) = std::sync::mpsc::channel();
+    let port = test_support::free_ports(1).unwrap()[0];
+    let older = std::thread::spawn(move || {
+        Service::new(config, format!("127.0.0.1:{port}"))
+            .after_start(async |raft| Ok(raft.read_index().await.map(drop)?))
+            .run(Seat::default(), |raft| {
+                sender.send(raft.clone()).unwrap();
+                Api::of::<Seat>()
+            })
+    });
+
+    let raft = started.recv().unwrap();
+    test_support::wait_until("the cause", || {
+        let response = send(port, "POST /v1/commands", &[], r#"{"number":1}"#).unwrap();
+        let problem = response.json().unwrap();
+        problem["code"] == "not_ready" && problem["detail"].to_string().contains("too old")
+    });
+
+    runtime.block_on(raft.shutdown()).unwrap();
+    older.join().unwrap();
 }
 
 #[test]
