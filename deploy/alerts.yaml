@@ -63,7 +63,7 @@ groups:
           runbook: docs/alerts.md#nodes-and-the-leader
 
       - alert: RaftHealthWarning
-        expr: raft_health_warning{urgency="today", kind!~"LowDiskSpace|SnapshotRefused|SnapshotFailed|TimerFails"} == 1
+        expr: raft_health_warning{urgency="today", kind!~"LowDiskSpace|SnapshotRefused|SnapshotFailed|TimerFails|CertificateExpires"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -201,12 +201,17 @@ groups:
           summary: Node {{ $labels.node }} keeps refusing input ({{ $labels.reason }}). Its log names the address.
           runbook: docs/alerts.md#nodes-and-the-leader
 
-      # Without TLS between the nodes, this metric is absent.
+      # Without TLS between the nodes, the first metric is absent. The health warning adds the CA, unless it is about
+      # HTTPS. After an expiry, RaftUrgentWarning replaces this alert and RaftHttpCertificateExpires.
       - alert: RaftCertificateExpires
-        expr: raft_tls_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        expr: |
+          (raft_tls_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+            or (max without (kind, urgency) (raft_health_warning{kind="CertificateExpires"}) == 1
+              unless raft_http_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600))
+          unless ignoring (kind, urgency) raft_health_warning{kind="CertificateExpired"} == 1
         labels: { severity: warning }
         annotations:
-          summary: The certificate of node {{ $labels.node }} is valid for less than 14 days. Renew it.
+          summary: The certificate of node {{ $labels.node }} or of its CA is valid for less than 14 days. Renew it.
           runbook: docs/alerts.md#nodes-and-the-leader
 
       # Health checks answer 503 on purpose: a follower always does so for /leader.
@@ -242,7 +247,9 @@ groups:
 
       # Without https, this metric is absent.
       - alert: RaftHttpCertificateExpires
-        expr: raft_http_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        expr: |
+          raft_http_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+            unless ignoring (kind, urgency) raft_health_warning{kind="CertificateExpired"} == 1
         labels: { severity: warning }
         annotations:
           summary: The HTTP certificate of node {{ $labels.node }} is valid for less than 14 days. Renew it.

@@ -292,7 +292,48 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
-              summary: The certificate of node 1 is valid for less than 14 days. Renew it.
+              summary: The certificate of node 1 or of its CA is valid for less than 14 days. Renew it.
+              runbook: docs/alerts.md#nodes-and-the-leader
+
+  - name: each expiry has one alert, for the node (1), its CA (2), HTTPS (3), and after it has passed (4)
+    interval: 1m
+    input_series:
+      - { series: 'raft_tls_certificate_expiry_timestamp_seconds{job="kv", node="1"}', values: "864000x30" }
+      - { series: 'raft_health_warning{job="kv", node="1", kind="CertificateExpires", urgency="today"}', values: "1x30" }
+      - { series: 'raft_health_warning{job="kv", node="1", kind="CertificateExpired", urgency="now"}', values: "0x30" }
+      - { series: 'raft_tls_certificate_expiry_timestamp_seconds{job="kv", node="2"}', values: "2592000x30" }
+      - { series: 'raft_health_warning{job="kv", node="2", kind="CertificateExpires", urgency="today"}', values: "1x30" }
+      - { series: 'raft_http_certificate_expiry_timestamp_seconds{job="kv", node="3"}', values: "864000x30" }
+      - { series: 'raft_health_warning{job="kv", node="3", kind="CertificateExpires", urgency="today"}', values: "1x30" }
+      - { series: 'raft_tls_certificate_expiry_timestamp_seconds{job="kv", node="4"}', values: "0x30" }
+      - { series: 'raft_http_certificate_expiry_timestamp_seconds{job="kv", node="4"}', values: "0x30" }
+      - { series: 'raft_health_warning{job="kv", node="4", kind="CertificateExpired", urgency="now"}', values: "1x30" }
+    alert_rule_test:
+      - { alertname: RaftHealthWarning, eval_time: 20m, exp_alerts: [] }
+      - alertname: RaftCertificateExpires
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: warning }
+            exp_annotations:
+              summary: The certificate of node 1 or of its CA is valid for less than 14 days. Renew it.
+              runbook: docs/alerts.md#nodes-and-the-leader
+          - exp_labels: { job: kv, node: "2", severity: warning }
+            exp_annotations:
+              summary: The certificate of node 2 or of its CA is valid for less than 14 days. Renew it.
+              runbook: docs/alerts.md#nodes-and-the-leader
+      - alertname: RaftHttpCertificateExpires
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "3", severity: warning }
+            exp_annotations:
+              summary: The HTTP certificate of node 3 is valid for less than 14 days. Renew it.
+              runbook: docs/alerts.md#nodes-and-the-leader
+      - alertname: RaftUrgentWarning
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "4", kind: CertificateExpired, urgency: now, severity: critical }
+            exp_annotations:
+              summary: Node 4 has the warning CertificateExpired. `raftctl status` says what to do.
               runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: a node cannot repair its damage

@@ -241,6 +241,8 @@ pub mod messages {
 
 /// The parts of a [`ClusterReport`], and other views of a node's state.
 pub mod monitoring {
+    pub use raft_net::{CertificateKind, CertificateValidity};
+
     pub use raft_core::PeerState;
     pub use raft_net::{PeerStats, RoundTrip};
 

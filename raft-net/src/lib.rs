@@ -108,8 +108,8 @@ pub use snapshot::{
 #[doc(hidden)]
 pub use span::optional_span;
 pub use tls::{
-    CertificateProblem, Tls, TlsFile, TlsFileError, TlsFileProblem, TlsFiles, TlsName,
-    TlsNameError, TlsStats,
+    CertificateKind, CertificateProblem, CertificateValidity, Tls, TlsFile, TlsFileError,
+    TlsFileProblem, TlsFiles, TlsName, TlsNameError, TlsStats,
 };
 pub use transport::in_process::is_within_process;
 #[doc(hidden)]

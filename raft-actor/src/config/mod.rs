@@ -381,8 +381,9 @@ impl Config {
     /// only if the CA of the other node was removed from the CA file. If a changed file is invalid, the node logs an
     /// error and continues with the previous one.
     ///
-    /// The expiry date of the CA itself is ignored. Certificates cannot be revoked: whoever has the key of a removed
-    /// node can still connect, and can join under a new id, until you replace the CA.
+    /// The expiry of the CA itself only causes a [warning](crate::HealthWarning::CertificateExpires). Certificates cannot
+    /// be revoked: whoever has the key of a removed node can still connect, and can join under a new id, until you replace
+    /// the CA.
     #[must_use]
     pub fn tls(
         mut self,

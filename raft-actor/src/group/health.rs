@@ -4,9 +4,10 @@
 //! - The handle, the reports and the metrics have the same list of warnings, with at most one of each kind.
 //! - Nothing here waits for the state machine or the disk.
 
-use std::time::Instant;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use raft_core::WriteId;
+use raft_net::CertificateKind;
 
 use crate::HealthWarning;
 use crate::group::Group;
@@ -36,6 +37,12 @@ fn count_check<T: Copy + PartialEq>(pending: &mut Pending<T>, current: Option<T>
         .filter(|it| Some(it.0) == current)
         .map_or(0, |it| it.1);
     *pending = current.map(|it| (it, earlier.saturating_add(1)));
+}
+
+fn is_about_ca(warning: &HealthWarning) -> bool {
+    warning
+        .certificate()
+        .is_some_and(|certificate| certificate.kind == CertificateKind::Ca)
 }
 
 impl<P: Ports> Group<P> {
@@ -76,14 +83,34 @@ impl<P: Ports> Group<P> {
             space.and_then(|(_, warning)| warning),
             self.keep_log_warning(),
         ];
-        let own = own.into_iter().chain(self.view.space.log_warnings());
-        let mut warnings = Vec::from_iter(own.flatten().chain(self.memory.warnings()));
-        warnings.sort_by_key(|it| (it.urgency(), it.kind()));
+        let mut warnings: Vec<_> = own
+            .into_iter()
+            .chain(self.view.space.log_warnings())
+            .flatten()
+            .chain(self.certificate_warnings())
+            .chain(self.memory.warnings())
+            .collect();
+        // The expiry of the CA stops nothing, so it must not hide that of another certificate.
+        warnings.sort_by_key(|it| (it.urgency(), it.kind(), is_about_ca(it)));
         warnings.dedup_by_key(|it| it.kind());
+
         self.observer.metrics.update_space(space.map(|it| it.0));
         self.observer.metrics.update_warnings(&warnings);
-        self.observer.shared.warnings.replace(warnings.clone());
+        let previous = self.observer.shared.warnings.replace(warnings.clone());
+
+        // The other warnings are logged where they arise.
+        for warning in &warnings {
+            if warning.certificate().is_some() && !previous.contains(warning) {
+                tracing::warn!("{warning}");
+            }
+        }
         warnings
+    }
+
+    fn certificate_warnings(&self) -> impl Iterator<Item = HealthWarning> {
+        let now = UNIX_EPOCH + Duration::from_millis(self.view.now.unix_time_ms);
+        let certificates = self.ports.local().certificates().into_iter();
+        certificates.filter_map(move |certificate| HealthWarning::of_certificate(certificate, now))
     }
 
     fn log_tolerance(&mut self) {

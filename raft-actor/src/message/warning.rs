@@ -6,7 +6,10 @@
 //!
 //! Invariant: a name never changes, because alerts and scripts depend on it.
 
+use std::time::SystemTime;
+
 use raft_core::LogIndex;
+use raft_net::CertificateValidity;
 
 /// How soon an operator should act on a [`HealthWarning`]. The most urgent value sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -269,6 +272,18 @@ warnings! {
         /// Why the file cannot be used.
         error: ErrorText,
     },
+    /// A certificate is in the last 14 days of its lifetime, or in the last quarter if that is shorter.
+    #[error("{}", certificate.describe("expires"))]
+    CertificateExpires: Today {
+        /// The certificate. If several expire soon, the warning names the next one after this one is renewed.
+        certificate: CertificateValidity,
+    },
+    /// A certificate has expired. Existing connections continue, so the cluster can still look healthy.
+    #[error("{}", certificate.describe("expired"))]
+    CertificateExpired: Now {
+        /// The certificate. If several have expired, the warning names the next one after this one is renewed.
+        certificate: CertificateValidity,
+    },
 }
 
 impl HealthWarning {
@@ -278,6 +293,28 @@ impl HealthWarning {
     pub fn tokens_not_reloaded(why: &str) -> Self {
         let error = ErrorText::new(why);
         Self::TokensNotReloaded { error }
+    }
+
+    /// Returns the warning that `certificate` causes at `now`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_certificate(certificate: CertificateValidity, now: SystemTime) -> Option<Self> {
+        if now > certificate.not_after {
+            Some(Self::CertificateExpired { certificate })
+        } else if certificate.needs_renewal(now) {
+            Some(Self::CertificateExpires { certificate })
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn certificate(&self) -> Option<CertificateValidity> {
+        match self {
+            Self::CertificateExpires { certificate } | Self::CertificateExpired { certificate } => {
+                Some(*certificate)
+            }
+            _ => None,
+        }
     }
 }
 

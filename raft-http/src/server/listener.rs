@@ -86,6 +86,7 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     );
     access.own_host = host;
     let shared = Shared::new(access, Some(url));
+    shared.set_certificate_warning(tls.as_ref().and_then(Tls::warning));
     let router = Arc::new(OnceLock::new());
     let connections = Arc::new(Connections {
         starting_router: routes::router(&shared, None),
@@ -193,7 +194,11 @@ async fn accept(
             );
             metrics.set("raft_http_connections_limit", limit as u64);
             if let Some(tls) = &tls {
-                metrics.set("raft_http_certificate_expiry_timestamp_seconds", tls.expiry);
+                metrics.set(
+                    "raft_http_certificate_expiry_timestamp_seconds",
+                    tls.expiry(),
+                );
+                connections.shared.set_certificate_warning(tls.warning());
             }
         }
         // A connection that was aborted keeps its file descriptor until its task has ended.

@@ -1,7 +1,7 @@
 //! The node that a server serves, and the ids that name its cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use actix::Addr;
 use axum::Router;
@@ -9,7 +9,7 @@ use axum::extract::FromRequestParts;
 use http::request::Parts;
 use raft_actor::metrics::HttpMetrics;
 use raft_actor::{
-    LogIndex, NodeEnded, NodeId, ProposalId, Raft, RaftActor, SessionId,
+    HealthWarning, LogIndex, NodeEnded, NodeId, ProposalId, Raft, RaftActor, SessionId,
     StateMachine, TypedRaft,
 };
 use tokio::sync::{Semaphore, watch};
@@ -67,6 +67,8 @@ pub(super) struct Shared {
     pub(super) body_budget: Arc<Semaphore>,
     /// Set until the startup code of a service has finished. Meanwhile, the server answers only operators.
     pub(super) is_preparing: AtomicBool,
+    /// The warning about the certificates for HTTPS, which the node reports among its own.
+    certificate_warnings: Arc<Mutex<Vec<HealthWarning>>>,
     node: OnceLock<Node>,
 }
 
@@ -78,12 +80,22 @@ impl Shared {
             stop: watch::Sender::new(false),
             body_budget: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
             is_preparing: AtomicBool::new(false),
+            certificate_warnings: Arc::default(),
             node: OnceLock::new(),
         })
     }
 
     pub(super) fn metrics(&self) -> Option<&HttpMetrics> {
         self.node.get().map(|node| &node.metrics)
+    }
+
+    pub(super) fn set_certificate_warning(&self, warning: Option<HealthWarning>) {
+        let mut warnings = self
+            .certificate_warnings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        warnings.clear();
+        warnings.extend(warning);
     }
 
     pub(super) async fn check_prepared(&self) -> Result<(), Problem> {
@@ -162,6 +174,7 @@ impl Node {
         if let Some(file) = &shared.access.token_file {
             raft.add_warning_source(&file.warnings);
         }
+        raft.add_warning_source(&shared.certificate_warnings);
         let router = routes::router(shared, Some(&mut api));
         let node = Self(Arc::new(NodeState {
             id: raft.status().await.map_err(|e| failed(&e))?.id,

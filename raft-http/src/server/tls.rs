@@ -1,9 +1,12 @@
 //! The TLS settings of a server, which follow their files.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use raft_actor::HealthWarning;
+use raft_actor::monitoring::{CertificateKind, CertificateValidity};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -11,15 +14,21 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::parse_x509_certificate;
 
-use super::{HttpConfig, ServeError};
+use super::{HttpConfig, ServeError, platform};
 
 pub(super) struct Tls {
     files: Files,
     modified: Vec<Option<SystemTime>>,
     has_failed: bool,
+    loaded: Loaded,
+}
+
+/// The last valid content of the files.
+struct Loaded {
     acceptor: TlsAcceptor,
-    /// The Unix time at which the certificate expires.
-    pub(super) expiry: u64,
+    /// The Unix time at which the server's own certificate expires.
+    expiry: u64,
+    first_to_expire: Option<CertificateValidity>,
 }
 
 struct Files {
@@ -40,20 +49,29 @@ impl Tls {
             key,
             client_ca,
         };
-        let (modified, (acceptor, expiry)) = (files.modified(), files.read()?);
+        let modified = files.modified();
+        let loaded = files.read()?;
         Ok(Some(Self {
             files,
             modified,
             has_failed: false,
-            acceptor,
-            expiry,
+            loaded,
         }))
     }
 
     /// Returns the acceptor for a new connection.
     pub(super) fn acceptor(&mut self) -> TlsAcceptor {
         self.reload();
-        self.acceptor.clone()
+        self.loaded.acceptor.clone()
+    }
+
+    /// Returns the Unix time at which the server's own certificate expires.
+    pub(super) fn expiry(&self) -> u64 {
+        self.loaded.expiry
+    }
+
+    pub(super) fn warning(&self) -> Option<HealthWarning> {
+        HealthWarning::of_certificate(self.loaded.first_to_expire?, SystemTime::now())
     }
 
     /// Reads the files if they have changed, or were unusable. Until the files are valid, the previous certificates and
@@ -65,7 +83,7 @@ impl Tls {
             let read = self.files.read();
             (self.modified, self.has_failed) = (modified, read.is_err());
             match read {
-                Ok(read) => (self.acceptor, self.expiry) = read,
+                Ok(loaded) => self.loaded = loaded,
                 Err(error) if has_changed => {
                     tracing::warn!("the HTTP server keeps its previous certificates: {error}")
                 }
@@ -134,7 +152,7 @@ impl Files {
             .collect()
     }
 
-    fn read(&self) -> Result<(TlsAcceptor, u64), ServeError> {
+    fn read(&self) -> Result<Loaded, ServeError> {
         // raft-actor uses the same provider, because the alternative takes much longer to compile.
         #[allow(deprecated)]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -155,6 +173,8 @@ impl Files {
         let chain = read_certificates(&self.certificate)?;
         let expiry = parse_x509_certificate(&chain[0])
             .map_or(0, |(_, it)| it.validity().not_after.timestamp());
+        let first_to_expire = first_to_expire(&chain);
+
         let bad_key = |why: &dyn std::fmt::Display| {
             let certificate = self.certificate.display();
             ServeError::file(
@@ -171,8 +191,52 @@ impl Files {
                     .with_single_cert(chain, key)
             });
         let config = Arc::new(config.map_err(|error| bad_key(&error))?);
-        Ok((config.into(), expiry.try_into().unwrap_or(0)))
+
+        self.warn_if_key_is_exposed();
+        Ok(Loaded {
+            acceptor: config.into(),
+            expiry: expiry.try_into().unwrap_or(0),
+            first_to_expire,
+        })
     }
+
+    fn warn_if_key_is_exposed(&self) {
+        if platform::is_readable_by_all(&self.key) {
+            tracing::warn!(
+                "every user of this machine can read the private key in {}: make sure that the node's user owns that \
+                 file, and run `chmod o-rw` on it",
+                self.key.display()
+            );
+        }
+    }
+}
+
+/// Returns the certificate with which `chain` expires. Of several certificates for one key, a client needs only one.
+fn first_to_expire(chain: &[CertificateDer<'_>]) -> Option<CertificateValidity> {
+    let mut latest_by_key = BTreeMap::new();
+
+    for (position, der) in chain.iter().enumerate() {
+        let Ok((_, certificate)) = parse_x509_certificate(der) else {
+            continue;
+        };
+        let dates = certificate.validity();
+        let validity = CertificateValidity::new(
+            CertificateKind::Https,
+            dates.not_before.timestamp().try_into().unwrap_or(0),
+            dates.not_after.timestamp().try_into().unwrap_or(0),
+        );
+
+        // Clients take the first certificate as the server's own, so nothing can replace it.
+        let key = (position > 0).then(|| certificate.public_key().raw.to_vec());
+        let latest = latest_by_key.entry(key).or_insert(validity);
+        if validity.not_after > latest.not_after {
+            *latest = validity;
+        }
+    }
+
+    latest_by_key
+        .into_values()
+        .min_by_key(|validity| validity.not_after)
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ServeError> {

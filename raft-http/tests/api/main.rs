@@ -4,6 +4,7 @@
 mod access;
 mod admin;
 mod backup;
+mod certificates;
 mod client;
 mod cluster;
 mod commands;

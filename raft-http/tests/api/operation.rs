@@ -14,7 +14,7 @@ use crate::log::Events;
 use crate::support::{Served, eventually};
 
 /// Returns what all tests have logged since the first call.
-fn log() -> String {
+pub(crate) fn log() -> String {
     static FILE: LazyLock<tempfile::NamedTempFile> = LazyLock::new(|| {
         let file = tempfile::NamedTempFile::new().unwrap();
         let log = tracing_subscriber::fmt()

@@ -161,6 +161,13 @@ impl LocalNode {
         self.tls().map(Tls::stats)
     }
 
+    /// Returns the certificates whose expiry the node must announce.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn certificates(&self) -> Vec<crate::CertificateValidity> {
+        self.tls().map(Tls::certificates).unwrap_or_default()
+    }
+
     pub(crate) fn tls(&self) -> Option<&Tls> {
         self.1.as_ref()
     }

@@ -21,9 +21,9 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
 
 use super::problem::now;
-use super::validity::ValidityPeriod;
+use super::validity::{ValidityPeriod, ca_validity};
 use super::verify::{ClientVerifier, ServerVerifier};
-use super::{CertificateProblem, TlsName};
+use super::{CertificateProblem, CertificateValidity, TlsName};
 
 /// The maximum size of a TLS file, in bytes.
 const MAX_FILE_LEN: u64 = 1 << 20;
@@ -141,6 +141,8 @@ pub(crate) struct LoadedFiles {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     /// The validity period of the node's certificate chain.
     pub(super) validity: ValidityPeriod,
+    /// The validity period of the CA of that chain, if it can be determined.
+    pub(super) ca_validity: Option<CertificateValidity>,
 }
 
 impl LoadedFiles {
@@ -156,7 +158,8 @@ impl LoadedFiles {
         let in_ca = |problem| (TlsFile::Ca, problem);
         let in_cert = |problem| (TlsFile::Cert, problem);
         let refused = |error: Error| in_cert(certificate_problem(&error));
-        let roots = Arc::new(parse_trusted_cas(&content.ca_pem).map_err(in_ca)?);
+        let cas = parse_certificates(&content.ca_pem).map_err(in_ca)?;
+        let roots = Arc::new(trust(&cas).map_err(in_ca)?);
         let chain = parse_certificates(&content.cert_pem).map_err(in_cert)?;
         let provider = Arc::new(crypto_provider());
         let own = Arc::new(load_cert_and_key(&chain, &content.key_pem, &provider)?);
@@ -191,6 +194,7 @@ impl LoadedFiles {
             ),
             verifier,
             validity,
+            ca_validity: ca_validity(&cas, &chain, &provider),
         })
     }
 }
@@ -202,10 +206,12 @@ fn certificate_problem(error: &Error) -> TlsFileProblem {
     TlsFileProblem::Certificate(CertificateProblem::from_tls_error(error))
 }
 
-fn parse_trusted_cas(pem: &[u8]) -> Result<RootCertStore, TlsFileProblem> {
+fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, TlsFileProblem> {
     let mut roots = RootCertStore::empty();
-    for ca in parse_certificates(pem)? {
-        roots.add(ca).map_err(|error| certificate_problem(&error))?;
+    for ca in cas {
+        roots
+            .add(ca.clone())
+            .map_err(|error| certificate_problem(&error))?;
     }
     Ok(roots)
 }

@@ -15,6 +15,7 @@
 //!   other side is no longer trusted ([`TrustCheck`]). Other changes affect only new connections.
 //! - Both sides learn what is wrong with a certificate ([`CertificateProblem`]), as far as a TLS alert can express it.
 
+mod expiry;
 pub(crate) mod files;
 mod problem;
 mod validity;
@@ -36,6 +37,7 @@ use rustls::server::ParsedCertificate;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+pub use expiry::{CertificateKind, CertificateValidity};
 pub(crate) use files::LoadedFiles;
 pub use files::{TlsFile, TlsFileError, TlsFileProblem, TlsFiles};
 pub use problem::CertificateProblem;
@@ -113,6 +115,14 @@ impl Tls {
             reloads_failed: watch_state.failed_reload_count,
             not_after: self.loaded_files().validity.not_after,
         }
+    }
+
+    /// Returns the certificate with which the node's chain expires, and that of its CA.
+    pub(crate) fn certificates(&self) -> Vec<CertificateValidity> {
+        let loaded = self.loaded_files();
+        let mut certificates = vec![loaded.validity.first_to_expire];
+        certificates.extend(loaded.ca_validity);
+        certificates
     }
 
     /// Completes the TLS handshake on the accepting side. The caller sets a deadline.

@@ -16,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::files::{FileContents, LoadedFiles};
 use super::validity::ValidityPeriod;
-use super::{Tls, TlsFileError};
+use super::{CertificateKind, Tls, TlsFileError};
 use crate::util::unpoisoned;
 
 /// How often the TLS files are checked for changes.
@@ -119,7 +119,7 @@ impl Tls {
     pub(super) fn warn_about_expiry(&self) {
         let ValidityPeriod {
             not_after,
-            issuer_expires_first,
+            first_to_expire,
             ..
         } = self.loaded_files().validity;
         let left = not_after
@@ -135,9 +135,11 @@ impl Tls {
         }
         watch_state.expiry_warned_at = Some(Instant::now());
         let until = format_rfc3339_seconds(not_after);
-        let which = match issuer_expires_first {
-            true => "an intermediate certificate in this node's certificate file",
-            false => "this node's certificate",
+        let which = match first_to_expire.kind {
+            CertificateKind::Intermediate => {
+                "an intermediate certificate in this node's certificate file"
+            }
+            _ => "this node's certificate",
         };
         if left.is_zero() {
             tracing::error!(cert = %self.cert_path(), %until, "TLS: {which} has expired: other nodes refuse new connections");
