@@ -20,6 +20,7 @@ use self::read_queue::ReadQueue;
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
 use crate::pool::Pool;
+use crate::statement::avoid_outdated_columns;
 use crate::{
     Application, Error, Executed, Options, Params, SqlOnly, Sqlite, Statement, copy, damage,
 };
@@ -133,9 +134,11 @@ impl<A: Application> Db<A> {
         &self,
         statements: impl IntoIterator<Item = Statement>,
     ) -> Result<Vec<Executed>, Error> {
-        let statements = Vec::from_iter(statements);
+        let mut statements: Vec<_> = statements.into_iter().collect();
         statements.iter().try_for_each(Statement::check_params)?;
-        let texts = Vec::from_iter(statements.iter().map(|it| it.sql.clone()));
+        let texts: Vec<_> = statements.iter().map(|it| it.sql.clone()).collect();
+        avoid_outdated_columns(&mut statements)?;
+
         let mut results: Vec<Executed> = self
             .propose(Sql::Statements(statements), self.raft.propose_timeout())
             .await?;
@@ -393,10 +396,7 @@ impl<A: Application> Db<A> {
             secret: None,
         };
         if !self.shared.has_stamped.load(Ordering::Relaxed) {
-            let filled = getrandom::fill(stamp.secret.insert([0; 32]));
-            filled.map_err(|error| {
-                Error::Codec(CodecError::Encode(format!("no random numbers: {error}")))
-            })?;
+            getrandom::fill(stamp.secret.insert([0; 32])).map_err(Error::no_random_numbers)?;
         }
         let proposal = proposal.with_prefix(&Prefix { stamp, sql }.encode()?);
         let committed = self

@@ -133,6 +133,10 @@ impl Error {
         }
     }
 
+    pub(crate) fn no_random_numbers(error: getrandom::Error) -> Self {
+        Self::Codec(CodecError::Encode(format!("no random numbers: {error}")))
+    }
+
     pub(crate) fn file(path: &Path, reason: impl ToString) -> Self {
         let (path, reason) = (path.to_owned(), reason.to_string());
         Self::File { path, reason }

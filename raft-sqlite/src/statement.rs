@@ -5,6 +5,7 @@ use rusqlite::{Connection, Row, Rows, params_from_iter};
 use serde::{Deserialize, Serialize};
 
 use crate::params::{self, Value};
+use crate::tokens::{is_one_of, tokens};
 use crate::{Error, Params, schema};
 
 /// The size limit for the rows that one command returns. Each value counts as its content plus [`BYTES_PER_VALUE`].
@@ -105,6 +106,34 @@ impl Statement {
             sql: String::new(),
         })
     }
+}
+
+/// Gives a unique text to each statement whose columns may depend on an earlier statement of the same command.
+///
+/// A node counts a statement's columns before it runs the statement, and a cached statement then still has the columns
+/// of the old schema. Counting them later would change the replay of released logs. So the sender makes sure that no node
+/// has the statement in its cache.
+pub(crate) fn avoid_outdated_columns(statements: &mut [Statement]) -> Result<(), Error> {
+    let after_first_change = statements
+        .iter_mut()
+        .skip_while(|statement| !changes_schema(&statement.sql))
+        .skip(1);
+
+    for statement in after_first_change {
+        if tokens(&statement.sql).any(|(_, token)| token == "*") {
+            let unique = getrandom::u64().map_err(Error::no_random_numbers)?;
+            // A comment at the end could become part of a column's name or of the schema.
+            statement.sql.insert_str(0, &format!("/*{unique:016x}*/"));
+        }
+    }
+    Ok(())
+}
+
+fn changes_schema(sql: &str) -> bool {
+    let verb = tokens(sql)
+        .map(|(_, token)| token)
+        .find(|token| *token != ";");
+    verb.is_some_and(|verb| is_one_of(verb, &["ALTER", "CREATE", "DROP"]))
 }
 
 /// Refuses SQL that contains a NUL character. SQLite would silently ignore everything after that character.

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 
 use super::replica::{After, Command, Replica, assert_equal};
-use crate::Statement;
 
 const QUICK_SEEDS: u64 = 3;
 const ALL_SEEDS: u64 = 25;
@@ -99,6 +98,16 @@ const GRAMMAR: &[(&str, &str)] = &[
         "{write} | {write} | {write} | {write} RETURNING * | {write} | SELECT *, {e} FROM {t} | {ddl} | {hostile}",
     ),
     (
+        "repeated",
+        "INSERT INTO a (x, y) VALUES ({e}, {e}) RETURNING * | UPDATE a SET x = x RETURNING * | SELECT * FROM a | \
+         SELECT a.* FROM (SELECT 1) LEFT JOIN a | {sql}",
+    ),
+    (
+        "change",
+        "ALTER TABLE a ADD z | ALTER TABLE a DROP z | ALTER TABLE a ADD z{n} | \
+         CREATE TEMP TABLE a AS SELECT 1 AS x, 2 AS y | {ddl}",
+    ),
+    (
         "line",
         "{sql} | {sql} | try:{sql} | try:{sql} | try:{write}",
     ),
@@ -131,22 +140,35 @@ fn generate(rng: &mut Rng) -> Vec<Command> {
                 Command::Migrations(migrations.clone())
             }
             1..5 => Command::Script(several("{line}"), is_stamped),
-            5..8 => Command::Statements(
-                several("{sql}")
-                    .iter()
-                    .map(|sql| Statement::new(sql, []))
-                    .collect(),
-            ),
+            5..8 => Command::transaction(&several("{sql}")),
             _ => Command::sql(&several("{sql}")[0]),
         });
+
+        if rng.u8(..10) == 0 {
+            commands.extend(repeat_across_schema_change(rng));
+        }
     }
     commands
+}
+
+/// Returns commands that run one statement before and after a change of the schema. Only a replica that keeps running has
+/// that statement in its cache.
+fn repeat_across_schema_change(rng: &mut Rng) -> [Command; 3] {
+    let repeated = expand("{repeated}", rng);
+    let lines = vec![expand("{change}", rng), repeated.clone()];
+    let change = match rng.u8(..4) {
+        0 => Command::Script(lines, true),
+        _ => Command::transaction(&lines),
+    };
+
+    [Command::sql(&repeated), change, Command::sql(&repeated)]
 }
 
 /// Returns how many commands were applied and refused.
 fn check(commands: &[Command], mut rng: Rng) -> (usize, usize) {
     let first = Replica::run(commands, || After::Continue);
     assert_equal(commands, &first, &Replica::run(commands, || After::Commit));
+    assert_equal(commands, &first, &Replica::run(commands, || After::Restart));
     let mixed = || match rng.u8(..16) {
         0 => After::Restore,
         1..4 => After::Restart,

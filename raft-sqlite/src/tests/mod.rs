@@ -79,7 +79,6 @@ impl Application for Script {
 fn rows(db: &Connection, sql: &str) -> Result<String, Error> {
     use rusqlite::types::ValueRef;
     let mut statement = db.prepare_cached(sql)?;
-    let columns = statement.column_count();
     let text = |value: ValueRef<'_>| match value {
         ValueRef::Null => "NULL".to_owned(),
         ValueRef::Integer(number) => number.to_string(),
@@ -88,6 +87,8 @@ fn rows(db: &Connection, sql: &str) -> Result<String, Error> {
     };
     let (mut rows, mut all) = (statement.query([])?, Vec::new());
     while let Some(row) = rows.next()? {
+        // Until its first row, a cached statement has the columns from before a change of the schema.
+        let columns = row.as_ref().column_count();
         all.push(
             Vec::from_iter((0..columns).map(|column| text(row.get_ref_unwrap(column)))).join("|"),
         );

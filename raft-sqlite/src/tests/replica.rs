@@ -9,6 +9,7 @@ use super::{Script, rows};
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
 use crate::machine::Batch;
+use crate::statement::avoid_outdated_columns;
 use crate::{Migration, Options, Sqlite, Statement, schema};
 
 pub(super) type Machine = Sqlite<Script>;
@@ -29,6 +30,13 @@ pub(super) enum Command {
 impl Command {
     pub(super) fn sql(sql: &str) -> Self {
         Self::Statements(vec![Statement::new(sql, [])])
+    }
+
+    /// Returns the command that `Db::transaction` proposes.
+    pub(super) fn transaction(texts: &[String]) -> Self {
+        let mut statements: Vec<_> = texts.iter().map(|sql| Statement::new(sql, [])).collect();
+        avoid_outdated_columns(&mut statements).unwrap();
+        Self::Statements(statements)
     }
 
     /// Applies the command as the node would. Returns an error if the node would stop.
