@@ -198,7 +198,9 @@ fn renumber(why: &str) -> Option<String> {
 fn convert(error: Error) -> SqlError {
     match error {
         Error::Propose(ProposeError::TooLarge { .. }) => SqlError::Rejected(format!(
-            "{error}. Divide the statements into several scripts, and repeat any PRAGMA in each"
+            "{error}. Divide the statements into several scripts, and repeat any PRAGMA in each. If the tables of a \
+             dump refer to each other, load it with sqlite3 instead, and start a new cluster from that file with \
+             --first-state"
         )),
         Error::Propose(error) => SqlError::Propose(error),
         Error::Read(error) => SqlError::Read(error),

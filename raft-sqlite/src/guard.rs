@@ -107,8 +107,7 @@ impl Running {
             Some(_) => {}
         }
         if self.work() > 1.0 {
-            self.refusal
-                .get_or_insert_with(|| Error::refuse(TOO_MUCH_WORK));
+            self.refusal.get_or_insert_with(too_much_work);
         }
         self.refusal.is_some() || self.fault.is_some()
     }
@@ -145,6 +144,13 @@ impl Running {
             (None, Ok(value)) => Ok(value),
         })
     }
+}
+
+/// The further advice is only in the detail, because the reason of a refusal never changes.
+fn too_much_work() -> Error {
+    Error::refuse(TOO_MUCH_WORK).with_detail(format!(
+        "{TOO_MUCH_WORK}. A DELETE reaches this limit early if a foreign key that refers to its table has no index"
+    ))
 }
 
 fn with_running<T>(call: impl FnOnce(&mut Running) -> T) -> Option<T> {

@@ -368,6 +368,7 @@ mod slow {
         for (mib, limit) in [(2, "1048576"), (7, "1 MiB")] {
             std::fs::write(&file, format!("SELECT '{}'", "x".repeat(mib << 20))).unwrap();
             node.expect(&args, 1, limit);
+            node.expect(&args, 1, "--first-state");
         }
         // The file is larger than the memory that the process may use.
         file.as_file().set_len(4 << 30).unwrap();

@@ -105,7 +105,9 @@ fn read_file(file: &Path) -> Result<String, Failure> {
 
 fn too_large() -> Failure {
     let message = "the SQL is too large: the limit for a script is `max_command_bytes`, by default 1 MiB. Divide the \
-                   statements into several scripts, and repeat any PRAGMA in each";
+                   statements into several scripts, and repeat any PRAGMA in each. If the tables of a dump refer to \
+                   each other, load it with sqlite3 instead, and start a new cluster from that file with \
+                   --first-state";
     Failure {
         code: Some(Code::TooLarge),
         ..Failure::new(Exit::Bad, message)
