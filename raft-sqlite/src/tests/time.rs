@@ -5,12 +5,16 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::future::join_all;
 use raft_actor::monitoring::HealthWarning;
 use raft_actor::testing::{Rule, TestCluster, check};
-use raft_actor::{Config, NodeId, OnDisk, Position, Update};
+use raft_actor::{
+    Config, DiskStateMachine as _, EntryContext, LogIndex, NodeId, OnDisk, Position, Record, Term,
+    Update,
+};
 use serde::{Deserialize, Serialize};
 use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start};
+use super::replica::{Machine, Replica};
 use super::{Script, rows};
 use crate::{Application, Connection, Context, Db, Error, Migration, Options, SqlOnly, Sqlite};
 
@@ -101,6 +105,33 @@ async fn rows_from_three_nodes_are_in_the_order_of_their_timestamps() {
     join_all(nodes.iter().cycle().take(30).map(write)).await;
     let older = "SELECT count(*), sum(b.at < a.at) FROM events a JOIN events b ON b.id = a.id + 1";
     assert_eq!(select(&nodes[0], older).await, "899|0");
+}
+
+#[test]
+fn commands_keep_their_own_time_when_they_are_repeated_after_a_lost_transaction() {
+    let commands = [
+        (EVENTS, true),
+        ("INSERT INTO events (id) VALUES (1)", true),
+        ("INSERT INTO events (id) VALUES (2)", true),
+        ("INSERT OR ROLLBACK INTO events (id) VALUES (2)", false),
+    ];
+    let mut replica = Replica::new();
+    let mut batch = replica.machine.begin(false).unwrap();
+
+    for (number, (sql, is_applied)) in (1..).zip(commands) {
+        let entry = EntryContext {
+            index: LogIndex(number),
+            term: Term(1),
+            log_time_ms: 0,
+        };
+        let outcome = entry.with_unix_time(Some(1000 * number), |entry| {
+            Machine::apply(&mut batch, entry, vec![sql.to_owned()])
+        });
+        assert_eq!(outcome.unwrap().is_ok(), is_applied);
+    }
+
+    Machine::commit(batch, &Record::default()).unwrap();
+    assert_eq!(replica.query("SELECT at FROM events").unwrap(), "2.0, 3.0");
 }
 
 const SESSIONS: &str = "CREATE TABLE sessions (id INTEGER PRIMARY KEY, deadline);

@@ -4,13 +4,14 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::*;
-use crate::LogTimes;
 use crate::delivery::tests::folder::{Counter, command_at, folder_of, log_of};
-use crate::ledger::Versions;
 use crate::ledger::time_of_day::ClockReading;
+use crate::ledger::{Request, Versions};
+use crate::{ApplyError, EntryContext, LogTimes, SimpleStateMachine};
 
 const NOON_MS: u64 = 1_798_545_600_000;
 
@@ -94,6 +95,49 @@ fn a_program_that_is_too_old_extracts_nothing() {
         });
         assert_eq!(counts, [None, Some(9)]);
     }
+}
+
+#[test]
+fn a_program_that_lacks_a_variant_extracts_only_the_states_before_it() {
+    #[derive(Deserialize, Serialize)]
+    enum Command {
+        Old,
+    }
+
+    #[derive(Clone, Default, Deserialize, Serialize)]
+    struct OldProgram;
+
+    impl SimpleStateMachine for OldProgram {
+        type Command = Command;
+        type Response = ();
+
+        fn apply(&mut self, _: EntryContext, _: Command) -> Result<(), ApplyError> {
+            Ok(())
+        }
+    }
+
+    // The format for long strings marks a variant that its sender knows.
+    let marked = |name: &[u8; 3]| {
+        let command = Bytes::from([&b"\xdb\0\0\0\x03"[..], name].concat());
+        let mut data = Vec::new();
+        Request::Plain { command }.encode_into(0, &mut data);
+        Bytes::from(data)
+    };
+    let log = log_of(
+        1,
+        [switch(0), marked(b"Old"), marked(b"New"), marked(b"Old")],
+    );
+    let folder = folder_of(&log, 0, 0);
+    let target = tempfile::tempdir().unwrap();
+    let file = target.path().join("state");
+
+    let extraction = Extraction::new(folder.path());
+    let error = extraction.write(OldProgram, &file).unwrap_err();
+    assert!(error.to_string().contains("too old for the log"), "{error}");
+    assert!(!file.exists());
+
+    let earlier = extraction.before(Before::Index(LogIndex(3)));
+    assert_eq!(earlier.write(OldProgram, &file).unwrap().last, log[1].id);
 }
 
 #[test]

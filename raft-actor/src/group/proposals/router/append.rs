@@ -236,23 +236,53 @@ mod tests {
         assert_eq!(max_command_bytes_of(Some(abilities)), 9);
     }
 
+    /// Lets the leader receive commands that `peer` has forwarded.
+    fn receive_run(leader: &mut Group<impl Ports>, peer: NodeId, commands: &[&'static str]) {
+        let term = leader.view.raft().unwrap().term();
+        let run = (1..).zip(commands).map(|(request, text)| {
+            let command = Bytes::from(*text);
+            let mark = order::RunMark::new(term, request == 1);
+            let mut data = Vec::new();
+            crate::ledger::Request::Plain { command }.encode_into(mark.0, &mut data);
+            Forwarded {
+                request,
+                data: data.into(),
+            }
+        });
+
+        leader.router.add_peer(peer);
+        leader.receive_forwarded(peer, run.collect());
+    }
+
+    #[actix::test]
+    async fn a_forwarded_command_is_held_until_the_switch_is_applied() {
+        let [mut leader, peer, _] = crate::group::view::tests::cluster_views();
+        let mut node = crate::simulation::Node::from_view(&mut leader);
+        let group = node.group();
+        group.view.variants = Some(crate::simulation::Variants {
+            names: &[],
+            decodes: |_| true,
+        });
+        group.view.serving.progress.supported.machine = 1;
+        assert!(group.may_have_unapplied_switch());
+
+        let last = group.view.last_entry();
+        receive_run(group, peer.id, &["a"]);
+        group.flush_proposals();
+        assert_eq!(group.view.last_entry(), last);
+
+        group.view.serving.progress.versions.machine = 1;
+        group.expire_proposals();
+        assert!(group.view.last_entry() > last);
+    }
+
     /// The peer may repeat the refused command, and it may fit then.
     #[actix::test]
     async fn a_forwarded_command_does_not_overtake_one_that_is_too_large() {
         let [mut leader, peer, _] = crate::group::view::tests::cluster_views();
         let mut node = crate::simulation::Node::from_view(&mut leader);
         let group = node.group();
-        let term = group.view.raft().unwrap().term();
-        let forward = |(request, text): (u64, &'static str)| {
-            let (command, mut data) = (Bytes::from(text), Vec::new());
-            let mark = order::RunMark::new(term, request == 1);
-            crate::ledger::Request::Plain { command }.encode_into(mark.0, &mut data);
-            let data = data.into();
-            Forwarded { request, data }
-        };
-        group.router.add_peer(peer.id);
-        let run = (1..).zip(["a", "too long", "b"]).map(forward);
-        group.receive_forwarded(peer.id, run.collect());
+        receive_run(group, peer.id, &["a", "too long", "b"]);
         let accepted = std::mem::take(&mut group.router.from_peers);
         assert_eq!(accepted.len(), 3);
 
