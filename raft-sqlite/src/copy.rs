@@ -12,7 +12,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tempfile::NamedTempFile;
 
 use crate::pool::Pool;
-use crate::{Error, Migration, damage, ffi, guard, migration, schema};
+use crate::{Error, Migration, damage, ffi, guard, migration, risks, schema};
 
 pub(crate) type Setup = fn(&Connection) -> rusqlite::Result<()>;
 
@@ -258,6 +258,7 @@ pub(crate) fn prepare_first_state(
         }
     }
     schema::check_no_automerge(db)?;
+    risks::delete_samples(db)?;
     if !applied.is_empty() {
         db.execute_batch("DROP TABLE IF EXISTS raft_migrations")?;
     }

@@ -48,6 +48,7 @@ mod params;
 mod pool;
 mod read_space;
 mod reader;
+mod risks;
 mod schema;
 mod schema_check;
 mod shrink;

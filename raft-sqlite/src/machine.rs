@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_actor::{
-    ApplyError, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex, Record,
-    SnapshotWriter, damaged_database,
+    ApplyError, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, HealthWarning,
+    LogIndex, Record, SnapshotWriter, damaged_database,
 };
 
 use crate::authorizer::Access;
@@ -456,6 +456,10 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
 
     fn take_damage(&self) -> Option<Damage> {
         self.pool.take_damage()
+    }
+
+    fn warning(&self) -> Option<HealthWarning> {
+        self.writer.risks.warning()
     }
 
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {

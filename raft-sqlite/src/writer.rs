@@ -18,6 +18,7 @@ use crate::authorizer::Access;
 use crate::clock::{Clock, Stamp};
 use crate::functions::Random;
 use crate::guard::Inputs;
+use crate::risks::Risks;
 use crate::{Context, Error, ffi, functions, guard, math, migration, schema};
 
 /// The size limit for a value or a row in a command.
@@ -59,6 +60,9 @@ pub(crate) enum Outcome<T> {
 
 pub(crate) struct Writer {
     pub(crate) db: Connection,
+    pub(crate) risks: Risks,
+    /// Whether the schema or the statistics may have changed since the last commit.
+    may_have_new_schema: bool,
     clock: Clock,
     /// Whether the schema may have a deferred foreign key, now or before a rollback.
     may_defer_keys: bool,
@@ -95,12 +99,14 @@ impl Writer {
         // This protects the schema and the internal tables of virtual tables.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         functions::install(&db)?;
-        setup(&db)?;
+        let risks = Risks::run_setup(&mut db, setup)?;
         let math = (math::missing(&db, math::EXACT)?, false);
         guard::install(&mut db)?;
         let clock = Clock::load(&db)?;
         let mut writer = Self {
             db,
+            risks,
+            may_have_new_schema: false,
             clock,
             may_defer_keys: false,
             syncs: true,
@@ -111,6 +117,7 @@ impl Writer {
         }
         schema::reload(&writer.db)?;
         writer.may_defer_keys = schema::may_defer_keys(&writer.db)?;
+        writer.risks.check_samples(&writer.db);
         Ok(writer)
     }
 
@@ -178,6 +185,11 @@ impl Writer {
                 .execute([i64::try_from(*key)?])?;
         }
         own!(self.db, "COMMIT")?.raw_execute()?;
+
+        if self.may_have_new_schema {
+            self.may_have_new_schema = false;
+            self.risks.check_samples(&self.db);
+        }
         Ok(())
     }
 
@@ -270,6 +282,7 @@ impl Writer {
                 reloaded => reloaded?,
             }
             self.may_defer_keys |= schema::may_defer_keys(db)?;
+            self.may_have_new_schema = true;
         }
         if self.may_defer_keys || effects.may_have_changed_schema {
             // A command that repairs an old violation of a foreign key can make SQLite's count of violations negative,

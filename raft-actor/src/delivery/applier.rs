@@ -421,7 +421,11 @@ impl<P: ApplierPorts> Applier<P> {
         let problem = self.replica.borrow_mut().timer_problem();
         let log_time_ms = self.published_progress.log_time_ms;
         self.timer_watch.update(problem, now, log_time_ms);
-        let warnings = [self.digests.warning(), self.timer_watch.warning];
+        let warnings = [
+            self.digests.warning(),
+            self.timer_watch.warning,
+            self.replica.borrow_mut().database_warning(),
+        ];
         *raft_net::lock(&self.warnings) = warnings.into_iter().flatten().collect();
     }
 

@@ -273,6 +273,10 @@ impl Replica {
         self.ledger.is_timer_overdue(deadline_ms).then_some(problem)
     }
 
+    pub(crate) fn database_warning(&mut self) -> Option<crate::HealthWarning> {
+        self.machine.as_mut()?.disk_hook()?.warning()
+    }
+
     pub(crate) fn read_state(&self) -> ReadState<'_> {
         let limit = self.deadline_ms.map_or(u64::MAX, |ms| ms.saturating_sub(1));
         ReadState {

@@ -180,6 +180,12 @@ pub trait DiskStateMachine: Sized + Send + 'static {
         None
     }
 
+    /// Returns a warning that the node reports among its own. It is called often, so it must be cheap.
+    #[doc(hidden)]
+    fn warning(&self) -> Option<crate::HealthWarning> {
+        None
+    }
+
     /// Returns the functions with which an operator runs SQL.
     #[doc(hidden)]
     #[must_use]

@@ -284,6 +284,12 @@ warnings! {
         /// The certificate. If several have expired, the warning names the next one after this one is renewed.
         certificate: CertificateValidity,
     },
+    /// The statistics or the setup of a SQLite database can make a restarted node apply commands differently.
+    #[error("a restart can make this node differ from the others, because {cause}. Then run `raftctl compare`")]
+    ReplicasMayDiffer: Today {
+        /// What the node has found, and how to correct it.
+        cause: ErrorText,
+    },
 }
 
 impl HealthWarning {
@@ -293,6 +299,14 @@ impl HealthWarning {
     pub fn tokens_not_reloaded(why: &str) -> Self {
         let error = ErrorText::new(why);
         Self::TokensNotReloaded { error }
+    }
+
+    /// Creates the warning that raft-sqlite raises.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replicas_may_differ(cause: &str) -> Self {
+        let cause = ErrorText::new(cause);
+        Self::ReplicasMayDiffer { cause }
     }
 
     /// Returns the warning that `certificate` causes at `now`.

@@ -70,14 +70,14 @@ fn a_wrong_folder_of_migrations_is_refused_with_the_reason() {
     }
 }
 
-fn create(file: &Path, sql: &str) -> Connection {
+pub(super) fn create(file: &Path, sql: &str) -> Connection {
     let db = Connection::open(file).unwrap();
     db.execute_batch(sql).unwrap();
     db
 }
 
 /// Returns a replica that starts from `file`, as with `Config::first_state`.
-fn start_from(file: &Path) -> Result<Replica, String> {
+pub(super) fn start_from(file: &Path) -> Result<Replica, String> {
     let (mut bytes, folder) = (Vec::new(), tempfile::tempdir().unwrap());
     let empty = Replica::new();
     let write = empty

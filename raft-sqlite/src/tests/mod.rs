@@ -13,6 +13,7 @@ mod migrations;
 mod reads;
 mod releases;
 mod replica;
+mod restarts;
 mod scenarios;
 mod time;
 

@@ -54,6 +54,10 @@ pub trait DiskHook {
     fn deadline_error(&self) -> Option<ApplyError> {
         None
     }
+    /// See [`DiskStateMachine::warning`].
+    fn warning(&self) -> Option<crate::HealthWarning> {
+        None
+    }
     /// See [`DiskStateMachine::first_state`].
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
         Ok(copy_file(file)?)
@@ -182,6 +186,10 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
 
     fn deadline_error(&self) -> Option<ApplyError> {
         self.database.as_ref()?.deadline_error()
+    }
+
+    fn warning(&self) -> Option<crate::HealthWarning> {
+        self.database.as_ref()?.warning()
     }
 
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
