@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -267,6 +267,31 @@ async fn an_address_that_refuses_merged_queries_gets_single_ones() {
             assert_eq!(outcome(call).await.unwrap(), value);
         }
     }
+}
+
+#[tokio::test]
+async fn after_an_error_of_a_proxy_an_address_gets_single_queries_only_briefly() {
+    let mut scripted = Scripted::start().await;
+    let _calls = scripted.call([10, 11]);
+    let failure = StatusCode::BAD_GATEWAY.into_response();
+    let request = scripted.next().await;
+    let failed_at = Instant::now();
+    request.reply.send(failure).unwrap();
+    scripted.echo_single().await;
+    scripted.echo_single().await;
+
+    // On a busy machine, the pause may already have ended.
+    let _calls = scripted.call([12, 13]);
+    let request = scripted.next().await;
+    if request.is_merged {
+        assert!(failed_at.elapsed() >= Duration::from_secs(1));
+    } else {
+        scripted.echo_single().await;
+    }
+
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let _calls = scripted.call([14, 15]);
+    scripted.accept_merged("14\n15\n").await;
 }
 
 #[tokio::test]
