@@ -6,6 +6,8 @@ use raft_http::axum::{Router, routing::post};
 use raft_http::{Access, Api, HttpConfig, Right, Server};
 use raft_sqlite::{Db, Migration};
 use serde_json::{Value, json};
+use test_support::http::{connect, send, write_request};
+use test_support::wait_until;
 use tokio::runtime::Runtime;
 
 use crate::common::{patient, run};
@@ -75,6 +77,34 @@ impl Drop for Node {
     fn drop(&mut self) {
         let _ = self.runtime.block_on(self.raft.shutdown());
     }
+}
+
+#[test]
+fn a_query_ends_when_its_client_has_gone() {
+    const ROUTE: &str = "POST /v1/sql/query";
+    let node = Node::open();
+    let port = node.server.addresses()[0].port();
+    let endless = json!({
+        "sql": "WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n",
+        "timeout_ms": 600_000,
+    });
+    let is_accepted = || {
+        send(port, ROUTE, &[], r#"{"sql":"SELECT 1"}"#)
+            .unwrap()
+            .status
+            == 200
+    };
+
+    let mut clients = Vec::new();
+    wait_until("two endless queries", || {
+        let client = connect(port).unwrap();
+        write_request(&client, ROUTE, &[], endless.to_string()).unwrap();
+        clients.push(client);
+        !is_accepted()
+    });
+
+    drop(clients);
+    wait_until("their end", is_accepted);
 }
 
 #[test]

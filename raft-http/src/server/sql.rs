@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use raft_actor::Consistency;
@@ -12,7 +13,9 @@ use serde_json::json;
 use tokio::time::timeout;
 use utoipa_axum::routes;
 
+use super::connection::Activity;
 use super::node::{Node, Shared};
+use super::queries::client_gone;
 use super::request::{Body, Nothing, Query, invalid};
 use super::response::{Reply, json_response};
 use super::routes::Routes;
@@ -58,6 +61,7 @@ async fn query_sql(
     node: Node,
     State(shared): State<Arc<Shared>>,
     _: Query<Nothing>,
+    activity: Option<Extension<Activity>>,
     body: Body,
 ) -> Result<Response, Problem> {
     let (hook, request) = (hook(&node, &shared)?, body.json::<SqlQuery>()?);
@@ -72,9 +76,11 @@ async fn query_sql(
             format_args!("the query was interrupted after {limit:?}"),
         )
     };
-    let table = timeout(limit, run_query(&node, &hook, request))
-        .await
-        .map_err(too_slow)??;
+    let table = tokio::select! {
+        biased;
+        table = timeout(limit, run_query(&node, &hook, request)) => table.map_err(too_slow)??,
+        problem = client_gone(activity.as_deref()) => return Err(problem),
+    };
 
     let mut json = table.rows;
     json.splice(

@@ -124,7 +124,7 @@ fn runner(node: &Node) -> Result<Arc<dyn RunQueries>, Problem> {
 
 /// Waits until the client has closed its connection. An application's own server has no `activity`, and drops the
 /// request instead.
-async fn client_gone(activity: Option<&Activity>) -> Problem {
+pub(super) async fn client_gone(activity: Option<&Activity>) -> Problem {
     match activity {
         Some(activity) => activity.client_gone().await,
         None => std::future::pending().await,
