@@ -20,7 +20,7 @@ use self::read_queue::ReadQueue;
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
 use crate::pool::Pool;
-use crate::statement::avoid_outdated_columns;
+use crate::statement::bypass_cache_after_schema_change;
 use crate::{
     Application, Error, Executed, Options, Params, SqlOnly, Sqlite, Statement, copy, damage,
 };
@@ -137,7 +137,7 @@ impl<A: Application> Db<A> {
         let mut statements: Vec<_> = statements.into_iter().collect();
         statements.iter().try_for_each(Statement::check_params)?;
         let texts: Vec<_> = statements.iter().map(|it| it.sql.clone()).collect();
-        avoid_outdated_columns(&mut statements)?;
+        bypass_cache_after_schema_change(&mut statements)?;
 
         let mut results: Vec<Executed> = self
             .propose(Sql::Statements(statements), self.raft.propose_timeout())

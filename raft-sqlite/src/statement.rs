@@ -5,7 +5,7 @@ use rusqlite::{Connection, Row, Rows, params_from_iter};
 use serde::{Deserialize, Serialize};
 
 use crate::params::{self, Value};
-use crate::tokens::{is_one_of, tokens};
+use crate::tokens::{is_one_of, parameters, tokens};
 use crate::{Error, Params, schema};
 
 /// The size limit for the rows that one command returns. Each value counts as its content plus [`BYTES_PER_VALUE`].
@@ -53,6 +53,19 @@ impl Statement {
             Some(error) => Err(rusqlite::Error::ToSqlConversionFailure(error.into()).into()),
             None => Ok(()),
         }
+    }
+
+    fn begins_with(&self, verbs: &[&str]) -> bool {
+        let first = tokens(&self.sql).find(|(_, token)| *token != ";");
+        first.is_some_and(|(_, token)| is_one_of(token, verbs))
+    }
+
+    /// Whether SQLite notices a new schema before this statement can succeed or fail. Such statements make up most of a
+    /// dump, which must not become larger or slower.
+    fn is_plain_write(&self) -> bool {
+        self.begins_with(&["INSERT", "REPLACE", "UPDATE", "DELETE"])
+            && tokens(&self.sql).all(|(_, token)| token != "*")
+            && parameters(&self.sql).len() == self.params.len()
     }
 
     /// Prepares the statement, and passes its rows to `read`.
@@ -108,32 +121,25 @@ impl Statement {
     }
 }
 
-/// Gives a unique text to each statement whose columns may depend on an earlier statement of the same command.
+/// Gives a unique text to each statement that could act on the schema from before an earlier statement of its command.
 ///
-/// A node counts a statement's columns before it runs the statement, and a cached statement then still has the columns
-/// of the old schema. Counting them later would change the replay of released logs. So the sender makes sure that no node
-/// has the statement in its cache.
-pub(crate) fn avoid_outdated_columns(statements: &mut [Statement]) -> Result<(), Error> {
+/// A cached statement keeps its old columns until it runs, and one that opens no table even keeps its old code. A node
+/// that has restarted compiles the statement anew. Any correction in the nodes would change the replay of released logs, so
+/// the sender makes sure that no node has the statement in its cache.
+pub(crate) fn bypass_cache_after_schema_change(statements: &mut [Statement]) -> Result<(), Error> {
     let after_first_change = statements
         .iter_mut()
-        .skip_while(|statement| !changes_schema(&statement.sql))
+        .skip_while(|statement| !statement.begins_with(&["ALTER", "CREATE", "DROP"]))
         .skip(1);
 
     for statement in after_first_change {
-        if tokens(&statement.sql).any(|(_, token)| token == "*") {
+        if !statement.is_plain_write() {
             let unique = getrandom::u64().map_err(Error::no_random_numbers)?;
             // A comment at the end could become part of a column's name or of the schema.
             statement.sql.insert_str(0, &format!("/*{unique:016x}*/"));
         }
     }
     Ok(())
-}
-
-fn changes_schema(sql: &str) -> bool {
-    let verb = tokens(sql)
-        .map(|(_, token)| token)
-        .find(|token| *token != ";");
-    verb.is_some_and(|verb| is_one_of(verb, &["ALTER", "CREATE", "DROP"]))
 }
 
 /// Refuses SQL that contains a NUL character. SQLite would silently ignore everything after that character.

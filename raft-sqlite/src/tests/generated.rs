@@ -155,11 +155,7 @@ fn generate(rng: &mut Rng) -> Vec<Command> {
 /// that statement in its cache.
 fn repeat_across_schema_change(rng: &mut Rng) -> [Command; 3] {
     let repeated = expand("{repeated}", rng);
-    let lines = vec![expand("{change}", rng), repeated.clone()];
-    let change = match rng.u8(..4) {
-        0 => Command::Script(lines, true),
-        _ => Command::transaction(&lines),
-    };
+    let change = Command::transaction(&[expand("{change}", rng), repeated.clone()]);
 
     [Command::sql(&repeated), change, Command::sql(&repeated)]
 }

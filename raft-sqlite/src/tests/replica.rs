@@ -9,7 +9,7 @@ use super::{Script, rows};
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
 use crate::machine::Batch;
-use crate::statement::avoid_outdated_columns;
+use crate::statement::bypass_cache_after_schema_change;
 use crate::{Migration, Options, Sqlite, Statement, schema};
 
 pub(super) type Machine = Sqlite<Script>;
@@ -35,7 +35,7 @@ impl Command {
     /// Returns the command that `Db::transaction` proposes.
     pub(super) fn transaction(texts: &[String]) -> Self {
         let mut statements: Vec<_> = texts.iter().map(|sql| Statement::new(sql, [])).collect();
-        avoid_outdated_columns(&mut statements).unwrap();
+        bypass_cache_after_schema_change(&mut statements).unwrap();
         Self::Statements(statements)
     }
 

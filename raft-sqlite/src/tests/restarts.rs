@@ -5,7 +5,7 @@ use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start};
 use super::files::{create, start_from};
-use super::replica::{Command, Replica};
+use super::replica::{After, Command, Replica, assert_equal};
 use crate::writer::Writer;
 use crate::{Db, Migration, SqlOnly, Statement};
 
@@ -50,6 +50,29 @@ async fn a_statement_returns_the_columns_that_its_transaction_has_left() {
         select(db, "SELECT sql FROM sqlite_schema WHERE name = 'v'").await,
         "CREATE VIEW v AS SELECT * FROM t"
     );
+}
+
+#[test]
+fn a_cached_statement_notices_that_its_table_or_view_was_dropped() {
+    let schema = "CREATE TABLE t (a);
+        CREATE VIEW v AS WITH n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n LIMIT 5) SELECT x FROM n";
+
+    for (change, cached) in [
+        ("DROP VIEW v", "SELECT x FROM v"),
+        ("DROP VIEW v", "INSERT INTO t SELECT x FROM v"),
+        ("DROP TABLE t", "REINDEX t"),
+        ("DROP TABLE t", "EXPLAIN SELECT a FROM t"),
+        ("DROP TABLE t", "DELETE FROM t WHERE a = ?"),
+    ] {
+        let commands = [
+            Command::Migrations(vec![schema.to_owned()]),
+            Command::sql(cached),
+            Command::transaction(&[change.to_owned(), cached.to_owned()]),
+        ];
+        let running = Replica::run(&commands, || After::Commit);
+        let restarted = Replica::run(&commands, || After::Restart);
+        assert_equal(&commands, &running, &restarted);
+    }
 }
 
 #[test]
