@@ -6,8 +6,8 @@
 //! A snapshot that needs the space shortens the file, which grows again afterwards. Meanwhile, the log can take that space.
 //! So a shortened file records its *baseline*: the total size that it had together with the snapshots and the database.
 //!
-//! Invariant: however many snapshots there are, the log gets at most the space of one snapshot from the reserve, plus
-//! [`MIN_FREE_BYTES`].
+//! Invariant: however many periodic snapshots there are, the log gets at most the space of one of them from the reserve,
+//! plus [`MIN_FREE_BYTES`]. A log that needs more stops the node.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -19,7 +19,7 @@ use crate::platform;
 
 pub(super) const RESERVE_FILE: &str = "reserve";
 const MAX_RESERVE_BYTES: u64 = 128 * MIB;
-/// The space that stays free for the log while a snapshot is written, and when the reserve grows again.
+/// The space that stays free for the log while a snapshot is written. The reserve does not insist on getting it back.
 const MIN_FREE_BYTES: u64 = 2 * MIB;
 
 /// The part of the file that has the settings and the baseline, and that no snapshot takes.
@@ -55,20 +55,39 @@ impl FolderSpace {
         }
     }
 
-    /// Shortens the file `reserve` in `data_dir` if `bytes` do not fit beside it.
+    /// Shortens the file `reserve` in `data_dir`, so that `bytes` fit beside it.
     #[doc(hidden)]
     pub fn make_room(data_dir: &Path, bytes: u64) {
         let needed = bytes.saturating_add(MIN_FREE_BYTES);
-        if platform::free_bytes(data_dir).is_some_and(|free| free < needed)
+        if let Some(free) = platform::free_bytes(data_dir)
+            && free < needed
             && let Some(space) = Self::measure(data_dir)
         {
-            // If there is no such file, or too little space, the caller's own write reports the full disk.
-            let _ = space.shorten_reserve(data_dir, needed);
+            // If there is no such file, the caller's own write reports the full disk.
+            let _ = space.shorten_reserve(data_dir, needed - free);
         }
     }
 
-    /// Frees `needed` bytes, less those that were freed before and that neither a snapshot nor the database uses.
-    fn shorten_reserve(&self, data_dir: &Path, needed: u64) -> io::Result<()> {
+    /// Makes room for the next `bytes` of a snapshot file, but does not replace space that the log has taken.
+    pub(crate) fn make_room_for_chunk(data_dir: &Path, bytes: u64) {
+        if platform::free_bytes(data_dir).is_some_and(|free| free < bytes + MIN_FREE_BYTES)
+            && let Some(space) = Self::measure(data_dir)
+        {
+            let _ = space.shorten_reserve_for_chunk(data_dir, bytes);
+        }
+    }
+
+    fn shorten_reserve_for_chunk(&self, data_dir: &Path, bytes: u64) -> io::Result<()> {
+        let path = data_dir.join(RESERVE_FILE);
+        let total = path.metadata()?.len() + self.state_bytes();
+        let freed_before = read_baseline(&path).unwrap_or(0).saturating_sub(total);
+        self.shorten_reserve(
+            data_dir,
+            (bytes + MIN_FREE_BYTES).saturating_sub(freed_before),
+        )
+    }
+
+    fn shorten_reserve(&self, data_dir: &Path, by_bytes: u64) -> io::Result<()> {
         let path = data_dir.join(RESERVE_FILE);
         let mut file = File::options().write(true).open(&path)?;
         let stored = file.metadata()?.len();
@@ -76,9 +95,7 @@ impl FolderSpace {
         let baseline = read_baseline(&path)
             .unwrap_or(0)
             .max(stored + self.state_bytes());
-        let kept = (baseline - self.state_bytes())
-            .saturating_sub(needed)
-            .max(HEADER_BYTES);
+        let kept = stored.saturating_sub(by_bytes).max(HEADER_BYTES);
         if kept < stored {
             // On some file systems, even overwriting needs free space.
             file.set_len(kept)?;
@@ -191,9 +208,8 @@ mod tests {
 
         /// Replaces the snapshot, and returns whether the new one fits.
         fn take_snapshot(&mut self, size: u64) -> bool {
-            let needed = size * MIB + MIN_FREE_BYTES;
             self.space()
-                .shorten_reserve(self.folder.path(), needed)
+                .shorten_reserve_for_chunk(self.folder.path(), size * MIB)
                 .unwrap();
 
             let fits = self.free() >= size;
@@ -218,8 +234,8 @@ mod tests {
     #[test]
     fn a_log_that_grows_faster_than_the_reserve_gets_the_space_of_only_one_snapshot() {
         let mut disk = Disk::full();
-        for _ in 0..10 {
-            disk.take_snapshot(4);
+        for round in 0..10 {
+            assert_eq!(disk.take_snapshot(4), round == 0);
             disk.fill_with_log();
             disk.grow_reserve();
             assert_eq!(disk.reserve(), 10);

@@ -67,7 +67,8 @@ impl SnapshotWriter {
         let path = self.path.clone();
         if let Some(data_dir) = self.files.dir.parent() {
             // The size of a state in memory is not known in advance.
-            crate::FolderSpace::make_room(data_dir, parts.iter().map(|it| it.len() as u64).sum());
+            let bytes = parts.iter().map(|part| part.len() as u64).sum();
+            crate::FolderSpace::make_room_for_chunk(data_dir, bytes);
         }
         for part in parts {
             let written = self.file()?.write_all(part);
