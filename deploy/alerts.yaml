@@ -208,7 +208,8 @@ groups:
           (raft_tls_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
             or (max without (kind, urgency) (raft_health_warning{kind="CertificateExpires"}) == 1
               unless raft_http_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600))
-          unless ignoring (kind, urgency) raft_health_warning{kind="CertificateExpired"} == 1
+          unless (raft_tls_certificate_expiry_timestamp_seconds < time()
+            and ignoring (kind, urgency) raft_health_warning{kind="CertificateExpired"} == 1)
         labels: { severity: warning }
         annotations:
           summary: The certificate of node {{ $labels.node }} or of its CA is valid for less than 14 days. Renew it.
@@ -249,7 +250,8 @@ groups:
       - alert: RaftHttpCertificateExpires
         expr: |
           raft_http_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
-            unless ignoring (kind, urgency) raft_health_warning{kind="CertificateExpired"} == 1
+          unless (raft_http_certificate_expiry_timestamp_seconds < time()
+            and ignoring (kind, urgency) raft_health_warning{kind="CertificateExpired"} == 1)
         labels: { severity: warning }
         annotations:
           summary: The HTTP certificate of node {{ $labels.node }} is valid for less than 14 days. Renew it.

@@ -300,7 +300,8 @@ tests:
     input_series:
       - { series: 'raft_tls_certificate_expiry_timestamp_seconds{job="kv", node="1"}', values: "864000x30" }
       - { series: 'raft_health_warning{job="kv", node="1", kind="CertificateExpires", urgency="today"}', values: "1x30" }
-      - { series: 'raft_health_warning{job="kv", node="1", kind="CertificateExpired", urgency="now"}', values: "0x30" }
+      # The CA of node 1 has just expired, which must not end the alert for its own certificate.
+      - { series: 'raft_health_warning{job="kv", node="1", kind="CertificateExpired", urgency="now"}', values: "0x19 1x10" }
       - { series: 'raft_tls_certificate_expiry_timestamp_seconds{job="kv", node="2"}', values: "2592000x30" }
       - { series: 'raft_health_warning{job="kv", node="2", kind="CertificateExpires", urgency="today"}', values: "1x30" }
       - { series: 'raft_http_certificate_expiry_timestamp_seconds{job="kv", node="3"}', values: "864000x30" }

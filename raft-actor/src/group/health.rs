@@ -4,7 +4,7 @@
 //! - The handle, the reports and the metrics have the same list of warnings, with at most one of each kind.
 //! - Nothing here waits for the state machine or the disk.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use raft_core::WriteId;
 use raft_net::CertificateKind;
@@ -39,10 +39,13 @@ fn count_check<T: Copy + PartialEq>(pending: &mut Pending<T>, current: Option<T>
     *pending = current.map(|it| (it, earlier.saturating_add(1)));
 }
 
-fn is_about_ca(warning: &HealthWarning) -> bool {
-    warning
-        .certificate()
-        .is_some_and(|certificate| certificate.kind == CertificateKind::Ca)
+/// Sorts the certificate that expires first to the front. The expiry of the CA stops nothing, so it comes last.
+fn certificate_order(warning: &HealthWarning) -> Option<(bool, SystemTime)> {
+    let certificate = warning.certificate()?;
+    Some((
+        certificate.kind == CertificateKind::Ca,
+        certificate.not_after,
+    ))
 }
 
 impl<P: Ports> Group<P> {
@@ -90,8 +93,7 @@ impl<P: Ports> Group<P> {
             .chain(self.certificate_warnings())
             .chain(self.memory.warnings())
             .collect();
-        // The expiry of the CA stops nothing, so it must not hide that of another certificate.
-        warnings.sort_by_key(|it| (it.urgency(), it.kind(), is_about_ca(it)));
+        warnings.sort_by_key(|it| (it.urgency(), it.kind(), certificate_order(it)));
         warnings.dedup_by_key(|it| it.kind());
 
         self.observer.metrics.update_space(space.map(|it| it.0));

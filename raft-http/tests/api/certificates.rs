@@ -134,6 +134,16 @@ async fn each_certificate_causes_a_warning_in_its_last_14_days() {
 }
 
 #[tokio::test]
+async fn the_warning_names_the_certificate_that_expires_first() {
+    let files = Files::new();
+    files.issue("node", 5 * DAY);
+    for (days_left, kind) in [(4, Https), (6, Node)] {
+        files.issue("https", days_left * DAY);
+        assert_eq!(files.warnings_at_start().await, [("today", kind)]);
+    }
+}
+
+#[tokio::test]
 async fn an_expired_ca_hides_no_other_certificate() {
     let files = Files::new();
     files.issue("ca", -DAY);
@@ -196,9 +206,9 @@ async fn a_running_node_notices_the_expiry_and_the_renewal() {
         warnings(&raft).await.pop()
     })
     .await;
-    files.issue("https", 1);
     eventually(async || has(&[("now", Node)]).await).await;
 
+    files.issue("https", 1);
     files.issue("node", YEAR);
     eventually(async || has(&[("now", Https)]).await).await;
     files.issue("https", YEAR);
