@@ -213,7 +213,7 @@ mod slow {
     #[test]
     #[ignore = "needs sqlite3 and jq"]
     fn names_can_contain_any_character() {
-        let schema = r#"CREATE TABLE "-it's [a] ""$b"" & %s" ("x]'"" @,y", _rowid_);
+        let schema = r#"CREATE TABLE "-it's [a] ""$b"" & %s" ("x]'"" @,y", _rowid_, "true" DEFAULT 'yes');
             INSERT INTO "-it's [a] ""$b"" & %s" (rowid, "x]'"" @,y", _rowid_) VALUES (5, 'a', 9)"#;
         let incident = Incident::new(schema, &[r#"DROP TABLE "-it's [a] ""$b"" & %s""#]);
 
@@ -284,6 +284,7 @@ mod slow {
             ("upload 'SELECT 1 /*'", 1, "incomplete"),
             ("columns typo", 2, "has no table"),
             ("upload 'SELECT * FROM typo'", 1, "no such table"),
+            ("upload 'SELECT \"typo\" FROM t'", 1, "no such column"),
             ("upload 'SELECT zeroblob(600000)'", 1, "upload has failed"),
             ("write-back t 'DELETE FROM t'", 2, "one argument"),
             ("write-back 'DELETE FROM t' --expect", 2, "needs a number"),
@@ -329,11 +330,9 @@ mod slow {
         let incident = Incident::new(SMALL_SCHEMA, &["DELETE FROM t"]);
         incident.run(UPLOAD, 0, "lost_rows: 2");
 
-        incident.run(
-            "raftctl-undo write-back 'DELETE FROM typo'",
-            1,
-            "no such table",
-        );
+        for text in ["statement 4: no such table", "begins with statement 4"] {
+            incident.run("raftctl-undo write-back 'DELETE FROM typo'", 1, text);
+        }
         incident.run("raftctl-undo write-back 'DELETE FROM t /*'", 1, "no COMMIT");
         incident.run(&format!("{WRITE_BACK} --expect 3"), 1, "instead of 3");
 
