@@ -80,7 +80,7 @@ impl Incident {
             db.migrate(&migrations).await.unwrap();
             db.backup(folder.path().join("lost.db")).await.unwrap();
             for sql in mistake {
-                db.execute(*sql, []).await.unwrap();
+                db.execute(sql, []).await.unwrap();
             }
         });
         Self { db, node, folder }
