@@ -281,6 +281,12 @@ def check_restore(cluster, only_joins):
         require(values == [*keys, None], f"{cluster.recipe}: {url} has {values}")
 
 
+def labels_after(keywords, query):
+    """Returns the labels that a query lists after any of these keywords."""
+    lists = re.findall(rf"\b(?:{keywords}) \((.*?)\)", query)
+    return set(re.findall(r"\w+", " ".join(lists)))
+
+
 def check_names(query, caption, metrics):
     """Checks the metrics, labels and label values in a query, and the labels in its legend or summary."""
     manual = (DEPLOY.parent / "docs/settings.md").read_text()
@@ -296,11 +302,11 @@ def check_names(query, caption, metrics):
                 for value in values.split("|"):
                     exists = label == "job" or re.search(rf'\b{label}="{value}"', series)
                     require(exists, f'{name} has no {label}="{value}"')
-    groups = re.findall(r"\b(?:by|on|without|ignoring) \((.*?)\)", query)
-    grouped = set(re.findall(r"\w+", " ".join(groups)))
-    require(grouped <= labels, f"unknown labels {grouped - labels}: {query}")
+    kept = labels_after("by|on", query)
+    dropped = labels_after("without|ignoring", query)
+    require(kept | dropped <= labels, f"unknown labels {(kept | dropped) - labels}: {query}")
     shown = set(re.findall(r"(?:\$labels\.|\{\{(?=\w+\}\}))(\w+)", caption))
-    require(shown <= (grouped or labels), f"the result lacks a label for {caption!r}: {query}")
+    require(shown <= (kept or labels) - dropped, f"the result lacks a label for {caption!r}: {query}")
 
 
 def main():
