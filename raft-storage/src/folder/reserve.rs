@@ -19,7 +19,7 @@ use crate::platform;
 
 pub(super) const RESERVE_FILE: &str = "reserve";
 const MAX_RESERVE_BYTES: u64 = 128 * MIB;
-/// The space that stays free for the log while a snapshot is written. The reserve does not insist on getting it back.
+/// The space that stays free for the log while a snapshot is written. The reserve can stay this much smaller.
 const MIN_FREE_BYTES: u64 = 2 * MIB;
 
 /// The part of the file that has the settings and the baseline, and that no snapshot takes.
