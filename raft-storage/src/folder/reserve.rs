@@ -242,6 +242,24 @@ mod tests {
         }
     }
 
+    /// Shortening a sparse file frees nothing, as if the log took the space at once.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_snapshot_of_known_size_gets_its_space_although_the_log_has_taken_some() {
+        // Other processes change the free space by much less than this.
+        const UNIT: u64 = 64 << 30;
+
+        let folder = tempfile::tempdir().unwrap();
+        let reserve = File::create(folder.path().join(RESERVE_FILE)).unwrap();
+        reserve.set_len(3 * UNIT + UNIT / 2).unwrap();
+
+        for units_left in [2, 1] {
+            let free = platform::free_bytes(folder.path()).unwrap();
+            FolderSpace::make_room(folder.path(), free + UNIT);
+            assert_eq!(reserve.metadata().unwrap().len() / UNIT, units_left);
+        }
+    }
+
     #[test]
     fn a_growing_state_can_use_the_whole_reserve() {
         let mut disk = Disk::full();
