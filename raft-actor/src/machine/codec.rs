@@ -230,8 +230,13 @@ pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<(
     let write = |depth: &Depth| {
         encode::serialize(value, to, lib_version() >= NESTED_OPTIONS_VERSION, depth)
     };
-    let written = Depth::run_on_large_stack(MAX_NESTING, write);
-    written.map(drop).map_err(io::Error::other)
+
+    match Depth::run_on_large_stack(MAX_NESTING, write) {
+        Ok(_) => Ok(()),
+        // The text of this variant leaves out the cause, such as a full disk.
+        Err(rmp_serde::encode::Error::InvalidValueWrite(error)) => Err(error.into()),
+        Err(error) => Err(io::Error::other(error)),
+    }
 }
 
 /// Reads a state machine's state from `from`. This may also consume bytes after the value.

@@ -481,3 +481,14 @@ fn a_slice_is_decoded_like_a_stream() {
         assert_eq!(error, CodecError::Decode("1 bytes follow it".to_owned()));
     }
 }
+
+#[test]
+fn a_failed_write_returns_the_error_of_the_writer() {
+    let state = BTreeMap::from([("key", Some("value"))]);
+
+    for capacity in 0..encode(&state).unwrap().len() {
+        let mut buffer = vec![0; capacity];
+        let error = write(&state, &mut buffer.as_mut_slice()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::WriteZero, "{error}");
+    }
+}
