@@ -60,7 +60,8 @@ impl CertificateValidity {
     #[must_use]
     pub fn describe(&self, verb: &str) -> String {
         let event = format!("{verb} at {}", format_rfc3339_seconds(self.not_after));
-        let outage = "From then on, this node can neither reconnect to the other nodes nor start";
+        let outage =
+            "After that time, this node can neither reconnect to the other nodes nor start";
 
         match self.kind {
             CertificateKind::Node => format!(
@@ -71,12 +72,12 @@ impl CertificateValidity {
                  certificate, which needs no restart"
             ),
             CertificateKind::Ca => format!(
-                "the certificate of this node's CA {event}. Nodes still accept the CA from then on, but programs \
+                "the certificate of this node's CA {event}. Nodes still accept an expired CA, but programs \
                  such as curl do not: replace the CA, which needs no restart"
             ),
             CertificateKind::Https => format!(
-                "a certificate of this node's HTTPS server {event}. From then on, clients cannot connect: renew the \
-                 certificate, which needs no restart"
+                "a certificate of this node's HTTPS server {event}. After that time, clients cannot connect: renew \
+                 the certificate, which needs no restart"
             ),
         }
     }
