@@ -158,16 +158,20 @@ impl DryRun {
         to: impl Into<Option<NodeId>>,
     ) -> Result<NodeId, MembershipError> {
         let votes = |id| self.configuration.voters.contains(&id);
-        let candidates = self.members.iter().filter_map(|member| {
-            let (id, matched) = (member.id, member.progress.as_ref()?.matched);
-            (votes(id) && self.is_healthy(id)).then_some((
-                self.is_fit(id),
-                member.priority,
-                matched,
-                Reverse(id),
-            ))
-        });
-        let best = candidates.max().map(|(.., Reverse(id))| id);
+        let rank = |member: &MemberStatus| {
+            let matched = member.progress.as_ref().map(|progress| progress.matched);
+            let is_fit = self.is_fit(member.id);
+            (is_fit, member.priority, matched, Reverse(member.id))
+        };
+
+        let best = self
+            .members
+            .iter()
+            .filter(|member| member.progress.is_some())
+            .filter(|member| votes(member.id) && self.is_healthy(member.id))
+            .max_by_key(|member| rank(member))
+            .map(|member| member.id);
+
         match to.into().or(best).filter(|to| votes(*to)) {
             Some(to) if to == self.leader || self.is_healthy(to) => Ok(to),
             Some(to) => Err(MembershipError::NotTransferred { to }),
