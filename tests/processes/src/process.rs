@@ -30,12 +30,25 @@ static WATCHDOG: LazyLock<CleanupProcess> = LazyLock::new(|| {
 
 /// Returns a command that runs `program`, and kills it and its children when this process exits. The standard input is
 /// empty by default, because a process outside the terminal's foreground group is paused if it reads the terminal.
+///
+/// The program inherits no settings such as `RAFTCTL_NODE` and `RAFT_DATA`, which can name the user's own cluster.
 #[must_use]
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.process_group(WATCHDOG.0.id().cast_signed());
     command.stdin(Stdio::null());
+
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(is_cluster_setting) {
+            command.env_remove(name);
+        }
+    }
     command
+}
+
+fn is_cluster_setting(variable: &str) -> bool {
+    let is_for_tests = matches!(variable, "RAFT_ACTOR_CACHE" | "RAFT_CHECK_SEED");
+    !is_for_tests && (variable.starts_with("RAFT_") || variable.starts_with("RAFTCTL_"))
 }
 
 /// Returns whether a process with this id exists. One that has exited exists until its parent has waited for it.
@@ -222,6 +235,29 @@ mod tests {
         wait_until("the timeout", || runner.is_finished());
         let error = runner.join().unwrap().unwrap_err();
         assert!(error.to_string().contains("has not ended"), "{error}");
+    }
+
+    /// The parent is a second run of this test, because a test cannot safely change its own environment.
+    #[test]
+    fn a_program_inherits_no_settings_for_a_cluster() {
+        const IS_PARENT: &str = "PROCESSES_TEST_IS_PARENT";
+        if std::env::var_os(IS_PARENT).is_some() {
+            let mut shell = command("sh");
+            shell.args(["-c", "echo $RAFTCTL_NODE,$RAFT_DATA,$RAFT_ACTOR_CACHE"]);
+            assert_eq!(run("a shell", shell, TIMEOUT).unwrap().stdout, ",,cache\n");
+            return;
+        }
+
+        let mut parent = command(std::env::current_exe().unwrap());
+        parent
+            .arg("a_program_inherits_no_settings_for_a_cluster")
+            .env(IS_PARENT, "1")
+            .env("RAFTCTL_NODE", "node")
+            .env("RAFT_DATA", "data")
+            .env("RAFT_ACTOR_CACHE", "cache");
+
+        let output = run("the parent", parent, TIMEOUT).unwrap().stdout;
+        assert!(output.contains(" 1 passed"), "{output}");
     }
 
     /// The parent is a second run of this test. Its descendants inherit a pipe, which closes when all have exited.
