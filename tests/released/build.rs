@@ -12,6 +12,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const RELEASES: &str = include_str!("releases.txt");
 const BASE_PORT: &str = "std::env::args().nth(2).unwrap().parse::<u64>().unwrap()";
+const LONG_TIMEOUT: &str = ".propose_timeout(test_support::TIMEOUT)";
 
 fn main() -> Result<()> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -44,8 +45,9 @@ fn copy_programs(out: &Path) -> Result<String> {
                 // The shared code was the crate `examples`, and is now a module.
                 source = source.replace("use crate::", "use super::");
             } else {
-                // The example `first` has fixed ports, which may be in use.
-                source = source.replace("7000 + n", &format!("{BASE_PORT} + n"));
+                if name == "first" {
+                    source = adapt_first(&source);
+                }
                 writeln!(source, "use crate::lib_{commit} as examples;")?;
                 source += "pub fn run_main() -> crate::ExitCode { std::process::Termination::report(main()) }\n";
                 writeln!(
@@ -69,6 +71,14 @@ fn copy_programs(out: &Path) -> Result<String> {
             }}
         }}"
     ))
+}
+
+/// Adapts the example `first` to a machine that runs other tests. Its fixed ports may be in use there, and an election
+/// may take longer than the default timeout of its only proposal.
+fn adapt_first(source: &str) -> String {
+    source
+        .replace("7000 + n", &format!("{BASE_PORT} + n"))
+        .replace(".data_dir(", &format!("{LONG_TIMEOUT}.data_dir("))
 }
 
 /// Runs git in the root of the repository, and returns its output.
