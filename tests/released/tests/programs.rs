@@ -118,7 +118,18 @@ impl Drop for Running {
 
 impl Running {
     pub(crate) fn start(command: &mut Command) -> Self {
-        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = command.spawn().unwrap();
+
+        // Unlike an inherited stream, `eprintln!` becomes part of the report of a failed test.
+        let errors = BufReader::new(process.stderr.take().unwrap());
+        let command_line = format!("{command:?}");
+        thread::spawn(move || {
+            for line in errors.lines().map_while(Result::ok) {
+                eprintln!("{command_line}: {line}");
+            }
+        });
+
         let output = BufReader::new(process.stdout.take().unwrap());
         let (line, lines) = channel();
         thread::spawn(move || {
