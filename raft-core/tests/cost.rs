@@ -93,7 +93,8 @@ fn allocations_and_retained_memory_do_not_grow_with_the_log() {
     let early = cluster.measure_commits(500);
     cluster.measure_commits(2_000);
     let late = cluster.measure_commits(500);
-    let (few, many) = (early.count_total, late.count_total);
+    let few = early.count_total;
+    let many = late.count_total;
     assert!(
         many <= few,
         "{few} allocations for 500 batches, and {many} behind 2,000 more"

@@ -55,7 +55,8 @@ fn a_second_leader_of_a_term_is_ignored() {
             last: log_id(1, 50),
             configuration: Arc::new(Configuration::of([1, 2, 3].map(NodeId))),
         };
-        let (from, message) = (NodeId(3), InstallSnapshot { term, snapshot });
+        let from = NodeId(3);
+        let message = InstallSnapshot { term, snapshot };
         let all = [
             node.receive_open(3, heartbeat(term.0, 0)),
             node.receive_open(3, OpenMessage::AppendEntries(append)),
@@ -112,7 +113,8 @@ fn terms_too_far_ahead_are_ignored() {
 #[test]
 fn invalid_messages_change_nothing() {
     let append = |prev, entries: Vec<Entry>| {
-        let (term, commit) = (Term(9), LogIndex(0));
+        let term = Term(9);
+        let commit = LogIndex(0);
         let entries = entries.into();
         OpenMessage::AppendEntries(AppendEntries {
             term,
@@ -125,7 +127,8 @@ fn invalid_messages_change_nothing() {
     many.kind = EntryKind::Configuration;
     many.data = Configuration::of((1..=10_000).map(NodeId)).encode();
     let pre_vote = |last| {
-        let (term, transfer) = (Term(9), false);
+        let term = Term(9);
+        let transfer = false;
         OpenMessage::PreVote(PreVote {
             term,
             last,
@@ -188,7 +191,8 @@ fn invalid_messages_change_nothing() {
     }
     // A response to a message that the leader never sent does not mark its sender as active, even in the leader's term.
     let mut node = Node::leader(config(3), 1, &[1]);
-    let (term, last) = (node.raft.term(), node.raft.last().index);
+    let term = node.raft.term();
+    let last = node.raft.last().index;
     let before = node.raft.status();
     let round = Round(1_000);
     let response = OpenMessage::HeartbeatResponse(HeartbeatResponse { term, round });
@@ -343,7 +347,8 @@ fn an_invalid_or_unnecessary_snapshot_changes_nothing() {
         assert_eq!(node.raft.term(), Term(2));
     }
     let mut node = Node::new(3, None, &[1, 3]);
-    let (from, message) = (NodeId(2), install(3, log_id(3, 2), &members));
+    let from = NodeId(2);
+    let message = install(3, log_id(3, 2), &members);
     node.step(Input::SnapshotReceived { from, message });
     assert_eq!(
         (node.raft.last(), node.commit_index(), node.raft.snapshot()),
@@ -373,7 +378,8 @@ fn a_node_with_the_highest_possible_log_index_does_not_campaign() {
             last: log_id(2, last),
             configuration: Arc::new(Configuration::of([1, 2, 3].map(NodeId))),
         };
-        let (from, term) = (NodeId(2), Term(2));
+        let from = NodeId(2);
+        let term = Term(2);
         let message = InstallSnapshot { term, snapshot };
         node.step(Input::SnapshotReceived { from, message });
         assert_eq!(node.raft.last(), log_id(2, last));
@@ -401,13 +407,11 @@ fn an_invalid_configuration_is_not_appended() {
 /// Responses without a request, and requests to a node that does not lead, have no effect.
 #[test]
 fn unexpected_responses_and_requests_are_ignored() {
-    let (term, batch) = (
-        Term(2),
-        ReadBatch {
-            start: 7,
-            number: 7,
-        },
-    );
+    let term = Term(2);
+    let batch = ReadBatch {
+        start: 7,
+        number: 7,
+    };
     let index = Some(LogIndex::LIMIT);
     let mut leader = Node::leader(config(3), 1, &[1]);
     let mut follower = Node::new(2, None, &[1]);
@@ -475,7 +479,8 @@ mod reads {
     }
 
     fn win_election(node: &mut Node) {
-        let (term, granted) = (node.raft.term().next(), true);
+        let term = node.raft.term().next();
+        let granted = true;
         node.step(Input::Campaign);
         node.receive_open(
             2,

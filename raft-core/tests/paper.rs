@@ -171,7 +171,8 @@ fn a_vote_is_written_even_if_the_term_is_not_new() {
     let [Effect::Persist(persist), ..] = &effects[..] else {
         panic!("{effects:?}");
     };
-    let (term, voted_for) = (Term(2), Some(NodeId(3)));
+    let term = Term(2);
+    let voted_for = Some(NodeId(3));
     assert_eq!(persist.hard_state, Some(HardState { term, voted_for }));
 }
 
@@ -311,7 +312,8 @@ fn votes_count_once_for_each_voter_and_only_in_their_term() {
     node.receive_open(3, pre(2, true));
     assert_eq!(node.raft.role(), Role::Candidate);
     let yes = |term| {
-        let (term, granted) = (Term(term), true);
+        let term = Term(term);
+        let granted = true;
         DurableMessage::VoteResponse(VoteResponse { term, granted })
     };
     for _ in 0..3 {
@@ -333,7 +335,8 @@ fn votes_count_once_for_each_voter_and_only_in_their_term() {
 fn a_candidate_follows_the_leader_of_its_term() {
     let mut node = Node::new(1, None, &[]);
     node.step(Input::Campaign);
-    let (term, granted) = (Term(2), true);
+    let term = Term(2);
+    let granted = true;
     node.receive_open(
         2,
         OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }),
@@ -423,7 +426,8 @@ fn a_node_waits_for_its_disk_only_if_progress_depends_on_it() {
     let mut candidate = Node::new(1, None, &[]);
     candidate.step(Input::Campaign);
     assert!(!candidate.raft.awaits_disk(), "a pre-vote writes nothing");
-    let (term, granted) = (Term(2), true);
+    let term = Term(2);
+    let granted = true;
     let granted = PreVoteResponse { term, granted };
     candidate.receive_open(2, OpenMessage::PreVoteResponse(granted));
     assert!(candidate.raft.awaits_disk());

@@ -250,7 +250,8 @@ mod tests {
         let whole = log_with_terms(&[1, 1, 3, 3, 4, 4, 4]);
         for lengths in [&[7][..], &[3, 4], &[1, 5, 1], &[2, 2, 2, 1]] {
             for at in 1..=7 {
-                let (mut a, mut b) = (whole.clone(), split_into_slices(&whole, lengths));
+                let mut a = whole.clone();
+                let mut b = split_into_slices(&whole, lengths);
                 assert_eq!(a, b);
                 let bytes = |log: &Log| log.tail_bytes_between(LogIndex(at - 1), LogIndex(6));
                 assert_eq!(bytes(&a), bytes(&b));
@@ -265,7 +266,8 @@ mod tests {
                 b.check().unwrap();
                 assert_eq!(a, b);
                 // The log tracks its memory use exactly, so a limit of exactly this size evicts no entry.
-                let (first, last) = (b.tail_first(), b.last().index);
+                let first = b.tail_first();
+                let last = b.last().index;
                 let bytes = a.tail_bytes_between(first.prev(), last);
                 b.shrink(bytes, last);
                 assert_eq!(b.tail_first(), first);

@@ -62,7 +62,8 @@ impl Tail {
 
     /// Returns the first and the last entry.
     pub(super) fn ends(&self) -> Option<(&Entry, &Entry)> {
-        let (first, last) = (self.runs.front()?, self.runs.back()?);
+        let first = self.runs.front()?;
+        let last = self.runs.back()?;
         Some((&first.allocation[first.from], &last.allocation[last.to - 1]))
     }
 
@@ -73,7 +74,8 @@ impl Tail {
 
     /// Appends the entries `all[from..]`.
     pub(super) fn push(&mut self, allocation: Arc<[Entry]>, from: usize) {
-        let (to, bytes) = (allocation.len(), bytes_of(&allocation[from..]));
+        let to = allocation.len();
+        let bytes = bytes_of(&allocation[from..]);
         if from < to {
             self.len += to - from;
             self.bytes += bytes;

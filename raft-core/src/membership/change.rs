@@ -91,7 +91,8 @@ pub enum ChangeError {
 /// # Errors
 /// [`ChangeError`] if the change is invalid.
 pub fn apply(configuration: &Configuration, change: &Change) -> Result<Configuration, ChangeError> {
-    let (joint, mut next) = (configuration.is_joint(), configuration.clone());
+    let joint = configuration.is_joint();
+    let mut next = configuration.clone();
     match change {
         Change::LeaveJoint if !joint => return Err(ChangeError::NotJoint),
         Change::LeaveJoint => next.leave_joint(),
@@ -99,7 +100,8 @@ pub fn apply(configuration: &Configuration, change: &Change) -> Result<Configura
         Change::Auto(steps) => {
             return match apply(configuration, &Change::Simple(steps.clone())) {
                 Err(ChangeError::TooManyVoters(_)) => {
-                    let (steps, auto_leave) = (steps.clone(), true);
+                    let steps = steps.clone();
+                    let auto_leave = true;
                     apply(configuration, &Change::EnterJoint { steps, auto_leave })
                 }
                 simple => simple,

@@ -384,7 +384,8 @@ fn invalid_addresses_and_folder_changes_are_rejected() {
         let known = apply(&three_voters(), &Change::Simple(vec![one])).unwrap();
         apply(&known, &Change::Auto(steps.to_vec())).unwrap_err()
     };
-    let (stranger, one) = (ChangeError::NotAMember(NodeId(9)), NodeId(1));
+    let stranger = ChangeError::NotAMember(NodeId(9));
+    let one = NodeId(1);
     assert_eq!(
         refused(&[describe_member(9, member_with_folder(99, "i:7009"))]),
         stranger
@@ -400,7 +401,8 @@ fn invalid_addresses_and_folder_changes_are_rejected() {
     );
     // The data folder of a member cannot change, not even if the member is removed and added again in the same change,
     // or in a joint configuration.
-    let (other, unknown) = (member_with_folder(12, "a:7001"), Member::default());
+    let other = member_with_folder(12, "a:7001");
+    let unknown = Member::default();
     for steps in [
         vec![describe_member(1, other.clone())],
         vec![describe_member(1, unknown)],

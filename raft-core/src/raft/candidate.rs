@@ -21,10 +21,8 @@ impl Raft {
     /// Resets the election timer with a new random timeout (paper §5.2). The timeout is longer if another voter has a
     /// higher priority, so that the other voter campaigns first.
     pub(super) fn reset_election_timer(&mut self) {
-        let (min, max) = (
-            self.config.election_timeout_ticks_min,
-            self.config.election_timeout_ticks_max,
-        );
+        let min = self.config.election_timeout_ticks_min;
+        let max = self.config.election_timeout_ticks_max;
         let configuration = self.configurations.latest();
         let own = configuration.priority(self.config.id);
         let behind = configuration

@@ -160,7 +160,8 @@ impl Raft {
     pub(super) fn heartbeat(&mut self, from: NodeId, m: &Heartbeat) {
         self.follow(from);
         self.commit = self.commit.max(m.commit);
-        let (term, round) = (self.term(), m.round);
+        let term = self.term();
+        let round = m.round;
         let response = HeartbeatResponse { term, round };
         self.send(from, OpenMessage::HeartbeatResponse(response));
     }

@@ -13,7 +13,8 @@ impl Raft {
                 Err(Violation::Invariant(format!("{what}: {:?}", self.status())))
             }
         };
-        let (last, durable) = (self.log.last().index, self.writes.durable());
+        let last = self.log.last().index;
+        let durable = self.writes.durable();
         self.log.check().map_err(Violation::Invariant)?;
         let snapshot = self.snapshot.as_ref().map_or(LogId::ZERO, |s| s.last);
         check(

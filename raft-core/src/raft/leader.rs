@@ -110,7 +110,8 @@ impl Raft {
 
     /// Appends an entry of `kind` for each item of `data`.
     pub(super) fn append(&mut self, kind: EntryKind, data: Vec<Bytes>) {
-        let (term, mut index) = (self.term(), self.log.last().index);
+        let term = self.term();
+        let mut index = self.log.last().index;
         let (entries_max, bytes_max) = self.message_limits(index.next());
         let mut bytes = 0;
         let entries = data.into_iter().map(|data| {
@@ -132,8 +133,9 @@ impl Raft {
     }
 
     pub(super) fn propose(&mut self, commands: Vec<Bytes>) {
-        let (term, leader, bytes_max) =
-            (self.term(), self.leader, self.config.uncommitted_bytes_max);
+        let term = self.term();
+        let leader = self.leader;
+        let bytes_max = self.config.uncommitted_bytes_max;
         let Some(state) = self.leader_state() else {
             return self.reject(Rejection::NotLeader { leader });
         };
@@ -143,7 +145,8 @@ impl Raft {
         if state.uncommitted_bytes >= bytes_max {
             return self.reject(Rejection::Busy);
         }
-        let (first, count) = (self.log.last().index.next(), commands.len());
+        let first = self.log.last().index.next();
+        let count = commands.len();
         if count > 0 {
             self.append(EntryKind::Command, commands);
         }

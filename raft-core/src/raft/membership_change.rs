@@ -67,7 +67,8 @@ impl Raft {
             with_replacement.as_ref().unwrap_or(change),
         ) {
             Ok(configuration) => {
-                let (first, term) = (self.log.last().index.next(), self.term());
+                let first = self.log.last().index.next();
+                let term = self.term();
                 let changes = configuration != **self.configurations.latest();
                 let count = usize::from(changes);
                 self.output
@@ -99,7 +100,8 @@ impl Raft {
 
     /// Starts replicating to new members. Removed nodes keep receiving the log until they learn of their removal.
     pub(super) fn update_peers(&mut self) {
-        let (own, last) = (self.config.id, self.log.last().index);
+        let own = self.config.id;
+        let last = self.log.last().index;
         let members = self.configurations.latest().members();
         let joining = self.configurations.latest().joining.clone();
         let Some(state) = self.leader_state() else {
@@ -128,7 +130,8 @@ impl Raft {
 
     /// Stops replicating to removed nodes when they know of their removal, or have had enough time to learn of it.
     pub(super) fn tick_removed_peers(&mut self) {
-        let (commit, timeout) = (self.commit, self.config.election_timeout_ticks_max);
+        let commit = self.commit;
+        let timeout = self.config.election_timeout_ticks_max;
         let Some(state) = self.leader_state() else {
             return;
         };

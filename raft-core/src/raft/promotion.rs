@@ -84,10 +84,8 @@ impl Raft {
         let Change::Auto(steps) = change else {
             return None;
         };
-        let (before, next) = (
-            self.configurations.latest(),
-            apply(self.configurations.latest(), change).ok()?,
-        );
+        let before = self.configurations.latest();
+        let next = apply(self.configurations.latest(), change).ok()?;
         if next.voters.len() >= before.voters.len() || !next.voters.len().is_multiple_of(2) {
             return None;
         }
@@ -120,10 +118,8 @@ impl Raft {
         let RoleState::Leader(state) = &self.role else {
             return None;
         };
-        let (configuration, timeout) = (
-            self.configurations.latest(),
-            self.config.election_timeout_ticks_min,
-        );
+        let configuration = self.configurations.latest();
+        let timeout = self.config.election_timeout_ticks_min;
         let is_ready = |id: NodeId| match state.peers.get(&id) {
             Some(peer) => peer.has_caught_up(timeout),
             None => id == self.config.id && configuration.voters.contains(&id),

@@ -129,7 +129,8 @@ impl Raft {
     }
 
     pub(super) fn wait_for_round(&mut self, origin: ReadOrigin) {
-        let (reads_max, ticks) = (self.config.reads_max, self.ticks);
+        let reads_max = self.config.reads_max;
+        let ticks = self.ticks;
         let Some(state) = self.leader_state() else {
             return;
         };
@@ -182,7 +183,8 @@ impl Raft {
 
     /// Starts a new heartbeat round, and returns its number.
     pub(super) fn start_round(&mut self) -> Round {
-        let (clock, leases) = (self.clock, self.config.lease_drift_ticks.is_some());
+        let clock = self.clock;
+        let leases = self.config.lease_drift_ticks.is_some();
         let lease_max = u64::from(self.config.election_timeout_ticks_min);
         let Some(state) = self.leader_state() else {
             return Round(0);
@@ -208,7 +210,8 @@ impl Raft {
         let RoleState::Leader(state) = &mut self.role else {
             return;
         };
-        let (rounds, peers) = (&mut state.rounds, &state.peers);
+        let rounds = &mut state.rounds;
+        let peers = &state.peers;
         let answered = committed_index(self.configurations.latest(), |id| {
             let round_of = |peer: &PeerProgress| as_index(peer.round);
             if id == own_id {

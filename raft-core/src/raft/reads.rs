@@ -52,7 +52,8 @@ impl FollowerReads {
 impl Raft {
     /// Handles a read that was requested on this node.
     pub(super) fn request_read(&mut self, read: ReadId) {
-        let (leader, reads_max) = (self.leader, self.config.reads_max);
+        let leader = self.leader;
+        let reads_max = self.config.reads_max;
         let lease = self.lease_until().filter(|until| self.clock < *until);
         if let Some(to) = self.transfer_target() {
             return self.fail_reads(vec![read], Rejection::Transferring { to });
@@ -101,7 +102,8 @@ impl Raft {
 
     fn send_read_index(&mut self) {
         self.follower_reads.resend_in = self.config.heartbeat_ticks;
-        let (term, batch) = (self.term(), self.follower_reads.last);
+        let term = self.term();
+        let batch = self.follower_reads.last;
         if let Some(leader) = self.leader {
             self.send(leader, OpenMessage::ReadIndex(ReadIndex { term, batch }));
         }

@@ -93,7 +93,8 @@ impl Raft {
 
     /// Sends the current term to a node that has an older one.
     pub(super) fn send_term(&mut self, to: NodeId) {
-        let (term, round) = (self.term(), Round(0));
+        let term = self.term();
+        let round = Round(0);
         self.send(
             to,
             OpenMessage::HeartbeatResponse(HeartbeatResponse { term, round }),

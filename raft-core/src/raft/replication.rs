@@ -14,7 +14,8 @@ use crate::{
 impl Raft {
     /// Starts a round of heartbeats.
     pub(super) fn send_heartbeats(&mut self) {
-        let (term, commit) = (self.term(), self.commit);
+        let term = self.term();
+        let commit = self.commit;
         let round = self.start_round();
         let Some(state) = self.leader_state() else {
             return;
@@ -40,11 +41,10 @@ impl Raft {
     }
 
     pub(super) fn heartbeat_response(&mut self, from: NodeId, m: &HeartbeatResponse) {
-        let (last, timeout) = (
-            self.log.last().index,
-            self.config.election_timeout_ticks_min,
-        );
-        let (ticks, heartbeat_ticks) = (self.ticks, u64::from(self.config.heartbeat_ticks));
+        let last = self.log.last().index;
+        let timeout = self.config.election_timeout_ticks_min;
+        let ticks = self.ticks;
+        let heartbeat_ticks = u64::from(self.config.heartbeat_ticks);
         let Some(peer) = self.peer(from) else {
             return;
         };
@@ -66,7 +66,8 @@ impl Raft {
         let is_new = m.round > peer.round;
         peer.round = peer.round.max(m.round);
         let is_stuck = peer.state == PeerState::Replicate && peer.matched < last && stuck;
-        let (next, probes_again) = (peer.next, was_paused && !peer.paused);
+        let next = peer.next;
+        let probes_again = was_paused && !peer.paused;
         if is_stuck || probes_again && !self.is_cheap_to_repeat(next) {
             // The entries may be lost, or only delayed by a slow link or disk. The response to an empty message shows
             // whether they must be sent again.
@@ -96,7 +97,8 @@ impl Raft {
     }
 
     pub(super) fn append_response(&mut self, from: NodeId, m: &AppendResponse) {
-        let (last, start) = (self.log.last().index, self.log.start().index);
+        let last = self.log.last().index;
+        let start = self.log.start().index;
         let timeout = self.config.election_timeout_ticks_min;
         let Some(peer) = self.peer(from) else {
             return;
@@ -146,8 +148,9 @@ impl Raft {
     pub(super) fn peer_forgot(&mut self, id: NodeId) {
         let last = self.log.last().index;
         if let Some(peer) = self.peer(id) {
-            let (removed_at, joining, requested) =
-                (peer.removed_at, peer.joining, peer.promotion_requested);
+            let removed_at = peer.removed_at;
+            let joining = peer.joining;
+            let requested = peer.promotion_requested;
             *peer = PeerProgress::new(last);
             (peer.removed_at, peer.joining, peer.promotion_requested) =
                 (removed_at, joining, requested);
@@ -160,7 +163,8 @@ impl Raft {
     /// The index is only sent when all entries are committed. Otherwise, the next entries or the next heartbeat contain
     /// the commit index. Under load, this saves a message for each batch and follower.
     pub(super) fn send_commit(&mut self) {
-        let (term, commit) = (self.term(), self.commit);
+        let term = self.term();
+        let commit = self.commit;
         let is_all = commit == self.log.last().index;
         let Some(state) = self.leader_state() else {
             return;
@@ -185,7 +189,8 @@ impl Raft {
     /// Sends the commit index to one follower, capped at the index that the follower has acknowledged, as in a
     /// heartbeat.
     pub(super) fn send_commit_to(&mut self, id: NodeId) {
-        let (term, commit) = (self.term(), self.commit);
+        let term = self.term();
+        let commit = self.commit;
         let Some(peer) = self.peer(id) else { return };
         let commit = commit.min(peer.matched);
         if commit > peer.commit_sent {
@@ -214,9 +219,10 @@ impl Raft {
 
     /// Sends a follower the next message with entries that it lacks. Returns whether there may be more to send.
     fn send_next(&mut self, to: NodeId) -> bool {
-        let (inflight_max, inflight_bytes_max) =
-            (self.config.inflight_max, self.config.inflight_bytes_max);
-        let (last, tail_first) = (self.log.last().index, self.log.tail_first());
+        let inflight_max = self.config.inflight_max;
+        let inflight_bytes_max = self.config.inflight_bytes_max;
+        let last = self.log.last().index;
+        let tail_first = self.log.tail_first();
         let start = self.log.start().index;
         let request = RequestId(self.last_read_request.0 + 1);
         let Some(peer) = self.peer(to) else {
@@ -291,7 +297,8 @@ impl Raft {
     /// Sends `entries`, which start at `next`. If they are empty, the response shows whether the follower has all
     /// entries before `next`.
     fn send_append(&mut self, to: NodeId, next: LogIndex, entries: Arc<[Entry]>) {
-        let (term, commit) = (self.term(), self.commit);
+        let term = self.term();
+        let commit = self.commit;
         let prev = LogId::new(
             self.log.term_at(next.prev()).unwrap_or_default(),
             next.prev(),

@@ -126,7 +126,8 @@ impl Raft {
 
     /// Sends TimeoutNow to `to` if the leadership is being transferred to it and it has the complete log.
     pub(super) fn send_timeout_now_if_ready(&mut self, to: NodeId) {
-        let (term, last) = (self.term(), self.log.last().index);
+        let term = self.term();
+        let last = self.log.last().index;
         let repeat = self.config.heartbeat_ticks;
         let Some(state) = self.leader_state() else {
             return;

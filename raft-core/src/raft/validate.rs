@@ -88,7 +88,8 @@ impl Raft {
             return Err(InvalidMessage::Misdirected);
         }
         self.check_term(message)?;
-        let (term, last) = (message.term(), self.log.last().index);
+        let term = message.term();
+        let last = self.log.last().index;
         match message {
             Message::Open(OpenMessage::AppendEntries(m)) => check_entries(m)?,
             Message::Open(OpenMessage::PreVote(m)) => check_candidate(m.term, m.last)?,

@@ -16,7 +16,8 @@ use crate::support::node::{
 };
 
 fn pre_vote(term: u64, last: LogId) -> OpenMessage {
-    let (term, transfer) = (Term(term), false);
+    let term = Term(term);
+    let transfer = false;
     OpenMessage::PreVote(PreVote {
         term,
         last,
@@ -66,7 +67,8 @@ fn an_earlier_write_does_not_confirm_a_candidates_own_vote() {
     node.step(Input::Campaign);
     grant_pre_vote(&mut node, 3);
     node.step(Input::Persisted { through });
-    let (term, granted) = (Term(2), true);
+    let term = Term(2);
+    let granted = true;
     let granted = DurableMessage::VoteResponse(VoteResponse { term, granted });
     node.receive_durable(3, granted);
     assert_eq!(node.raft.role(), Role::Candidate);
@@ -141,7 +143,8 @@ fn the_election_timeout_after_a_failed_transfer_counts_from_the_leaders_last_mes
         assert_eq!(node.raft.role(), Role::Follower);
         ticks_until_pre_vote(node.raft)
     };
-    let (early, late) = (asks_again(2), asks_again(6));
+    let early = asks_again(2);
+    let late = asks_again(6);
     assert_eq!(late - early, 4);
 }
 
@@ -233,7 +236,8 @@ fn a_lease_prevents_votes_in_later_terms() {
         config.election_timeout_ticks_min = 10;
         let mut node = Node::with_config(config, &Disk::default());
         node.receive_open(2, heartbeat(1, 0));
-        let (term, round) = (Term(2), Round(0));
+        let term = Term(2);
+        let round = Round(0);
         node.receive_open(
             3,
             OpenMessage::HeartbeatResponse(HeartbeatResponse { term, round }),

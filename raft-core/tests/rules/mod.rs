@@ -64,7 +64,8 @@ fn tick_leader(node: &mut Node, count: u32, followers: &[u64]) -> Vec<Effect> {
 }
 
 fn grant_pre_vote(node: &mut Node, from: u64) -> Vec<Effect> {
-    let (term, granted) = (node.raft.term().next(), true);
+    let term = node.raft.term().next();
+    let granted = true;
     let response = PreVoteResponse { term, granted };
     node.receive_open(from, OpenMessage::PreVoteResponse(response))
 }

@@ -27,7 +27,8 @@ fn requested_batch(effects: &[Effect], leader: u64) -> Option<ReadBatch> {
 }
 
 fn receive_read_index(node: &mut Node, from: u64, number: u64) -> Vec<Effect> {
-    let (term, start) = (node.raft.term(), 1);
+    let term = node.raft.term();
+    let start = 1;
     let batch = ReadBatch { start, number };
     node.receive_open(from, OpenMessage::ReadIndex(ReadIndex { term, batch }))
 }
@@ -57,7 +58,8 @@ fn a_follower_accepts_one_response_of_its_leader() {
     let mut node = Node::new(1, None, &[1]);
     node.receive_open(2, heartbeat(1, 0));
     let batch = requested_batch(&start_read(&mut node, 7), 2).unwrap();
-    let (term, index) = (Term(1), Some(index(1)));
+    let term = Term(1);
+    let index = Some(index(1));
     let answer = OpenMessage::ReadIndexResponse(ReadIndexResponse { term, batch, index });
     assert_eq!(node.receive_open(3, answer.clone()), []);
     let ready = Effect::ReadReady(ReadReady {
@@ -189,7 +191,8 @@ fn a_read_request_is_answered_with_the_commit_index_only() {
     node.acknowledge(2, 3);
     assert_eq!(node.commit_index(), 3);
     let told = sent_to(&receive_read_index(&mut node, 3, 1), 3);
-    let (term, commit) = (node.raft.term(), index(3));
+    let term = node.raft.term();
+    let commit = index(3);
     let expected = OpenMessage::CommitAdvanced(CommitAdvanced { term, commit });
     assert_eq!(told[0], expected);
 }
@@ -226,7 +229,8 @@ fn leader_with_leases() -> Node {
     advance_ticks(&mut node, 20);
     grant_pre_vote(&mut node, 2);
     node.confirm_writes();
-    let (term, granted) = (node.raft.term(), true);
+    let term = node.raft.term();
+    let granted = true;
     node.receive_durable(
         2,
         DurableMessage::VoteResponse(VoteResponse { term, granted }),

@@ -190,7 +190,9 @@ fn validation_error(
     to: u64,
     message: impl Into<Message>,
 ) -> Option<InvalidMessage> {
-    let (from, to, message) = (NodeId(from), NodeId(to), message.into());
+    let from = NodeId(from);
+    let to = NodeId(to);
+    let message = message.into();
     node.raft.validate(&Envelope { from, to, message }).err()
 }
 
@@ -313,7 +315,8 @@ fn a_snapshot_from_an_invalid_sender_is_ignored() {
             last,
             configuration,
         };
-        let (from, term) = (NodeId(from), Term(1));
+        let from = NodeId(from);
+        let term = Term(1);
         let message = InstallSnapshot { term, snapshot };
         let reason = InvalidMessage::Misdirected;
         let effects = node.step(Input::SnapshotReceived { from, message });
@@ -340,7 +343,8 @@ fn a_node_whose_disk_hangs_ignores_messages_that_need_a_write() {
         last,
         configuration,
     };
-    let (from, term) = (NodeId(2), Term(2));
+    let from = NodeId(2);
+    let term = Term(2);
     let message = InstallSnapshot { term, snapshot };
     assert_eq!(node.step(Input::SnapshotReceived { from, message }), []);
     // A leader with a stuck disk still learns that it was deposed.

@@ -70,7 +70,8 @@ fn a_probe_is_repeated_with_its_entries_only_if_they_are_short() {
 fn a_late_message_does_not_lower_the_commit_index() {
     let mut node = Node::new(1, None, &[]);
     node.receive_append(2, 1, LogId::ZERO, &[entry(1, 1), entry(1, 2)], 2);
-    let (term, commit) = (Term(1), LogIndex(1));
+    let term = Term(1);
+    let commit = LogIndex(1);
     let late = OpenMessage::CommitAdvanced(CommitAdvanced { term, commit });
     for message in [late, heartbeat(1, 1)] {
         node.receive_open(2, message);
@@ -169,7 +170,9 @@ fn the_cluster_identity_entry_is_only_appended_to_an_empty_log() {
 #[test]
 fn an_empty_proposal_needs_no_write() {
     let mut node = Node::leader(config(3), 1, &[1]);
-    let (first, term, count) = (LogIndex(3), Term(2), 0);
+    let first = LogIndex(3);
+    let term = Term(2);
+    let count = 0;
     let answer = Effect::Appended { first, term, count };
     assert_eq!(node.step(Input::Propose(vec![])), [answer]);
 }

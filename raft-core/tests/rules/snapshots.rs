@@ -159,7 +159,8 @@ fn a_failed_snapshot_is_repeated_after_longer_and_longer_waits() {
     let mut node = leader_sending_snapshot();
     let mut waited = Vec::new();
     for _ in 0..10 {
-        let (to, arrived) = (NodeId(2), false);
+        let to = NodeId(2);
+        let arrived = false;
         node.step(Input::SnapshotSent { to, arrived });
         let heartbeats = (1..).find(|_| {
             let effects = advance_ticks(&mut node, 2);
@@ -196,7 +197,8 @@ fn a_compacted_gap_requires_a_snapshot() {
 /// The caller reports a damaged entry as compacted. Only a snapshot that covers the entry can take its place.
 #[test]
 fn the_snapshot_replaces_an_unreadable_entry_that_it_covers() {
-    let (compacted, failed) = (ReadFailure::Compacted, ReadFailure::Failed("disk".into()));
+    let compacted = ReadFailure::Compacted;
+    let failed = ReadFailure::Failed("disk".into());
     for (last, failure, sends) in [
         (2, &compacted, true),
         (4, &compacted, true),

@@ -273,7 +273,8 @@ impl Cluster {
         }
         for envelope in arriving {
             let words = text::format_message(&envelope.message);
-            let (from, to) = (envelope.from, envelope.to);
+            let from = envelope.from;
+            let to = envelope.to;
             self.output_lines.push(format!("* {from}->{to} {words}"));
             self.step(to, Input::Received(envelope));
         }

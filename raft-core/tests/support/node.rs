@@ -98,7 +98,9 @@ impl Node {
     }
 
     pub(crate) fn receive(&mut self, from: u64, message: impl Into<Message>) -> Vec<Effect> {
-        let (from, to, message) = (NodeId(from), NodeId(1), message.into());
+        let from = NodeId(from);
+        let to = NodeId(1);
+        let message = message.into();
         self.step(Input::Received(Envelope { from, to, message }))
     }
 
@@ -201,7 +203,8 @@ pub(crate) fn request_vote(term: u64, last: LogId) -> DurableMessage {
 }
 
 pub(crate) fn heartbeat(term: u64, commit: u64) -> OpenMessage {
-    let (term, commit) = (Term(term), LogIndex(commit));
+    let term = Term(term);
+    let commit = LogIndex(commit);
     let round = Round(1);
     OpenMessage::Heartbeat(Heartbeat {
         term,

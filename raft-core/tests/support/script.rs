@@ -140,15 +140,18 @@ fn run_command(cluster: &mut Cluster, command: &str) -> Result<(), String> {
             cluster.step(id, Input::Paused { ticks });
         }
         "gone" => {
-            let (id, peer) = (words.next_node(cluster)?, words.next_node(cluster)?);
+            let id = words.next_node(cluster)?;
+            let peer = words.next_node(cluster)?;
             cluster.step(id, Input::PeerGone(peer));
         }
         "forgot" => {
-            let (id, peer) = (words.next_node(cluster)?, words.next_node(cluster)?);
+            let id = words.next_node(cluster)?;
+            let peer = words.next_node(cluster)?;
             cluster.step(id, Input::PeerForgot(peer));
         }
         "unreachable" => {
-            let (id, peer) = (words.next_node(cluster)?, words.next_node(cluster)?);
+            let id = words.next_node(cluster)?;
+            let peer = words.next_node(cluster)?;
             cluster.step(id, Input::PeerUnreachable(peer));
         }
         "cut" => match words.0.first() {
@@ -269,7 +272,8 @@ impl<'a> Words<'a> {
             "" => Ok(None),
             id => parse_node_id(cluster, id).map(Some),
         };
-        let (from, to) = (end(from)?, end(to)?);
+        let from = end(from)?;
+        let to = end(to)?;
         Ok(LinkFilter { from, to })
     }
 }

@@ -160,7 +160,8 @@ pub(crate) fn format_write(persist: &Persist) -> String {
         } else {
             "the log begins"
         };
-        let (last, start) = (write.snapshot.last, write.log_start);
+        let last = write.snapshot.last;
+        let start = write.log_start;
         parts.push(format!("snapshot through {last}, {log} behind {start}"));
     }
     if let Some(from) = persist.truncate_from {
@@ -260,7 +261,8 @@ pub(crate) fn format_members(raft: &Raft) -> Vec<String> {
             ids.join(" ")
         }
     };
-    let (latest, committed) = (raft.configuration(), raft.committed_configuration());
+    let latest = raft.configuration();
+    let committed = raft.committed_configuration();
     let mut lines = vec![format!(
         "{}: participants {}; next id {}",
         raft.id(),
@@ -271,7 +273,8 @@ pub(crate) fn format_members(raft: &Raft) -> Vec<String> {
         let folder = member.incarnation.map(|i| format!(", folder {}", i.0));
         let name = Some(&member.tls_name).filter(|name| !name.is_empty());
         let name = name.map(|name| format!(", named {name}"));
-        let (folder, name) = (folder.unwrap_or_default(), name.unwrap_or_default());
+        let folder = folder.unwrap_or_default();
+        let name = name.unwrap_or_default();
         lines.push(format!("  {id} is at {}{folder}{name}", member.address));
     }
     if raft.change_is_under_way() {
@@ -303,11 +306,13 @@ pub(crate) fn format_status(status: &Status) -> Vec<String> {
     );
     let mut more = Vec::new();
     if status.snapshot != LogId::ZERO {
-        let (snapshot, start) = (status.snapshot, status.log_start);
+        let snapshot = status.snapshot;
+        let start = status.log_start;
         more.push(format!("  snapshot through {snapshot}, log behind {start}"));
     }
     if status.configuration_index > LogIndex::ZERO {
-        let (index, configuration) = (status.configuration_index, &status.configuration);
+        let index = status.configuration_index;
+        let configuration = &status.configuration;
         more.push(format!("  configuration of {index}: {configuration}"));
     }
     more.extend(status.transfer.map(|to| format!("  hands over to {to}")));
