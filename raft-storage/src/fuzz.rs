@@ -61,14 +61,18 @@ pub fn stored(data: &[u8]) {
 /// segments, and damage or shorten what was written.
 pub fn segments(data: &[u8]) {
     let mut files: Vec<Vec<u8>> = vec![Vec::new()];
-    let (mut change, mut claim, mut is_intact) = (Change::new(), FrameId::default(), true);
+    let mut change = Change::new();
+    let mut claim = FrameId::default();
+    let mut is_intact = true;
     // Both lists hold the first index and the entry count of each run of entries. `written` covers the finished frames,
     // and `log` also covers the frame that is being built.
-    let (mut written, mut log) = (Vec::new(), Vec::<(u64, u64)>::new());
+    let mut written = Vec::new();
+    let mut log = Vec::<(u64, u64)>::new();
     let mut shortened = None;
     for &[step, a, b, c] in data.as_chunks().0.iter().take(200) {
         let next = log.last().map_or(1, |(first, count)| first + count);
-        let (segment, place) = (files.len() as u64, usize::from(u16::from_be_bytes([a, b])));
+        let segment = files.len() as u64;
+        let place = usize::from(u16::from_be_bytes([a, b]));
         let file = files.last_mut().expect("there is always one");
         match step % 9 {
             0 => {

@@ -308,7 +308,8 @@ fn check_against_model(disks: &[Disk], ops: &[StoreOperation]) {
                 name_number: name,
                 position,
             } => {
-                let (name, position) = (format!("reader {name}"), position.map(LogIndex));
+                let name = format!("reader {name}");
+                let position = position.map(LogIndex);
                 match position {
                     Some(position) => model.cursors.insert(name.clone(), position),
                     None => model.cursors.remove(&name),

@@ -140,8 +140,10 @@ pub(crate) fn lock_owner(lock: &File) -> Option<u32> {
     use std::os::unix::fs::MetadataExt as _;
 
     let metadata = lock.metadata().ok()?;
-    let (device, inode) = (metadata.dev(), metadata.ino());
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let device = metadata.dev();
+    let inode = metadata.ino();
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let file = format!("{major:02x}:{minor:02x}:{inode}");
     let list = std::fs::read_to_string("/proc/locks").ok()?;
     // A line looks like this: `1: FLOCK  ADVISORY  WRITE 4711 08:01:123456 0 EOF`

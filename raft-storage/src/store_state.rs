@@ -191,7 +191,8 @@ impl StoreState {
         } else if from > last {
             return Err(StorageError::Missing { index: from, last });
         }
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for index in (from.0..=through.min(last).0).map(LogIndex) {
             let entry = stored.next().transpose()?;
             let entry = entry.filter(|entry| entry.id.index == index);
@@ -275,7 +276,8 @@ impl StoredField for StoreState {
         })?;
         let covered = snapshot.last().map(|meta| meta.last).unwrap_or_default();
         let mut outline = LogSummary::new(read(input)?, covered);
-        let (terms, last) = (read_list(input, read)?, read(input)?);
+        let terms = read_list(input, read)?;
+        let last = read(input)?;
         for first in terms {
             outline.append(first, last);
         }
@@ -344,7 +346,8 @@ mod tests {
         let mut batch = batch_of(1, 1..=5);
         let kind = EntryKind::Configuration;
         let entry = Entry::new(Term(2), LogIndex(6), kind, members.encode());
-        let (term, voted_for) = (Term(2), Some(NodeId(1)));
+        let term = Term(2);
+        let voted_for = Some(NodeId(1));
         batch.push(Some(HardState { term, voted_for }), None, [entry].into());
         batch.push_snapshot(SnapshotWrite {
             snapshot: SnapshotMeta {

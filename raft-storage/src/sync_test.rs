@@ -90,7 +90,8 @@ fn new_term(term: u64, truncate_from: Option<LogIndex>) -> Batch {
 #[test]
 fn each_operation_on_a_data_folder_syncs_what_it_has_changed() {
     let temp = tempfile::tempdir().unwrap();
-    let (root, dir) = (temp.path(), &temp.path().join("node"));
+    let root = temp.path();
+    let dir = &temp.path().join("node");
     let open = || open_small_segments(dir, None, SEGMENT_BYTES).unwrap().store;
     let created = ". mark.new mark.new mark.new node db 1.segment node mark mark";
     let mut store = assert_syncs(root, created, open);

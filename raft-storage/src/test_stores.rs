@@ -42,7 +42,8 @@ pub(crate) fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, Open
 pub(crate) fn edit_database(dir: &Path, edit: impl FnOnce(&dyn Database, &mut Change)) {
     let mark = Mark::read(dir).unwrap().unwrap();
     let db = database::open(dir, &mark, OpenMode::WriteExisting).unwrap();
-    let (db, mut change) = (db.into_writable().unwrap(), Change::new());
+    let db = db.into_writable().unwrap();
+    let mut change = Change::new();
     edit(&*db, &mut change);
     db.write(&mut change).unwrap();
 }

@@ -27,7 +27,8 @@ fn a_write_waits_for_a_free_file_descriptor() {
         .unwrap()
         .finish()
         .unwrap();
-    let (mut truncation, mut compaction) = (Batch::new(), Batch::new());
+    let mut truncation = Batch::new();
+    let mut compaction = Batch::new();
     truncation.push(None, Some(LogIndex(8)), [].into());
     compaction.push_snapshot(SnapshotWrite {
         snapshot,

@@ -71,7 +71,8 @@ fn write_until_killed(dir: &Path) {
 
 fn kill_and_check(kills: u64) {
     let dir = tempfile::tempdir().unwrap();
-    let (mut acknowledged, mut acknowledged_term) = (0, 0);
+    let mut acknowledged = 0;
+    let mut acknowledged_term = 0;
     for round in 1..=kills {
         let mut writer = Command::new(env::current_exe().unwrap())
             .args([
@@ -86,7 +87,9 @@ fn kill_and_check(kills: u64) {
         let lines = BufReader::new(writer.stdout.take().unwrap()).lines();
         let (wrote, has_written) = mpsc::channel();
         let listener = thread::spawn(move || {
-            let (mut ack, mut term, mut count) = (None, None, 0);
+            let mut ack = None;
+            let mut term = None;
+            let mut count = 0;
             for line in lines.map_while(Result::ok) {
                 // The test harness prints its own text, without a line break, before the writer's first line. So match
                 // only the last words of a line.

@@ -86,7 +86,8 @@ fn check_write_is_atomic(dir: &Path, before: u64, after: u64, case: &str) -> u64
     };
     let last = opened.recovered.last.index.0;
     assert!(last == before || last == after, "{case}: last is {last}");
-    let (from, through) = (LogIndex(before - 2_000), LogIndex(last));
+    let from = LogIndex(before - 2_000);
+    let through = LogIndex(last);
     let mut found = Vec::new();
     let reader = opened.store.reader();
     while (found.len() as u64) < last - from.0 + 1 {

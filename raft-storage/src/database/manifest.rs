@@ -182,7 +182,8 @@ pub(crate) struct ScanResult {
 /// Scans a MANIFEST, with one block in memory at a time.
 pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
     let mut block = Vec::with_capacity(BLOCK_LEN);
-    let (mut begin, mut valid_len) = (0, 0);
+    let mut begin = 0;
+    let mut valid_len = 0;
     let mut in_parts = false;
     loop {
         read_block(&mut file, &mut block)?;

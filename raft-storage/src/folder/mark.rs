@@ -128,7 +128,8 @@ pub(crate) struct Mark {
 impl Mark {
     /// Creates the mark file of a new folder, durably and atomically.
     pub(crate) fn create(dir: &Path, record: MarkRecord) -> Result<Self, StorageError> {
-        let (path, path_new) = (dir.join(FILE), dir.join(NEW_FILE));
+        let path = dir.join(FILE);
+        let path_new = dir.join(NEW_FILE);
         let file = private_file_options()
             .read(true)
             .truncate(true)

@@ -109,7 +109,8 @@ mod tests {
         let mut value = with_checksum(b"key", b"body");
         value[0] = VERSION_1 + 1;
         write_checksum(b"key", &mut value);
-        let (found, known) = (VERSION_1 + 1, VERSION_1);
+        let found = VERSION_1 + 1;
+        let known = VERSION_1;
         assert_eq!(
             verify(b"key", &value),
             Err(Damage::NewerVersion { found, known })

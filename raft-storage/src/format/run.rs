@@ -115,7 +115,8 @@ pub(crate) fn split_into_runs<'e>(
 /// Encodes the consecutive entries `run` as one value, and appends it to `out`. `before` is the term of the entry that
 /// precedes them.
 pub(crate) fn encode(before: Term, run: &[&Entry], out: &mut Vec<u8>) {
-    let (first, start) = (run[0].id, out.len());
+    let first = run[0].id;
+    let start = out.len();
     let has_switch = run.iter().any(|entry| is_version_switch(entry));
     checksummed::begin_with_version(if has_switch { VERSION_2 } else { VERSION_1 }, out);
     out.extend_from_slice(&first.term.0.to_be_bytes());

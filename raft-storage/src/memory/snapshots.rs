@@ -24,7 +24,8 @@ impl Snapshots for OpenStoreHandle {
             id: random_id()?,
             bytes: 0,
         };
-        let (view, data) = (self.clone(), Vec::new());
+        let view = self.clone();
+        let data = Vec::new();
         Ok(Box::new(MemorySink { view, info, data }))
     }
 
@@ -57,7 +58,8 @@ impl SnapshotSink for MemorySink {
     }
 
     fn finish(self: Box<Self>) -> Result<SnapshotInfo, StorageError> {
-        let (mut info, data) = (self.info, Bytes::from(self.data));
+        let mut info = self.info;
+        let data = Bytes::from(self.data);
         info.bytes = data.len() as u64;
         let snapshot = MemorySnapshot {
             info: info.clone(),

@@ -73,7 +73,8 @@ pub struct BackupSummary {
 
 impl BackupSummary {
     pub(super) fn from_database((_, found, owner): &CheckedDatabase) -> Self {
-        let (start, last) = (found.outline.start(), found.outline.last());
+        let start = found.outline.start();
+        let last = found.outline.last();
         Self {
             node: owner.node,
             cluster: found.records.cluster,
@@ -239,10 +240,8 @@ pub(super) fn copy_database(
         change.put_record(&key, &value);
     }
     state::put(&mut change, "identity", &owner);
-    let (first, last) = (
-        found.outline.start().index.next(),
-        found.outline.last().index,
-    );
+    let first = found.outline.start().index.next();
+    let last = found.outline.last().index;
     if first <= last {
         from.for_each_run(first, LogIndex::MAX, |run, value| {
             let decoded = run::decode(run, &Bytes::copy_from_slice(value), first, |_| true);
@@ -338,7 +337,8 @@ impl TemporaryFolder {
     }
 
     pub(super) fn create(target: &Path) -> Result<Self, StorageError> {
-        let (process, is_inside) = (std::process::id(), target.is_dir());
+        let process = std::process::id();
+        let is_inside = target.is_dir();
         let dir = match is_inside {
             true => target.join(format!("{UNFINISHED_COPY}{process}")),
             false => target.with_file_name(format!("{}{process}", Self::sibling_prefix(target))),

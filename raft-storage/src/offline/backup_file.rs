@@ -115,7 +115,8 @@ impl BackupStream {
         out.write_all(&start.concat()).map_err(failed())?;
         write_blocks(&self.source, &mut out)?;
         if let Some(snapshot) = &self.source.snapshot {
-            let (info, path) = (snapshot.info(), Path::new(OUTPUT));
+            let info = snapshot.info();
+            let path = Path::new(OUTPUT);
             export::write(snapshot, info, ExportFormat::Framed, &mut out, path)?;
         }
         out.write_all(&out.sum.to_be_bytes()).map_err(failed())?;
@@ -164,7 +165,8 @@ struct Checksummed<W> {
 
 impl<W> Checksummed<W> {
     fn new(out: W) -> Self {
-        let (bytes, sum) = (0, 0);
+        let bytes = 0;
+        let sum = 0;
         Self { out, bytes, sum }
     }
 }
@@ -255,17 +257,16 @@ fn open_checked(path: &Path) -> Result<(Header, impl Read), OfflineError> {
     if len != size {
         return Err(damaged(format!("it has {len} bytes instead of {size}")));
     }
-    let (mut content, mut counter) = (
-        (&file).take(len - CHECKSUM_LEN),
-        Checksummed::new(io::sink()),
-    );
+    let mut content = (&file).take(len - CHECKSUM_LEN);
+    let mut counter = Checksummed::new(io::sink());
     (&file).rewind().map_err(failed())?;
     io::copy(&mut content, &mut counter).map_err(failed())?;
     if read_array(&mut file).map_err(failed())? != counter.sum.to_be_bytes() {
         return Err(damaged("it does not match its checksum".to_owned()));
     }
     if found > VERSION_1 {
-        let (path, known) = (path.to_owned(), VERSION_1);
+        let path = path.to_owned();
+        let known = VERSION_1;
         return Err(OpenError::NewerFormat { path, found, known }.into());
     }
     let at = file
@@ -280,7 +281,8 @@ fn open_checked(path: &Path) -> Result<(Header, impl Read), OfflineError> {
 }
 
 fn read_block(from: &mut impl Read) -> io::Result<Vec<u8>> {
-    let (len, mut block) = (u32::from_be_bytes(read_array(from)?), Vec::new());
+    let len = u32::from_be_bytes(read_array(from)?);
+    let mut block = Vec::new();
     from.take(len.into()).read_to_end(&mut block)?;
     Ok(block)
 }

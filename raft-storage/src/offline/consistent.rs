@@ -70,7 +70,8 @@ pub(super) fn read_consistently<T>(
         thread::sleep(wait);
         wait *= 2;
     }
-    let (dir, tries) = (dir.to_owned(), MAX_READ_ATTEMPTS);
+    let dir = dir.to_owned();
+    let tries = MAX_READ_ATTEMPTS;
     Err(OfflineError::Moving { dir, tries })
 }
 
@@ -176,7 +177,8 @@ pub(super) fn open_snapshot(
 /// Opens the database of a folder, if there is one, even if a node would refuse the folder. If the mark file cannot be
 /// read, the kind of store is inferred from the files.
 pub(super) fn open_unchecked(dir: &Path) -> Result<Option<Box<dyn Database>>, OpenError> {
-    let (mut purpose, mut mark) = (OpenMode::for_reading(dir), Mark::read(dir).ok().flatten());
+    let mut purpose = OpenMode::for_reading(dir);
+    let mut mark = Mark::read(dir).ok().flatten();
     for store in [StoreKind::RocksDb, StoreKind::Segments] {
         if mark.is_none() && store.exists_in(dir)? {
             (purpose, mark) = (
@@ -208,7 +210,8 @@ pub(super) fn check_open_file_limit(dir: &Path, factor: u64) -> Result<(), Offli
         true => (files(dir, "sst").len() + files(dir, SEGMENT_EXTENSION).len()) as u64,
         false => 0,
     };
-    let (needed, limit) = (tables * factor + EXTRA_OPEN_FILES, open_files_limit());
+    let needed = tables * factor + EXTRA_OPEN_FILES;
+    let limit = open_files_limit();
     if needed <= limit {
         return Ok(());
     }

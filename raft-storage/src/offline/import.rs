@@ -75,7 +75,8 @@ impl Import {
             chunk.map_err(|error| import_error(file, error))?;
         }
         let info = source.info().clone();
-        let (dir, file) = (dir.to_owned(), file.to_owned());
+        let dir = dir.to_owned();
+        let file = file.to_owned();
         let Some(theirs) = info.cluster else {
             return Err(OfflineError::SnapshotOfNone { file });
         };
@@ -90,7 +91,8 @@ impl Import {
                 ours,
             });
         }
-        let (last, covered) = (info.meta.last, found.outline.snapshot_last());
+        let last = info.meta.last;
+        let covered = found.outline.snapshot_last();
         if last.index <= covered.index {
             return Err(OfflineError::NotNewer {
                 file,
@@ -140,7 +142,8 @@ impl Import {
             && opened.recovered.hard_state == self.hard_state
             && opened.identity.cluster == self.info.cluster;
         if !same {
-            let (dir, tries) = (self.dir.clone(), 1);
+            let dir = self.dir.clone();
+            let tries = 1;
             return Err(OfflineError::Moving { dir, tries });
         }
         let import_error = |error| import_error(&self.file, error);

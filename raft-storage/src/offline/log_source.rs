@@ -31,7 +31,8 @@ impl LogSource {
     /// # Errors
     /// See [`OfflineError`].
     pub fn open(from: &Path, target: Option<&Path>) -> Result<Self, OfflineError> {
-        let (mut folder, mut unpacked) = (from.to_owned(), None);
+        let mut folder = from.to_owned();
+        let mut unpacked = None;
         if let Some(target) = target.filter(|_| from.is_file()) {
             folder = unpacked
                 .insert(TemporaryFolder::create(target)?)

@@ -210,7 +210,8 @@ impl Recovery {
         let folder = Folder::open(&self.dir)?;
         let view = inspect_data(folder, OpenMode::WriteExisting)?;
         if Self::plan_from_view(&self.dir, &view, &self.voters, self.cluster)? != *self {
-            let (dir, tries) = (self.dir.clone(), 1);
+            let dir = self.dir.clone();
+            let tries = 1;
             return Err(OfflineError::Moving { dir, tries });
         }
         let written = self.write_recovery(view, purpose);

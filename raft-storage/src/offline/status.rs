@@ -199,7 +199,8 @@ pub fn store_kind(dir: &Path) -> Result<StoreKind, OfflineError> {
 
 fn read_status_once(dir: &Path) -> FolderStatus {
     let mark = Mark::read(dir).ok().flatten();
-    let (mut content, mut snapshot) = (None, None);
+    let mut content = None;
+    let mut snapshot = None;
     let mut describe =
         |folder: &Folder, db: &dyn Database, state: &NodeRecords, found: Option<&_>| {
             content = Some(database_status(db, state, found));
@@ -246,7 +247,9 @@ fn database_status(
 ) -> DatabaseStatus {
     let pointer = state.pointer.clone().unwrap_or_default();
     let log_start = pointer.log_start;
-    let (mut entries, mut bytes, mut last) = (0, 0, log_start);
+    let mut entries = 0;
+    let mut bytes = 0;
+    let mut last = log_start;
     let mut terms: Vec<TermRange> = Vec::new();
     db.scan(log_start.index.next(), LogIndex::MAX, &mut |part| {
         let ScanItem::Entries(run, value) = part else {

@@ -158,7 +158,8 @@ fn verify_once(dir: &Path) -> VerificationReport {
     let mut report = VerificationReport::default();
     verify_mark_file(dir, &mut report);
     let path = dir.join(DATABASE);
-    let (folder, mut pointer) = (Folder::unlocked(dir), None);
+    let folder = Folder::unlocked(dir);
+    let mut pointer = None;
     match open_unchecked(dir) {
         Ok(Some(db)) => pointer = verify_database(&*db, &mut report),
         Err(OpenError::Storage(_)) if inspect(dir).is_ok_and(|view| view.database.is_none()) => {

@@ -46,7 +46,8 @@ fn threads_read_and_write_one_file_at_their_own_positions() {
     thread::scope(|scope| {
         for number in 0..4 {
             scope.spawn(move || {
-                let (at, mut read) = (u64::from(number) * 100, [0; 100]);
+                let at = u64::from(number) * 100;
+                let mut read = [0; 100];
                 for round in 0..200 {
                     file.write_all_at(&[[number, round]; 50].concat(), at)
                         .unwrap();

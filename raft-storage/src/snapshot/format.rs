@@ -118,8 +118,10 @@ pub(crate) fn encode_trailer(info: &SnapshotInfo) -> [u8; TRAILER_LEN] {
 pub(crate) fn read_trailer(id: u128, trailer: &[u8; TRAILER_LEN]) -> Result<u64, Damage> {
     let sum = chunk_checksum(id, u64::MAX, &trailer[8..]);
     let mut input = &trailer[..];
-    let (tag, stored) = (input.get_u32(), input.get_u32());
-    let (chunks, bytes) = (input.get_u64(), input.get_u64());
+    let tag = input.get_u32();
+    let stored = input.get_u32();
+    let chunks = input.get_u64();
+    let bytes = input.get_u64();
     let complete = tag == TRAILER_TAG && stored == sum;
     if complete && chunks == bytes.div_ceil(CHUNK_BYTES as u64) {
         Ok(bytes)
@@ -209,10 +211,8 @@ mod tests {
 
     #[test]
     fn any_flipped_bit_of_the_header_or_trailer_is_detected() {
-        let (header, end) = (
-            encode_header(&sample_info(9)),
-            encode_trailer(&sample_info(9)),
-        );
+        let header = encode_header(&sample_info(9));
+        let end = encode_trailer(&sample_info(9));
         for bit in 0..end.len() * 8 {
             let mut flipped = end;
             flipped[bit / 8] ^= 1 << (bit % 8);

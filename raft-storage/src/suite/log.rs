@@ -92,7 +92,9 @@ pub(super) fn terms_are_recovered(disk: &Disk) {
 
 pub(super) fn configurations_are_recovered(disk: &Disk) {
     let of = |voters: &[u64]| Configuration::of(voters.iter().copied().map(NodeId));
-    let (three, four, two) = (of(&[1, 2, 3]), of(&[1, 2, 3, 4]), of(&[1, 2]));
+    let three = of(&[1, 2, 3]);
+    let four = of(&[1, 2, 3, 4]);
+    let two = of(&[1, 2]);
     let recovered = || {
         let recovered = open(disk).recovered;
         let positions = recovered.configurations.into_iter();

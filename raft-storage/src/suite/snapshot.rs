@@ -113,7 +113,8 @@ pub(super) fn snapshot_is_read_as_written(disk: &Disk) {
         .into_iter()
         .zip(1..)
     {
-        let (meta, state) = (snapshot_meta(2, index), snapshot_data(len));
+        let meta = snapshot_meta(2, index);
+        let state = snapshot_data(len);
         let mut sink = snapshots.create(&meta).expect("is begun");
         let (first, rest) = state.split_at(len / 3);
         sink.write(first).expect("is written");
@@ -279,7 +280,8 @@ pub(super) fn terms_are_recovered(disk: &Disk) {
 
 pub(super) fn configurations_are_recovered(disk: &Disk) {
     let of = |voters: &[u64]| Configuration::of(voters.iter().copied().map(NodeId));
-    let (two, three) = (of(&[1, 2]), of(&[1, 2, 3]));
+    let two = of(&[1, 2]);
+    let three = of(&[1, 2, 3]);
     let mut store = open_log_store(disk);
     write_batch(&mut *store, &batch_of(1, 1..=5));
     for (index, configuration) in [(6, &two), (7, &three)] {

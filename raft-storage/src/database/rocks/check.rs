@@ -46,7 +46,8 @@ impl RocksDb {
         let through = starts()
             .find(|start| *start > from)
             .map_or(last, LogIndex::prev);
-        let (mut next, mut bytes) = (from, 0);
+        let mut next = from;
+        let mut bytes = 0;
         let read = (self as &dyn Database).for_each_run(from, through, |run, value| {
             (next, bytes) = (run.last_index().next(), bytes + value.len() as u64);
             Ok(bytes < CHECK_STEP_BYTES)

@@ -216,7 +216,8 @@ impl Database for RocksDb {
     }
 
     fn write(&self, change: &mut Change) -> Result<Written, StorageError> {
-        let (log, state) = (self.family(LOG), self.family(STATE));
+        let log = self.family(LOG);
+        let state = self.family(STATE);
         // Allocate the batch's buffer up front. Otherwise, it would grow step by step, and copy its content each time.
         let mut batch = WriteBatch::with_capacity_bytes(change.size_bytes() + 1024);
         for item in change.items() {
@@ -265,7 +266,8 @@ impl Database for RocksDb {
             Ok(kept) => kept.map_or(first, |(run, _)| run.first.index),
             Err(_) => scan::earliest_run_start(self, first),
         };
-        let (from, last) = (run::key(LogIndex::ZERO), run::key(kept.prev()));
+        let from = run::key(LogIndex::ZERO);
+        let last = run::key(kept.prev());
         let dropped = self
             .db
             .delete_file_in_range_cf(self.family(LOG), from, last);

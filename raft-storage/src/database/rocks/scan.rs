@@ -67,7 +67,8 @@ fn new_iterator(db: &RocksDb, through: LogIndex) -> DBRawIterator<'_> {
 
 /// Returns an iterator at the run that contains `from`, which can start at a lower index, or at a neighbouring run.
 fn seek_run(db: &RocksDb, from: LogIndex, through: LogIndex) -> DBRawIterator<'_> {
-    let (key, mut runs) = (run::key(from), new_iterator(db, through));
+    let key = run::key(from);
+    let mut runs = new_iterator(db, through);
     runs.seek_for_prev(key);
     if !runs.valid() && runs.status().is_ok() {
         runs.seek_to_first();
@@ -123,7 +124,8 @@ fn skip_unreadable(db: &RocksDb, from: LogIndex, through: LogIndex) -> Option<Lo
         runs.seek(run::key(LogIndex(from.0.saturating_add(distance))));
         current_run(db, &runs).map(|found| found.map(|(run, _)| run.first.index))
     };
-    let (mut unreadable, mut readable) = (0_u64, 1_u64);
+    let mut unreadable = 0_u64;
+    let mut readable = 1_u64;
     let mut first = loop {
         match seek(readable) {
             Ok(found) => break found,

@@ -68,9 +68,11 @@ impl SegmentDatabase {
         let mut bytes = vec![0; (step_end - start.offset) as usize];
         file.read_exact_at(&mut bytes, start.offset)
             .map_err(read_error)?;
-        let (mut at, mut needed_from) = (start, None);
+        let mut at = start;
+        let mut needed_from = None;
         while at.offset < step_end {
-            let (done, read) = ((at.offset - start.offset) as usize, bytes.len());
+            let done = (at.offset - start.offset) as usize;
+            let read = bytes.len();
             let header = Header::decode(&bytes[done..], at);
             let len = header.map_or(0, |header| header.frame_len.min(end - at.offset));
             if done + len as usize > read {

@@ -184,7 +184,8 @@ impl SegmentFiles {
         segment: u64,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<(), StorageError> {
-        let (path, bytes) = (self.spare_path(segment), self.capacity(segment));
+        let path = self.spare_path(segment);
+        let bytes = self.capacity(segment);
         let is_full = platform::free_bytes(&self.dir).is_some_and(|free| free < 4 * bytes);
         if is_full || self.has_spare_file() {
             return Ok(());

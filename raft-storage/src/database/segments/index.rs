@@ -32,7 +32,8 @@ pub(crate) struct Extent {
 
 impl Extent {
     pub(crate) fn start(&self) -> Position {
-        let (segment, offset) = (self.segment, self.bytes.start);
+        let segment = self.segment;
+        let offset = self.bytes.start;
         Position { segment, offset }
     }
 
@@ -44,7 +45,9 @@ impl Extent {
         from: LogIndex,
     ) -> impl Iterator<Item = Result<(run::Run, &'b [u8]), Damage>> {
         let mut items = frame::items(bytes, self.bytes.start);
-        let (mut next, mut at, last) = (self.first, self.bytes.start, self.last);
+        let mut next = self.first;
+        let mut at = self.bytes.start;
+        let last = self.last;
         std::iter::from_fn(move || {
             while next <= last {
                 let expected = std::mem::replace(&mut next, last.next());

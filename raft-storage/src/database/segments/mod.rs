@@ -122,7 +122,8 @@ impl SegmentDatabase {
         let files = SegmentFiles::new(dir);
         let is_read_only = !purpose.is_for_writing();
         let read_lock = is_read_only.then(|| files.lock_for_reading()).flatten();
-        let (mut segments, mut open_segments) = (files.list_segments()?, BTreeMap::new());
+        let mut segments = files.list_segments()?;
+        let mut open_segments = BTreeMap::new();
         let mut replay = ReplayState::default();
         // While a snapshot replaces the log, the mark file claims no entry. The mark file then cannot prove that no
         // entry is missing.
@@ -184,7 +185,8 @@ impl SegmentDatabase {
 
     /// Reads the bytes of an extent into `bytes`.
     fn read_extent(&self, extent: &Extent, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
-        let (path, at) = (self.files.path(extent.segment), extent.bytes.start);
+        let path = self.files.path(extent.segment);
+        let at = extent.bytes.start;
         bytes.resize((extent.bytes.end - at) as usize, 0);
         let read = match self.open_segments.get(&extent.segment) {
             Some(file) => file.read_exact_at(bytes, at),
@@ -212,7 +214,8 @@ impl SegmentDatabase {
         each: &mut dyn FnMut(ScanItem<'_>) -> bool,
     ) -> bool {
         if let Err(cause) = self.read_extent(extent, bytes) {
-            let (from, through) = (extent.first, Some(extent.last));
+            let from = extent.first;
+            let through = Some(extent.last);
             return each(ScanItem::Unreadable {
                 from,
                 through,
@@ -293,7 +296,8 @@ impl Database for SegmentDatabase {
     }
 
     fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(ScanItem<'_>) -> bool) {
-        let (mut next, mut bytes) = (from, Vec::new());
+        let mut next = from;
+        let mut bytes = Vec::new();
         // The index's truncation count when the scan found its first run. If the count changes later, the log was
         // truncated during the scan.
         let mut truncations_at_start = None;
@@ -361,7 +365,8 @@ impl Database for SegmentDatabase {
         for item in change.items() {
             replay::apply_to_records(&mut writer.records, item);
         }
-        let (at, frame_number) = (writer.end_position, writer.last_frame_number + 1);
+        let at = writer.end_position;
+        let frame_number = writer.last_frame_number + 1;
         if at.offset == 0 {
             for (key, value) in &writer.records {
                 change.put_record(key, value);
@@ -403,7 +408,8 @@ impl Database for SegmentDatabase {
 }
 
 fn damaged(files: &SegmentFiles, segment: u64, damage: Damage) -> StorageError {
-    let (path, item) = (files.path(segment), StoredItem::SEGMENT);
+    let path = files.path(segment);
+    let item = StoredItem::SEGMENT;
     StorageError::Damaged { path, item, damage }
 }
 

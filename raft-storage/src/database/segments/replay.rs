@@ -76,9 +76,11 @@ impl ReplayState {
             self.end_position = Position::start_of(segment);
         }
         self.segment_numbers.push(segment);
-        let (mut offset, mut last_frame) = (0, None);
+        let mut offset = 0;
+        let mut last_frame = None;
         while offset < bytes.len() {
-            let (at, rest) = (Position::start_of(segment).plus(offset), &bytes[offset..]);
+            let at = Position::start_of(segment).plus(offset);
+            let rest = &bytes[offset..];
             let header = Header::decode(rest, at);
             let frame = header.and_then(|header| self.read_frame(header, rest, at));
             offset += frame.map_or(SECTOR_BYTES, <[u8]>::len);
@@ -155,7 +157,8 @@ impl ReplayState {
     /// `entry` are the last frame and the last entry that the mark file records as durable.
     pub(crate) fn finish(&mut self, frame: FrameId, entry: LogIndex) {
         if self.last_frame_number < frame.frame_number {
-            let (segment, offset) = (frame.segment, u64::MAX);
+            let segment = frame.segment;
+            let offset = u64::MAX;
             self.report_gap(Position { segment, offset });
         }
         let pointer = records::find::<SnapshotPointer>(&self.records, "snapshot");

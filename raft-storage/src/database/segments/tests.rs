@@ -273,7 +273,9 @@ fn truncated_entries_do_not_return_when_older_segments_are_deleted() {
 fn readers_never_see_damage_while_segments_are_deleted_and_reused() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = store_with_entries(dir.path(), 40);
-    let (reader, last, stop) = (store.reader(), AtomicU64::new(40), AtomicBool::new(false));
+    let reader = store.reader();
+    let last = AtomicU64::new(40);
+    let stop = AtomicBool::new(false);
     let began = Instant::now();
     let read = || {
         let mut found = 0;
@@ -378,7 +380,8 @@ fn a_store_fails_when_its_newest_segment_is_deleted() {
 
 #[test]
 fn the_index_is_smaller_than_a_thousandth_of_the_log() {
-    let (mut index, mut change) = (SegmentIndex::default(), Change::new());
+    let mut index = SegmentIndex::default();
+    let mut change = Change::new();
     let mut value = Vec::new();
     let batch = batch_of(1, 1..=1);
     crate::format::run::encode(Term(1), &batch.entries().collect::<Vec<_>>(), &mut value);

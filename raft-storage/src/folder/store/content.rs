@@ -39,7 +39,8 @@ impl DatabaseContent {
     pub(crate) fn load(db: &dyn Database) -> Result<Self, StorageError> {
         let state = NodeRecords::load(db)?;
         let mut content = Self::scan_log(db, state)?;
-        let (outline, configurations) = (&content.outline, &mut content.configurations);
+        let outline = &content.outline;
+        let configurations = &mut content.configurations;
         if let Some(forced) = &content.records.forced {
             // A configuration that an operator forced in a recovery takes effect at the index where the log ended at
             // that time. It stays in effect even if the log was later truncated below that index.
@@ -55,11 +56,13 @@ impl DatabaseContent {
     /// Reads the log, and checks that nothing is damaged or missing.
     fn scan_log(db: &dyn Database, records: NodeRecords) -> Result<Self, StorageError> {
         let pointer = records.pointer.clone().unwrap_or_default();
-        let (start, covered) = (pointer.log_start, pointer.meta.last);
+        let start = pointer.log_start;
+        let covered = pointer.meta.last;
         let mut outline = LogSummary::new(start, covered);
         let mut configurations = Vec::new();
         // The first index and the size of each of the newest stored runs of entries, and the total size of these runs.
-        let (mut last_runs, mut last_bytes) = (VecDeque::new(), 0);
+        let mut last_runs = VecDeque::new();
+        let mut last_bytes = 0;
         // The run that contains the first entry of the log can also contain compacted entries, which are ignored.
         let first = start.index.next();
         db.for_each_run(first, LogIndex::MAX, |run, value| {
@@ -181,8 +184,10 @@ impl DatabaseContent {
         owner: FolderOwner,
     ) -> Result<(), OpenError> {
         let dir = folder.path().to_owned();
-        let (marked, starts) = (record.required, owner.start_count);
-        let (ours, theirs) = (marked.hard_state, self.records.hard_state);
+        let marked = record.required;
+        let starts = owner.start_count;
+        let ours = marked.hard_state;
+        let theirs = self.records.hard_state;
         if ours.term == theirs.term
             && let (Some(marked), Some(found)) = (ours.voted_for, theirs.voted_for)
             && marked != found
@@ -206,7 +211,8 @@ impl DatabaseContent {
                 position: self.entry_at_or_last(marked.position.index),
                 ..self.durable_state(starts)
             };
-            let (marked, found) = (marked.into(), found.into());
+            let marked = marked.into();
+            let found = found.into();
             return Err(OpenError::LogLost { dir, marked, found });
         }
         Ok(())

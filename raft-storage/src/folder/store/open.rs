@@ -104,7 +104,8 @@ fn open_locked(
     let (mut db, found, owner) = open_checked(&folder, record, purpose)?;
     check_store_owner(folder.path(), owner.node, node)?;
     db.limit_segments(segment_bytes.min(space::max_file_bytes(&folder.database_path())));
-    let (db, mut found) = (make_writable(db, &found)?, found);
+    let db = make_writable(db, &found)?;
+    let mut found = found;
     crash_point::crash_if_requested(CrashPoint::DatabaseCreated)?;
     let owner = FolderOwner {
         node: owner.node.or(node),
@@ -169,7 +170,8 @@ fn open_locked(
 
 /// Returns whether the folder contains a database. Fails if the mark file shows that the folder cannot be used.
 fn has_database(folder: &Folder, record: MarkRecord) -> Result<bool, OpenError> {
-    let (dir, marked) = (folder.path().to_owned(), record.required);
+    let dir = folder.path().to_owned();
+    let marked = record.required;
     record.check_enabled(&dir)?;
     record.store.check_usable(&dir, OpenMode::Read)?;
     match record.store.exists_in(&dir)? {
@@ -284,7 +286,8 @@ pub(crate) fn make_writable(
     found: &DatabaseContent,
 ) -> Result<Box<dyn Database>, StorageError> {
     let db = db.into_writable()?;
-    let (start, expected) = (found.outline.start().index, found.outline.last().index);
+    let start = found.outline.start().index;
+    let expected = found.outline.last().index;
     let mut last = start;
     db.for_each_run(expected.max(start.next()), LogIndex::MAX, |run, _| {
         last = run.last_index();

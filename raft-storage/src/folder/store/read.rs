@@ -120,7 +120,8 @@ impl LogReader for SharedDatabase {
         }
         let guard = self.read_lock();
         let db = guard.as_deref().ok_or(StorageError::Closed)?;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         let read = for_each_entry(db, from, through, |entry| {
             bytes += entry.size_bytes();
             entries.push(entry);
@@ -143,8 +144,8 @@ impl LogReader for SharedDatabase {
         let start = self.last_compacted_index();
         db.check(start.next(), position)
             .or_else(|(through, error)| {
-                let (through, new_start) =
-                    (through.min(self.last_index()), self.last_compacted_index());
+                let through = through.min(self.last_index());
+                let new_start = self.last_compacted_index();
                 // A compaction during the check may have removed the file.
                 match new_start > start && new_start >= through {
                     true => Ok(Some(0)),

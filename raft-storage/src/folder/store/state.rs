@@ -124,7 +124,8 @@ impl NodeRecords {
     /// contain the changed records.
     pub(crate) fn count_change(&mut self, change: &mut Change) {
         self.revision += 1;
-        let (change_count, sum) = (self.revision, self.checksum());
+        let change_count = self.revision;
+        let sum = self.checksum();
         put(change, "records", &RecordsSummary { change_count, sum });
     }
 }

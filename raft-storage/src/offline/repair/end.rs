@@ -28,7 +28,8 @@ pub(super) fn last_entry(
     mark: MarkRecord,
     own: &Source,
 ) -> Result<Option<LogId>, StorageError> {
-    let (marked, found) = (mark.required.position, own.last());
+    let marked = mark.required.position;
+    let found = own.last();
     let last = match mark.store {
         StoreKind::Segments => follow_later_frames(dir, mark)?,
         // A lost truncation leaves a log that is long enough, but has other entries.
@@ -41,7 +42,8 @@ pub(super) fn last_entry(
 /// Reads the frames after the frame that the mark file names. Returns the resulting end of the log, if all these frames
 /// are intact.
 fn follow_later_frames(dir: &Path, mark: MarkRecord) -> Result<Option<LogId>, StorageError> {
-    let (mut last, mut next) = (Some(mark.required.position), mark.frame.frame_number + 1);
+    let mut last = Some(mark.required.position);
+    let mut next = mark.frame.frame_number + 1;
     let mut paths = files(dir, SEGMENT_EXTENSION);
     paths.sort();
     for path in paths {
@@ -51,7 +53,8 @@ fn follow_later_frames(dir: &Path, mark: MarkRecord) -> Result<Option<LogId>, St
         };
         let bytes = fs::read(&path).map_err(StorageError::io("read", &path))?;
         for offset in (0..bytes.len()).step_by(SECTOR_BYTES) {
-            let (at, rest) = (Position::start_of(segment).plus(offset), &bytes[offset..]);
+            let at = Position::start_of(segment).plus(offset);
+            let rest = &bytes[offset..];
             let Some(header) = Header::decode(rest, at).filter(|it| it.frame_number >= next) else {
                 continue;
             };

@@ -117,7 +117,8 @@ pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, O
     // A node can start on a folder whose only damage is in its snapshot.
     check_is_stopped(dir)?;
     if Mark::read(dir).ok().flatten() != mark {
-        let (dir, tries) = (dir.to_owned(), 1);
+        let dir = dir.to_owned();
+        let tries = 1;
         return Err(OfflineError::Moving { dir, tries });
     }
     if report.copy.is_some() {
@@ -135,7 +136,8 @@ fn write_copy(
     to: &Path,
     report: &mut RepairReport,
 ) -> Result<Option<BackupSummary>, OfflineError> {
-    let (own, mut change) = (&sources[0], Change::new());
+    let own = &sources[0];
+    let mut change = Change::new();
     // The remaining half of a damaged mark file may be outdated.
     let certain = mark.filter(|_| matches!(Mark::find_damage(dir), Ok([None, None])));
     let last = certain.map_or(Ok(None), |mark| end::last_entry(dir, mark, own))?;

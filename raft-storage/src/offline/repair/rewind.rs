@@ -68,7 +68,8 @@ pub fn restore_before(
     check_backup_target(from, to)?;
     let temporary = TemporaryFolder::create(to)?;
     let unpacked = TemporaryFolder::create(&temporary.dir.join("backups"))?;
-    let (mut sources, mut marks) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut marks = Vec::new();
     for path in std::iter::once(from).chain(logs.iter().map(PathBuf::as_path)) {
         let mut folder = path.to_owned();
         if path.is_file() {
@@ -80,7 +81,8 @@ pub fn restore_before(
         let source = Source::open(&folder, path)?;
         sources.push(source.map_err(|why| refuse(format!("{}: {why}", path.display())))?);
     }
-    let (records, dir) = (NodeRecords::load(&*sources[0].db)?, from.to_owned());
+    let records = NodeRecords::load(&*sources[0].db)?;
+    let dir = from.to_owned();
     let (
         Some(
             owner @ FolderOwner {
@@ -160,7 +162,8 @@ fn check_sources(sources: &[Source], before: LogIndex) -> Result<(), String> {
         return Err("a cluster needs its first entry, so the lowest index is 2".to_owned());
     }
     for source in sources {
-        let (name, first) = (source.name.display(), sources[0].name.display());
+        let name = source.name.display();
+        let first = sources[0].name.display();
         if source.cluster() != sources[0].cluster() {
             return Err(format!(
                 "{name} and {first} do not record the same cluster. Each restore or recovery creates a new cluster"
@@ -238,7 +241,8 @@ fn describe_gap(sources: &[Source], before: LogIndex, through: LogIndex) -> Stri
     let first = earlier.map(|id| id.index).max().unwrap_or_default().next();
     let mut why = format!("the entries from {first} through {through} are missing");
     for source in sources {
-        let (name, covered) = (source.name.display(), source.pointer().meta.last.index);
+        let name = source.name.display();
+        let covered = source.pointer().meta.last.index;
         if source.is_outvoted() {
             why += &format!(". {name} was outvoted, so its state is not used");
         } else if covered >= before {

@@ -68,7 +68,8 @@ impl Source {
         let Some(db) = open_unchecked(dir)? else {
             return Ok(None);
         };
-        let (mut runs, mut ends_with_damage) = (Vec::new(), false);
+        let mut runs = Vec::new();
+        let mut ends_with_damage = false;
         let mut errors = db.damage().to_vec();
         db.scan(LogIndex::ZERO, LogIndex::MAX, &mut |item| {
             ends_with_damage = !matches!(item, ScanItem::Entries(..));
@@ -214,7 +215,8 @@ impl<'s> ProvenLog<'s> {
             let first = earlier.index.next();
             (report.missing).push(format!("the entries from {first} through {gap_end}"));
             if gap_end < last.index {
-                let (first, through) = (gap_end.next(), last.index);
+                let first = gap_end.next();
+                let through = last.index;
                 report.notes.push(format!(
                     "left out the intact entries from {first} through {through}, which follow a gap"
                 ));
@@ -228,7 +230,8 @@ impl<'s> ProvenLog<'s> {
 
     /// Proves the entries from `last` backwards, until no source has the preceding entry.
     pub(super) fn prove(sources: &'s [Source], last: LogId) -> Self {
-        let (mut start, mut pieces) = (last, Vec::new());
+        let mut start = last;
+        let mut pieces = Vec::new();
         let find =
             |id| (sources.iter().enumerate()).find_map(|(n, it)| Some((n, it.run_with(id)?)));
         while let Some((source, run)) = find(start) {
@@ -269,7 +272,8 @@ impl<'s> ProvenLog<'s> {
     /// Chooses an intact snapshot that ends at a proven entry, and the start of the log. Returns false if the log needs
     /// a snapshot, and no snapshot is usable.
     fn choose_snapshot(&mut self, notes: &mut Vec<String>) -> bool {
-        let (own, pointer) = (&self.sources[0], self.sources[0].pointer());
+        let own = &self.sources[0];
+        let pointer = self.sources[0].pointer();
         if self.start == LogId::ZERO && pointer.meta.last == LogId::ZERO && !own.has_snapshot_files
         {
             return true;
@@ -308,7 +312,8 @@ impl<'s> ProvenLog<'s> {
                     notes.push(format!("took the snapshot from {}", source.name.display()));
                 }
                 if drops_entries {
-                    let (first, through) = (start.index.next(), self.start.index);
+                    let first = start.index.next();
+                    let through = self.start.index;
                     notes.push(format!(
                         "dropped the entries from {first} through {through}, which the snapshot covers"
                     ));
@@ -352,9 +357,11 @@ impl<'s> ProvenLog<'s> {
         notes: &mut Vec<String>,
     ) -> Result<(), StorageError> {
         for pieces in self.pieces.chunk_by(|a, b| a.source == b.source) {
-            let (source, mut rest) = (&self.sources[pieces[0].source], pieces);
+            let source = &self.sources[pieces[0].source];
+            let mut rest = pieces;
             let first = pieces[0].run.first.index;
-            let (mut result, through) = (Ok(()), pieces[pieces.len() - 1].through);
+            let mut result = Ok(());
+            let through = pieces[pieces.len() - 1].through;
             source.db.scan(first, through, &mut |item| {
                 if let ScanItem::Entries(run, value) = item
                     && let Some(piece) = rest.first().filter(|piece| piece.run == run)
@@ -369,7 +376,8 @@ impl<'s> ProvenLog<'s> {
                 return Err(source.db.run_damage_error(piece.run)(Damage::Changed));
             }
             if pieces[0].source > 0 {
-                let (first, name) = (first.max(self.start.index.next()), source.name.display());
+                let first = first.max(self.start.index.next());
+                let name = source.name.display();
                 notes.push(format!(
                     "took the entries from {first} through {through} from {name}"
                 ));
@@ -389,7 +397,8 @@ impl<'s> ProvenLog<'s> {
         to: &dyn Database,
         change: &mut Change,
     ) -> Result<(), StorageError> {
-        let (first, mut entries) = (self.start.index.next(), Vec::new());
+        let first = self.start.index.next();
+        let mut entries = Vec::new();
         let decoded = run::decode(run, &Bytes::copy_from_slice(value), first, |entry| {
             let is_last = entry.id.index == through;
             entries.push(entry);

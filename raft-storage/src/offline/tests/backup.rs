@@ -22,8 +22,10 @@ fn a_backup_is_complete_and_has_a_start_count_of_zero() {
         assert_eq!(copied.snapshot, Some(log_id(4, 250)));
         assert_eq!(all_entries(&to).unwrap(), all_entries(dir.path()).unwrap());
         assert_eq!(verify(&to).unwrap().problems, []);
-        let (ours, theirs) = (status(dir.path()).unwrap(), status(&to).unwrap());
-        let (ours, theirs) = (ours.content.unwrap(), theirs.content.unwrap());
+        let ours = status(dir.path()).unwrap();
+        let theirs = status(&to).unwrap();
+        let ours = ours.content.unwrap();
+        let theirs = theirs.content.unwrap();
         assert_eq!(theirs.owner.unwrap().2, 0);
         assert_eq!(
             DatabaseStatus {
@@ -46,7 +48,8 @@ fn a_backup_is_complete_and_has_a_start_count_of_zero() {
 #[test]
 fn a_log_that_is_copied_in_several_batches_is_complete() {
     for _ in each_store_kind() {
-        let (dir, temp) = (member_folder(), tempfile::tempdir().unwrap());
+        let dir = member_folder();
+        let temp = tempfile::tempdir().unwrap();
         let mut store = open_store(dir.path()).store;
         let data = snapshot_data(crate::offline::backup::BATCH_BYTES / 2);
         for index in (301..=304).map(LogIndex) {
@@ -171,7 +174,8 @@ impl Drop for StopOnDrop<'_> {
 fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId>) {
     let mut store = open_store(dir).store;
     store.record(&identity_update()).unwrap();
-    let (mut term, mut last) = (1, 0);
+    let mut term = 1;
+    let mut last = 0;
     let mut rounds = 0;
     while !stop.load(Ordering::Relaxed) {
         store.write(&vote_batch(term, None)).unwrap();
@@ -214,7 +218,8 @@ fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId
 fn backups_and_restores_fill_an_existing_folder_in_place() {
     for _ in each_store_kind() {
         for copy in [backup, restore] {
-            let (dir, volume) = (folder_with_snapshot(), tempfile::tempdir().unwrap());
+            let dir = folder_with_snapshot();
+            let volume = tempfile::tempdir().unwrap();
             let to = volume.path();
             fs::create_dir(to.join("lost+found")).unwrap();
             // An interrupted copy has left this folder, on which no node may start.
@@ -236,7 +241,8 @@ fn backups_and_restores_fill_an_existing_folder_in_place() {
 #[test]
 fn a_restored_folder_is_the_only_voter_of_a_new_cluster_with_a_higher_term() {
     for _ in each_store_kind() {
-        let (dir, temp) = (folder_with_snapshot(), tempfile::tempdir().unwrap());
+        let dir = folder_with_snapshot();
+        let temp = tempfile::tempdir().unwrap();
         let to = temp.path().join("restored");
         let cluster = restore(dir.path(), &to).unwrap().cluster;
         let opened = open_store(&to);

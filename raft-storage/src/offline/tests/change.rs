@@ -70,7 +70,8 @@ fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
 #[test]
 fn an_export_does_not_replace_files_of_a_data_folder() {
     for _ in each_store_kind() {
-        let (dir, other) = (folder_with_snapshot(), member_folder());
+        let dir = folder_with_snapshot();
+        let other = member_folder();
         let before = (file_contents(dir.path()), file_contents(other.path()));
         for target in [
             dir.path().join("mark"),

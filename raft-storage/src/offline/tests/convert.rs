@@ -23,7 +23,8 @@ fn is_disabled(dir: &Path) -> bool {
 #[test]
 fn a_conversion_keeps_everything_and_disables_the_original() {
     for store in each_store_kind() {
-        let (dir, temp) = (folder_with_snapshot(), tempfile::tempdir().unwrap());
+        let dir = folder_with_snapshot();
+        let temp = tempfile::tempdir().unwrap();
         let [to, back, second] = ["to", "back", "second"].map(|name| temp.path().join(name));
         let content = |dir| (status(dir).unwrap().content, all_entries(dir).unwrap());
         let before = content(dir.path());
@@ -56,7 +57,8 @@ fn an_interrupted_conversion_is_completed_unless_its_copy_is_outdated() {
             CrashPoint::ConvertedCopyCreated,
             CrashPoint::OriginalDisabled,
         ] {
-            let (dir, temp) = (member_folder(), tempfile::tempdir().unwrap());
+            let dir = member_folder();
+            let temp = tempfile::tempdir().unwrap();
             let [outdated, to] = ["outdated", "to"].map(|name| temp.path().join(name));
             crash_point::request_crash_at(CrashPoint::ConvertedCopyCreated);
             convert(dir.path(), &outdated).unwrap_err();
@@ -81,12 +83,14 @@ fn an_interrupted_conversion_is_completed_unless_its_copy_is_outdated() {
 #[test]
 fn a_rocksdb_that_does_not_sync_fully_is_read_but_never_written() {
     each_store_kind().find(|kind| *kind == StoreKind::RocksDb);
-    let (dir, temp) = (folder_with_snapshot(), tempfile::tempdir().unwrap());
+    let dir = folder_with_snapshot();
+    let temp = tempfile::tempdir().unwrap();
     let [new, copy, converted] = ["new", "copy", "converted"].map(|name| temp.path().join(name));
     let recovery = Recovery::plan(dir.path(), &node_ids([2])).unwrap();
     let before = file_contents(dir.path());
     let assert_refused = |error: OfflineError, dir: &Path| {
-        let (text, dir) = (error.to_string(), dir.to_str().unwrap());
+        let text = error.to_string();
+        let dir = dir.to_str().unwrap();
         let advice = r#"CXXFLAGS = "-DHAVE_FULLFSYNC""#;
         assert!(text.contains(dir) && text.contains(advice), "{text}");
     };

@@ -5,10 +5,8 @@ use super::*;
 
 #[test]
 fn a_file_that_appears_during_an_extraction_is_not_replaced() {
-    let (dir, target) = (
-        folder_of(1, &[Append(3), Snapshot]),
-        tempfile::tempdir().unwrap(),
-    );
+    let dir = folder_of(1, &[Append(3), Snapshot]);
+    let target = tempfile::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| target.path().join(name));
     let create = |path: &Path| -> Result<(), OfflineError> {
         fs::write(path, "other").unwrap();

@@ -42,9 +42,12 @@ pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
     update.cluster = Some(ClusterId(cluster));
     store.record(&update).unwrap();
     store.write(&vote_batch(1, Some(1))).unwrap();
-    let (mut log, mut term, mut covered) = (vec![LogId::ZERO], 1, 0);
+    let mut log = vec![LogId::ZERO];
+    let mut term = 1;
+    let mut covered = 0;
     for (number, step) in history.iter().enumerate() {
-        let (mut batch, mut count) = (Batch::new(), 0);
+        let mut batch = Batch::new();
+        let mut count = 0;
         match *step {
             Append(entries) => count = entries,
             Vote => {
@@ -63,15 +66,14 @@ pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
                 store.record(&update).unwrap();
             }
             Snapshot | Checkpoint | Retain if log.len() > covered + 1 => {
-                let (log_start, last) = (log[covered], log[log.len() - 1]);
+                let log_start = log[covered];
+                let last = log[log.len() - 1];
                 let configuration = known_members([1, 2, 3]).into();
-                let (snapshot, files) = (
-                    SnapshotMeta {
-                        last,
-                        configuration,
-                    },
-                    store.snapshots(),
-                );
+                let snapshot = SnapshotMeta {
+                    last,
+                    configuration,
+                };
+                let files = store.snapshots();
                 let (mut sink, content) = match step {
                     Checkpoint => (files.create_checkpoint(&snapshot).unwrap(), 2),
                     _ => (
@@ -145,7 +147,8 @@ pub(super) fn repaired(dir: &TempDir, from: &[&TempDir]) -> (TempDir, RepairRepo
         let all = from.iter().chain([&dir]);
         all.map(|it| file_contents(it.path())).collect()
     };
-    let (before, to) = (contents(), tempfile::tempdir().unwrap());
+    let before = contents();
+    let to = tempfile::tempdir().unwrap();
     let paths: Vec<_> = from.iter().map(|it| it.path().to_owned()).collect();
     let report = repair(dir.path(), to.path(), &paths).unwrap();
     assert!(contents() == before);
@@ -197,7 +200,8 @@ fn three_folders_with_different_damaged_entries_repair_each_other() {
 #[test]
 fn a_running_or_intact_folder_is_refused_but_can_be_a_source() {
     let [dir, other] = [0; 2].map(|_| folder_of(1, &[Append(3); 3]));
-    let (before, temp) = (content(dir.path()), tempfile::tempdir().unwrap());
+    let before = content(dir.path());
+    let temp = tempfile::tempdir().unwrap();
     let [to, file, second] = ["to", "file", "second"].map(|name| temp.path().join(name));
     let error = repair(dir.path(), &to, &[]).unwrap_err();
     assert!(matches!(error, OfflineError::Intact { .. }), "{error}");
@@ -230,7 +234,8 @@ fn a_running_or_intact_folder_is_refused_but_can_be_a_source() {
 #[test]
 fn an_incomplete_repair_only_starts_in_another_cluster() {
     let history = [Append(3), Append(3), Overwrite(3, 3), Append(3)];
-    let (dir, foreign) = (folder_of(1, &history), folder_of(2, &history));
+    let dir = folder_of(1, &history);
+    let foreign = folder_of(2, &history);
     let overwritten = folder_of(1, &history[..2]);
     damage(&dir, "<5> of term 2");
     let (to, report) = repaired(&dir, &[&foreign, &overwritten]);
@@ -261,7 +266,8 @@ fn an_incomplete_repair_only_starts_in_another_cluster() {
 fn a_lost_write_with_a_vote_and_a_truncation_is_repeated() {
     for appended in [0, 1] {
         let history = [Append(3), Append(3), Overwrite(3, appended), Cursor];
-        let (dir, other) = (folder_of(1, &history), folder_of(1, &history));
+        let dir = folder_of(1, &history);
+        let other = folder_of(1, &history);
         let before = content(dir.path());
         lose_frame(&dir, "hard_state");
         let (to, report) = repaired(&dir, &[&other]);
@@ -274,11 +280,13 @@ fn a_lost_write_with_a_vote_and_a_truncation_is_repeated() {
 fn writes_after_an_outdated_mark_file_must_be_intact() {
     for damaged in [None, Some("<7>"), Some("<8>"), Some("<10>")] {
         let dir = folder_of(1, &[Append(3), Append(3)]);
-        let (other, mark) = (temporary_copy(dir.path()), dir.path().join("mark"));
+        let other = temporary_copy(dir.path());
+        let mark = dir.path().join("mark");
         let mut store = open_store(dir.path()).store;
         let outdated = fs::read(&mark).unwrap();
         for index in [7, 8, 9, 10] {
-            let (kind, data) = (raft_core::EntryKind::Command, format!("<{index}>").into());
+            let kind = raft_core::EntryKind::Command;
+            let data = format!("<{index}>").into();
             let mut batch = Batch::new();
             batch.push(
                 None,
@@ -384,7 +392,8 @@ fn both_stores_are_repaired() {
         store.write(&batch).unwrap();
         store.close().unwrap();
         open_store(dir.path()).store.close().unwrap();
-        let (other, before) = (temporary_copy(dir.path()), content(dir.path()));
+        let other = temporary_copy(dir.path());
+        let before = content(dir.path());
         flip_bit(&largest_data_file(dir.path()), 300_000);
         let snapshot = file_contents(&dir.path().join("snapshots"))
             .pop_first()
@@ -409,7 +418,8 @@ fn a_lost_truncation_does_not_bring_the_old_entries_back() {
         let write = |term, truncate_from, last| {
             let kind = raft_core::EntryKind::Command;
             let entry = |index| Entry::new(Term(term), LogIndex(index), kind, "command".into());
-            let (mut store, mut batch) = (open_store(dir.path()).store, vote_batch(term, None));
+            let mut store = open_store(dir.path()).store;
+            let mut batch = vote_batch(term, None);
             batch.push(None, truncate_from, (301..=last).map(entry).collect());
             store.write(&batch).unwrap();
             store.close().unwrap();
@@ -428,10 +438,8 @@ fn a_lost_truncation_does_not_bring_the_old_entries_back() {
 
 #[test]
 fn a_converted_original_can_be_copied_and_only_starts_in_another_cluster() {
-    let (dir, temp) = (
-        folder_of(1, &[Append(3), Snapshot]),
-        tempfile::tempdir().unwrap(),
-    );
+    let dir = folder_of(1, &[Append(3), Snapshot]);
+    let temp = tempfile::tempdir().unwrap();
     let recover = || {
         let recovery = Recovery::plan(dir.path(), &node_ids([1, 2])).unwrap();
         assert_eq!(recovery.carry_out().unwrap(), RecoveryResult::Now);
@@ -470,7 +478,8 @@ fn a_converted_original_can_be_copied_and_only_starts_in_another_cluster() {
 
 #[test]
 fn the_temporary_copies_of_other_processes_are_removed() {
-    let (dir, temp) = (folder_of(1, &[Append(3)]), tempfile::tempdir().unwrap());
+    let dir = folder_of(1, &[Append(3)]);
+    let temp = tempfile::tempdir().unwrap();
     for name in [
         "to.unfinished-copy-1",
         "to.unfinished-copy-2",
@@ -535,7 +544,8 @@ fn check_random_repairs(cases: u32) {
         own_damage in vec((any::<prop::sample::Index>(), 0..16u8), 1..4),
         other_damage in vec((any::<prop::sample::Index>(), 0..16u8), 2)
     )| {
-        let (dir, foreign) = (folder_of(1, &history), folder_of(2, &history));
+        let dir = folder_of(1, &history);
+        let foreign = folder_of(2, &history);
         // The source `behind` has entries that the folder has overwritten later. The source `ahead` has overwritten
         // some of the folder's entries.
         let behind = folder_of(1, &history[..lengths[0].index(history.len() + 1)]);

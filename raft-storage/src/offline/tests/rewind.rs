@@ -8,7 +8,8 @@ use crate::notes::{COPY, FAILED_BATCH, OUTVOTED, TIE};
 fn rewound(before: u64, sources: &[&TempDir]) -> Result<(TempDir, RestoreReport), String> {
     let paths: Vec<_> = sources.iter().map(|it| it.path().to_owned()).collect();
     let contents = || Vec::from_iter(paths.iter().map(|it| file_contents(it)));
-    let (unchanged, to) = (contents(), tempfile::tempdir().unwrap());
+    let unchanged = contents();
+    let to = tempfile::tempdir().unwrap();
     let result = restore_before(&paths[0], to.path(), LogIndex(before), &paths[1..]);
     assert!(contents() == unchanged);
     match result {
@@ -132,7 +133,8 @@ fn the_folder_of_a_removed_node_is_not_restored() {
 #[test]
 fn a_restore_drops_notes_and_clamps_cursors() {
     for _ in each_store_kind() {
-        let (dir, whole) = (member_folder(), tempfile::tempdir().unwrap());
+        let dir = member_folder();
+        let whole = tempfile::tempdir().unwrap();
         for name in [COPY, TIE, FAILED_BATCH] {
             set_note(&dir, name);
         }
@@ -184,7 +186,8 @@ fn a_restore_fails_if_the_node_starts_while_its_database_is_copied() {
             1,
             &[Append(10), Checkpoint, Append(5), Checkpoint, Append(5)],
         );
-        let (pipe, to) = (dir.path().join("state/db"), tempfile::tempdir().unwrap());
+        let pipe = dir.path().join("state/db");
+        let to = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("state")).unwrap();
         mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();
         let path = dir.path().to_owned();
@@ -207,7 +210,8 @@ fn a_restore_fails_if_the_node_starts_while_its_database_is_copied() {
 
 #[test]
 fn a_state_from_a_tie_is_the_last_choice_and_causes_a_warning() {
-    let (tied, whole) = (log_after(5), folder_of(1, &[Append(15)]));
+    let tied = log_after(5);
+    let whole = folder_of(1, &[Append(15)]);
     set_note(&tied, TIE);
     assert_eq!(rewound(14, &[&tied, &whole]).unwrap().1.copy.snapshot, None);
     let notes = rewound(14, &[&tied, &log_after(5)])
@@ -225,7 +229,8 @@ fn a_state_from_a_tie_is_the_last_choice_and_causes_a_warning() {
 
 #[test]
 fn the_notes_describe_the_source_that_has_given_the_snapshot() {
-    let (too_new, tied) = (log_after(15), log_after(5));
+    let too_new = log_after(15);
+    let tied = log_after(5);
     assert_eq!(rewound(14, &[&tied]).unwrap().1.notes, [""; 0]);
     set_note(&tied, TIE);
     let notes = rewound(14, &[&too_new, &tied]).unwrap().1.notes.concat();
@@ -249,9 +254,11 @@ fn a_restored_folder_keeps_the_first_entry_and_not_the_count_of_starts() {
 
 #[test]
 fn an_outvoted_folder_gives_its_log_but_not_its_state() {
-    let (outvoted, temp) = (log_after(15), tempfile::tempdir().unwrap());
+    let outvoted = log_after(15);
+    let temp = tempfile::tempdir().unwrap();
     set_note(&outvoted, OUTVOTED);
-    let (dir, to) = (outvoted.path(), &temp.path().join("to"));
+    let dir = outvoted.path();
+    let to = &temp.path().join("to");
     for result in [
         backup(dir, to).map(drop),
         restore(dir, to).map(drop),
@@ -288,7 +295,8 @@ fn an_outvoted_folder_gives_its_log_but_not_its_state() {
 
 #[test]
 fn another_nodes_snapshot_makes_an_outvoted_node_a_copy() {
-    let (dir, other) = (log_after(15), log_after(18));
+    let dir = log_after(15);
+    let other = log_after(18);
     set_note(&dir, OUTVOTED);
     add_file(&dir, "state/1/db");
     add_file(&dir, "set-aside/entry-3");
@@ -321,7 +329,8 @@ fn another_nodes_snapshot_makes_an_outvoted_node_a_copy() {
 #[cfg(feature = "rocksdb")]
 #[test]
 fn a_conversion_and_a_recovery_keep_the_notes_and_what_was_set_aside() {
-    let (dir, to) = (log_after(5), tempfile::tempdir().unwrap());
+    let dir = log_after(5);
+    let to = tempfile::tempdir().unwrap();
     set_note(&dir, OUTVOTED);
     add_file(&dir, "set-aside/entry-3");
     convert(dir.path(), to.path()).unwrap();

@@ -74,7 +74,9 @@ fn damage_entry(dir: &Path, index: u64) -> PathBuf {
 
 /// Runs one pass of the check. Returns the bytes read, and the index of each report.
 fn check(store: &dyn LogStore) -> (u64, Vec<u64>) {
-    let (mut position, mut bytes, mut found) = (0, 0, Vec::new());
+    let mut position = 0;
+    let mut bytes = 0;
+    let mut found = Vec::new();
     for _ in 0..1000 {
         match store.reader().check(&mut position) {
             Ok(None) => return (bytes, found),
@@ -261,7 +263,8 @@ fn a_store_fails_when_a_file_is_replaced_by_a_copy() {
         for name in ["mark", "db/LOCK", "snapshots/00000000000000000040-3.snap"] {
             let (dir, _) = folder_with_snapshot();
             let mut store = open_store(dir.path()).unwrap().store;
-            let (path, bytes) = (dir.path().join(name), read_file(&dir.path().join(name)));
+            let path = dir.path().join(name);
+            let bytes = read_file(&dir.path().join(name));
             store.settle().unwrap();
             if platform::remove_file(&path).is_ok() {
                 fs::write(&path, bytes).unwrap();

@@ -230,7 +230,8 @@ fn a_folder_without_its_database_or_mark_file_is_refused() {
 #[test]
 fn a_database_and_a_mark_file_from_different_folders_are_refused() {
     for _ in each_store_kind() {
-        let (dir, other) = (populated_folder(), populated_folder());
+        let dir = populated_folder();
+        let other = populated_folder();
         fs::copy(other.path().join(mark::FILE), dir.path().join(mark::FILE)).unwrap();
         let error = open_error(dir.path());
         assert!(matches!(error, OpenError::Mixed { .. }), "{error}");

@@ -18,7 +18,8 @@ fn assert_refused(dir: &Path, named: &Path, words: &str) {
 #[test]
 fn a_path_that_cannot_be_a_data_folder_is_refused_with_the_cause() {
     let temp = tempfile::tempdir().unwrap();
-    let (file, long) = (temp.path().join("file"), temp.path().join("n".repeat(300)));
+    let file = temp.path().join("file");
+    let long = temp.path().join("n".repeat(300));
     fs::write(&file, "x").unwrap();
     let words = format!(": a file has this name; {OTHER_PATH}, or move this file away");
     assert_refused(&file, &file, &words);

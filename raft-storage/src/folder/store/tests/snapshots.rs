@@ -68,7 +68,8 @@ fn a_missing_or_damaged_snapshot_is_refused_with_its_path() {
 #[test]
 fn damage_in_a_new_snapshot_fails_its_readers_but_not_the_log() {
     for _ in each_store_kind() {
-        let (dir, last) = (populated_folder(), log_id(3, 40));
+        let dir = populated_folder();
+        let last = log_id(3, 40);
         let mut store = open_store(dir.path()).unwrap().store;
         write_snapshot(&*store, last);
         let file = dir.path().join("snapshots/00000000000000000040-3.snap");
