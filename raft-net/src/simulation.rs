@@ -43,7 +43,8 @@ pub fn handshake(
             closer,
         })
     };
-    let (hello, welcome) = (from.handshake_info(peer), to.handshake_info(from.node()));
+    let hello = from.handshake_info(peer);
+    let welcome = to.handshake_info(from.node());
     let accepted = register(to, Side::Accepted, &hello)?;
     Ok((accepted, register(from, Side::Dialled(peer), &welcome)))
 }

@@ -173,7 +173,8 @@ impl Resolver {
         let (sender, result) = watch::channel(None);
         entry.running_lookup = Some(result.clone());
         drop(names);
-        let (this, owned) = (self.clone(), name.to_owned());
+        let this = self.clone();
+        let owned = name.to_owned();
         let thread = thread::Builder::new().name("raft-lookup".to_owned());
         let started = thread.spawn(move || {
             let found = this.look_up(&owned);
@@ -316,7 +317,8 @@ mod tests {
     #[actix_rt::test]
     async fn callers_share_a_lookup() {
         let (names, answers, asks) = controlled_resolver();
-        let (mut one, mut two) = (names.start_lookup("a:1"), names.start_lookup("a:1"));
+        let mut one = names.start_lookup("a:1");
+        let mut two = names.start_lookup("a:1");
         answers.send(Ok(loopback(1))).unwrap();
         assert_eq!(
             (one.result().await, two.result().await),

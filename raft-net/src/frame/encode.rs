@@ -215,7 +215,8 @@ impl FrameEncoder {
         content: FrameSummary,
         put: impl FnOnce(&mut Vec<u8>) -> Result<(), EncodeError>,
     ) -> Result<EncodedFrame, EncodeError> {
-        let (kind, len_max) = (content.kind, content.max_encoded_len());
+        let kind = content.kind;
+        let len_max = content.max_encoded_len();
         let write = |frame: &mut Vec<u8>| {
             frame.clear();
             frame.resize(HEADER_LEN, 0);

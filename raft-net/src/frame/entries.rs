@@ -91,7 +91,8 @@ pub(super) fn response_kind(response: &AppendResponse) -> FrameKind {
 
 /// Fails if the receiver would reject the response.
 pub(super) fn check_response(response: &AppendResponse) -> Result<(), EncodeError> {
-    let (kind, term) = (response_kind(response), response.term);
+    let kind = response_kind(response);
+    let term = response.term;
     match response.outcome {
         AppendOutcome::Accepted { matched } => (term, matched).check(kind),
         AppendOutcome::Rejected { prev, hint } => (term, prev, hint).check(kind),

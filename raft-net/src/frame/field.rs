@@ -265,7 +265,8 @@ impl<'a> Reader<'a> {
     /// Returns the error for an invalid body. `why` may quote received data, so it is truncated to fit a log line.
     #[cold]
     pub(crate) fn body_error(&self, why: impl Display) -> DecodeError {
-        let (kind, source) = (self.kind, Error::Syntax(sanitize_text(&why.to_string())));
+        let kind = self.kind;
+        let source = Error::Syntax(sanitize_text(&why.to_string()));
         DecodeError::Body { kind, source }
     }
 }
@@ -384,7 +385,8 @@ impl Field for Bytes {
     const LEN: usize = 1;
 
     fn check(&self, kind: FrameKind) -> Result<(), EncodeError> {
-        let (len, max) = (self.len(), kind.data_len_max());
+        let len = self.len();
+        let max = kind.data_len_max();
         if len > max {
             return Err(EncodeError::Payload { kind, len, max });
         }
@@ -397,7 +399,9 @@ impl Field for Bytes {
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let data = body.read_binary()?;
-        let (kind, len, max) = (body.kind, data.len(), body.kind.data_len_max());
+        let kind = body.kind;
+        let len = data.len();
+        let max = body.kind.data_len_max();
         if len > max {
             return Err(DecodeError::Payload { kind, len, max });
         }

@@ -43,7 +43,8 @@ impl Header {
         let Some(mut header) = bytes.get(MAGIC.len()..HEADER_LEN) else {
             return Ok(None);
         };
-        let (found, number) = (header.get_u8(), header.get_u8());
+        let found = header.get_u8();
+        let number = header.get_u8();
         let kind = FrameKind::from_number(number).ok_or(DecodeError::Kind { number })?;
         let expected = kind.version();
         if found != expected {
@@ -74,7 +75,8 @@ impl Header {
 
     /// Checks whether `frame`, the header with its body, has the right checksum.
     pub(crate) fn verify_checksum(&self, frame: &[u8]) -> Result<(), DecodeError> {
-        let (found, expected) = (checksum(frame), self.crc);
+        let found = checksum(frame);
+        let expected = self.crc;
         if found != expected {
             return Err(DecodeError::Checksum { found, expected });
         }

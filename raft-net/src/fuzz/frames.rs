@@ -57,7 +57,8 @@ fn decode_stream(
     mut stream: FragmentedStream<'_>,
     piece_max: usize,
 ) -> DecodedStream {
-    let (mut frames, mut fed) = (Vec::new(), 0);
+    let mut frames = Vec::new();
+    let mut fed = 0;
     loop {
         let piece = match piece_max {
             usize::MAX => std::mem::take(&mut stream.bytes),
@@ -148,7 +149,8 @@ fn check_snapshot_round_trip(frame: &SnapshotFrame) {
 }
 
 fn check_core_accepts(message: Message) {
-    let (id, from) = (NodeId(1), NodeId(2));
+    let id = NodeId(1);
+    let from = NodeId(2);
     let config = Config::new(id, [1, 2, 3].map(NodeId));
     let mut core = Raft::new(config, Recovered::default()).expect("a new node");
     let to = id;

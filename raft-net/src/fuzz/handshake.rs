@@ -96,7 +96,8 @@ impl Node {
         match what {
             0..128 => {
                 let kind = HANDSHAKE_KINDS[usize::from(what) % HANDSHAKE_KINDS.len()];
-                let (lengths, body) = (choices.next_bytes()?, choices.next_bytes()?);
+                let lengths = choices.next_bytes()?;
+                let body = choices.next_bytes()?;
                 self.receive(&encode_frame(kind, body), lengths, what >= 64, choices);
             }
             128..224 => {
@@ -143,7 +144,8 @@ impl Node {
     }
 
     fn record_peer_claim(&self, choices: &mut FuzzInput<'_>) -> Option<()> {
-        let (peer, starts) = (NodeId(choices.next_number()?), choices.next_number()?);
+        let peer = NodeId(choices.next_number()?);
+        let starts = choices.next_number()?;
         let claim = Claim {
             term: Term(choices.next_number()?),
             through: LogIndex(choices.next_number()?),
@@ -280,8 +282,10 @@ impl Node {
 /// Generates handshake contents from the fuzzer's input. They are often valid, but not always.
 fn handshake_info(choices: &mut FuzzInput<'_>) -> Option<HandshakeInfo> {
     let incarnation = |number: u64| Incarnation(number.into());
-    let (flags, from) = (choices.next_byte()?, choices.next_number()?);
-    let (listed, run) = (choices.next_byte()?, choices.next_number()?);
+    let flags = choices.next_byte()?;
+    let from = choices.next_number()?;
+    let listed = choices.next_byte()?;
+    let run = choices.next_number()?;
     Some(HandshakeInfo {
         version_min: if flags & 1 != 0 {
             choices.next_byte()?

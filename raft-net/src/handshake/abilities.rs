@@ -175,7 +175,8 @@ mod tests {
 
     #[test]
     fn a_peer_learns_which_variants_are_missing() {
-        let (mut own, mut extra) = (Abilities::default(), Vec::new());
+        let mut own = Abilities::default();
+        let mut extra = Vec::new();
         assert!(!own.lacks_variant("Put"));
         let names = Vec::from_iter((0..50).map(|n| format!("Variant{n}")));
         own.set_variants(&Vec::from_iter(names.iter().map(String::as_str)));

@@ -145,7 +145,8 @@ impl HandshakeInfo {
         limits: &Limits,
     ) -> Result<EncodedFrame, EncodeError> {
         let frame = FrameEncoder::new(limits).encode_body(kind, self, 0)?;
-        let (len, max) = (frame.len(), limits.handshake_frame_len_max);
+        let len = frame.len();
+        let max = limits.handshake_frame_len_max;
         if len > max {
             let members = self.members.len();
             return Err(EncodeError::IntroductionTooLong { members, len, max });

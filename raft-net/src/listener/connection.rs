@@ -98,7 +98,8 @@ impl Connection<'_> {
         slot: &mut Option<Stream>,
         decoder: &mut FrameDecoder,
     ) -> Result<HandshakeOutcome, HandshakeFailure> {
-        let (local, limits) = (&self.acceptor.local, &self.acceptor.limits);
+        let local = &self.acceptor.local;
+        let limits = &self.acceptor.limits;
         let inquiries = &self.acceptor.inquiries;
         let first = read_first_frame(slot, decoder, local.tls(), inquiries, self.remote);
         let (stream, purpose, theirs) = match first.await? {
@@ -181,7 +182,8 @@ impl Connection<'_> {
             return reason;
         }
         decoder.set_frame_len_max(acceptor.limits.frame_len_max);
-        let (peer, hello) = (theirs.from, theirs.to_peer_hello());
+        let peer = theirs.from;
+        let hello = theirs.to_peer_hello();
         self.established_peer.set(Some((peer, purpose)));
         let is_main = purpose == Purpose::Main;
         if is_main {

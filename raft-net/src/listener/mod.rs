@@ -164,7 +164,8 @@ impl Actor for Listener {
         let Some(socket) = self.socket.take() else {
             return;
         };
-        let (acceptor, stop) = (Arc::clone(&self.acceptor), self.stop_token.clone());
+        let acceptor = Arc::clone(&self.acceptor);
+        let stop = self.stop_token.clone();
         let ended = self.ended_token.clone().drop_guard();
         let span = crate::optional_span(
             || tracing::info_span!("listen", node = %acceptor.local.node(), at = %self.local_addr),

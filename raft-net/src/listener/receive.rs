@@ -166,7 +166,8 @@ impl Connection<'_> {
         #[cfg(test)]
         self.panic_if_requested();
         let limits = &self.acceptor.limits;
-        let (mut bytes, mut ping_bytes) = (0, 0);
+        let mut bytes = 0;
+        let mut ping_bytes = 0;
         let mut decode = || {
             while batch.frames.len() < limits.batch_frames_max
                 && bytes + ping_bytes < limits.batch_bytes_max
@@ -207,7 +208,8 @@ impl Connection<'_> {
         #[cfg(test)]
         self.panic_if_requested();
         let limits = &self.acceptor.limits;
-        let (mut frames, mut bytes) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut bytes = 0;
         let mut next = Some(first);
         while let Some(frame) = next {
             bytes += frame.len;

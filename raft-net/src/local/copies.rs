@@ -55,7 +55,8 @@ impl LocalNode {
     ) -> Result<(), Refusal> {
         let node = theirs.from;
         // This node may have just started, and still be connecting to the original at a known address.
-        let (known, address) = (self.addresses(node), &theirs.address.0);
+        let known = self.addresses(node);
+        let address = &theirs.address.0;
         let has_moved = !known.is_empty() && !address.is_empty() && !known.contains(address);
         let since = Instant::now();
         let mut silent_polls = 0;

@@ -127,7 +127,8 @@ impl LocalNode {
         side: Side,
         theirs: &HandshakeInfo,
     ) -> Result<(), Refusal> {
-        let (node, from) = (self.0.node_id, theirs.from);
+        let node = self.0.node_id;
+        let from = theirs.from;
         if theirs.version_max.min(MAX_VERSION) < theirs.version_min.max(MIN_VERSION) {
             return Err(Refusal::Version {
                 theirs_min: theirs.version_min,
@@ -170,7 +171,8 @@ impl LocalNode {
 
     /// Checks that each node has the data folder that the other one expects.
     fn check_data_folders(&self, state: &State, theirs: &HandshakeInfo) -> Result<(), Refusal> {
-        let (ours, folder) = (self.0.incarnation, state.incarnation_of(theirs.from));
+        let ours = self.0.incarnation;
+        let folder = state.incarnation_of(theirs.from);
         for (node, known, shown) in [
             (self.0.node_id, theirs.expected_incarnation, ours),
             (theirs.from, folder, theirs.incarnation),
@@ -233,7 +235,8 @@ impl State {
     /// Checks that the peer does not run on a copy of its data folder, and that its disk has everything that its
     /// earlier processes have acknowledged.
     fn check_restart(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
-        let (node, starts) = (theirs.from, theirs.start_count);
+        let node = theirs.from;
+        let starts = theirs.start_count;
         let peer = self.peers.get(&node);
         let Some(peer) = peer.filter(|peer| peer.incarnation == theirs.incarnation) else {
             return Ok(());

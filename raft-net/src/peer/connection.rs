@@ -55,7 +55,8 @@ impl Link {
         address: &str,
         closer: &CloseHandle,
     ) -> Result<Connection, ConnectionError> {
-        let (local, limits) = (&self.local, &self.limits);
+        let local = &self.local;
+        let limits = &self.limits;
         connect_peer(self.peer, address, self.purpose, local, limits, closer).await
     }
 

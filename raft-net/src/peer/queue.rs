@@ -222,7 +222,8 @@ impl Queue {
             stats.dropped_not_connected += 1;
             return Err(SendError::NotConnected { peer });
         }
-        let (frames, bytes) = (stats.queued_frames, stats.queued_bytes);
+        let frames = stats.queued_frames;
+        let bytes = stats.queued_bytes;
         if frames >= self.frames_max || bytes + len > self.bytes_max {
             stats.dropped_full += 1;
             return Err(SendError::Full {

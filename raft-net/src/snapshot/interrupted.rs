@@ -45,7 +45,8 @@ impl PartialSnapshot {
             let text = format_args!("received chunk {number} instead of chunk {next}");
             return Err(NotTaken::new(WhyNotTaken::OutOfOrder, text));
         }
-        let (len, expected) = (data.len(), offer.chunk_len(number));
+        let len = data.len();
+        let expected = offer.chunk_len(number);
         if len as u64 != expected {
             let text = format_args!("chunk {number} has {len} bytes instead of {expected}");
             return Err(NotTaken::new(WhyNotTaken::WrongLength, text));

@@ -79,7 +79,8 @@ impl SnapshotOffer {
             let text = "its message contradicts itself";
             return Err(NotTaken::new(WhyNotTaken::Unsound, text));
         }
-        let (chunk_bytes, max) = (self.chunk_bytes, SNAPSHOT_CHUNK_LEN_MAX);
+        let chunk_bytes = self.chunk_bytes;
+        let max = SNAPSHOT_CHUNK_LEN_MAX;
         if !(1..=max).contains(&(chunk_bytes as usize)) {
             let text = format_args!("its chunks have {chunk_bytes} bytes instead of 1 to {max}");
             return Err(NotTaken::new(WhyNotTaken::Unsound, text));

@@ -333,7 +333,8 @@ impl Transfer<'_> {
     /// the sender is a member.
     async fn next_frame(&mut self, read_len: usize) -> Result<SnapshotFrame, ReceiveError> {
         let limit = self.shared.limits.snapshot_chunk_timeout;
-        let (stream, decoder) = (&mut self.stream, &mut self.decoder);
+        let stream = &mut self.stream;
+        let decoder = &mut self.decoder;
         let read = timeout(limit, read_frame(stream, decoder, read_len));
         let Ok(frame) = self.closer.run(read).await? else {
             let text = format_args!("no complete chunk arrived within {limit:?}");

@@ -177,7 +177,8 @@ impl SnapshotSender {
                 None => report.set_result(Err(TransferError::Panicked)),
             }
         };
-        let (name, work) = (format!("snap-out-{peer}"), move || snapshot.run(source));
+        let name = format!("snap-out-{peer}");
+        let work = move || snapshot.run(source);
         if let Err(error) = span.in_scope(|| spawn_transfer(name, work, done)) {
             report.set_result(Err(TransferError::Thread(error)));
         }
@@ -247,7 +248,8 @@ impl ReportOnDrop {
 impl Drop for ReportOnDrop {
     fn drop(&mut self) {
         let arrived = self.result.take();
-        let (to, arrived) = (self.to, arrived.unwrap_or(Err(TransferError::Panicked)));
+        let to = self.to;
+        let arrived = arrived.unwrap_or(Err(TransferError::Panicked));
         self.recipient.do_send(SnapshotSent { to, arrived });
     }
 }
@@ -278,7 +280,9 @@ impl OutgoingSnapshot {
     async fn transfer(&mut self, mut source: Box<dyn ChunkSource>) -> Result<(), TransferError> {
         let encoded = SnapshotFrame::Offer(self.offer.clone()).encode(&mut self.encoder);
         let offer = encoded.map_err(TransferError::Offer)?;
-        let (local, limits, closer) = (&self.local, &self.limits, &self.closer);
+        let local = &self.local;
+        let limits = &self.limits;
+        let closer = &self.closer;
         let connect = connect_peer(
             self.peer,
             &self.address,
@@ -289,7 +293,8 @@ impl OutgoingSnapshot {
         );
         let connection = connect.await.map_err(connect_error)?;
         // All frames from the receiver are short, so the decoder keeps the frame length limit of the handshake.
-        let (mut decoder, _registration) = (connection.decoder, connection.registration);
+        let mut decoder = connection.decoder;
+        let _registration = connection.registration;
         let (mut read, mut write) = tokio::io::split(connection.stream);
 
         let answer = self.send_offer(offer, &mut read, &mut write, &mut decoder);
@@ -358,7 +363,8 @@ impl OutgoingSnapshot {
         number: u64,
     ) -> Result<EncodedFrame, TransferError> {
         let data = source.chunk(number).map_err(TransferError::Source)?;
-        let (len, expected) = (data.len(), self.offer.chunk_len(number));
+        let len = data.len();
+        let expected = self.offer.chunk_len(number);
         if len as u64 != expected {
             let text = format!("chunk {number} has {len} bytes instead of {expected}");
             return Err(TransferError::Source(text));

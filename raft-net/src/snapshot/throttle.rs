@@ -74,7 +74,8 @@ mod tests {
     fn bytes_sent_per_second(rate: u64) -> u64 {
         let throttle = Throttle::new(Some(rate));
         let start = Instant::now();
-        let (mut now, mut sent) = (start, 0);
+        let mut now = start;
+        let mut sent = 0;
         while now < start + Duration::from_secs(1) {
             let at = throttle.reserve(rate, THROTTLED_WRITE_LEN, now);
             if at > now {
@@ -88,7 +89,8 @@ mod tests {
     #[test]
     fn late_timers_neither_lower_nor_raise_the_rate() {
         for mib in [1, 16, 64, 1024] {
-            let (rate, burst) = (mib << 20, (mib << 20) / 100 + THROTTLED_WRITE_LEN as u64);
+            let rate = mib << 20;
+            let burst = (mib << 20) / 100 + THROTTLED_WRITE_LEN as u64;
             let sent = bytes_sent_per_second(rate);
             assert!(sent + burst >= rate, "{mib} MiB/s: {sent}");
             assert!(sent <= rate + 2 * burst, "{mib} MiB/s: {sent}");

@@ -97,7 +97,8 @@ impl SnapshotFrame {
 
     /// Decodes a frame. The caller checks whether an offer is acceptable, and whether a chunk is in order.
     pub(crate) fn decode(frame: &RawFrame) -> Result<Self, DecodeError> {
-        let (kind, body) = (frame.kind, &frame.body);
+        let kind = frame.kind;
+        let body = &frame.body;
         Ok(match kind {
             FrameKind::SnapshotOffer => Self::Offer(decode_array(kind, body)?),
             FrameKind::SnapshotWanted => {

@@ -25,7 +25,8 @@ use crate::{
 
 #[actix_rt::test]
 async fn a_peer_is_found_after_it_has_changed_its_port() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     two.listener.send(StopListener).await.unwrap();
@@ -65,7 +66,8 @@ async fn a_peer_is_found_after_it_has_changed_its_port() {
 /// A network failure resets the connection. A refusal at another address does not prove that the process has exited.
 #[actix_rt::test]
 async fn only_a_refusal_at_the_last_address_indicates_a_dead_process() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     let nobodys = "127.0.0.1:1";
     two.local.advertise(nobodys);
     let _to_two = one.dial(NODE_2, two.address);
@@ -93,7 +95,8 @@ async fn only_a_refusal_at_the_last_address_indicates_a_dead_process() {
 
 #[actix_rt::test]
 async fn names_are_looked_up_for_each_connection() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     set_address_of("two.example:7002", two.address);
     one.local.list(NODE_2, "two.example:7002");
     let to_two = one.connect(NODE_2);
@@ -168,7 +171,8 @@ async fn the_address_from_the_configuration_is_used() {
 
 #[actix_rt::test]
 async fn a_peer_without_a_known_address_is_found_when_it_connects() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     let to_two = one.connect(NODE_2);
     let nowhere = one.wait_for_event(|event| match event {
         PeerEvent::Unreachable {
@@ -263,7 +267,8 @@ fn unresponsive_address() -> (SocketAddr, (Socket, TcpStream)) {
 #[actix_rt::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a backlog of 0")]
 async fn dialling_skips_an_unresponsive_address() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     let (silent, _kept) = unresponsive_address();
     let addresses = [silent, two.address];
     set_resolver(move |_| Ok(addresses.to_vec()));
@@ -276,7 +281,8 @@ async fn dialling_skips_an_unresponsive_address() {
 /// An unrelated server listens at the first address, and accepts a connection.
 #[actix_rt::test]
 async fn dialling_skips_an_address_with_an_unrelated_server() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = [other.local_addr().unwrap(), two.address];
     std::thread::spawn(move || other.accept().map(drop));
@@ -324,7 +330,8 @@ async fn the_result_of_a_slow_lookup_is_used_by_the_next_attempt() {
 
 #[actix_rt::test]
 async fn known_addresses_are_used_while_name_servers_do_not_respond() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     let answer = install_manual_resolver();
     one.local.list(NODE_2, "two.example:7002");
     let _to_two = one.connect(NODE_2);

@@ -35,8 +35,12 @@ fn to_msgpack(fields: &impl Serialize) -> Vec<u8> {
 
 /// Returns example messages with `n` in all numeric fields, each with its expected body.
 fn example_messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
-    let (term, index, round) = (Term(n), LogIndex(n), Round(n));
-    let (last, transfer, granted) = (LogId::new(term, index), flag, flag);
+    let term = Term(n);
+    let index = LogIndex(n);
+    let round = Round(n);
+    let last = LogId::new(term, index);
+    let transfer = flag;
+    let granted = flag;
     let batch = ReadBatch {
         start: n,
         number: !n,
@@ -148,7 +152,8 @@ fn payloads_of_every_length_are_encoded_as_messagepack() {
     for len in [0, 1, 255, 256, 60_000] {
         let data = Bytes::from(vec![7; len]);
         let binary = serde_bytes::Bytes::new(&data);
-        let (request, number) = (!0, len as u64);
+        let request = !0;
+        let number = len as u64;
         let manage = Frame::Manage {
             request,
             data: data.clone(),

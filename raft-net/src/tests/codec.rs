@@ -136,7 +136,8 @@ fn frames_that_the_receiver_would_reject_are_not_encoded() {
         encode(heartbeat_frame(1 << 63)),
         Err(EncodeError::Number { .. })
     ));
-    let (term, batch) = (Term(7), ReadBatch::default());
+    let term = Term(7);
+    let batch = ReadBatch::default();
     let high = [
         OpenMessage::Heartbeat(Heartbeat {
             term,

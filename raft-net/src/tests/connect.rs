@@ -15,7 +15,8 @@ fn frames(batch: &Inbound) -> &[Frame] {
 
 #[actix_rt::test]
 async fn frames_are_sent_in_both_directions() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     two.local.advertise("two.example:7002");
     let to_two = one.dial(NODE_2, two.address);
     let to_one = two.dial(NODE_1, one.address);
@@ -54,7 +55,8 @@ async fn frames_are_sent_in_both_directions() {
 
 #[actix_rt::test]
 async fn frames_of_all_sizes_arrive_in_order() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     let wide = Limits {
         queue_bytes_max: 100 << 20,
         ..test_limits()
@@ -120,7 +122,8 @@ async fn a_batch_is_delivered_after_the_previous_one_was_handled() {
 
 #[actix_rt::test]
 async fn a_connection_is_restored_when_the_listener_restarts() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     two.listener.send(StopListener).await.unwrap();
@@ -213,7 +216,8 @@ async fn a_peer_that_does_not_read_fills_only_the_queue() {
 
 #[actix_rt::test]
 async fn frames_that_wait_for_a_lost_connection_are_dropped_and_counted() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     let _held = two.block_batches().await;
@@ -234,7 +238,8 @@ async fn frames_that_wait_for_a_lost_connection_are_dropped_and_counted() {
 
 #[actix_rt::test]
 async fn no_task_is_left_after_a_stop() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     to_two.stop();
@@ -307,10 +312,8 @@ async fn connections_that_become_invalid_are_closed() {
             DiskState::default(),
         )
     };
-    let (mut one, mut two) = (
-        Node::new(node_without_cluster(NODE_1)),
-        Node::new(node_without_cluster(NODE_2)),
-    );
+    let mut one = Node::new(node_without_cluster(NODE_1));
+    let mut two = Node::new(node_without_cluster(NODE_2));
     let _to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
@@ -390,8 +393,10 @@ async fn a_node_connects_back_without_waiting_for_the_backoff() {
 
 #[actix_rt::test]
 async fn a_panic_ends_one_connection_and_is_reported() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
-    let (to_two, to_one) = (one.dial(NODE_2, two.address), two.dial(NODE_1, one.address));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
+    let to_two = one.dial(NODE_2, two.address);
+    let to_one = two.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
     two.wait_until_connected(NODE_1).await;
     request_panic(PanicPoint::Write);

@@ -33,7 +33,8 @@ fn the_table_lists_exactly_the_existing_frames() {
     assert_eq!(documented.collect::<Vec<_>>(), exists.collect::<Vec<_>>());
     for (row, kind) in rows.iter().zip(FrameKind::ALL) {
         assert_eq!(row.len(), 6, "{row:?}");
-        let (number, lane) = (*kind as u8, row[4]);
+        let number = *kind as u8;
+        let lane = row[4];
         let expected = match kind {
             kind if kind.is_urgent() => "urgent",
             FrameKind::Hello => "main",

@@ -22,7 +22,8 @@ async fn connected_nodes() -> (Node, Node, PeerSender) {
 
 /// Receives frames until `count` commit indexes have arrived.
 async fn receive_commit_frames(node: &mut Node, count: usize) -> Vec<Frame> {
-    let (mut commits, long) = (Vec::new(), long_frame(60 << 10));
+    let mut commits = Vec::new();
+    let long = long_frame(60 << 10);
     while commits.len() < count {
         let frames = node.next_batch().await.frames.into_iter();
         commits.extend(frames.filter(|frame| *frame != long));
@@ -70,7 +71,8 @@ async fn a_partly_written_frame_is_completed_first() {
     tokio::join!(tokio::time::sleep(Duration::from_millis(50)), block);
     // While a batch is not handled, the buffers of the sockets fill up.
     let held = two.block_batches().await;
-    let (mut sent, since) = (0, Instant::now());
+    let mut sent = 0;
+    let since = Instant::now();
     while to_two.stats().queued_frames < 4 {
         assert!(since.elapsed() < TEST_TIMEOUT);
         to_two.try_send_now(encode(&long_frame(60 << 10))).unwrap();
@@ -127,7 +129,8 @@ async fn sending_continues_while_connections_are_lost() {
     let (mut one, mut two, to_two) = connected_nodes().await;
     let ended = Arc::new(AtomicBool::new(false));
     let sending = {
-        let (ended, to_two) = (Arc::clone(&ended), to_two.clone());
+        let ended = Arc::clone(&ended);
+        let to_two = to_two.clone();
         thread::spawn(move || {
             let mut sent = 0_u64;
             while !ended.load(Ordering::Relaxed) {

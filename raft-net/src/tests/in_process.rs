@@ -67,10 +67,8 @@ async fn the_error_names_an_address_in_use() {
 async fn a_snapshot_arrives_unchanged() {
     const ADDRESS: &str = "memory/snapshot:2";
     const SNAPSHOT_BYTES: u64 = (4 << 20) + 17;
-    let (mut one, two) = (
-        Node::new(local_node(NODE_1)),
-        node_listening_at(local_node(NODE_2), ADDRESS),
-    );
+    let mut one = Node::new(local_node(NODE_1));
+    let two = node_listening_at(local_node(NODE_2), ADDRESS);
     let sender = one.snapshot_sender();
     let _handed = one.offer_snapshot(&sender, NODE_2, ADDRESS, SNAPSHOT_BYTES);
     one.next_transfer_result().await.unwrap();

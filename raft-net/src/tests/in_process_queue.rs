@@ -187,7 +187,8 @@ async fn pings_are_answered_during_a_flood_of_frames() {
         ..test_limits()
     };
     let (_one, mut two, to_two) = connected_nodes("memory/flood:2", frequent_pings).await;
-    let (since, before) = (Instant::now(), to_two.ping_count());
+    let since = Instant::now();
+    let before = to_two.ping_count();
     // There are always frames on the main connection, and none on the urgent one. A ping is only sent after the
     // previous one was answered.
     while to_two.ping_count() < before + 10 || to_two.stats().frames < 1000 {
@@ -270,7 +271,8 @@ fn append_strategy() -> impl Strategy<Value = Frame> {
         entries,
     )
         .prop_map(|(prev_term, prev_index, commit, above, entries)| {
-            let (mut term, mut index) = (prev_term, prev_index);
+            let mut term = prev_term;
+            let mut index = prev_index;
             let entries: Arc<[Entry]> = entries
                 .into_iter()
                 .map(|(rise, gap, data)| {

@@ -82,7 +82,8 @@ async fn wait_until_forgotten(local: &LocalNode) {
 
 #[actix_rt::test]
 async fn a_new_member_that_is_not_known_yet_is_accepted() {
-    let (mut two, mut four) = (Node::new(lagging_node()), Node::new(new_node_4()));
+    let mut two = Node::new(lagging_node());
+    let mut four = Node::new(new_node_4());
     four.local.advertise(four.address.to_string());
     let to_two = four.dial(NODE_2, two.address);
     four.wait_until_connected(NODE_2).await;
@@ -109,7 +110,8 @@ async fn a_new_member_that_is_not_known_yet_is_accepted() {
 
 #[actix_rt::test]
 async fn the_connection_of_a_provisional_peer_stays_when_it_becomes_a_member() {
-    let (mut two, mut four) = (Node::new(lagging_node()), Node::new(new_node_4()));
+    let mut two = Node::new(lagging_node());
+    let mut four = Node::new(new_node_4());
     let to_two = four.dial(NODE_2, two.address);
     four.wait_until_connected(NODE_2).await;
     two.wait_for_accept(NODE_4).await;
@@ -126,7 +128,8 @@ async fn the_connection_of_a_provisional_peer_stays_when_it_becomes_a_member() {
 
 #[actix_rt::test]
 async fn a_provisional_peer_is_disconnected_if_it_does_not_match_the_member() {
-    let (mut two, mut four) = (Node::new(lagging_node()), Node::new(new_node_4()));
+    let mut two = Node::new(lagging_node());
+    let mut four = Node::new(new_node_4());
     let _to_two = four.dial(NODE_2, two.address);
     four.wait_until_connected(NODE_2).await;
     two.wait_for_accept(NODE_4).await;
@@ -147,7 +150,8 @@ async fn a_provisional_peer_is_disconnected_if_it_does_not_match_the_member() {
 
 #[actix_rt::test]
 async fn a_removed_provisional_peer_is_disconnected() {
-    let (mut two, mut four) = (Node::new(lagging_node()), Node::new(new_node_4()));
+    let mut two = Node::new(lagging_node());
+    let mut four = Node::new(new_node_4());
     let _to_two = four.dial(NODE_2, two.address);
     four.wait_until_connected(NODE_2).await;
     two.wait_for_accept(NODE_4).await;

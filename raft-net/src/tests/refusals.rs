@@ -55,7 +55,8 @@ fn claim(term: u64, through: u64) -> Option<Claim> {
 
 /// `one` connects to `two`, which it expects to be `peer`. Returns the refusals from the view of `one` and of `two`.
 async fn exchange_refusals(one: LocalNode, peer: NodeId, two: LocalNode) -> (Refusal, Refusal) {
-    let (mut one, mut two) = (Node::new(one), Node::new(two));
+    let mut one = Node::new(one);
+    let mut two = Node::new(two);
     let from = one.local.node();
     let sender = one.dial(peer, two.address);
     let received = one.next_refusal().await;
@@ -126,10 +127,8 @@ async fn a_removed_node_is_refused_in_both_directions() {
         let both = exchange_refusals(four(cluster), NODE_2, node_after_removing_4()).await;
         assert_eq!(both, (expected.clone(), expected.clone()));
     }
-    let (mut two, mut four) = (
-        Node::new(node_after_removing_4()),
-        Node::new(four(Some(CLUSTER))),
-    );
+    let mut two = Node::new(node_after_removing_4());
+    let mut four = Node::new(four(Some(CLUSTER)));
     let _dials = two.dial(node, four.address);
     assert_eq!(two.next_refusal().await, expected);
     let received = four.wait_for_event(|event| match event {
@@ -156,9 +155,11 @@ async fn a_connected_node_is_notified_of_its_removal() {
             DiskState::default(),
         )
     };
-    let (mut two, mut four) = (Node::new(local(NODE_2)), Node::new(local(four)));
+    let mut two = Node::new(local(NODE_2));
+    let mut four = Node::new(local(four));
     let id = four.local.node();
-    let (_dials, dialled) = (four.dial(NODE_2, two.address), two.dial(id, four.address));
+    let _dials = four.dial(NODE_2, two.address);
+    let dialled = two.dial(id, four.address);
     four.wait_until_connected(NODE_2).await;
     two.wait_until_connected(id).await;
     assert!(two.local.witness(id, 1, claim(1, 1)));
@@ -200,10 +201,8 @@ async fn nodes_with_different_member_lists_do_not_form_a_cluster() {
     for (ones, twos) in [(None, None), (Some(CLUSTER), None), (None, Some(CLUSTER))] {
         let one = || node_listing_members(NODE_1, ones, [1, 2, 3, 4, 5]);
         let two = || node_listing_members(NODE_2, twos, [1, 2]);
-        let (one_says, two_says) = (
-            refusal(&[1, 2], &[1, 2, 3, 4, 5]),
-            refusal(&[1, 2, 3, 4, 5], &[1, 2]),
-        );
+        let one_says = refusal(&[1, 2], &[1, 2, 3, 4, 5]);
+        let two_says = refusal(&[1, 2, 3, 4, 5], &[1, 2]);
         let both = exchange_refusals(one(), NODE_2, two()).await;
         assert_eq!(both, (one_says.clone(), two_says.clone()));
         assert_eq!(
@@ -228,10 +227,12 @@ async fn member_lists_are_not_compared_if_the_data_folder_is_known() {
         )
     };
     let three = || node_listing_members(NODE_3, None, [1, 2, 3]);
-    let (mut dials, waits) = (Node::new(three()), Node::new(one()));
+    let mut dials = Node::new(three());
+    let waits = Node::new(one());
     let _sender = dials.dial(NODE_1, waits.address);
     dials.wait_until_connected(NODE_1).await;
-    let (mut dials, waits) = (Node::new(one()), Node::new(three()));
+    let mut dials = Node::new(one());
+    let waits = Node::new(three());
     let _sender = dials.dial(NODE_3, waits.address);
     dials.wait_until_connected(NODE_3).await;
 }

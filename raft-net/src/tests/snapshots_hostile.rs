@@ -76,7 +76,8 @@ async fn last_answer(stream: &mut TcpStream) -> Result<(), NotTaken> {
 #[actix_rt::test]
 async fn invalid_transfers_are_rejected_with_the_reason() {
     use WhyNotTaken as W;
-    let (one, two) = (local_node(NODE_1), Node::new(local_node(NODE_2)));
+    let one = local_node(NODE_1);
+    let two = Node::new(local_node(NODE_2));
     let len = CHUNK_BYTES as u64;
     let both = |first: Vec<u8>, second: Vec<u8>| [first, second].concat();
     let absurd = invalid_offer(|offer| offer.bytes = u64::MAX);
@@ -297,10 +298,8 @@ async fn accept_as_receiver(socket: &TcpListener, local: &LocalNode, wanted: u64
 #[actix_rt::test]
 async fn a_receiver_that_does_not_respond_ends_the_transfer() {
     let mut one = Node::with_limits(local_node(NODE_1), short_timeouts());
-    let (two, socket) = (
-        local_node(NODE_2),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let two = local_node(NODE_2);
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     let sender = one.snapshot_sender();
 
@@ -338,10 +337,8 @@ async fn a_receiver_that_does_not_respond_ends_the_transfer() {
 #[actix_rt::test]
 async fn an_invalid_answer_ends_the_transfer() {
     let mut one = Node::new(local_node(NODE_1));
-    let (two, socket) = (
-        local_node(NODE_2),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let two = local_node(NODE_2);
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     let sender = one.snapshot_sender();
     one.offer_snapshot(&sender, NODE_2, address, 10);
@@ -386,10 +383,8 @@ impl ChunkSource for SlowSource {
 #[cfg_attr(windows, ignore = "Windows discards unread data at a reset")]
 async fn a_sender_with_a_slow_disk_learns_why_the_receiver_closed_the_connection() {
     let mut one = Node::new(local_node(NODE_1));
-    let (two, socket) = (
-        local_node(NODE_2),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let two = local_node(NODE_2);
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap().to_string();
     let (asked, requests) = mpsc::channel();
     let (disk, chunks) = mpsc::channel();
@@ -423,7 +418,8 @@ async fn a_sender_with_a_slow_disk_learns_why_the_receiver_closed_the_connection
 
 #[actix_rt::test]
 async fn snapshot_connections_are_validated_like_others() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     two.snapshot_store
         .blocks_writes
         .store(true, Ordering::SeqCst);

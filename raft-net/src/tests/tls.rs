@@ -178,7 +178,8 @@ pub(super) fn tls_node(node: NodeId, tls: &Tls) -> Node {
 fn tls_node_expecting_name(node: NodeId, tls: &Tls) -> Node {
     let mut members = members_with_folders();
     members.get_mut(&NODE_1).unwrap().tls_name = Some(custom_name());
-    let (folder, held) = (folder_id(node), DiskState::default());
+    let folder = folder_id(node);
+    let held = DiskState::default();
     let local = LocalNode::new(node, folder, 1, Some(CLUSTER), members, held);
     Node::new(local.with_tls(tls.clone()))
 }
@@ -211,10 +212,8 @@ fn certificate_refusal(ours: bool, problem: CertificateProblem) -> Refusal {
 #[actix_rt::test]
 async fn frames_of_all_sizes_arrive_in_order() {
     let pki = Pki::new();
-    let (mut one, mut two) = (
-        tls_node(NODE_1, &pki.tls(NODE_1)),
-        tls_node(NODE_2, &pki.tls(NODE_2)),
-    );
+    let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
+    let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
     one.limits.queue_bytes_max = 100 << 20;
     let to_two = one.dial(NODE_2, two.address);
     let to_one = two.dial(NODE_1, one.address);
@@ -247,10 +246,8 @@ async fn frames_of_all_sizes_arrive_in_order() {
 async fn a_snapshot_is_encrypted() {
     const BYTES: u64 = (3 << 20) + 17;
     let pki = Pki::new();
-    let (mut one, mut two) = (
-        tls_node(NODE_1, &pki.tls(NODE_1)),
-        tls_node(NODE_2, &pki.tls(NODE_2)),
-    );
+    let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
+    let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
     let (address, received) = recording_proxy(two.address).await;
     let to_two = one.dial(NODE_2, address);
     one.wait_until_connected(NODE_2).await;
@@ -312,10 +309,8 @@ async fn recording_proxy(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 #[actix_rt::test]
 async fn certificates_from_another_ca_are_refused_on_both_sides() {
     // Both CAs have the same name. They differ only in their keys.
-    let (mut one, mut two) = (
-        tls_node(NODE_1, &Pki::new().tls(NODE_1)),
-        tls_node(NODE_2, &Pki::new().tls(NODE_2)),
-    );
+    let mut one = tls_node(NODE_1, &Pki::new().tls(NODE_1));
+    let mut two = tls_node(NODE_2, &Pki::new().tls(NODE_2));
     let _to_two = one.dial(NODE_2, two.address);
     assert_eq!(
         wait_for_refusal(&mut one).await,
@@ -337,7 +332,8 @@ async fn expired_certificates_are_refused_on_both_sides() {
     };
     let tls = load_tls(NODE_1, pki.write_files(NODE_1, &short)).unwrap();
     let not_after = tls.stats().not_after;
-    let (mut one, mut two) = (tls_node(NODE_1, &tls), tls_node(NODE_2, &pki.tls(NODE_2)));
+    let mut one = tls_node(NODE_1, &tls);
+    let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
     let left = not_after.duration_since(SystemTime::now());
     tokio::time::sleep(left.unwrap_or_default() + Duration::from_secs(1)).await;
     let expired = |ours| certificate_refusal(ours, CertificateProblem::Expired { not_after });
@@ -402,7 +398,8 @@ async fn a_configured_name_replaces_the_default_one() {
     let ones = Tls::load(ones, Some(custom_name())).unwrap();
     let mut one = tls_node_expecting_name(NODE_1, &ones);
     let mut two = tls_node_expecting_name(NODE_2, &load_tls(NODE_2, twos).unwrap());
-    let (_to_two, _to_one) = (one.dial(NODE_2, two.address), two.dial(NODE_1, one.address));
+    let _to_two = one.dial(NODE_2, two.address);
+    let _to_one = two.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
     two.wait_until_connected(NODE_1).await;
     for name in ["", "a b", "10.0.0.1", "-"] {
@@ -413,10 +410,8 @@ async fn a_configured_name_replaces_the_default_one() {
 #[actix_rt::test]
 async fn nodes_with_and_without_tls_report_the_difference() {
     let pki = Pki::new();
-    let (mut plain, mut tls) = (
-        Node::new(local_node(NODE_1)),
-        tls_node(NODE_2, &pki.tls(NODE_2)),
-    );
+    let mut plain = Node::new(local_node(NODE_1));
+    let mut tls = tls_node(NODE_2, &pki.tls(NODE_2));
     let _dials = plain.dial(NODE_2, tls.address);
     assert_eq!(wait_for_refusal(&mut plain).await, Refusal::TlsWanted);
     assert_eq!(

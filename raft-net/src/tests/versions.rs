@@ -77,7 +77,8 @@ async fn read_as_first_release(stream: &mut TcpStream) -> (u8, Vec<u8>) {
 
 #[actix_rt::test]
 async fn nodes_exchange_their_supported_features() {
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     two.local.set_abilities(TEST_ABILITIES);
     assert_eq!(one.local.abilities_of(NODE_2), None);
     let sender = one.dial(NODE_2, two.address);
@@ -103,7 +104,8 @@ async fn nodes_exchange_their_supported_features() {
 
 #[actix_rt::test]
 async fn features_of_a_removed_member_are_forgotten() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     let _sender = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     assert!(one.local.abilities_of(NODE_2).is_some());

@@ -143,7 +143,8 @@ impl Tls {
             let _turn = self.0.handshake_turn.lock().await;
             tokio::task::yield_now().await;
         };
-        let (mut turn, mut handshake) = (pin!(wait_for_turn()), pin!(handshake));
+        let mut turn = pin!(wait_for_turn());
+        let mut handshake = pin!(handshake);
         poll_fn(|context| {
             ready!(turn.as_mut().poll(context));
             turn.set(wait_for_turn());

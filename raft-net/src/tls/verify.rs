@@ -35,7 +35,8 @@ impl ServerVerifier {
         roots: &Arc<RootCertStore>,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
-        let (roots, provider) = (Arc::clone(roots), Arc::clone(provider));
+        let roots = Arc::clone(roots);
+        let provider = Arc::clone(provider);
         WebPkiServerVerifier::builder_with_provider(roots, provider)
             .build()
             .map(|verifier| Self {
@@ -58,7 +59,8 @@ impl ClientVerifier {
         roots: &Arc<RootCertStore>,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
-        let (roots, provider) = (Arc::clone(roots), Arc::clone(provider));
+        let roots = Arc::clone(roots);
+        let provider = Arc::clone(provider);
         WebPkiClientVerifier::builder_with_provider(roots, provider)
             .build()
             .map(Self)

@@ -138,10 +138,8 @@ pub(crate) async fn connect(address: &str) -> io::Result<Pipe> {
     let listener = listeners().get(address).cloned().ok_or_else(refused)?;
     let (near, far) = duplex(MAX_PIPE_LEN);
     let (sender, receiver) = mpsc::unbounded_channel();
-    let (near, far) = (
-        Pipe::new(near, Frames::Sender(sender), near_route),
-        Pipe::new(far, Frames::Receiver(receiver), far_route),
-    );
+    let near = Pipe::new(near, Frames::Sender(sender), near_route);
+    let far = Pipe::new(far, Frames::Receiver(receiver), far_route);
     listener.send(far).await.map_err(|_| refused())?;
     Ok(near)
 }

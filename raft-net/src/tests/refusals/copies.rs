@@ -15,7 +15,8 @@ const COPY: Refusal = Refusal::CopyOfRunningNode { node: NODE_1 };
 
 /// A new process of node 1 with an empty log.
 fn process(starts: u64) -> LocalNode {
-    let (members, disk) = (members_with_folders(), DiskState::default());
+    let members = members_with_folders();
+    let disk = DiskState::default();
     LocalNode::new(
         NODE_1,
         folder_id(NODE_1),
@@ -28,7 +29,8 @@ fn process(starts: u64) -> LocalNode {
 
 #[actix_rt::test]
 async fn a_copy_that_dials_is_refused_however_often_it_has_started() {
-    let (mut original, mut two) = (Node::new(process(5)), Node::new(local_node(NODE_2)));
+    let mut original = Node::new(process(5));
+    let mut two = Node::new(local_node(NODE_2));
     let to_two = original.dial(NODE_2, two.address);
     original.wait_until_connected(NODE_2).await;
     // The copies lack these entries, but the original has not lost them.
@@ -47,7 +49,8 @@ async fn a_copy_that_dials_is_refused_however_often_it_has_started() {
 
 #[actix_rt::test]
 async fn a_copy_that_is_dialled_is_refused() {
-    let (mut original, mut two) = (Node::new(process(1)), Node::new(local_node(NODE_2)));
+    let mut original = Node::new(process(1));
+    let mut two = Node::new(local_node(NODE_2));
     let _to_two = original.dial(NODE_2, two.address);
     original.wait_until_connected(NODE_2).await;
     let mut copy = Node::new(process(2));
@@ -72,7 +75,8 @@ async fn a_copy_that_is_dialled_is_refused() {
 /// Node 2 has just started. The copy's handshake arrives before node 2 has connected to the original.
 #[actix_rt::test]
 async fn a_copy_at_a_new_address_waits_for_the_first_connection_to_the_original() {
-    let (two, copy) = (local_node(NODE_2), process(2));
+    let two = local_node(NODE_2);
+    let copy = process(2);
     two.list(NODE_1, "original:7001");
     copy.advertise("copy:7001");
     let mut checked = pin!(check(&two, &copy));
@@ -111,7 +115,8 @@ async fn a_copy_that_exits_during_its_handshake_is_not_recorded() {
 
 #[actix_rt::test]
 async fn a_restart_does_not_wait_if_the_previous_connections_are_closed() {
-    let (two, restarted) = (local_node(NODE_2), process(2));
+    let two = local_node(NODE_2);
+    let restarted = process(2);
     two.list(NODE_1, "one:7001");
     restarted.advertise("one:7001");
     register(&two, &process(1)).record_ping();
@@ -121,7 +126,8 @@ async fn a_restart_does_not_wait_if_the_previous_connections_are_closed() {
 /// The host has died without closing the connection. Its last ping is read after the handshake of the new process.
 #[actix_rt::test]
 async fn a_delayed_ping_does_not_make_a_restart_a_copy() {
-    let (two, restarted) = (local_node(NODE_2), process(2));
+    let two = local_node(NODE_2);
+    let restarted = process(2);
     let dead = register(&two, &process(1));
     dead.record_ping();
     sleep(Duration::from_millis(1)).await;
@@ -134,7 +140,8 @@ async fn a_delayed_ping_does_not_make_a_restart_a_copy() {
 
 #[actix_rt::test]
 async fn answers_to_pings_show_that_the_original_is_running() {
-    let (original, mut two) = (Node::new(process(1)), Node::new(local_node(NODE_2)));
+    let original = Node::new(process(1));
+    let mut two = Node::new(local_node(NODE_2));
     let _to_original = two.dial(NODE_1, original.address);
     two.wait_until_connected(NODE_1).await;
     assert_eq!(check(&two.local, &process(2)).await, Err(COPY));
@@ -148,6 +155,7 @@ fn register(local: &LocalNode, peer: &LocalNode) -> Registration {
 }
 
 async fn check(local: &LocalNode, peer: &LocalNode) -> Result<(), Refusal> {
-    let (hello, limits) = (peer.handshake_info(local.node()), Limits::default());
+    let hello = peer.handshake_info(local.node());
+    let limits = Limits::default();
     local.refuse_copy(Side::Accepted, &hello, &limits).await
 }

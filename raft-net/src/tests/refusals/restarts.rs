@@ -50,7 +50,8 @@ async fn a_node_that_connects_to_itself_is_refused() {
     let mut one = Node::new(local_node(NODE_1));
     let _sender = one.dial(NODE_2, one.address);
     let expected = Refusal::Itself { node: NODE_1 };
-    let (mut received, mut sent) = (None, None);
+    let mut received = None;
+    let mut sent = None;
     while received.is_none() || sent.is_none() {
         one.wait_for_event(|event| match event {
             PeerEvent::Refused { reason, .. } => Some((true, reason.clone())),

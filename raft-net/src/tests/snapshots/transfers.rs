@@ -5,7 +5,8 @@ use super::*;
 #[actix_rt::test]
 async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
     const SNAPSHOT_BYTES: u64 = (4 << 20) + 17;
-    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
     // While the disk is busy, heartbeats must not wait.
     let store = Arc::clone(&two.snapshot_store);
     store.blocks_writes.store(true, Ordering::SeqCst);
@@ -55,7 +56,8 @@ async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
 async fn an_interrupted_transfer_is_resumed() {
     const SNAPSHOT_BYTES: u64 = (4 << 20) + 1;
     const INTERRUPTION_COUNT: usize = 8;
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     // The connection breaks within the first chunk, near the end of a chunk, and after several chunks.
     let lens = vec![
         1000, 400_000, 65_536, 66_500, 250_000, 30_000, 131_500, 333_333,
@@ -83,10 +85,8 @@ async fn an_interrupted_transfer_is_resumed() {
         two.snapshot_store.finished_snapshots.lock().unwrap()[..]
             == [snapshot_content(0..SNAPSHOT_BYTES)]
     );
-    let (stats, chunks) = (
-        two.reception_stats().await,
-        SNAPSHOT_BYTES.div_ceil(CHUNK_BYTES as u64),
-    );
+    let stats = two.reception_stats().await;
+    let chunks = SNAPSHOT_BYTES.div_ceil(CHUNK_BYTES as u64);
     // Each chunk arrived once, although some were sent again after they had been lost.
     assert_eq!(
         (stats.chunks, stats.bytes),
@@ -141,7 +141,8 @@ async fn resuming_requires_the_same_file_and_has_a_timeout() {
 
 #[actix_rt::test]
 async fn the_sender_learns_why_a_snapshot_was_rejected() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     let sender = one.snapshot_sender();
     let folder = Arc::clone(&two.snapshot_store);
     let set = |flag: &AtomicBool, on| flag.store(on, Ordering::SeqCst);
@@ -205,7 +206,8 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
     };
     let mut one = Node::new(members(NODE_1));
     let two = Node::new(members(NODE_2));
-    let (mut three, mut four) = (Node::new(members(NODE_3)), Node::new(members(four)));
+    let mut three = Node::new(members(NODE_3));
+    let mut four = Node::new(members(four));
     two.snapshot_store
         .blocks_writes
         .store(true, Ordering::SeqCst);
@@ -244,7 +246,8 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
 
 #[actix_rt::test]
 async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     // At this rate, the first transfer would take ten seconds.
     let write_delay_ms = &two.snapshot_store.write_delay_ms;
     write_delay_ms.store(300, Ordering::SeqCst);
@@ -275,7 +278,8 @@ async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
 
 #[actix_rt::test]
 async fn a_slow_disk_delays_the_sender_and_memory_stays_bounded() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     two.snapshot_store
         .write_delay_ms
         .store(300, Ordering::SeqCst);
@@ -308,7 +312,8 @@ async fn all_transfers_share_the_limited_rate() {
         ..test_limits()
     };
     let mut one = Node::with_limits(local_node(NODE_1), slow);
-    let (two, three) = (Node::new(local_node(NODE_2)), Node::new(local_node(NODE_3)));
+    let two = Node::new(local_node(NODE_2));
+    let three = Node::new(local_node(NODE_3));
     let sender = one.snapshot_sender();
     let start = Instant::now();
     one.offer_snapshot(&sender, NODE_2, two.address, 1 << 20);
@@ -321,7 +326,8 @@ async fn all_transfers_share_the_limited_rate() {
 
 #[actix_rt::test]
 async fn a_panic_ends_one_transfer_and_is_reported() {
-    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::new(local_node(NODE_2));
     let sender = one.snapshot_sender();
     let source = TestSource {
         total_bytes: 1 << 20,
@@ -374,7 +380,8 @@ fn count_threads(named: &str) -> usize {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 async fn stopping_at_any_point_releases_all_resources() {
     // No other test uses the node ids 71 and 72.
-    let (one, two) = (NodeId(71), NodeId(72));
+    let one = NodeId(71);
+    let two = NodeId(72);
     let members = |of| {
         let members = crate::tests::without_folders([one, two]);
         let folder = Incarnation(of);
@@ -389,7 +396,8 @@ async fn stopping_at_any_point_releases_all_resources() {
     };
     let all = || count_threads("-71") + count_threads("-72");
     for round in 0..24 {
-        let (mut near, far) = (Node::new(members(71)), Node::new(members(72)));
+        let mut near = Node::new(members(71));
+        let far = Node::new(members(72));
         far.snapshot_store.write_delay_ms.store(1, Ordering::SeqCst);
         let sender = near.snapshot_sender();
         let blocks_writes = &far.snapshot_store.blocks_writes;

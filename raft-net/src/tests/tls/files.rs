@@ -29,7 +29,8 @@ fn files_can_be_checked_before_the_name_is_known() {
 #[test]
 fn valid_files_are_reloaded_and_invalid_ones_are_reported_once() {
     let pki = Pki::new();
-    let (tls, files) = (pki.tls(NODE_1), pki.file_paths(NODE_1));
+    let tls = pki.tls(NODE_1);
+    let files = pki.file_paths(NODE_1);
     let reloads = || (tls.stats().reloads, tls.stats().reloads_failed);
     // Files with the same contents are not reloaded.
     assert!(!tls.reload().unwrap());
@@ -116,10 +117,14 @@ fn a_renewed_intermediate_extends_the_chain() {
 /// Only node 1 changes its files, so it must close the connections that it has opened and those that it has accepted.
 #[actix_rt::test]
 async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
-    let (old, new) = (Pki::new(), Pki::new());
-    let (tls_one, tls_two) = (old.tls(NODE_1), old.tls(NODE_2));
-    let (mut one, mut two) = (tls_node(NODE_1, &tls_one), tls_node(NODE_2, &tls_two));
-    let (to_two, to_one) = (one.dial(NODE_2, two.address), two.dial(NODE_1, one.address));
+    let old = Pki::new();
+    let new = Pki::new();
+    let tls_one = old.tls(NODE_1);
+    let tls_two = old.tls(NODE_2);
+    let mut one = tls_node(NODE_1, &tls_one);
+    let mut two = tls_node(NODE_2, &tls_two);
+    let to_two = one.dial(NODE_2, two.address);
+    let to_one = two.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
     two.wait_until_connected(NODE_1).await;
     let urgent = |sender: &crate::PeerSender| sender.stats().urgent_connected;
@@ -127,10 +132,8 @@ async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
         urgent(&to_one) && urgent(&to_two)
     })
     .await;
-    let (files, replacements) = (
-        old.file_paths(NODE_1),
-        new.write_files(NODE_1, &CertificateSpec::for_names(&["node-1"])),
-    );
+    let files = old.file_paths(NODE_1);
+    let replacements = new.write_files(NODE_1, &CertificateSpec::for_names(&["node-1"]));
     fs::copy(replacements.ca, files.ca).unwrap();
     fs::copy(replacements.cert, files.cert).unwrap();
     fs::copy(replacements.key, files.key).unwrap();
@@ -152,14 +155,16 @@ async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
 /// certificate issued by the new CA.
 #[actix_rt::test]
 async fn connections_stay_open_while_their_ca_is_trusted() {
-    let (old, new) = (Pki::new(), Pki::new());
+    let old = Pki::new();
+    let new = Pki::new();
     let tls_two = old.tls(NODE_2);
     let short = CertificateSpec {
         not_after_secs: 10,
         ..CertificateSpec::for_names(&["node-1"])
     };
     let tls_one = load_tls(NODE_1, old.write_files(NODE_1, &short)).unwrap();
-    let (mut one, mut two) = (tls_node(NODE_1, &tls_one), tls_node(NODE_2, &tls_two));
+    let mut one = tls_node(NODE_1, &tls_one);
+    let mut two = tls_node(NODE_2, &tls_two);
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     let left = tls_one.stats().not_after.duration_since(SystemTime::now());
@@ -183,10 +188,8 @@ async fn connections_stay_open_while_their_ca_is_trusted() {
 #[test]
 fn errors_name_the_invalid_file_and_the_reason() {
     let pki = Pki::new();
-    let (good, other) = (
-        pki.issue_certificate(&CertificateSpec::for_names(&["node-1"])),
-        pki.issue_certificate(&CertificateSpec::for_names(&["node-1"])),
-    );
+    let good = pki.issue_certificate(&CertificateSpec::for_names(&["node-1"]));
+    let other = pki.issue_certificate(&CertificateSpec::for_names(&["node-1"]));
     let ca = fs::read_to_string(pki.file_paths(NODE_1).ca).unwrap();
     let wrong = |ca: &str, cert: &str, key: &str| {
         let files = pki.file_paths(NODE_1);
