@@ -76,7 +76,8 @@ pub(crate) mod refusal {
         refusal: &Box<Refusal>,
         to: S,
     ) -> Result<S::Ok, S::Error> {
-        let (number, text) = (refusal.number(), refusal.to_string());
+        let number = refusal.number();
+        let text = refusal.to_string();
         NumberAndText { number, text }.serialize(to)
     }
 
@@ -171,7 +172,8 @@ mod tests {
     #[test]
     fn a_refusal_keeps_its_number_and_its_text() {
         let refusal = Refusal::Removed { node: NodeId(3) };
-        let (number, text) = (refusal.number(), refusal.to_string());
+        let number = refusal.number();
+        let text = refusal.to_string();
         let failure = NodeFailure::Refused {
             peer: NodeId(1),
             refusal: Box::new(refusal),

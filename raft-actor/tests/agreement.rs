@@ -75,7 +75,8 @@ async fn each_node_reports_when_all_replicas_differ() {
     let cluster = Cluster::new(3);
     let addresses = [1, 2, 3].map(|id| cluster.host(id).address.clone());
     let machine = |node| {
-        let (command_count, is_broken) = (0, Arc::clone(&is_broken));
+        let command_count = 0;
+        let is_broken = Arc::clone(&is_broken);
         Counter {
             command_count,
             node_id: node,

@@ -80,7 +80,8 @@ impl Handler<OpenBackup> for RaftActor {
     type Result = ResponseFuture<Result<BackupStream, BackupError>>;
 
     fn handle(&mut self, message: OpenBackup, ctx: &mut Self::Context) -> Self::Result {
-        let (dir, actor) = (self.node.send(GetDataFolder), ctx.address());
+        let dir = self.node.send(GetDataFolder);
+        let actor = ctx.address();
         let node = self.node.clone();
         Box::pin(async move {
             let dir = dir.await.map_err(|_| ReadError::NodeEnded)?;

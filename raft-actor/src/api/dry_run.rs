@@ -97,7 +97,8 @@ impl DryRun {
     /// The error with which the leader would refuse the change.
     pub fn change(&self, change: &ChangeMembership) -> Result<Self, MembershipError> {
         let steps = validate_steps(&change.steps, &self.configuration)?;
-        let (mut next, steps) = (self.clone(), Change::Auto(steps));
+        let mut next = self.clone();
+        let steps = Change::Auto(steps);
         // The only voter first promotes a learner to replace it.
         if next.configuration.voters.len() == 1
             && apply(&next.configuration, &steps) == Err(ChangeError::NoVoters)
@@ -125,7 +126,8 @@ impl DryRun {
     /// # Errors
     /// [`MembershipError::Change`] if the address is invalid, or the cluster cannot have another member.
     pub fn invite(&self, invite: &Invite) -> Result<Self, MembershipError> {
-        let (mut next, id) = (self.clone(), self.configuration.next_id());
+        let mut next = self.clone();
+        let id = self.configuration.next_id();
         // A member that runs at this address is the invited node. One that does not is replaced by it.
         let same = self
             .members
@@ -197,8 +199,8 @@ impl DryRun {
     /// Makes the leader's automatic promotions. This ends, because each one uses up a healthy learner.
     fn promote(mut self, is_requested: impl Fn(NodeId) -> bool) -> Result<Self, MembershipError> {
         loop {
-            let (is_ready, mut voters) =
-                (|id| self.is_healthy(id), self.configuration.voters.iter());
+            let is_ready = |id| self.is_healthy(id);
+            let mut voters = self.configuration.voters.iter();
             let failed = || voters.find(|id| !is_ready(**id)).copied();
             match self
                 .configuration
@@ -215,7 +217,8 @@ impl Handler<BeginDryRun> for RaftActor {
     type Result = ResponseFuture<Result<DryRun, MembershipError>>;
 
     fn handle(&mut self, _: BeginDryRun, ctx: &mut Self::Context) -> Self::Result {
-        let (node, since) = (ctx.address(), Instant::now());
+        let node = ctx.address();
+        let since = Instant::now();
         let unfit_to_lead = self.published_state.unfit_to_lead.borrow().clone();
         Box::pin(async move {
             while since.elapsed() < DEFAULT_TIMEOUT {

@@ -28,7 +28,8 @@ pub(crate) struct FailureLog {
 impl FailureLog {
     pub(crate) fn new(node: NodeId) -> Self {
         // Refusals by the state machine can be routine. They have their own limit, so that they hide no lost command.
-        let (refused, failed) = (LimitedWarning::new(node), LimitedWarning::new(node));
+        let refused = LimitedWarning::new(node);
+        let failed = LimitedWarning::new(node);
         let log = Arc::new(move |outcome: Outcome| {
             let (warning, error) = match outcome {
                 Ok(_) | Err(ProposeError::ResponseForgotten { .. }) => return,

@@ -42,7 +42,8 @@ impl Handler<Subscribe> for RaftActor {
             .control
             .has_actor()
             .then(|| Rc::clone(&self.subscribe_warning));
-        let (sent, node) = (self.delivery.send(message), ctx.address().downgrade());
+        let sent = self.delivery.send(message);
+        let node = ctx.address().downgrade();
         let stop_failures = self.memory.stop_failures.clone();
         Box::pin(async move {
             let answer = sent.await.unwrap_or(Err(SubscribeError::NodeEnded));

@@ -76,7 +76,8 @@ impl UnconfirmedCommands {
     /// Refuses further commands, and waits for the pending ones.
     pub(crate) async fn drain(&self) -> Result<(), MembershipError> {
         self.close();
-        let (mut counts, waited) = (self.counts.subscribe(), self.drain_timeout);
+        let mut counts = self.counts.subscribe();
+        let waited = self.drain_timeout;
         let drained = counts.wait_for(|counts| counts.pending_count == 0);
         let drained = tokio::time::timeout(waited, drained).await;
         drained

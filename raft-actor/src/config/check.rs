@@ -99,7 +99,8 @@ impl Config {
             let name = name.clone();
             return Err(ConfigError::OwnTlsName { name });
         }
-        let (bytes, max) = (labels::size_bytes(&self.labels), labels::MAX_LABEL_BYTES);
+        let bytes = labels::size_bytes(&self.labels);
+        let max = labels::MAX_LABEL_BYTES;
         let why = "the labels are sent to every member ten times a second";
         let labels = SettingRange::new("labels", bytes, SettingValue::Bytes, 0, max, why);
         for range in self.ranges().into_iter().chain([labels]) {

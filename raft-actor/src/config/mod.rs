@@ -457,11 +457,15 @@ impl Config {
                 });
             }
         }
-        let (ca, cert, key) = (&self.tls_ca, &self.tls_cert, &self.tls_key);
+        let ca = &self.tls_ca;
+        let cert = &self.tls_cert;
+        let key = &self.tls_key;
         let given = [("tls_ca", ca), ("tls_cert", cert), ("tls_key", key)];
         match (ca, cert, key) {
             (Some(ca), Some(cert), Some(key)) => {
-                let (ca, cert, key) = (ca.clone(), cert.clone(), key.clone());
+                let ca = ca.clone();
+                let cert = cert.clone();
+                let key = key.clone();
                 Ok(Some((TlsFiles { ca, cert, key }, names)))
             }
             (None, None, None) => Ok(None),

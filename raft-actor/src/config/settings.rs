@@ -78,7 +78,8 @@ macro_rules! settings {
                 let $config = self;
                 let mut ranges = Vec::new();
                 $(
-                    let (_name, _value) = (setting_name!($field $($name)?), &self.$field $(.$part)?);
+                    let _name = setting_name!($field $($name)?);
+                    let _value = &self.$field $(.$part)?;
                     $(ranges.push(SettingRange::new(_name, *_value, SettingValue::$unit, $min, $max, $why));)?
                 )*
                 ranges

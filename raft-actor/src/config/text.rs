@@ -154,7 +154,8 @@ pub(super) fn parse_peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
             let (id, address) = item
                 .split_once('=')
                 .ok_or_else(|| wrong("it has no '=', but must be ID=HOST:PORT"))?;
-            let (id, address) = (id.trim(), address.trim());
+            let id = id.trim();
+            let address = address.trim();
             let id = parse_number(id).map_err(|error| wrong(&format!("its id, {error}")))?;
             let (host, port) = address
                 .rsplit_once(':')

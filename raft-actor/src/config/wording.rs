@@ -95,7 +95,8 @@ impl SettingSyntax {
         if problem != AddressProblem::Unspecified {
             return text;
         }
-        let (port, listen) = (port_of_address(address), self.format_listen_on_all(address));
+        let port = port_of_address(address);
+        let listen = self.format_listen_on_all(address);
         format!(
             "{text}: list the address at which they reach it, for example 10.0.0.2:{port}, and start node {id} with {listen} \
              to listen on all interfaces"
@@ -138,7 +139,8 @@ impl SettingSyntax {
 
     /// Explains how to start a node whose data folder belongs to no cluster.
     pub(super) fn no_cluster_error(self) -> String {
-        let (lead, join) = (self.format_lead(), self.format_join());
+        let lead = self.format_lead();
+        let join = self.format_join();
         let list = match self {
             Self::ConfigMethods => "`Config::cluster`".to_owned(),
             Self::CommandLineFlags => format!("`--{}cluster-start`", Self::flag_prefix()),

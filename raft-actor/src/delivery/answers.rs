@@ -48,7 +48,8 @@ impl AnswerBatch {
         {
             proposal.is_duplicate = true;
             if let ReplyTo::Peer { node, request } = proposal.waiter.to {
-                let (request, outcome) = (request | DUPLICATE_BIT, ForwardOutcome::Unknown);
+                let request = request | DUPLICATE_BIT;
+                let outcome = ForwardOutcome::Unknown;
                 self.peer_answers
                     .entry(node)
                     .or_default()

@@ -89,7 +89,8 @@ impl Handler<GetAppliedLog> for Delivery {
     type Result = Result<AppliedLog, NodeEnded>;
 
     fn handle(&mut self, _: GetAppliedLog, ctx: &mut Self::Context) -> Self::Result {
-        let (delivery, progress) = (ctx.address(), self.applier.ports.progress.subscribe());
+        let delivery = ctx.address();
+        let progress = self.applier.ports.progress.subscribe();
         Ok(AppliedLog { delivery, progress })
     }
 }

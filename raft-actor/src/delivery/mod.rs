@@ -196,7 +196,8 @@ impl Delivery {
             encoder: parts.encoder,
             deferred_actions: DeferredActions::default(),
         };
-        let (memory, snapshots) = (parts.memory, parts.snapshots);
+        let memory = parts.memory;
+        let snapshots = parts.snapshots;
         let shares_caller_thread = thread == Thread::SharedWithNode;
         Self {
             cursors: Cursors::new(parts.cursors, parts.storage, Arc::clone(&memory)),

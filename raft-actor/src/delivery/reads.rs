@@ -31,7 +31,8 @@ impl WaitingReads {
         }
         let applied = replica.last_applied().index;
         let began = time_since_boot();
-        let (mut now, mut again) = (began, Vec::new());
+        let mut now = began;
+        let mut again = Vec::new();
         let is_due = |ready: &ConfirmedReads| ready.index <= applied;
         for ready in self.0.iter().filter(|ready| is_due(ready)) {
             // The clock is read after each read, because a read can take long, and the lease may end meanwhile.
@@ -68,7 +69,8 @@ mod tests {
     #[test]
     fn reads_do_not_run_if_the_snapshot_version_is_unsupported() {
         let mut newer = Replica::new(None);
-        let (library, machine) = (0, 1);
+        let library = 0;
+        let machine = 1;
         let switch = Versions { library, machine }.to_switch(0);
         let entry = Entry::new(Term(1), LogIndex(1), EntryKind::Command, switch);
         newer

@@ -132,7 +132,8 @@ mod tests {
     }
 
     fn read_indexes(recent: &RecentEntries, from: u64, through: u64) -> Vec<u64> {
-        let (mut indexes, to) = (Vec::new(), usize::MAX);
+        let mut indexes = Vec::new();
+        let to = usize::MAX;
         recent.read(LogIndex(from), LogIndex(through), 100, to, |entry| {
             indexes.push(entry.id.index.0);
         });

@@ -61,7 +61,9 @@ pub(super) fn record_updates(
     if entry.kind != EntryKind::Command {
         return;
     }
-    let (ledger, index, term) = (&replica.ledger, entry.id.index, entry.id.term);
+    let ledger = &replica.ledger;
+    let index = entry.id.index;
+    let term = entry.id.term;
     let mut push = |timestamp_ms, kind| {
         let log_time_ms = ledger.log_time_at(index, timestamp_ms);
         let at = EntryContext {

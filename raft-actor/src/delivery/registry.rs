@@ -224,11 +224,10 @@ impl Delivery {
         let mut subscription = Subscription::new(self.log(), progress, &state, message.compacted);
         subscription.first_request_signal = message.first_poll_signal;
 
-        let (subscriber, name) = (Rc::downgrade(&state), cursor_name.clone());
-        let (delivery, warning) = (
-            ctx.address(),
-            Rc::clone(&self.subscriptions.failure_warning),
-        );
+        let subscriber = Rc::downgrade(&state);
+        let name = cursor_name.clone();
+        let delivery = ctx.address();
+        let warning = Rc::clone(&self.subscriptions.failure_warning);
         let handle = actix_rt::spawn(async move {
             match subscription.run().await {
                 Ok(end) if abandonment(&state).is_none() || state.was_cursor_interrupted.get() => {

@@ -423,7 +423,8 @@ impl Replica {
         index: LogIndex,
         call: MachineCall<'_>,
     ) -> Result<Result<Bytes, ApplyError>, NodeFailure> {
-        let (library, deadline_ms) = (self.ledger.versions().library, &mut self.deadline_ms);
+        let library = self.ledger.versions().library;
+        let deadline_ms = &mut self.deadline_ms;
         let run = || batch.call(self.machine.as_deref_mut(), call, deadline_ms);
         let run = || with_unix_time(self.ledger.unix_time_ms(), run);
         let result = call_catching_panic(|| codec::with_library_version(library, run));

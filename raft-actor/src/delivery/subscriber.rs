@@ -114,7 +114,8 @@ impl SubscriberState {
                 self.send(to, DeliveredBatch(events), last);
             }
             Destination::Commands(Subscriber::Single(to)) => {
-                let (count, has_cursor) = (events.len(), self.has_cursor());
+                let count = events.len();
+                let has_cursor = self.has_cursor();
                 for (number, event) in (1..).zip(Arc::unwrap_or_clone(events)) {
                     if number == count {
                         self.send(to, event, last);

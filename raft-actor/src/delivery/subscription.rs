@@ -403,7 +403,8 @@ impl Subscription {
     ) -> Option<Batch> {
         let replica = self.log.replica.borrow();
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let (mut events, mut last_index) = (Vec::new(), None);
+        let mut events = Vec::new();
+        let mut last_index = None;
         let mut records = self.wants_updates().then(Vec::new);
         each(&mut |entry| {
             if last_index.replace(entry.id.index).is_none() {
@@ -418,7 +419,8 @@ impl Subscription {
                 events.push(event);
             }
         });
-        let (mut last_index, mut memory_permit) = (last_index?, None);
+        let mut last_index = last_index?;
+        let mut memory_permit = None;
         if self.log.has_many_subscriptions() {
             let mut memory = self.log.batch_memory.borrow_mut();
             let record_bytes = records.as_deref().map_or(0, size_of_val);
@@ -430,7 +432,8 @@ impl Subscription {
         let records = records.map(|records| {
             records[..records.partition_point(|record| record.at.index <= last_index)].into()
         });
-        let (first_index, events) = (self.next_index, Arc::new(events));
+        let first_index = self.next_index;
+        let events = Arc::new(events);
         Some(Batch {
             first_index,
             last_index,

@@ -94,10 +94,8 @@ fn delivery_with_replica(
     opened: raft_storage::OpenedStore,
     replica: Replica,
 ) -> Addr<Delivery> {
-    let (log_reader, snapshots) = (
-        LogReads::start(opened.store.reader()),
-        opened.store.snapshots(),
-    );
+    let log_reader = LogReads::start(opened.store.reader());
+    let snapshots = opened.store.snapshots();
     let node = node.clone().start();
     let storage = LogStorage::start_on_current_thread(opened.store, node.clone().recipient()).addr;
     let parts = DeliveryArgs {
@@ -149,7 +147,8 @@ fn commit_of_range(term: u64, from: u64, through: u64) -> Commit {
     LedgerRequest::Plain { command }.encode_into(0, &mut data);
     let data = Bytes::from(data);
     let entry = |i| {
-        let (term, index) = (Term(term), LogIndex(i));
+        let term = Term(term);
+        let index = LogIndex(i);
         Entry::new(term, index, EntryKind::Command, data.clone())
     };
     Commit {
@@ -178,7 +177,8 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[actix::test]
 async fn each_proposal_gets_its_own_index() {
-    let (delivery, budget) = (start_delivery(), Budget::new(9, 99));
+    let delivery = start_delivery();
+    let budget = Budget::new(9, 99);
     let [first, second, third] =
         [LONG_TIMEOUT; 3].map(|timeout| pending_proposal(&budget, timeout));
     add_appended_proposals(1, 2, vec![first.0, second.0]);
@@ -199,7 +199,8 @@ async fn each_proposal_gets_its_own_index() {
 #[actix::test]
 async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
     let node = FakeNode::default();
-    let (delivery, budget) = (delivery_with_node(&node), Budget::new(9, 99));
+    let delivery = delivery_with_node(&node);
+    let budget = Budget::new(9, 99);
     let [first, second, third] =
         [LONG_TIMEOUT; 3].map(|timeout| pending_proposal(&budget, timeout));
     add_appended_proposals(1, 2, vec![first.0, second.0]);
@@ -227,11 +228,10 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
 
 #[actix::test]
 async fn an_expired_proposal_does_not_shift_the_indexes_of_others() {
-    let (delivery, budget) = (start_delivery(), Budget::new(9, 99));
-    let (first, second) = (
-        pending_proposal(&budget, Duration::from_millis(1)),
-        pending_proposal(&budget, LONG_TIMEOUT),
-    );
+    let delivery = start_delivery();
+    let budget = Budget::new(9, 99);
+    let first = pending_proposal(&budget, Duration::from_millis(1));
+    let second = pending_proposal(&budget, LONG_TIMEOUT);
     add_appended_proposals(1, 1, vec![first.0, second.0]);
     let later = Instant::now() + LONG_TIMEOUT / 2;
     let expired = MEMORY.with(|lag| lag.proposals.lock().take_due(later, false));
@@ -242,7 +242,8 @@ async fn an_expired_proposal_does_not_shift_the_indexes_of_others() {
 
 #[actix::test]
 async fn all_callers_are_answered_at_shutdown() {
-    let (delivery, budget) = (start_delivery(), Budget::new(9, 99));
+    let delivery = start_delivery();
+    let budget = Budget::new(9, 99);
     let (proposal, answer) = pending_proposal(&budget, LONG_TIMEOUT);
     add_appended_proposals(1, 1, vec![proposal]);
     delivery
@@ -262,9 +263,8 @@ async fn only_the_single_copy_of_a_duplicate_is_a_repeat() {
 
     use super::answers::AnswerBatch;
 
-    let (budget, at) = (Budget::new(9, 99), |index| {
-        LogId::new(Term(1), LogIndex(index))
-    });
+    let budget = Budget::new(9, 99);
+    let at = |index| LogId::new(Term(1), LogIndex(index));
     // An outcome from a snapshot has the snapshot's index, which says nothing about duplicates.
     for (copies, index, is_from_snapshot, expected) in [
         (1, 7, false, true),
@@ -272,10 +272,8 @@ async fn only_the_single_copy_of_a_duplicate_is_a_repeat() {
         (1, 5, false, false),
         (1, 7, true, false),
     ] {
-        let (mut proposal, flag) = (
-            pending_proposal(&budget, LONG_TIMEOUT).0,
-            Arc::<AtomicBool>::default(),
-        );
+        let mut proposal = pending_proposal(&budget, LONG_TIMEOUT).0;
+        let flag = Arc::<AtomicBool>::default();
         (proposal.copy_count, proposal.repeat_flag) = (copies, Some(Arc::clone(&flag)));
         let outcome = EntryOutcome::Applied {
             applied_at: at(5),
@@ -369,7 +367,8 @@ async fn a_slow_state_machine_yields_to_other_tasks() {
         should_panic: false,
     })));
     let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
-    let (budget, count_yields) = (Budget::new(1, 99), count_yields());
+    let budget = Budget::new(1, 99);
+    let count_yields = count_yields();
     let (last, answer) = pending_proposal(&budget, LONG_TIMEOUT);
     add_appended_proposals(1, 100, vec![last]);
     delivery.do_send(apply_message([commit_of_range(1, 1, 100)]));
@@ -385,7 +384,8 @@ fn slow_reads(
     done: &Arc<Mutex<usize>>,
 ) -> ToDelivery<PeerSender> {
     let job = || {
-        let (now, done) = (Instant::now(), Arc::clone(done));
+        let now = Instant::now();
+        let done = Arc::clone(done);
         ReadJob {
             timeout_starts_after_formation: false,
             consistency: crate::Consistency::Linearizable,
@@ -408,7 +408,8 @@ fn slow_reads(
 #[actix::test]
 async fn slow_reads_yield_to_other_tasks() {
     const READ_COUNT: usize = 100;
-    let (delivery, budget) = (start_delivery(), Budget::new(READ_COUNT, usize::MAX));
+    let delivery = start_delivery();
+    let budget = Budget::new(READ_COUNT, usize::MAX);
     let done = Arc::new(Mutex::new(0));
     delivery.do_send(slow_reads(READ_COUNT / 2, &budget, &done));
     delivery.do_send(slow_reads(READ_COUNT / 2, &budget, &done));

@@ -105,7 +105,8 @@ mod tests {
             let asked = answers
                 .iter()
                 .map(|what| ("a:1".to_owned(), (*what).to_owned()));
-            let (waited, asked) = (Duration::from_secs(1), asked.collect());
+            let waited = Duration::from_secs(1);
+            let asked = asked.collect();
             JoinError::TimedOut { waited, asked }.to_string()
         };
         let leads = format!("{LEADER_AT_PREFIX}b:1");

@@ -171,7 +171,8 @@ impl<P: Ports> Group<P> {
         else {
             return;
         };
-        let (recovered, cluster) = (std::mem::take(recovered), *cluster);
+        let recovered = std::mem::take(recovered);
+        let cluster = *cluster;
         let known = &self.view.known_members.recorded;
         tracing::info!(nodes = known.voters.len(), "all listed nodes have answered");
         self.clock.start();

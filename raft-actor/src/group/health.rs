@@ -51,7 +51,9 @@ fn certificate_order(warning: &HealthWarning) -> Option<(bool, SystemTime)> {
 impl<P: Ports> Group<P> {
     /// Publishes and logs what is wrong with this node. Called ten times a second.
     pub(super) fn check_health(&mut self) {
-        let (view, health, shared) = (&self.view, &mut self.health, &self.observer.shared);
+        let view = &self.view;
+        let health = &mut self.health;
+        let shared = &self.observer.shared;
         let index = self.memory.beginning_index();
         count_check(&mut health.beginning, (index > 0).then_some(index));
         let oldest = self.observer.pending_writes.front().copied();
@@ -116,7 +118,8 @@ impl<P: Ports> Group<P> {
     }
 
     fn log_tolerance(&mut self) {
-        let (tolerance, now) = (self.view.failure_tolerance(), self.view.now.instant);
+        let tolerance = self.view.failure_tolerance();
+        let now = self.view.now.instant;
         match self.health.tolerance.update(tolerance.as_ref(), now) {
             Some(ToleranceNotice::Reduced(tolerance)) => {
                 tracing::warn!("the cluster tolerates fewer failures than it could: {tolerance}");

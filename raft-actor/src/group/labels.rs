@@ -75,7 +75,8 @@ impl<P: Ports> Group<P> {
 
     /// Called when labels, the leader or the members may have changed.
     pub(crate) fn publish_labels(&self) {
-        let (leader, peers) = (self.view.leader(), self.view.peers.iter());
+        let leader = self.view.leader();
+        let peers = self.view.peers.iter();
         let peers = peers.filter(|(id, peer)| !peer.is_provisional || leader == Some(**id));
         let ids = peers.map(|(id, _)| *id).chain([self.view.id]);
         let members: BTreeMap<_, _> = ids

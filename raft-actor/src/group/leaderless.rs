@@ -221,7 +221,8 @@ mod tests {
 
     #[test]
     fn a_missing_leader_is_logged_after_a_while_and_then_each_minute() {
-        let (mut watchdog, begin) = (LeaderlessMonitor::default(), Instant::now());
+        let mut watchdog = LeaderlessMonitor::default();
+        let begin = Instant::now();
         let due = [0, 4, 5, 6, 64, 65].map(|seconds| {
             let now = begin + Duration::from_secs(seconds);
             watchdog.should_log(begin, now)

@@ -213,7 +213,8 @@ impl<P: Ports> Group<P> {
     pub(super) fn publish_status(&mut self) {
         let now = self.view.now.since_boot;
         self.view.serving.progress = self.ports.applied();
-        let (view, raft) = (&self.view, self.view.raft());
+        let view = &self.view;
+        let raft = self.view.raft();
         let lagging = (!view.can_serve(view.id)).then(|| view.unapplied_count(view.id));
         self.observer.shared.apply_lag_entries.set(lagging);
         let view_key = ViewFingerprint {
@@ -265,7 +266,8 @@ impl<P: Ports> Group<P> {
             (*id, peer.link.stats(), lag.unwrap_or(0), healthy)
         });
         let peers: Vec<_> = peers.collect();
-        let (applied, waiting) = (self.ports.applied().index.0, self.queue.waiting_count());
+        let applied = self.ports.applied().index.0;
+        let waiting = self.queue.waiting_count();
         let metrics = &mut self.observer.metrics;
         metrics.update(status.as_ref(), applied, waiting);
         metrics

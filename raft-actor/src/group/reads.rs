@@ -117,7 +117,8 @@ impl ReadLimiter {
         message: Read<S, R>,
         now: Instant,
     ) -> AcceptedRead<ReadValue<R>> {
-        let (read, ended) = (message.read_fn, || Err(ReadError::NodeEnded));
+        let read = message.read_fn;
+        let ended = || Err(ReadError::NodeEnded);
         self.new_job(
             message.consistency,
             message.timeout,
@@ -403,7 +404,8 @@ mod tests {
 
     #[test]
     fn a_read_is_not_confirmed_by_a_round_that_began_before_it() {
-        let (mut reads, now) = (PendingReads::default(), Instant::now());
+        let mut reads = PendingReads::default();
+        let now = Instant::now();
         let first = reads.begin_confirming(new_read(now).0);
         reads.begin_confirming(new_read(now + TIMEOUT).0);
         let take_confirmed = reads.take_confirmed(vec![first]);
@@ -413,7 +415,8 @@ mod tests {
 
     #[test]
     fn reads_are_retried_until_they_time_out() {
-        let (mut reads, now) = (PendingReads::default(), Instant::now());
+        let mut reads = PendingReads::default();
+        let now = Instant::now();
         let [waiting, failed, confirming, applying] = [now; 4].map(new_read);
         reads.awaiting_retry.extend(waiting.0);
         let id = reads.begin_confirming(failed.0);

@@ -104,7 +104,8 @@ impl SpaceMonitor {
         let too_large = self
             .fixed_margin_bytes
             .filter(|bytes| *bytes > room_bytes / 3 * 2);
-        let (log_bytes, free_bytes) = (folder.log_bytes, folder.free_bytes);
+        let log_bytes = folder.log_bytes;
+        let free_bytes = folder.free_bytes;
         let warnings = [
             too_large.map(|margin_bytes| HealthWarning::MarginTooLarge {
                 margin_bytes,
@@ -213,7 +214,8 @@ mod tests {
 
     #[test]
     fn the_log_leaves_room_for_a_snapshot_but_keeps_half_of_the_space() {
-        let (dir, monitor) = (tempfile::tempdir().unwrap(), SpaceMonitor::default());
+        let dir = tempfile::tempdir().unwrap();
+        let monitor = SpaceMonitor::default();
         let mut folder = FolderSpace::measure(dir.path()).unwrap();
         (folder.free_bytes, folder.log_bytes) = (70, 30);
         let rooms = [0, 20, 90].map(|snapshot_bytes| {

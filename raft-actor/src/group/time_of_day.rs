@@ -94,7 +94,8 @@ impl<P: Ports> Group<P> {
 
     /// Compares this node's system clock with those of its peers. Called with every tick.
     pub(crate) fn check_system_clock(&mut self) {
-        let (now, state) = (self.view.now, &mut self.system_clock);
+        let now = self.view.now;
+        let state = &mut self.system_clock;
         let peers = self.view.peers.keys();
         let differences = peers.filter_map(|id| self.view.clock_difference_ms(*id));
         let Some(ahead_ms) = find_clock_error_ms(differences) else {
@@ -146,10 +147,8 @@ mod tests {
             .next()
             .unwrap();
         let term = leader.raft().unwrap().term();
-        let (mut node, earlier) = (
-            crate::simulation::Node::from_view(&mut leader),
-            Term(term.0 - 1),
-        );
+        let mut node = crate::simulation::Node::from_view(&mut leader);
+        let earlier = Term(term.0 - 1);
         let (log, index) = (
             MemoryDisk::new().open(None).unwrap().store.reader(),
             LogIndex(5),

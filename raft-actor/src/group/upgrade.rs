@@ -117,7 +117,8 @@ impl UpgradeState {
         if applied >= NESTED_OPTIONS_VERSION {
             return Some(applied);
         }
-        let (term, leader) = (view.raft()?.term(), view.leader()?);
+        let term = view.raft()?.term();
+        let leader = view.leader()?;
         if let Some(peer) = view.peers.get(&leader).filter(|peer| peer.reports()) {
             return Some(applied.max(peer.report()?.library?));
         }
@@ -161,7 +162,8 @@ impl<P: Ports> Group<P> {
 
     /// Whether this node leads, and its log may have an unapplied switch to a newer version of the state machine.
     pub(crate) fn may_have_unapplied_switch(&self) -> bool {
-        let (view, applied) = (&self.view, &self.view.serving.progress);
+        let view = &self.view;
+        let applied = &self.view.serving.progress;
         let is_unapplied = |(term, to): (Term, Versions)| {
             term == applied.term && to.machine > applied.versions.machine
         };
@@ -221,7 +223,8 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn version_status(&self) -> VersionStatus {
-        let (view, progress) = (&self.view, self.ports.applied());
+        let view = &self.view;
+        let progress = self.ports.applied();
         let members = view.raft().map(|raft| raft.configuration().members());
         let others = members.into_iter().flatten().filter(|id| *id != view.id);
         let is_missing = |id: &NodeId| !supported_by(*id, view, false).supports(progress.supported);

@@ -152,7 +152,8 @@ mod tests {
         let count = digests.len();
         for index in 0..100 {
             let id = LogId::new(Term(3), LogIndex(index));
-            let (kind, data_hash) = (EntryKind::Command, u128::from(index) << 77);
+            let kind = EntryKind::Command;
+            let data_hash = u128::from(index) << 77;
             let head = HashedEntry {
                 id,
                 kind,

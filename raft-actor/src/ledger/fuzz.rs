@@ -37,7 +37,8 @@ pub fn ledger(data: &[u8]) {
             return;
         };
         check_round_trip(&data);
-        let (term, index) = (ledger.last_applied().term, ledger.last_applied().index);
+        let term = ledger.last_applied().term;
+        let index = ledger.last_applied().index;
         if index >= LogIndex::LIMIT {
             return;
         }
@@ -144,7 +145,8 @@ fn apply_and_compare(ledger: &mut Ledger, entry: &Entry, answer: MachineResponse
     };
     let index = entry.id.index.next();
     let copy = Entry::new(entry.id.term, index, EntryKind::Command, entry.data.clone());
-    let (at, mut after) = (LogId::new(entry.id.term, index), ledger.clone());
+    let at = LogId::new(entry.id.term, index);
+    let mut after = ledger.clone();
     let again = apply_entry(&mut after, &copy, Ok(Bytes::from_static(b"twice")));
     let ran_twice = matches!(again, EntryOutcome::Applied { applied_at: applied_indexes, .. } if applied_indexes == at);
     assert!(!ran_twice, "{id} ran twice: {settled:?}, then {again:?}");

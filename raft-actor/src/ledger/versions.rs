@@ -79,7 +79,8 @@ impl Versions {
         // switch.
         let mut rest = data.strip_prefix(&[VERSION_SWITCH_TAG])?;
         let time_ms = rest.try_get_u64().ok()?;
-        let (library, machine) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
+        let library = rest.try_get_u32().ok()?;
+        let machine = rest.try_get_u32().ok()?;
         (time_ms <= super::MAX_TIME_MS).then_some((time_ms, Self { library, machine }))
     }
 }

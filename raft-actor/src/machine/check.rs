@@ -142,7 +142,8 @@ pub(super) fn register_reader<T: DeserializeOwned>() {
 pub(super) fn write<T: Serialize>(value: &T, inner: &mut dyn Write) -> io::Result<()> {
     let mut inner = CountingWriter { inner, bytes: 0 };
     codec::write(value, &mut inner)?;
-    let (name, bytes) = (type_name::<T>(), inner.bytes);
+    let name = type_name::<T>();
+    let bytes = inner.bytes;
     WRITTEN.set(match WRITTEN.get() {
         None => None,
         Some(WrittenValues::None) => Some(WrittenValues::One { name, bytes }),

@@ -25,7 +25,8 @@ impl QueryContext {
                 CURRENT.set(None);
             }
         }
-        let (retries, _leave) = (Arc::<AtomicBool>::default(), LeaveOnDrop);
+        let retries = Arc::<AtomicBool>::default();
+        let _leave = LeaveOnDrop;
         let must_retry = Arc::clone(&retries);
         CURRENT.set(Some(Self { client, must_retry }));
         let pinned = pin();

@@ -101,7 +101,8 @@ impl CapturedState {
         header.extend((ledger.len() as u64).to_be_bytes());
         sink.write(&header).map_err(error_text)?;
         sink.write(&ledger).map_err(error_text)?;
-        let (mut read_back, mut finding) = (None, None);
+        let mut read_back = None;
+        let mut finding = None;
         if let Some(CapturedMachine {
             writer: mut state,
             check,
@@ -232,8 +233,10 @@ pub(crate) fn read_start(from: &mut dyn Read) -> io::Result<(Ledger, u8, u128)> 
     let mut header = [0; HEADER_LEN];
     from.read_exact(&mut header)?;
     let mut header = header.as_slice();
-    let (version, content) = (header.get_u8(), header.get_u8());
-    let (cluster, len) = (header.get_u128(), header.get_u64());
+    let version = header.get_u8();
+    let content = header.get_u8();
+    let cluster = header.get_u128();
+    let len = header.get_u64();
     if version != FORMAT_VERSION || content > CHECKPOINT || len > MAX_LEDGER_BYTES {
         return Err(io::Error::other(
             "this program does not support its version",

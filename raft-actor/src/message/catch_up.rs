@@ -76,7 +76,8 @@ impl Subscription {
     /// [`CatchUpError`]. [`Config::propose_timeout`](crate::Config::propose_timeout) limits the wait for the read index
     /// and for each batch, so a long replay does not time out while it makes progress.
     pub fn caught_up(&self) -> impl Future<Output = Result<LogIndex, CatchUpError>> + Send + use<> {
-        let (node, control) = (self.node.clone(), self.ending.clone());
+        let node = self.node.clone();
+        let control = self.ending.clone();
         async move {
             let caught_up = async {
                 let node = node.as_ref().and_then(WeakRecipient::upgrade)?;

@@ -78,7 +78,8 @@ impl fmt::Display for MissingLeader {
                 lasted,
                 why,
             } = voter;
-            let (comma, seconds) = (if at == 0 { "" } else { "," }, lasted.as_secs());
+            let comma = if at == 0 { "" } else { "," };
+            let seconds = lasted.as_secs();
             write!(f, "{comma} node {id} at {address} for {seconds} s ({why})")?;
         }
         if !self.refused_by.is_empty() {

@@ -340,7 +340,8 @@ pub struct ErrorText([u8; 200]);
 
 impl ErrorText {
     pub(crate) fn new(text: &str) -> Self {
-        let (mut bytes, text) = ([0; 200], text.replace(char::is_control, " "));
+        let mut bytes = [0; 200];
+        let text = text.replace(char::is_control, " ");
         let len = bytes.len().min(text.len());
         bytes[..len].copy_from_slice(&text.as_bytes()[..len]);
         Self(bytes)

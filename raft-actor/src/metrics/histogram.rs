@@ -79,7 +79,8 @@ impl BucketScale {
             scale.upper_limits[at] = limits[at];
             at += 1;
         }
-        let (mut bits, mut bucket) = (1, 0);
+        let mut bits = 1;
+        let mut bucket = 0;
         while bits <= 64 {
             while scale.upper_limits[bucket] < 1 << (bits - 1) {
                 bucket += 1;

@@ -98,7 +98,8 @@ impl NodeMetrics {
         leads: bool,
         tolerance: Option<&FailureTolerance>,
     ) {
-        let (node, voters) = (&self.node, configuration.voters.len());
+        let node = &self.node;
+        let voters = configuration.voters.len();
         node.voters.set_count(voters as u64);
         // In a joint configuration, the outgoing voters are not learners yet, even if they will be.
         node.learners.set_count(configuration.learners.len() as u64);

@@ -91,7 +91,8 @@ impl Registry {
     /// Creates an empty registry, and passes the descriptions of the metrics to the installed recorders.
     pub(crate) fn new(node: NodeId) -> Self {
         ALL.iter().for_each(recorders::describe_metric);
-        let (node, values) = (node.to_string(), Mutex::default());
+        let node = node.to_string();
+        let values = Mutex::default();
         Self(Arc::new(RegistryState { node, values }))
     }
 

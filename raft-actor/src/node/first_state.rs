@@ -85,7 +85,8 @@ impl PreparedNode {
             return Err(failed("this program has no state machine".to_owned()));
         }
         let writer = self.replica.first_state(path).map_err(failed)?;
-        let (cluster, last) = (random_cluster_id()?, FIRST_ENTRY);
+        let cluster = random_cluster_id()?;
+        let last = FIRST_ENTRY;
         let formation = ClusterFormation {
             cluster,
             members: members.folders(),
@@ -102,13 +103,11 @@ impl PreparedNode {
             tolerated_damage: None,
         };
         let configuration = Arc::new(members.clone());
-        let (snapshot, snapshots) = (
-            SnapshotMeta {
-                last,
-                configuration,
-            },
-            self.store.store.snapshots(),
-        );
+        let snapshot = SnapshotMeta {
+            last,
+            configuration,
+        };
+        let snapshots = self.store.store.snapshots();
         let written = state.write(snapshots.as_ref(), &snapshot);
         written.map_err(|error| failed(error.message))?;
         self.replica
@@ -116,7 +115,8 @@ impl PreparedNode {
             .map_err(failed)?;
 
         let recovered = &mut self.store.recovered;
-        let (term, voted_for) = (last.term, None);
+        let term = last.term;
+        let voted_for = None;
         (recovered.hard_state, recovered.snapshot) =
             (HardState { term, voted_for }, Some(snapshot.clone()));
         (recovered.log_start, recovered.last) = (last, last);

@@ -167,7 +167,8 @@ pub(super) fn record_admission(
 ) -> Result<NodeId, StartError> {
     let steps = prepared.config.steps;
     steps.reach(Step::JoinTold);
-    let (id, cluster) = (welcome.id(), welcome.cluster());
+    let id = welcome.id();
+    let cluster = welcome.cluster();
     let malformed = |what: &str| JoinError::Malformed {
         address: address.to_owned(),
         what: what.to_owned(),
@@ -230,7 +231,8 @@ async fn find_members(prepared: &mut PreparedNode, addresses: &[String]) -> Resu
         return Ok(());
     };
     let own = prepared.config.advertised_address();
-    let (mut found, mut other) = (own.is_some_and(|own| addresses.contains(&own)), None);
+    let mut found = own.is_some_and(|own| addresses.contains(&own));
+    let mut other = None;
     for (address, answer) in
         ask_for_nodes(addresses, ours, prepared.tls.as_ref(), LOOKUP_TIMEOUT).await
     {
@@ -259,10 +261,8 @@ pub(super) async fn ask_for_nodes(
     limit: Duration,
 ) -> Vec<(String, InquiryAnswer)> {
     let ask = async |address: String| {
-        let (limits, question) = (
-            Limits::default(),
-            InquiryRequest::find_nodes(cluster).encode(),
-        );
+        let limits = Limits::default();
+        let question = InquiryRequest::find_nodes(cluster).encode();
         match timeout(limit, inquire(&address, question, tls, &limits)).await {
             Ok(Ok(bytes)) => return Some((address, InquiryAnswer::decode(&bytes)?)),
             Ok(Err(error)) => tracing::debug!(address, "{error}"),

@@ -55,7 +55,8 @@ pub(super) async fn prepare_from_list(
         check_tls_name(&prepared, own)?;
     }
     start.founding_obstacle = Some(OBSTACLE_LISTENING.to_owned());
-    let (start, config) = (RefCell::new(start), prepared.config.clone());
+    let start = RefCell::new(start);
+    let config = prepared.config.clone();
     let incarnation = prepared.store.identity.incarnation;
     let mut listening = JoinListener::open(&mut prepared)?;
     let joining = JoinAttempt::new(&prepared, Vec::new());
@@ -95,7 +96,9 @@ pub(super) async fn prepare_from_list(
 
 /// Explains that this node creates no cluster, because a member of `cluster` has tried to connect to it.
 fn describe_attempt(attempt: &ConnectionAttempt, cluster: ClusterId) -> String {
-    let (from, host, to) = (attempt.from, attempt.remote.ip(), attempt.to);
+    let from = attempt.from;
+    let host = attempt.remote.ip();
+    let to = attempt.to;
     format!(
         "it creates no new cluster, because node {from} (on {host}) of cluster {cluster} expects node {to} at this \
          address: to join that cluster, list the addresses of its members. If that cluster no longer runs, restart the \
@@ -112,9 +115,11 @@ async fn become_member(
     let (question, addresses) = (start.borrow().question(), start.borrow().other_addresses());
     let own = prepared.config.advertised_address().unwrap_or_default();
     joining.waits_until_reachable = true;
-    let (mut logged, mut logged_at) = (BTreeMap::new(), Instant::now());
+    let mut logged = BTreeMap::new();
+    let mut logged_at = Instant::now();
     loop {
-        let (tls, name) = (prepared.tls.as_ref(), &prepared.config.cluster_name);
+        let tls = prepared.tls.as_ref();
+        let name = &prepared.config.cluster_name;
         let answers = join_all(addresses.iter().map(|at| ask(at, &question, tls, name))).await;
         let answers = addresses.iter().cloned().zip(answers).collect();
         let decision = start.borrow_mut().decide(&answers);

@@ -25,7 +25,8 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 /// Starts a task that regularly measures the free space and looks for a state that was set aside, until the monitor is
 /// dropped.
 pub(super) fn watch_folder(monitor: &Arc<SpaceMonitor>, memory: &SharedMemory) {
-    let (monitor, warnings) = (Arc::downgrade(monitor), Arc::default());
+    let monitor = Arc::downgrade(monitor);
+    let warnings = Arc::default();
     memory.add_warning_source(&warnings);
     actix_rt::spawn(async move {
         while let Some(it) = monitor.upgrade().filter(|it| it.folder.is_some()) {
@@ -57,7 +58,8 @@ impl Shell {
         first: LogIndex,
         log_time_ms: u64,
     ) {
-        let (snapshots, node) = (Arc::clone(&self.snapshots), self.node.clone());
+        let snapshots = Arc::clone(&self.snapshots);
+        let node = self.node.clone();
         let sent = self.components.delivery.send(GetSubscribers);
         actix_rt::spawn(async move {
             let (mut subscribers, content_bytes) = sent.await.unwrap_or_default();

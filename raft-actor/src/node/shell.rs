@@ -141,7 +141,8 @@ impl Ports for Shell {
                 bytes_per_second,
                 requester,
             } => {
-                let (node, running) = (self.node.clone(), self.fingerprints.subscribe());
+                let node = self.node.clone();
+                let running = self.fingerprints.subscribe();
                 actix_rt::task::spawn_blocking(move || {
                     let parts =
                         crate::Fingerprint::compute(writer, bytes_per_second, Some(requester));
@@ -150,7 +151,8 @@ impl Ports for Shell {
                 });
             }
             Task::Check(position) => {
-                let (store, node) = (Arc::clone(&self.snapshots), self.node.clone());
+                let store = Arc::clone(&self.snapshots);
+                let node = self.node.clone();
                 actix_rt::task::spawn_blocking(move || {
                     let (bytes, next) = store.check_next(position);
                     node.do_send(Event::Checked(bytes, next));
@@ -204,7 +206,8 @@ impl Ports for Shell {
                 self.write_report.mute();
                 self.components.snapshot_sender.stop();
                 let fingerprints = self.fingerprints.clone();
-                let (closing, node) = (self.components.clone().stop_all(mode), self.node.clone());
+                let closing = self.components.clone().stop_all(mode);
+                let node = self.node.clone();
                 actix_rt::spawn(async move {
                     if !delay.is_zero() {
                         tokio::time::sleep(delay).await;
@@ -254,7 +257,8 @@ impl Shell {
     }
 
     fn write_snapshot(&self, captured: Box<CapturedState>, meta: SnapshotMeta) {
-        let (snapshots, node) = (Arc::clone(&self.snapshots), self.node.clone());
+        let snapshots = Arc::clone(&self.snapshots);
+        let node = self.node.clone();
         let last = meta.clone();
         let write = move || {
             let began = Instant::now();
@@ -287,7 +291,8 @@ impl Shell {
                 tracing::info!(peer = %to, %last, bytes = source.info().bytes, "sending a snapshot to node {to}");
                 let outgoing = OutgoingSnapshot { source, cluster };
                 let offer = outgoing.to_offer(message);
-                let (source, told) = (Box::new(outgoing), self.node.clone().recipient());
+                let source = Box::new(outgoing);
+                let told = self.node.clone().recipient();
                 let sender = &self.components.snapshot_sender;
                 sender.send(to, address, offer, source, told);
             }
@@ -311,7 +316,8 @@ impl Shell {
         certificate: Option<PeerCertificate>,
         has_switched: bool,
     ) {
-        let (tls, node) = (self.tls.clone(), self.node.clone());
+        let tls = self.tls.clone();
+        let node = self.node.clone();
         let incarnation: Incarnation = request.incarnation();
         self.spawn_inquiry(async move {
             // The lookup has its own timeout. After that timeout, the addresses from the previous lookup are used.
@@ -320,7 +326,8 @@ impl Shell {
             let is_lookup_slow = began.elapsed() >= LOOKUP_TIMEOUT;
             // `inquire` would wait again for a name that is not resolved yet.
             addresses.retain(|address| !is_lookup_slow || *address != request.address);
-            let (limits, confirmation) = (Limits::default(), InquiryAnswer::confirm(incarnation));
+            let limits = Limits::default();
+            let confirmation = InquiryAnswer::confirm(incarnation);
             let ask_each = async |question: InquiryRequest| {
                 for address in &addresses {
                     match inquire(address, question.encode(), tls.as_ref(), &limits).await {
@@ -360,7 +367,8 @@ impl Shell {
     }
 
     fn find_nodes(&self, address: String, cluster: ClusterId) {
-        let (tls, node) = (self.tls.clone(), self.node.clone());
+        let tls = self.tls.clone();
+        let node = self.node.clone();
         self.spawn_inquiry(async move {
             for (_, answer) in ask_for_nodes(
                 std::slice::from_ref(&address),
@@ -380,7 +388,8 @@ impl Shell {
     }
 
     fn send_invitation(&self, address: String, question: bytes::Bytes, invitation: Invitation) {
-        let (tls, node) = (self.tls.clone(), self.node.clone());
+        let tls = self.tls.clone();
+        let node = self.node.clone();
         self.spawn_inquiry(async move {
             // An invitation is sent only once, so wait for a slow lookup first. `inquire` then uses its result, or
             // reports its error.

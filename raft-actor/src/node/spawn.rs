@@ -217,8 +217,10 @@ impl PreparedNode {
         let Some(bound) = self.listener else {
             unreachable!("the address is bound before the node starts")
         };
-        let (cluster, now) = (random_cluster_id()?, Now::read());
-        let (config, is_current_thread) = (self.config.clone(), self.config.current_thread);
+        let cluster = random_cluster_id()?;
+        let now = Now::read();
+        let config = self.config.clone();
+        let is_current_thread = self.config.current_thread;
         let state = self.replica.prepare_to_run(&self.store)?;
         let mut recovery =
             RecoveredGroup::recover(config, self.addresses, &state, self.store, cluster, now)?;
@@ -299,16 +301,20 @@ fn create_actors(
     threads: &Threads,
 ) -> StartedNode {
     let start_thread = |name| threads.start(name).expect("cannot start a thread");
-    let (id, config) = (start.view.id, start.view.config.clone());
+    let id = start.view.id;
+    let config = start.view.config.clone();
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     super::resources::watch_folder(&shared.incoming_snapshots.space, &shared.memory);
-    let (has_machine, has_database) = (replica.has_machine(), replica.journal.is_some());
+    let has_machine = replica.has_machine();
+    let has_database = replica.journal.is_some();
     let sql_hook = replica.sql_hook();
     if has_machine {
         // Measure the entries that were applied before this start. They are not applied again, but they can be among the
         // entries that the log keeps after the next snapshot.
-        let (first, last) = (start.first_index, replica.last_applied().index);
-        let (memory, log) = (Arc::clone(&shared.memory), store.reader());
+        let first = start.first_index;
+        let last = replica.last_applied().index;
+        let memory = Arc::clone(&shared.memory);
+        let log = store.reader();
         let after_snapshot = start.snapshot.last.index.next();
         let is_persistent = replica.journal.is_none() && last >= after_snapshot;
         let measure = move || {
@@ -356,7 +362,8 @@ fn create_actors(
         )),
     );
     let log_reader = LogReads::start_on(&start_thread("raft-log-read"), watched.clone());
-    let (write_report, peer_senders) = (WriteReport::default(), PeerSenders::default());
+    let write_report = WriteReport::default();
+    let peer_senders = PeerSenders::default();
     let reporter = write_report.reporter(
         id,
         address.clone().recipient(),

@@ -30,7 +30,8 @@ pub(crate) struct WatchedStore {
 
 impl WatchedStore {
     pub(crate) fn new(store: &dyn LogStore, node: Addr<Node>) -> Self {
-        let (log, snapshots) = (store.reader(), store.snapshots());
+        let log = store.reader();
+        let snapshots = store.snapshots();
         Self {
             log,
             snapshots,
@@ -49,7 +50,8 @@ impl WatchedStore {
         let is_shortage = |error: &_| is_unreadable(error) && !is_damage(error);
         match position {
             CheckPosition::Snapshot { last, chunk } => {
-                let (mut bytes, end) = (0, chunk + CHUNKS_PER_STEP);
+                let mut bytes = 0;
+                let end = chunk + CHUNKS_PER_STEP;
                 let has_more = self.snapshots.open(last).and_then(|source| {
                     if chunk == 0 {
                         source.drop_cache();

@@ -28,7 +28,8 @@ pub(super) fn compact_early(options: &mut rocksdb::Options) {
 pub(super) fn watch<T>(database: &Database, seek: impl FnOnce() -> T) -> T {
     let counters = PerfContext::default();
     let skipped = || counters.metric(PerfMetric::InternalDeleteSkippedCount);
-    let (before, found) = (skipped(), seek());
+    let before = skipped();
+    let found = seek();
     if skipped() - before >= MAX_SKIPPED_KEYS as u64 {
         // After a failed flush, the next write fails and reports the cause.
         let _ = begin_removal(database);

@@ -57,14 +57,16 @@ impl Application for Steps {
 
 fn apply_to_map(stored: &mut BTreeMap<Vec<u8>, Vec<u8>>, steps: Vec<Step>) -> Option<Rows> {
     use std::ops::RangeBounds;
-    let (mut map, mut seen) = (stored.clone(), Vec::new());
+    let mut map = stored.clone();
+    let mut seen = Vec::new();
     for step in steps {
         match step {
             Step::Put(key, value) => drop(map.insert(key, vec![value])),
             Step::Delete(key) => drop(map.remove(&key)),
             Step::Get(key) => seen.extend(map.get(&key).map(|it| (key, it.clone()))),
             Step::Scan(start, end, ends) => {
-                let (rows, keys) = (map.clone().into_iter(), (start, end));
+                let rows = map.clone().into_iter();
+                let keys = (start, end);
                 seen.extend(take(rows.filter(|(key, _)| keys.contains(key)), ends));
             }
             Step::Refuse => return None,
@@ -109,10 +111,12 @@ fn commit(machine: &mut Machine, steps: Vec<Step>) -> Result<(), Fatal> {
 
 #[test]
 fn transactions_and_views_behave_like_a_map() {
-    let (folder, rng) = (tempfile::tempdir().unwrap(), &mut Rng::with_seed(1));
+    let folder = tempfile::tempdir().unwrap();
+    let rng = &mut Rng::with_seed(1);
     let (mut machine, mut map) = (Machine::open(folder.path()).unwrap(), BTreeMap::new());
     for _ in 0..500 {
-        let (view, before) = (machine.view(), Vec::from_iter(map.clone()));
+        let view = machine.view();
+        let before = Vec::from_iter(map.clone());
         let mut tx = machine.begin(false).unwrap();
         for _ in 0..3 {
             let steps = random_steps(rng);

@@ -100,7 +100,8 @@ impl<'a> Transaction<'a> {
     }
 
     pub(super) fn commit(self, record: &Record) -> Result<(), Fatal> {
-        let (mut batch, records) = (WriteBatch::default(), self.database.record_family()?);
+        let mut batch = WriteBatch::default();
+        let records = self.database.record_family()?;
         for (key, write) in self.writes.into_inner() {
             match write {
                 Some(value) => batch.put(key, value),
@@ -219,7 +220,8 @@ impl<'a> Range<'a> {
         &mut self,
         is_backward: bool,
     ) -> Result<Option<(Vec<u8>, Write)>, rocksdb::Error> {
-        let (start, end) = (&self.start[..], self.end.as_deref());
+        let start = &self.start[..];
+        let end = self.end.as_deref();
         let cursor = self.cursors[usize::from(is_backward)].get_or_insert_with(|| {
             let mut options = ReadOptions::default();
             options.fill_cache(self.fills_cache);

@@ -47,7 +47,8 @@ impl LogSizes {
         mut from: LogIndex,
         through: LogIndex,
     ) -> u64 {
-        let (older, mut offset) = (Self::default(), 0);
+        let older = Self::default();
+        let mut offset = 0;
         loop {
             match log.read(from, through, MIB as usize) {
                 Ok(entries) if !entries.is_empty() => {

@@ -22,7 +22,8 @@ pub(crate) struct Notes {
 impl Notes {
     pub(crate) fn of(notes: &BTreeMap<String, LogIndex>) -> Self {
         let note = |name| notes.get(name).copied();
-        let (differs_at, outvoted_at) = (note(TIE), note(OUTVOTED));
+        let differs_at = note(TIE);
+        let outvoted_at = note(OUTVOTED);
         // Older releases and the offline tools change `TIE` and `OUTVOTED` without the notes that depend on them.
         Self {
             is_copy: note(COPY).is_some(),

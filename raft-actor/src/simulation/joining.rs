@@ -58,10 +58,8 @@ pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, Star
         }
         _ => return Ok(Admission::Wait),
     };
-    let (id, known) = (
-        welcome.id(),
-        welcome.configuration_to_record().unwrap_or_default(),
-    );
+    let id = welcome.id();
+    let known = welcome.configuration_to_record().unwrap_or_default();
     write_membership(disk, id, known, Some(welcome.cluster()))?;
     Ok(Admission::Joined(id))
 }
@@ -71,7 +69,8 @@ pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, Star
 /// # Errors
 /// Fails if the membership cannot be written to the disk.
 pub fn lead(config: &Config, disk: &MemoryDisk, folder: Incarnation) -> Result<(), StartError> {
-    let (id, mut known) = (NodeId(1), Configuration::of([NodeId(1)]));
+    let id = NodeId(1);
+    let mut known = Configuration::of([NodeId(1)]);
     known
         .about
         .insert(id, JoinRequest::from_config(config, folder).member());

@@ -251,7 +251,8 @@ impl Node {
         if let Some(known) = &mut opened.identity.known {
             add_configured_addresses(known, &addresses);
         }
-        let (machine, cluster) = (Box::new(machine), ClusterId(cluster));
+        let machine = Box::new(machine);
+        let cluster = ClusterId(cluster);
         // A simulated node has no cursors, so nothing depends on its failed reads.
         let read_limiter = ReadLimiter::new(config.propose_timeout, Default::default());
         let mut replica = recover_replica(Some(machine), &opened, &config)?;
@@ -259,7 +260,8 @@ impl Node {
         let (start, store, _) =
             RecoveredGroup::recover(config, addresses, &state, opened, cluster, now)?;
         let shared = start.create_handles(store.as_ref(), unapplied_bytes, now.instant);
-        let (reader, snapshots) = (store.reader(), store.snapshots());
+        let reader = store.reader();
+        let snapshots = store.snapshots();
         let queues = SharedQueues::new(replica.progress());
         let ports = SimPorts::new(start.local_node(None, &BTreeMap::new()), Rc::clone(&queues));
         let replica = Rc::new(RefCell::new(replica));

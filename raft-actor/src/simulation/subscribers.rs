@@ -144,7 +144,8 @@ impl Node {
         let (thread, (sender, receiver)) = (SimThread::default(), channel());
         thread.start(|| {
             let to = Subscriber(sender.clone()).start();
-            let (log, progress) = (&subscribers.log, subscribers.apply_progress.subscribe());
+            let log = &subscribers.log;
+            let progress = subscribers.apply_progress.subscribe();
             let compacted = (kind != SubscriberKind::Updates).then(|| to.clone().recipient());
             let to = match kind {
                 SubscriberKind::Updates => Destination::Updates(to.recipient()),

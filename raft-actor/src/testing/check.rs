@@ -93,7 +93,8 @@ where
     V: PartialEq + Debug,
 {
     let mut machine = new_machine();
-    let (version, is_database) = (machine.supported_version(), machine.disk_hook().is_some());
+    let version = machine.supported_version();
+    let is_database = machine.disk_hook().is_some();
     Check {
         subject: Subject {
             new_machine: Box::new(move || Box::new(new_machine())),
@@ -156,7 +157,8 @@ struct OldRelease<'a> {
 impl OldRelease<'_> {
     /// Returns the name of the variant of `command`, if this release is known to lack it.
     fn missing_variant<'c>(&self, command: &'c [u8]) -> Option<&'c str> {
-        let (variants, name) = (self.variants?, Name::of(command)?.text());
+        let variants = self.variants?;
+        let name = Name::of(command)?.text();
         str::from_utf8(name)
             .ok()
             .filter(|_| variants.find(name).is_none())
@@ -429,7 +431,9 @@ where
         wanted: Option<Rule>,
         mut observe: impl FnMut(usize, &Log, &[Observation<V>]),
     ) -> Option<(usize, Vec<Step>, Violation)> {
-        let (subject, mut passed, mut recorded_at) = (&self.subject, Vec::new(), Instant::now());
+        let subject = &self.subject;
+        let mut passed = Vec::new();
+        let mut recorded_at = Instant::now();
         let mut found = None;
         for (position, steps) in lists.enumerate() {
             let (log, trace) = subject.record(&steps);

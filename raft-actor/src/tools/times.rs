@@ -124,7 +124,8 @@ pub fn find(sources: &[&Path], target: &Path, before: Before) -> Result<Found, F
         }
         Before::Time(time) => time.duration_since(SystemTime::UNIX_EPOCH)?.as_millis() as u64,
     };
-    let (mut crossings, mut last_earlier) = (BTreeMap::<LogIndex, Crossing>::new(), None);
+    let mut crossings = BTreeMap::<LogIndex, Crossing>::new();
+    let mut last_earlier = None;
     for path in sources {
         let source = LogSource::open(path, Some(target))?;
         let (times, mut is_preceded, mut current) = (read(&source), false, None);

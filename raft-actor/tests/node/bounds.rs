@@ -208,7 +208,8 @@ async fn a_node_ends_when_its_folder_is_deleted_or_replaced() {
         |dir| fs::remove_dir_all(dir.join("snapshots")).unwrap(),
         |dir| fs::remove_file(dir.join("mark")).unwrap(),
         |dir| {
-            let (old, new) = (dir.with_extension("old"), dir.with_extension("new"));
+            let old = dir.with_extension("old");
+            let new = dir.with_extension("new");
             copy_folder(dir, &new).unwrap();
             fs::rename(dir, old).unwrap();
             fs::rename(new, dir).unwrap();
@@ -257,7 +258,8 @@ async fn check_stalled_subscribers(
         let outcomes = raft.propose_batch(batch.clone()).await;
         assert!(outcomes.iter().all(Result::is_ok));
     }
-    let (before, mut kept) = (resident_mib(), Vec::new());
+    let before = resident_mib();
+    let mut kept = Vec::new();
     for n in 0..1000 {
         let index = LogIndex(1 + n % positions * step);
         let single = || StalledSubscriber.start().recipient::<Delivered>();

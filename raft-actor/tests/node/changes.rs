@@ -28,7 +28,9 @@ fn voter_ids(configuration: &Configuration) -> Vec<u64> {
 #[actix::test]
 async fn any_node_can_demote_and_promote_a_voter() {
     let cluster = Cluster::adders(3).start_stable(NEVER).await;
-    let (leader, asked, other) = (1, 2, 3);
+    let leader = 1;
+    let asked = 2;
+    let other = 3;
     let demote = || ChangeMembership::new().demote(NodeId(other));
     let changed = cluster[asked].ask_ok(demote()).await;
     let index = changed.index.unwrap();
@@ -78,7 +80,8 @@ async fn any_node_can_demote_and_promote_a_voter() {
 #[actix::test]
 async fn a_removed_id_is_never_used_again() {
     let cluster = Cluster::adders(3).start_stable(NEVER).await;
-    let (asked, other) = (2, 3);
+    let asked = 2;
+    let other = 3;
     let remove = || ChangeMembership::new().remove(NodeId(other));
     let removed = cluster[asked].ask_ok(remove()).await;
     assert_eq!(removed.configuration.members().len(), 2);
@@ -112,7 +115,11 @@ async fn a_removed_id_is_never_used_again() {
 #[actix::test]
 async fn the_steps_of_a_change_take_effect_together() {
     let cluster = Cluster::adders(5).start_stable(STEADY).await;
-    let (leader, a, b, c, d) = (1, 2, 3, 4, 5);
+    let leader = 1;
+    let a = 2;
+    let b = 3;
+    let c = 4;
+    let d = 5;
     let first = ChangeMembership::new().demote(NodeId(a));
     cluster[b].ask_ok(first).await;
     // Two voters lose their votes, and a learner gets one. This needs a joint configuration, which the leader leaves by
@@ -152,7 +159,9 @@ async fn the_steps_of_a_change_take_effect_together() {
 #[actix::test]
 async fn a_change_without_a_healthy_majority_is_refused() {
     let cluster = Cluster::adders(3).start_stable(STEADY).await;
-    let (leader, dead, other) = (1, 2, 3);
+    let leader = 1;
+    let dead = 2;
+    let other = 3;
     cluster[dead].stop().await;
     wait_for("the dead node to be noticed", async || {
         let tolerance = cluster[other].members().await.tolerance?;
@@ -195,7 +204,9 @@ async fn a_change_without_a_healthy_majority_is_refused() {
 #[actix::test]
 async fn a_forced_change_needs_no_healthy_majority() {
     let cluster = Cluster::adders(3).start_stable(STEADY).await;
-    let (leader, dead, other) = (1, 2, 3);
+    let leader = 1;
+    let dead = 2;
+    let other = 3;
     cluster[dead].stop().await;
     wait_for("the dead node to be noticed", async || {
         let tolerance = cluster[leader].members().await.tolerance?;
@@ -216,7 +227,9 @@ async fn a_forced_change_needs_no_healthy_majority() {
 #[actix::test]
 async fn a_new_leader_waits_before_refusing_a_change() {
     let cluster = Cluster::adders(3).start_stable(STEADY).await;
-    let (leader, successor, dead) = (1, 2, 3);
+    let leader = 1;
+    let successor = 2;
+    let dead = 3;
     cluster[dead].stop().await;
     let to = Some(NodeId(successor));
     let began = Instant::now();
@@ -252,7 +265,9 @@ async fn a_leader_transfers_leadership_before_losing_its_vote() {
     // The leader can only change through a leadership transfer.
     let cluster = Cluster::adders(3).configure(|config| config.at_step(count_transfer));
     let cluster = cluster.start_stable(NEVER).await;
-    let (leader, successor, other) = (1, 2, 3);
+    let leader = 1;
+    let successor = 2;
+    let other = 3;
     let demoted = cluster[leader]
         .ask_ok(ChangeMembership::new().demote(NodeId(leader)))
         .await;
@@ -289,7 +304,8 @@ async fn a_leader_transfers_leadership_before_losing_its_vote() {
 #[actix::test]
 async fn the_last_voter_cannot_be_removed_or_demoted() {
     let cluster = Cluster::adders(2).start_stable(NEVER).await;
-    let (leader, other) = (1, 2);
+    let leader = 1;
+    let other = 2;
     // Demoting the other node makes the leader the only voter. No other member can take over then, and the last voter
     // cannot be removed.
     cluster[other]
@@ -312,7 +328,9 @@ async fn the_last_voter_cannot_be_removed_or_demoted() {
 #[actix::test]
 async fn any_node_can_request_a_leadership_transfer() {
     let cluster = Cluster::adders(3).start_stable(NEVER).await;
-    let (leader, asked, other) = (1, 2, 3);
+    let leader = 1;
+    let asked = 2;
+    let other = 3;
     let to = |id| TransferLeadership {
         to: Some(NodeId(id)),
     };
@@ -340,7 +358,9 @@ async fn any_node_can_request_a_leadership_transfer() {
 async fn changes_are_queued_up_to_a_limit() {
     // A new leader would answer a repeated request without a log index.
     let cluster = Cluster::adders(3).start_stable(NEVER).await;
-    let (leader, asked, other) = (1, 2, 3);
+    let leader = 1;
+    let asked = 2;
+    let other = 3;
     // Concurrent requests from all nodes are queued and handled one at a time.
     let set_priority = |id, priority| {
         ChangeMembership::new()
@@ -392,7 +412,9 @@ async fn changes_are_queued_up_to_a_limit() {
 #[actix::test]
 async fn a_change_without_a_leader_times_out() {
     let cluster = Cluster::adders(3).start_stable(STEADY).await;
-    let (leader, left, other) = (1, 2, 3);
+    let leader = 1;
+    let left = 2;
+    let other = 3;
     for id in [leader, other] {
         cluster[id].stop().await;
     }
@@ -416,7 +438,9 @@ async fn a_change_without_a_leader_times_out() {
 #[actix::test]
 async fn a_change_request_survives_a_leader_shutdown() {
     let cluster = Cluster::adders(3).start_stable(STEADY).await;
-    let (leader, asked, other) = (1, 2, 3);
+    let leader = 1;
+    let asked = 2;
+    let other = 3;
     // If the leader shuts down before it answers the request, the next leader answers instead.
     let goal = ChangeMembership::new().priority(NodeId(other), 5);
     let sent = cluster[asked].spawn_send(goal);

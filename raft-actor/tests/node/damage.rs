@@ -100,7 +100,8 @@ async fn lead(raft: &Raft) {
 async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
     for (is_on_disk, is_in_log) in [(false, false), (false, true), (true, false), (true, true)] {
         let cluster = TestCluster::new(1).unwrap();
-        let (dir, config) = (cluster.data_dir(NODE_1), config(&cluster, 1, Some(1 << 30)));
+        let dir = cluster.data_dir(NODE_1);
+        let config = config(&cluster, 1, Some(1 << 30));
         let start = async || match is_on_disk {
             true => Raft::start_with(config.clone(), OnDisk::<FileDb>::new())
                 .await
@@ -171,7 +172,8 @@ async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
     let nodes = join_all([1, 2, 3].map(&start)).await;
     lead(&nodes[0]).await;
     nodes[2].shutdown().await.unwrap();
-    let (missed, mut sum) = (nodes[0].read_index().await.unwrap().next(), 0);
+    let missed = nodes[0].read_index().await.unwrap().next();
+    let mut sum = 0;
     wait_until("a compaction", async || {
         sum = nodes[0].apply::<Account>(&Add(1)).await.unwrap();
         nodes[0].take_snapshot().await.unwrap();

@@ -22,7 +22,9 @@ const NODE_1: NodeId = NodeId(1);
 
 /// Compacts the whole log after about 20 entries.
 fn compacting(config: Config) -> Config {
-    let (every_entries, every_bytes, margin_entries) = (20, 0, 0);
+    let every_entries = 20;
+    let every_bytes = 0;
+    let margin_entries = 0;
     config.snapshots(SnapshotPolicy {
         every_entries,
         every_bytes,
@@ -65,7 +67,8 @@ async fn add_ones(raft: &Raft, count: usize) {
 
 /// Adds 1 repeatedly until a checkpoint covers all current entries, and returns the sum.
 async fn compact(raft: &Raft) -> i64 {
-    let (index, mut sum) = (raft.read_index().await.unwrap(), 0);
+    let index = raft.read_index().await.unwrap();
+    let mut sum = 0;
     wait_until("a checkpoint", async || {
         sum = raft.apply::<Disk>(&Add(1)).await.unwrap();
         raft.status().await.unwrap().log_start > index
@@ -95,7 +98,8 @@ fn has_checkpoint(dir: &Path) -> bool {
 
 #[tokio::test]
 async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
-    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let cluster = TestCluster::new(1).unwrap();
+    let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     let before = compact(&raft).await;
     raft.shutdown().await.unwrap();
@@ -103,7 +107,8 @@ async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
         .await
         .unwrap();
     let session = raft.open_session(OpenSession::new()).await.unwrap();
-    let (first, second) = (session.reserve(), session.reserve());
+    let first = session.reserve();
+    let second = session.reserve();
     let refused = session
         .apply_as::<Disk>(second, &Add(-1_000_000))
         .await
@@ -160,7 +165,8 @@ async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
 
 #[tokio::test]
 async fn the_log_and_the_records_are_compacted_without_a_snapshot() {
-    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let cluster = TestCluster::new(1).unwrap();
+    let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     add_ones(&raft, 200).await;
     let index = raft.read_index().await.unwrap().0;
@@ -177,7 +183,8 @@ async fn the_log_and_the_records_are_compacted_without_a_snapshot() {
 
 #[tokio::test]
 async fn idle_sessions_do_not_enlarge_a_record() {
-    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let cluster = TestCluster::new(1).unwrap();
+    let probe = Probe::default();
     let raft = Raft::start_with(cluster.patient_config(NODE_1), probe.machine::<0>())
         .await
         .unwrap();
@@ -192,7 +199,8 @@ async fn idle_sessions_do_not_enlarge_a_record() {
 #[tokio::test]
 async fn a_disk_error_stops_one_node_and_is_no_refusal() {
     for method in ["begin", "apply", "commit"] {
-        let (cluster, probes) = (TestCluster::new(3).unwrap(), Default::default());
+        let cluster = TestCluster::new(3).unwrap();
+        let probes = Default::default();
         let nodes = start_three(&cluster, &probes).await;
         add_ones(&nodes[0], 1).await;
         let log = nodes[0].applied_log().await.unwrap();
@@ -296,7 +304,8 @@ async fn a_lost_database_is_rebuilt_if_the_log_behind_the_checkpoint_is_whole() 
         let config = cluster.patient_config(NODE_1).snapshots(policy);
         Raft::start_with(config, probe.machine::<0>()).await
     };
-    let (raft, mut expected) = (start(&Probe::default()).await.unwrap(), 0);
+    let raft = start(&Probe::default()).await.unwrap();
+    let mut expected = 0;
     wait_until("a checkpoint", async || {
         expected = raft.apply::<Disk>(&Add(1)).await.unwrap();
         has_checkpoint(&dir)
@@ -340,7 +349,8 @@ async fn wait_for_database_damage(raft: &Raft, mut meanwhile: impl AsyncFnMut())
 
 #[tokio::test]
 async fn a_node_whose_database_has_lost_files_keeps_its_log() {
-    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let cluster = TestCluster::new(1).unwrap();
+    let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     probe.calls().damaged_in = "check_files";
     wait_for_database_damage(&raft, async || add_ones(&raft, 1).await).await;
@@ -355,7 +365,8 @@ async fn a_node_whose_database_has_lost_files_keeps_its_log() {
 
 #[tokio::test]
 async fn a_node_whose_snapshot_has_found_damage_keeps_its_log_and_says_how_to_rebuild() {
-    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let cluster = TestCluster::new(1).unwrap();
+    let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     add_ones(&raft, 1).await;
     probe.calls().damaged_in = "snapshot";
@@ -371,7 +382,8 @@ async fn a_node_whose_snapshot_has_found_damage_keeps_its_log_and_says_how_to_re
 
 #[tokio::test]
 async fn a_restart_does_not_hide_damage() {
-    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let cluster = TestCluster::new(1).unwrap();
+    let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     add_ones(&raft, 1).await;
     probe.calls().damaged_in = "snapshot";
@@ -401,7 +413,8 @@ async fn the_library_notices_by_itself_that_all_files_are_gone() {
 
 #[tokio::test]
 async fn damage_that_a_snapshot_finds_is_reported_to_all_nodes() {
-    let (cluster, probes) = (TestCluster::new(3).unwrap(), Default::default());
+    let cluster = TestCluster::new(3).unwrap();
+    let probes = Default::default();
     let nodes = start_three(&cluster, &probes).await;
     add_ones(&nodes[0], 1).await;
     probes[0].calls().damaged_in = "snapshot";
@@ -448,7 +461,8 @@ async fn a_database_needs_a_data_folder() {
 
 #[tokio::test]
 async fn a_leader_that_cannot_take_a_snapshot_lets_another_node_send_one() {
-    let (cluster, probes) = (TestCluster::new(3).unwrap(), Default::default());
+    let cluster = TestCluster::new(3).unwrap();
+    let probes = Default::default();
     let nodes = start_three(&cluster, &probes).await;
     nodes[2].shutdown().await.unwrap();
     compact(&nodes[0]).await;
@@ -475,8 +489,10 @@ async fn a_leader_that_cannot_take_a_snapshot_lets_another_node_send_one() {
 
 #[tokio::test]
 async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() {
-    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
-    let (dir, temp) = (cluster.data_dir(NODE_1), tempfile::tempdir().unwrap());
+    let cluster = TestCluster::new(1).unwrap();
+    let probe = Probe::default();
+    let dir = cluster.data_dir(NODE_1);
+    let temp = tempfile::tempdir().unwrap();
     let raft = start(&cluster, 1, &probe).await;
     let expected = compact(&raft).await;
     let error = offline::backup(&dir, &temp.path().join("copy")).unwrap_err();
@@ -487,7 +503,8 @@ async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() 
         Err(BackupError::Snapshot(_))
     ));
     probe.calls().fails_in = "";
-    let (file, restored) = (temp.path().join("backup"), temp.path().join("restored"));
+    let file = temp.path().join("backup");
+    let restored = temp.path().join("restored");
     for consistency in [Consistency::Stale, Consistency::Linearizable] {
         let backup = raft.open_backup(consistency).await.unwrap();
         backup.write_to(&fs::File::create(&file).unwrap()).unwrap();
@@ -555,11 +572,13 @@ async fn the_holes_of_a_sparse_file_need_no_space() {
 
 #[tokio::test]
 async fn a_first_state_reaches_the_nodes_that_join() {
-    let (cluster, temp) = (TestCluster::new(3).unwrap(), tempfile::tempdir().unwrap());
+    let cluster = TestCluster::new(3).unwrap();
+    let temp = tempfile::tempdir().unwrap();
     let config = |id| {
         patient(Config::at(cluster.address(NodeId(id)))).data_dir(cluster.data_dir(NodeId(id)))
     };
-    let (file, first) = (temp.path().join("existing"), [cluster.address(NODE_1)]);
+    let file = temp.path().join("existing");
+    let first = [cluster.address(NODE_1)];
     let machine = OnDisk::<FileDb<3>>::new;
     fs::write(&file, "no account").unwrap();
     let error = Raft::lead_with(config(1).first_state(&file), machine())

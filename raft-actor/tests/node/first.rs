@@ -72,7 +72,8 @@ fn example_path() -> PathBuf {
 #[test]
 fn three_example_processes_deliver_the_same_commands() {
     let base_port = free_ports(3).unwrap()[0] - 1;
-    let (program, folder) = (example_path(), tempfile::tempdir().unwrap());
+    let program = example_path();
+    let folder = tempfile::tempdir().unwrap();
     let start =
         || [1, 2, 3].map(|id| ExampleProcess::start(&program, id, base_port, folder.path()));
     let texts = |lines: &[String]| {

@@ -158,7 +158,8 @@ async fn three_nodes_deliver_in_the_same_order() {
     assert_eq!(zero.map(drop).unwrap_err(), SubscribeError::IndexZero);
 
     let leads = find_leader(&nodes).await;
-    let (to, other) = (NodeId(leads as u64 % 3 + 1), nodes[(leads + 1) % 3].clone());
+    let to = NodeId(leads as u64 % 3 + 1);
+    let other = nodes[(leads + 1) % 3].clone();
     let next_id = NodeId((leads as u64 + 1) % 3 + 1);
     assert_ne!(to, next_id);
     // A follower forwards the request for a leadership transfer to the leader.
@@ -527,7 +528,8 @@ async fn a_restarted_client_can_resume_its_session() {
     // and the id of its session.
     let second = Propose::of(&20_u64).unwrap();
     let committed_before = session.propose_as(3, second.clone()).await.unwrap();
-    let (id, low) = (session.id(), session.low());
+    let id = session.id();
+    let low = session.low();
     drop(session);
 
     let session = nodes[1].resume_session(id, low);
@@ -774,7 +776,8 @@ mod slow {
             }
         }
         assert_eq!(all.len(), BATCH_COUNT * PROPOSALS_PER_BATCH);
-        let (first, last) = (all.first().unwrap(), all.last().unwrap());
+        let first = all.first().unwrap();
+        let last = all.last().unwrap();
         assert!(
             last.0 - first.0 >= all.len() as u64,
             "no other session was opened between them"

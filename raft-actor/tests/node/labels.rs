@@ -30,10 +30,8 @@ async fn a_new_leaders_label_is_known_as_soon_as_the_leader_is() {
     }
     cluster.kill(old).await.unwrap();
     for raft in &others {
-        let (labels, mut view) = (
-            raft.watch_labels().await.unwrap(),
-            raft.watch().await.unwrap(),
-        );
+        let labels = raft.watch_labels().await.unwrap();
+        let mut view = raft.watch().await.unwrap();
         let elected = view.wait_for(|view| view.leader.is_some_and(|id| id != old));
         let new = tokio::time::timeout(LIMIT, elected)
             .await
@@ -56,7 +54,8 @@ async fn a_new_leaders_label_is_known_as_soon_as_the_leader_is() {
 #[tokio::test]
 async fn changes_reach_other_members_and_a_restart_clears_the_labels() {
     let mut cluster = test_cluster(3).start().await.unwrap();
-    let (id, observer) = (NodeId(1), cluster.node(NodeId(2)));
+    let id = NodeId(1);
+    let observer = cluster.node(NodeId(2));
     for value in ["Zoë\n<b>", "", "again"] {
         cluster.node(id).set_label("a", value).await.unwrap();
         wait_for_labels(&observer, |it| {

@@ -165,7 +165,8 @@ impl Actor for Worker {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        let (request, steps) = (self.0.send(WatchLeadership), self.1.clone());
+        let request = self.0.send(WatchLeadership);
+        let steps = self.1.clone();
         let work = async move {
             let task = |term| report(term, steps.clone());
             request.await.unwrap().while_leader(task).await;

@@ -42,7 +42,9 @@ fn assert_departed(cluster: &Cluster, id: u64) {
 #[actix::test]
 async fn every_node_but_the_last_voter_can_leave() {
     let cluster = Cluster::adders(3).start_stable(NEVER).await;
-    let (leader, follower, last) = (1, 2, 3);
+    let leader = 1;
+    let follower = 2;
+    let last = 3;
     for n in 1..=10 {
         cluster[follower].add(n).await;
     }
@@ -79,7 +81,8 @@ async fn every_node_but_the_last_voter_can_leave() {
 #[actix::test]
 async fn a_leaving_leader_causes_no_election_timeout() {
     let cluster = Cluster::adders(3).start_stable(NEVER).await;
-    let (leader, other) = (1, 2);
+    let leader = 1;
+    let other = 2;
     let left = cluster[leader].spawn_send(Leave::default());
     while !left.is_finished() {
         cluster[other].add(1).await;
@@ -92,7 +95,9 @@ async fn a_leaving_leader_causes_no_election_timeout() {
 #[actix::test]
 async fn a_leaving_node_refuses_new_proposals() {
     let cluster = Cluster::adders(3).start_stable(NEVER).await;
-    let (leader, leaves, other) = (1, 2, 3);
+    let leader = 1;
+    let leaves = 2;
+    let other = 3;
     // Without a majority, the leaving node keeps waiting, so that the test can examine its state.
     cluster[other].stop().await;
     cluster.crash(leader).await;
@@ -134,7 +139,9 @@ async fn a_leaving_node_refuses_new_proposals() {
 #[actix::test]
 async fn a_removed_node_ends_and_cannot_restart() {
     let mut cluster = Cluster::adders(3).start_stable(STEADY).await;
-    let (leader, gone, away) = (1, 2, 3);
+    let leader = 1;
+    let gone = 2;
+    let away = 3;
     let has_cluster = |seen: &NodeStatus| seen.cluster.is_some();
     cluster[away]
         .wait_for("the id of the cluster", has_cluster)
@@ -179,7 +186,10 @@ async fn no_node_logs_a_planned_removal_as_an_error() {
     let (logs, _guard) = CapturedLogs::capture("info");
     let cluster = Cluster::adders(4).configure(Config::current_thread);
     let mut cluster = cluster.start_stable(STEADY).await;
-    let (leader, stays, follower, offline) = (1, 2, 3, 4);
+    let leader = 1;
+    let stays = 2;
+    let follower = 3;
+    let offline = 4;
     let remove = |id| ChangeMembership::new().remove(NodeId(id));
     cluster[offline].stop().await;
     cluster[stays].ask_ok(remove(offline)).await;
@@ -199,7 +209,8 @@ async fn no_node_logs_a_planned_removal_as_an_error() {
 #[actix::test]
 async fn an_interrupted_leave_can_be_repeated() {
     let mut cluster = Cluster::adders(3).start_stable(STEADY).await;
-    let (leader, leaves) = (1, 2);
+    let leader = 1;
+    let leaves = 2;
     // Simulate a node that stops before its disk records that its removal was committed.
     cluster[leaves].stop().await;
     let remove = ChangeMembership::new().remove(NodeId(leaves));
@@ -219,7 +230,8 @@ async fn an_interrupted_leave_can_be_repeated() {
 #[actix::test]
 async fn a_learner_leaves_and_a_removed_leader_ends() {
     let cluster = Cluster::adders(4).start_stable(NEVER).await;
-    let (leader, learner) = (1, 2);
+    let leader = 1;
+    let learner = 2;
     let demote = ChangeMembership::new().demote(NodeId(learner));
     cluster[leader].ask_ok(demote).await;
     cluster[learner].ask(Leave::default()).await.unwrap();

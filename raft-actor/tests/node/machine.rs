@@ -112,7 +112,8 @@ async fn an_offline_node_receives_a_snapshot_and_continues() {
     };
     let cluster = Cluster::adders(3).configure(|config| config.snapshots(policy));
     let mut cluster = cluster.start_stable(STEADY).await;
-    let (away, next) = (2, 3);
+    let away = 2;
+    let next = 3;
     cluster[1].add(1).await;
     cluster[away].stop().await;
     // A leader keeps the entries that a follower lacks only if that follower has answered it. The offline follower has
@@ -215,7 +216,8 @@ async fn a_replica_that_differs_from_the_majority_ends() {
     let is_faulty = Arc::clone(&machines[1].is_faulty);
     let cluster = Cluster::new(3).machine(move |id| machines[id as usize - 1].clone());
     let cluster = cluster.start_stable(NEVER).await;
-    let (leader, faulty) = (1, 2);
+    let leader = 1;
+    let faulty = 2;
     cluster[leader].add(1).await;
     is_faulty.store(true, Ordering::SeqCst);
     let ended = cluster[faulty].send(WaitForEnd);
@@ -294,7 +296,8 @@ async fn a_slow_state_machine_causes_busy_errors() {
     })
     .await;
     gate.set_blocked(false);
-    let (mut applied, mut busy) = (1, 0);
+    let mut applied = 1;
+    let mut busy = 0;
     for outcome in outcomes {
         match outcome.await.unwrap() {
             Ok(_) => applied += 1,
@@ -314,7 +317,8 @@ async fn a_slow_state_machine_causes_busy_errors() {
 #[actix::test]
 async fn a_persistent_state_machine_continues_from_its_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (writes_left, gate) = (Arc::new(AtomicU64::new(u64::MAX)), Gate::default());
+    let writes_left = Arc::new(AtomicU64::new(u64::MAX));
+    let gate = Gate::default();
     let machine = Adder {
         state_file: Some(dir.path().join("state")),
         writes_left: Some(Arc::clone(&writes_left)),
@@ -374,7 +378,8 @@ async fn leadership_is_transferred_on_request_and_at_shutdown() {
     // The leader can only change through a leadership transfer.
     let cluster = Cluster::adders(3).configure(|config| config.early_campaign(false));
     let mut cluster = cluster.start_stable(NEVER).await;
-    let (leader, to) = (1, NodeId(2));
+    let leader = 1;
+    let to = NodeId(2);
     let transfer = TransferLeadership { to: Some(to) };
     let transferred = cluster[leader].ask(transfer).await;
     assert_eq!(transferred, Ok(to));

@@ -109,7 +109,8 @@ async fn a_permanent_learner_only_votes_when_promoted() {
     let learner = Node::new(actor).await;
     nodes[0].commit("for the learner").await;
     wait_for("the learner to have it all", async || {
-        let (theirs, ours) = (learner.status().await, nodes[0].status().await);
+        let theirs = learner.status().await;
+        let ours = nodes[0].status().await;
         (theirs.applied == ours.applied).then_some(())
     })
     .await;

@@ -132,7 +132,8 @@ impl Handler<StatusChanged> for SlowWatcher {
 async fn a_slow_watcher_receives_only_the_newest_view() {
     let mut cluster = Cluster::plain(3);
     cluster.spawn(1);
-    let (seen, permits) = (Arc::default(), Arc::new(Semaphore::new(0)));
+    let seen = Arc::default();
+    let permits = Arc::new(Semaphore::new(0));
     let slow = SlowWatcher {
         received_views: Arc::clone(&seen),
         permits: Arc::clone(&permits),

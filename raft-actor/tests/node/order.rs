@@ -127,7 +127,8 @@ async fn channels_keep_the_order_while_the_nodes_are_busy() {
 #[tokio::test]
 async fn a_channel_does_not_wait_for_commits() {
     let cluster = Cluster::plain(1).configure(patient);
-    let (raft, disk) = (cluster.handle(1).await, cluster.disk(1));
+    let raft = cluster.handle(1).await;
+    let disk = cluster.disk(1);
     let (sender, mut receiver) = raft.channels(Position::Start).await.unwrap();
     raft.read_index().await.unwrap();
     disk.hold();

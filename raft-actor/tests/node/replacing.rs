@@ -15,7 +15,8 @@ async fn prepare_and_replace(prepare: impl AsyncFnOnce(&Raft, &Host, &Node) -> H
     let wait_for_voters = async |ids: [u64; 3]| {
         third
             .wait_for("the voters", |status| {
-                let (now, ids) = (&status.configuration, ids.map(NodeId).into());
+                let now = &status.configuration;
+                let ids = ids.map(NodeId).into();
                 now.voters == ids && now.members() == ids && !now.is_joint()
             })
             .await;

@@ -42,7 +42,8 @@ async fn a_shutdown_answers_callers_and_frees_address_and_disk() {
     node.commit("before").await;
     cluster.disk(1).hold();
     let waiting = node.spawn_send(Propose::new("under way"));
-    let (ended, shutdown) = (node.spawn_send(WaitForEnd), node.spawn_send(Shutdown));
+    let ended = node.spawn_send(WaitForEnd);
+    let shutdown = node.spawn_send(Shutdown);
     let refused = node.ask(Propose::new("too late")).await;
     assert_eq!(refused, Err(ProposeError::ShuttingDown));
     cluster.disk(1).release();

@@ -22,7 +22,8 @@ async fn start(config: Config) -> Node {
 
 /// Runs a cluster of one node that adds 5, and compacts its log if `is_compacted`. Returns a restored folder.
 async fn restored_folder(dir: &Path, host: &Host, config: Config, is_compacted: bool) -> PathBuf {
-    let (lost, restored) = (dir.join("lost"), dir.join("restored"));
+    let lost = dir.join("lost");
+    let restored = dir.join("restored");
     let config = config.data_dir(&lost).snapshots(MANUAL_SNAPSHOTS);
     let node = start(config.cluster([&host.address])).await;
     node.add(5).await;
@@ -43,7 +44,8 @@ async fn assert_all_vote_and_have_the_data(nodes: [&Node; 3]) {
 
 #[actix::test]
 async fn nodes_join_a_restored_cluster_whose_log_is_compacted() {
-    let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Host::new()));
+    let temp = tempfile::tempdir().unwrap();
+    let hosts = [(); 3].map(|()| Host::new());
     let config = |n: usize| {
         hosts[n]
             .config()
@@ -51,7 +53,8 @@ async fn nodes_join_a_restored_cluster_whose_log_is_compacted() {
     };
     let folder = restored_folder(temp.path(), &hosts[0], hosts[0].config(), true).await;
     let first = start(config(0).data_dir(folder).snapshots(MANUAL_SNAPSHOTS)).await;
-    let (second, third) = (start(config(1)).await, start(config(2)).await);
+    let second = start(config(1)).await;
+    let third = start(config(2)).await;
     assert_all_vote_and_have_the_data([&first, &second, &third]).await;
 }
 
@@ -91,8 +94,10 @@ async fn recovered_voters_continue_although_one_needs_a_snapshot_from_before_the
 
 #[actix::test]
 async fn a_restored_node_takes_the_address_and_tls_name_with_which_it_is_started() {
-    let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Host::new()));
-    let (ca, names) = (TestCa::new(), ["a.example", "b.example", "c.example"]);
+    let temp = tempfile::tempdir().unwrap();
+    let hosts = [(); 3].map(|()| Host::new());
+    let ca = TestCa::new();
+    let names = ["a.example", "b.example", "c.example"];
     let config = |n: usize| {
         let [ca, certificate, key] = ca.issue_certificate(names[n]);
         let config = hosts[n].config().tls(ca, certificate, key);
@@ -106,13 +111,15 @@ async fn a_restored_node_takes_the_address_and_tls_name_with_which_it_is_started
         [&about.address, &about.tls_name],
         [&hosts[0].address, names[0]]
     );
-    let (c, b) = (start(config(2)).await, start(config(1)).await);
+    let c = start(config(2)).await;
+    let b = start(config(1)).await;
     assert_all_vote_and_have_the_data([&a, &b, &c]).await;
 }
 
 #[actix::test]
 async fn a_restored_cluster_has_higher_terms_than_the_lost_one() {
-    let (temp, host) = (tempfile::tempdir().unwrap(), Host::new());
+    let temp = tempfile::tempdir().unwrap();
+    let host = Host::new();
     let folder = restored_folder(temp.path(), &host, host.config(), false).await;
     let node = start(host.config().data_dir(folder)).await;
     node.add(1).await;
@@ -121,7 +128,8 @@ async fn a_restored_cluster_has_higher_terms_than_the_lost_one() {
 
 #[actix::test]
 async fn a_restored_node_is_not_ready_while_most_of_its_list_is_in_another_cluster() {
-    let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Host::new()));
+    let temp = tempfile::tempdir().unwrap();
+    let hosts = [(); 3].map(|()| Host::new());
     let config = |host: &Host| host.config().cluster(hosts.iter().map(|it| &it.address));
     let folder = restored_folder(temp.path(), &hosts[0], hosts[0].config(), false).await;
     let empty = join_all(hosts.iter().map(|host| start(config(host)))).await;
@@ -205,7 +213,8 @@ impl DiskStateMachine for Limited {
 
 #[tokio::test]
 async fn a_restart_names_the_command_whose_commit_fails_and_a_restore_removes_it() {
-    let (temp, host) = (tempfile::tempdir().unwrap(), Host::new());
+    let temp = tempfile::tempdir().unwrap();
+    let host = Host::new();
     let [failed, ahead, restored] = ["failed", "ahead", "restored"].map(|it| temp.path().join(it));
     let start = |dir: &Path, every_entries| {
         let config = host.config().cluster([&host.address]).data_dir(dir);
@@ -215,7 +224,8 @@ async fn a_restart_names_the_command_whose_commit_fails_and_a_restore_removes_it
         };
         Raft::start_with(config.snapshots(policy), OnDisk::<Limited>::new())
     };
-    let (raft, mut sum) = (start(&failed, 20).await.unwrap(), 0);
+    let raft = start(&failed, 20).await.unwrap();
+    let mut sum = 0;
     wait_until("a checkpoint", async || {
         sum = raft.apply::<OnDisk<Limited>>(&1).await.unwrap();
         raft.status().await.unwrap().log_start > LogIndex(10)
@@ -258,7 +268,8 @@ async fn a_restart_names_the_command_whose_commit_fails_and_a_restore_removes_it
 
 #[actix::test]
 async fn the_backup_of_a_node_that_has_since_left_is_continued_with_a_later_log() {
-    let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 2].map(|()| Host::new()));
+    let temp = tempfile::tempdir().unwrap();
+    let hosts = [(); 2].map(|()| Host::new());
     let [first, second, backup, restored] =
         ["1", "2", "backup", "restored"].map(|it| temp.path().join(it));
     let config = |n: usize, dir: &Path| hosts[n].config().data_dir(dir);

@@ -131,7 +131,8 @@ async fn compact_without(cluster: &Cluster, absent: u64) {
 async fn a_leader_with_a_blocked_state_machine_transfers_leadership() {
     let (cluster, gates) = start(Cluster::new(3));
     let leader = apply_everywhere(&cluster).await;
-    let (follower, gate) = (&cluster[leader % 3 + 1], &gates[leader as usize]);
+    let follower = &cluster[leader % 3 + 1];
+    let gate = &gates[leader as usize];
     gate.set_blocked(true);
     // Both callers wait for the blocked state machine at first.
     tokio::join!(apply(&cluster[leader]), apply(follower));
@@ -306,7 +307,8 @@ mod slow {
     async fn an_idle_leader_with_a_blocked_read_transfers_leadership() {
         let (cluster, gates) = start(Cluster::new(3));
         let leader = apply_everywhere(&cluster).await;
-        let (follower, gate) = (&cluster[leader % 3 + 1], &gates[leader as usize]);
+        let follower = &cluster[leader % 3 + 1];
+        let gate = &gates[leader as usize];
         gate.set_blocked(true);
         cluster[leader].do_send(Read::new(|machine: &BlockableMachine| machine.gate.pass()));
         let is_replaced = |it: &NodeStatus| it.leader.is_some_and(|id| id != NodeId(leader));

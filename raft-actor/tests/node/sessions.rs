@@ -130,7 +130,8 @@ async fn repeated_proposals_are_delivered_once() {
 async fn a_proposal_is_either_cancelled_or_applied() {
     let cluster = Cluster::adders(3).start();
     let session = cluster[1].ask_ok(OpenSession::new()).await;
-    let (early, late) = (proposal_id(session, 1), proposal_id(session, 2));
+    let early = proposal_id(session, 1);
+    let late = proposal_id(session, 2);
     assert_eq!(cluster[2].ask(Resolve(early)).await, Ok(None));
     let cancelled = cluster[2].ask(Cancel(early)).await;
     assert_eq!(cancelled, Ok(Cancellation::Cancelled));
@@ -218,7 +219,8 @@ async fn a_batch_returns_its_outcomes_in_order() {
 async fn proposals_are_applied_once_while_leaders_change() {
     let mut cluster = Cluster::adders(3).configure(quick_elections).start();
     let mut expected = BTreeMap::new();
-    let (mut next, mut total) = (0u64, 0);
+    let mut next = 0u64;
+    let mut total = 0;
     for round in 0..6 {
         let leader = cluster.leader().await;
         let mut under_way = Vec::new();

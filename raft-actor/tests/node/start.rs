@@ -114,7 +114,8 @@ async fn a_list_in_any_order_founds_a_cluster_and_restarts_it() {
 
 #[actix::test]
 async fn with_tls_a_listed_node_needs_a_certificate_for_a_name_of_its_own() {
-    let (ca, hosts) = (TestCa::new(), sorted_hosts::<1>());
+    let ca = TestCa::new();
+    let hosts = sorted_hosts::<1>();
     let [ca, cert, key] = ca.issue_certificate("node-1");
     let config = listed(&hosts[0], &hosts).tls(ca, cert, key);
     for (config, expected) in [
@@ -146,7 +147,8 @@ async fn a_node_with_another_list_prevents_the_founding_until_it_is_corrected() 
 #[actix::test]
 async fn an_unlisted_node_waits_for_a_single_listed_node_and_joins() {
     let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
-    let (list, other) = (sorted_hosts::<1>(), Host::new());
+    let list = sorted_hosts::<1>();
+    let other = Host::new();
     let unlisted = begin(listed(&other, &list));
     wait_for_line(&logs, &[&other.address, "is not in the list"]).await;
     wait_for_line(&logs, &["asked", &list[0].address]).await;
@@ -155,7 +157,8 @@ async fn an_unlisted_node_waits_for_a_single_listed_node_and_joins() {
     let config = listed(&list[0], &list);
     let first = Raft::start_with(config, Adder::default()).await.unwrap();
     assert_eq!(first.apply::<Adder>(&Command::Add(2)).await.unwrap().0, 2);
-    let (first_status, joined) = (first.status().await.unwrap(), finish(unlisted).await);
+    let first_status = first.status().await.unwrap();
+    let joined = finish(unlisted).await;
     assert_eq!((first_status.id, joined.id), (NodeId(1), NodeId(2)));
     assert_eq!(joined.status().await.cluster, first_status.cluster);
     first.shutdown().await.unwrap();
@@ -291,7 +294,8 @@ async fn folders_from_a_list_of_peers_and_from_join_continue() {
 
 #[actix::test]
 async fn invalid_settings_are_reported() {
-    let (host, other) = (Host::new(), free_address());
+    let host = Host::new();
+    let other = free_address();
     let error = RaftActor::spawn(host.config().cluster([&other])).unwrap_err();
     assert!(error.to_string().contains("`RaftActor::start`"), "{error}");
 
@@ -488,7 +492,8 @@ mod slow {
         let empty_each = async |ca: Option<TestCa>| {
             let mut hosts = sorted_hosts::<3>();
             let config = |n: usize, hosts: &[Host]| {
-                let (config, name) = (listed(&hosts[n], hosts), format!("host{n}.example"));
+                let config = listed(&hosts[n], hosts);
+                let name = format!("host{n}.example");
                 let Some(ca) = &ca else { return config };
                 let [ca, cert, key] = ca.issue_certificate(&name);
                 config.tls(ca, cert, key).own_tls_name(name)

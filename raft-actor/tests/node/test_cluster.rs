@@ -173,7 +173,8 @@ fn dropping_the_cluster_stops_its_nodes_and_deletes_their_folders() -> Result<()
     fn is_shareable(_: &(impl Send + Sync + UnwindSafe + RefUnwindSafe)) {}
     let cluster = block_on(TestCluster::new(1)?.start())?;
     is_shareable(&cluster);
-    let (raft, folder) = (cluster.node(NodeId(1)), cluster.data_dir(NodeId(1)));
+    let raft = cluster.node(NodeId(1));
+    let folder = cluster.data_dir(NodeId(1));
     assert!(folder.exists());
     drop(cluster);
     assert!(!folder.exists());

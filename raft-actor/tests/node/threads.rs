@@ -67,7 +67,8 @@ async fn thread_of(arbiter: &ArbiterHandle) -> ThreadId {
 async fn nodes_can_share_a_delivery_thread() {
     let arbiter = Arbiter::new().handle();
     let cluster = Cluster::without_sockets(3).configure(Config::current_thread);
-    let (mut nodes, mut all) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut all = Vec::new();
     for id in 1..=3 {
         let node = RaftActor::spawn(cluster.config(id).delivery_arbiter(arbiter.clone())).unwrap();
         let seen = CommandThreads::default();
@@ -137,7 +138,8 @@ async fn a_node_with_a_stopped_delivery_arbiter_fails() {
 
 #[actix::test]
 async fn delivery_stops_when_the_nodes_thread_stops() {
-    let (arbiter, home) = (Arbiter::new(), Arbiter::new());
+    let arbiter = Arbiter::new();
+    let home = Arbiter::new();
     let config = Cluster::without_sockets(1)
         .config(1)
         .current_thread()

@@ -78,10 +78,8 @@ async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
         assert!(later.starts_with(&seen), "{later:?} after {seen:?}");
         seen = later;
     }
-    let (mut updates, mut copy) = (
-        raft.updates(Position::Start).await.unwrap(),
-        Times::default(),
-    );
+    let mut updates = raft.updates(Position::Start).await.unwrap();
+    let mut copy = Times::default();
     while copy.seen.len() < seen.len() {
         match updates.recv().await.unwrap() {
             Update::Command {

@@ -15,7 +15,8 @@ use crate::support::{Cluster, Host, Requests, TestCa, wait_for};
 
 #[actix::test]
 async fn a_node_without_a_valid_certificate_is_excluded() {
-    let (ca, other) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let other = TestCa::new();
     let cluster = Cluster::plain(3);
     let plain = cluster.config(3);
     let mut cluster = cluster.configure(|config| ca.enable_tls(config)).start();
@@ -47,7 +48,8 @@ async fn a_node_without_a_valid_certificate_is_excluded() {
 
 #[actix::test]
 async fn a_forming_cluster_reports_untrusted_certificates() {
-    let (ca, other) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let other = TestCa::new();
     let mut cluster = Cluster::plain(3).configure(|config| ca.enable_tls(config));
     cluster.reconfigure(3, |config| other.enable_tls(config));
     let cluster = cluster.start();
@@ -105,7 +107,8 @@ async fn a_start_that_would_be_insecure_is_refused() {
 
 #[actix::test]
 async fn tls_errors_name_the_invalid_file_and_the_reason() {
-    let (ca, other) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let other = TestCa::new();
     let config = || {
         Config::new(NodeId(1))
             .peers([(NodeId(1), "127.0.0.1:9")])
@@ -140,7 +143,8 @@ fn config_with_cert_name(ca: &TestCa, name: &str) -> (Config, String) {
 
 #[actix::test]
 async fn a_joining_node_needs_its_own_certificate() {
-    let (ca, other) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let other = TestCa::new();
     let (config, at) = config_with_cert_name(&ca, "node-1");
     let first = RaftActor::lead(config).await.unwrap();
     let join = async |config: Config| RaftActor::join(config, [&at]).await;
@@ -206,7 +210,8 @@ mod slow {
     #[actix::test]
     #[ignore = "keeps a cluster running for a long time"]
     async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
-        let (old, new) = (TestCa::new(), TestCa::new());
+        let old = TestCa::new();
+        let new = TestCa::new();
         let both = [&old, &new].map(|ca| fs::read(ca.file()).unwrap());
         let dir = TempDir::new().unwrap();
         let path = |id: usize, file: &str| dir.path().join(format!("{id}.{file}"));

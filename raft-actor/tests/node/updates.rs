@@ -165,7 +165,8 @@ async fn refusals_and_timers_are_the_same_live_in_a_replay_and_after_restarts() 
         Command::SetTimer(20),
     ];
     propose(&raft, &commands).await;
-    let (mut seen, mut positions) = (Vec::new(), Vec::new());
+    let mut seen = Vec::new();
+    let mut positions = Vec::new();
     while seen.len() < 6 {
         let update = live.recv().await.unwrap();
         positions.push((update.index(), update.ordinal()));
@@ -230,7 +231,8 @@ async fn only_outcomes_from_before_library_version_2_can_be_unknown() {
 async fn a_loop_over_applied_commands_skips_refusals_and_fails_at_a_snapshot() {
     let config = config(0);
     let raft = start(&config).await;
-    let (journal, cursor) = (raft.of::<Journal>(), Position::Cursor("mailer".into()));
+    let journal = raft.of::<Journal>();
+    let cursor = Position::Cursor("mailer".into());
     let mut updates = journal.updates(Position::Start).await.unwrap();
     raft.propose("not a command").await.unwrap_err();
     propose(&raft, &[Command::Refuse, Command::SetTimer(0), note("a")]).await;
@@ -293,7 +295,8 @@ async fn without_a_state_machine_commands_are_applied_and_gaps_are_reported() {
     ));
     let bad = raft.propose("not a command").await.unwrap();
     propose(&raft, &[note("b")]).await;
-    let (journal, from) = (raft.of::<Journal>(), Position::Index(last.index.next()));
+    let journal = raft.of::<Journal>();
+    let from = Position::Index(last.index.next());
     let mut updates = journal.updates(from).await.unwrap();
     let error = updates.recv_applied().await.unwrap_err();
     assert!(matches!(error, RecvAppliedError::Unreadable { index, .. } if index == bad.index));
@@ -306,7 +309,8 @@ async fn without_a_state_machine_commands_are_applied_and_gaps_are_reported() {
 async fn many_subscribers_of_both_kinds_receive_a_timer_at_a_long_command_once() {
     let raft = start(&config(1000)).await;
     propose(&raft, &[note("first")]).await;
-    let (journal, mut subscribers) = (raft.of::<Journal>(), Vec::new());
+    let journal = raft.of::<Journal>();
+    let mut subscribers = Vec::new();
     for _ in 0..10 {
         let events = raft.subscribe(Position::Now).await.unwrap();
         subscribers.push((events, journal.updates(Position::Now).await.unwrap()));
@@ -393,7 +397,9 @@ async fn an_actor_catches_up_from_its_own_handler() {
 async fn a_follower_catches_up_with_an_internal_entry_without_writing() {
     let cluster = Cluster::adders(3).configure(|config| config.automatic_upgrade(false));
     let cluster = cluster.start_stable(NEVER).await;
-    let (leader, follower, log) = (&cluster[1], &cluster[2], Collector::default());
+    let leader = &cluster[1];
+    let follower = &cluster[2];
+    let log = Collector::default();
     let subscription = follower
         .ask_ok(Subscribe::from_start(log.recipient()))
         .await;

@@ -229,7 +229,8 @@ async fn the_status_is_as_recent_as_every_read() {
         raft.shutdown().await.unwrap();
         // The first read after a start waits until the log is applied.
         raft = start(&cluster, 1, 1).await;
-        let (node, runtime) = (raft.clone(), Handle::current());
+        let node = raft.clone();
+        let runtime = Handle::current();
         let read = raft.read(move |_: &VersionedMachine| {
             let (sender, status) = mpsc::channel();
             runtime.spawn(async move { sender.send(node.status().await) });

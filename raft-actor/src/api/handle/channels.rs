@@ -75,7 +75,8 @@ impl CommandSender {
     /// is stopping or has stopped.
     pub async fn send(&self, command: impl Into<Bytes>) -> Result<(), ProposeError> {
         let command = command.into();
-        let (len, max) = (command.len(), self.raft.shared.max_command_bytes);
+        let len = command.len();
+        let max = self.raft.shared.max_command_bytes;
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
@@ -151,7 +152,8 @@ async fn propose_commands(
     mut waiting: mpsc::Receiver<Bytes>,
     unconfirmed: UnconfirmedCommands,
 ) {
-    let (mut gathered, mut unaccepted) = (Vec::new(), Vec::new());
+    let mut gathered = Vec::new();
+    let mut unaccepted = Vec::new();
     let mut proposed = FuturesOrdered::new();
     loop {
         let has_room = unaccepted.is_empty() && proposed.len() < MAX_PROPOSED_COMMANDS;
@@ -181,7 +183,8 @@ async fn propose_commands(
             continue;
         }
         // If the node has ended, its remaining commands stay pending, so they are reported as missing.
-        let (proposals, in_flight) = (unaccepted.clone(), proposed.len());
+        let proposals = unaccepted.clone();
+        let in_flight = proposed.len();
         let Ok(outcomes) = node
             .send(OfferProposals {
                 proposals,

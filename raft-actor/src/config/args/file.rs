@@ -66,11 +66,9 @@ pub(super) fn read(
     let flag_keys: Vec<_> = flags.iter().flat_map(|flag| keys_of(flag)).collect();
     let mut values = FileValues::default();
     for (key, value) in table.get_ref() {
-        let (origin, key, value) = (
-            at(key.span().start),
-            key.get_ref().as_ref(),
-            value.get_ref(),
-        );
+        let origin = at(key.span().start);
+        let key = key.get_ref().as_ref();
+        let value = value.get_ref();
         let invalid = |problem| ConfigArgsError::Value {
             origin: origin.clone(),
             problem,
@@ -87,10 +85,8 @@ pub(super) fn read(
             };
             values.settings.insert(name, (origin, text));
         } else if let Some(flag) = flags.iter().find(|flag| keys_of(flag).any(|it| it == key)) {
-            let (id, long) = (
-                flag.get_id().clone(),
-                flag.get_long().unwrap_or(key).to_owned(),
-            );
+            let id = flag.get_id().clone();
+            let long = flag.get_long().unwrap_or(key).to_owned();
             let words =
                 flag_words(flag, &long, value).map_err(|why| invalid(format!("{key}: {why}")))?;
             values.flags.push(FileFlag {
@@ -129,7 +125,8 @@ fn node_list(
 ) -> Result<String, ConfigArgsError> {
     let mut list = Vec::new();
     for (id, value) in nodes {
-        let (origin, id) = (at(id.span().start), id.get_ref());
+        let origin = at(id.span().start);
+        let id = id.get_ref();
         let similar = find_similar_key(id, flag_keys).filter(|_| id.parse::<u64>().is_err());
         let problem = match (similar, value.get_ref()) {
             (Some(setting), _) => format!(

@@ -110,7 +110,8 @@ fn all_settings_can_come_from_a_file_named_by_a_variable() {
 fn the_store_can_be_set_by_flag_variable_or_file() {
     use crate::StoreKind::{RocksDb, Segments};
     let file = temp_config_file("store = \"segments\"");
-    let (path, variables) = (Some(file.path()), [("RAFT_STORE", "rocksdb")]);
+    let path = Some(file.path());
+    let variables = [("RAFT_STORE", "rocksdb")];
     let store = |read: Result<Config, _>| read.unwrap().store_kind;
     assert_eq!(store(read_config(&[], &[], None)), None);
     assert_eq!(store(read_config(&[], &[], path)), Some(Segments));

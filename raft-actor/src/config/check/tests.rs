@@ -152,7 +152,8 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         DAY + NANOSECOND,
     );
     let session: Setter<Duration> = Config::session_timeout;
-    let (least, most) = (10_000 * MILLISECOND, 30 * DAY);
+    let least = 10_000 * MILLISECOND;
+    let most = 30 * DAY;
     check_limits(
         "session_timeout",
         session,

@@ -29,7 +29,8 @@ impl<P: ApplierPorts> Applier<P> {
         if self.has_ended || self.replica.borrow().is_halted {
             return self.answer_reads();
         }
-        let (began, mut settled) = (self.ports.now(), Vec::new());
+        let began = self.ports.now();
+        let mut settled = Vec::new();
         if let Err(failure) = self.apply_batch(began, &mut settled) {
             self.memory.set_beginning_index(LogIndex::ZERO);
             let last = self.applied_index();
@@ -276,7 +277,8 @@ impl<P: ApplierPorts> Applier<P> {
         let mut answers = self.new_answers();
         let covered = self.memory.proposals.lock().take_through(last.index);
         for proposal in covered {
-            let (at, replica) = (last, self.replica.borrow());
+            let at = last;
+            let replica = self.replica.borrow();
             match proposal.id().map(|id| replica.ledger.lookup(id)) {
                 Some(Lookup::Found(outcome)) => answers.resolve(proposal, Settled { at, outcome }),
                 _ => answers.on_unknown(proposal, UnknownCause::Compacted),

@@ -213,7 +213,8 @@ impl Digests {
             self.reported = self.reported.split_off(&index);
         }
         // A majority that agrees on an entry also agrees on all entries before it.
-        let (mut last_agreed, mut differ) = (None, None);
+        let mut last_agreed = None;
+        let mut differ = None;
         for (index, reported) in &self.reported {
             let index = *index;
             match compare_digests(reported, self.own_id, voters, is_copy) {
@@ -420,7 +421,8 @@ mod tests {
     }
 
     fn replicas_differ_warning(agreed: u64, index: u64) -> Option<HealthWarning> {
-        let (agreed, index) = (LogIndex(agreed), LogIndex(index));
+        let agreed = LogIndex(agreed);
+        let index = LogIndex(index);
         Some(HealthWarning::ReplicasDiffer {
             agreed,
             index,

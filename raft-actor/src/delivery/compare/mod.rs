@@ -37,7 +37,8 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     fn publish_outvoting(&mut self) {
-        let (mut progress, replica) = (self.published_progress, self.replica.borrow());
+        let mut progress = self.published_progress;
+        let replica = self.replica.borrow();
         (progress.is_outvoted, progress.is_halted) = (replica.is_outvoted(), replica.is_halted);
         drop(replica);
         self.publish_if_changed(progress);
@@ -141,7 +142,8 @@ impl<P: ApplierPorts> Applier<P> {
         if request.snapshot.index <= applied || is_catching_up {
             return Err(SetAsideError::Outdated(applied));
         }
-        let (replica, snapshots) = (Rc::clone(&self.replica), self.snapshots.clone());
+        let replica = Rc::clone(&self.replica);
+        let snapshots = self.snapshots.clone();
         let check =
             |replica: &mut Replica| replica.check_restore(snapshots.as_ref(), request.snapshot);
         if !self.is_on_disk {

@@ -165,7 +165,8 @@ impl Replica {
         &mut self,
         call: impl FnOnce(&mut Self, &mut dyn DiskHook) -> Result<T, Fatal>,
     ) -> Result<T, String> {
-        let (mut machine, library) = (self.machine.take(), self.ledger.versions().library);
+        let mut machine = self.machine.take();
+        let library = self.ledger.versions().library;
         let disk = machine.as_mut().and_then(|machine| machine.disk_hook());
         let run = || call(self, disk.ok_or("the state machine has no database")?);
         let result = call_catching_panic(|| codec::with_library_version(library, run));
@@ -192,7 +193,8 @@ impl Replica {
         sync: bool,
         apply: impl FnOnce(&mut Self, &mut Batch<'_>) -> Result<(), NodeFailure>,
     ) -> Result<(), NodeFailure> {
-        let (index, mut record) = (self.last_applied().index.next(), self.empty_record());
+        let index = self.last_applied().index.next();
+        let mut record = self.empty_record();
         let committed = self.with_database(|replica, disk| {
             let obsolete = replica.find_obsolete_records(disk)?;
             disk.set_version(replica.ledger.versions().machine);
@@ -291,7 +293,8 @@ impl Replica {
         record: &BatchRecord,
         obsolete: Vec<u64>,
     ) -> Result<(), Fatal> {
-        let (key, mut value) = (record.last, vec![RECORD_FORMAT]);
+        let key = record.last;
+        let mut value = vec![RECORD_FORMAT];
         rmp_serde::encode::write(&mut value, record)?;
         if let Some(journal) = &mut self.journal {
             journal.new_bytes += value.len() as u64;
@@ -326,7 +329,8 @@ impl Replica {
 
     /// Deletes the records that an earlier cluster has left in a first state, and stores the record `own`.
     fn replace_records(&mut self, disk: &mut dyn DiskHook, own: &BatchRecord) -> Result<(), Fatal> {
-        let (mut keys, mut next) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut next = 0;
         while let records = read_records(disk, next)?
             && let Some(newest) = records.last()
         {
@@ -348,9 +352,8 @@ impl Replica {
     /// Asks the database for its deadline, without which an idle cluster would fire no timer.
     pub(super) fn read_deadline(&mut self, disk: &mut dyn DiskHook) -> Result<(), Fatal> {
         // A replay may have passed a switch since `with_database` has selected the version.
-        let (library, read) = (self.ledger.versions().library, || {
-            disk.begin(false)?.next_deadline()
-        });
+        let library = self.ledger.versions().library;
+        let read = || disk.begin(false)?.next_deadline();
         self.deadline_ms = codec::with_library_version(library, read)?;
         Ok(())
     }

@@ -99,7 +99,8 @@ impl Replica {
         }
         let refuse =
             |why: String| refusal(&why, kind == SnapshotKind::Full || has_whole_log(store));
-        let (log, log_end) = (store.store.reader(), store.recovered.last.index);
+        let log = store.store.reader();
+        let log_end = store.recovered.last.index;
         let digest = self.ledger.digest();
         let is_complete = self.with_database(|replica, disk| {
             Ok(disk.open(data_dir)? && replica.replay(disk, log.as_ref(), log_end)?)
@@ -152,8 +153,11 @@ impl Replica {
                 "at entry {last}, the database differs from the log, as one of another cluster would"
             )
         };
-        let (mut from, mut is_connected) = (self.last_applied().index.0, false);
-        let (has_snapshot, mut entries, mut bytes) = (from > 0, Vec::new().into_iter(), 0);
+        let mut from = self.last_applied().index.0;
+        let mut is_connected = false;
+        let has_snapshot = from > 0;
+        let mut entries = Vec::new().into_iter();
+        let mut bytes = 0;
         while let records = read_records(disk, from)?
             && !records.is_empty()
         {

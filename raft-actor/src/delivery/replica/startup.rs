@@ -171,7 +171,8 @@ pub(crate) fn recover_replica(
     opened: &OpenedStore,
     config: &Config,
 ) -> Result<Replica, StartError> {
-    let (mut replica, recovered) = (Replica::new(machine), &opened.recovered);
+    let mut replica = Replica::new(machine);
+    let recovered = &opened.recovered;
     let result = match replica.journal {
         Some(_) => replica.recover_database(opened, config.data_folder()),
         None => replica.recover(opened),

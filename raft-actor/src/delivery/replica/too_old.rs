@@ -103,7 +103,8 @@ mod tests {
             configuration: Arc::new(Configuration::of([NodeId(1)])),
         };
         let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
-        let (snapshots, state) = (opened.store.snapshots(), leader.capture_state().unwrap());
+        let snapshots = opened.store.snapshots();
+        let state = leader.capture_state().unwrap();
         state.write(snapshots.as_ref(), &meta).unwrap();
 
         for is_rebuilding in [false, true] {

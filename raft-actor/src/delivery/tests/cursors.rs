@@ -39,11 +39,13 @@ impl Handler<crate::Delivered> for FlagActor {
 
 #[actix::test]
 async fn the_end_of_a_subscription_records_what_was_handled_since_its_task_last_ran() {
-    let (is_handled, cursor) = (Rc::<Cell<bool>>::default(), Rc::<Cursor>::default());
+    let is_handled = Rc::<Cell<bool>>::default();
+    let cursor = Rc::<Cursor>::default();
     let to = FlagActor(Rc::clone(&is_handled))
         .start()
         .recipient::<crate::Delivered>();
-    let (index, control) = (LogIndex(1), SubscriptionControl::new());
+    let index = LogIndex(1);
+    let control = SubscriptionControl::new();
     let subscriber = SubscriberState::new(to.into(), control, index, Some(Rc::clone(&cursor)));
     let event = crate::Delivered {
         index,

@@ -60,7 +60,8 @@ pub(crate) fn log_of(term: u64, data: impl IntoIterator<Item = Bytes>) -> Vec<En
 }
 
 pub(crate) fn command_at(log_time_ms: u64) -> Bytes {
-    let (command, mut data) = (Bytes::new(), Vec::new());
+    let command = Bytes::new();
+    let mut data = Vec::new();
     crate::ledger::Request::Plain { command }.encode_into(log_time_ms, &mut data);
     data.into()
 }
@@ -88,7 +89,9 @@ pub(crate) fn folder_of(entries: &[Entry], covered: usize, removed: usize) -> Te
         ..MetadataUpdate::default()
     };
     store.record(&identity).unwrap();
-    let (term, voted_for, mut batch) = (entries[entries.len() - 1].id.term, None, Batch::new());
+    let term = entries[entries.len() - 1].id.term;
+    let voted_for = None;
+    let mut batch = Batch::new();
     batch.push(Some(HardState { term, voted_for }), None, entries.into());
     store.write(&batch).unwrap();
 

@@ -129,7 +129,8 @@ fn commit_with_duplicates(from: u64, through: u64) -> Commit {
             },
         };
         request.encode_into(0, &mut data);
-        let (term, index) = (Term(1), LogIndex(i));
+        let term = Term(1);
+        let index = LogIndex(i);
         Entry::new(term, index, EntryKind::Command, Bytes::from(data))
     };
     Commit {
@@ -182,7 +183,8 @@ async fn entries_that_the_store_still_has_after_a_compaction_are_not_read() {
     let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
     delivery.do_send(apply_message([next]));
     assert_eq!(read_commands(&delivery, 1).await, Ok(vec![2, 10]));
-    let (first, snapshot) = (LogIndex(8), log[8].id);
+    let first = LogIndex(8);
+    let snapshot = log[8].id;
     delivery.do_send(ToDelivery::NewLogStart(NewLogStart { first, snapshot }));
     assert_eq!(
         read_commands(&delivery, 1).await,
@@ -242,7 +244,8 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
         log_start: last,
         replaces_log: true,
     });
-    let (term, voted_for) = (last.term, None);
+    let term = last.term;
+    let voted_for = None;
     batch.push(
         Some(raft_core::HardState { term, voted_for }),
         None,
@@ -289,7 +292,8 @@ impl Handler<crate::UpdateBatch> for EventCollector {
 async fn updates_have_the_log_time_even_if_a_leader_wrote_a_lower_timestamp() {
     let delivery = start_delivery();
     let entry = |(index, timestamp_ms)| {
-        let (command, mut data) = (Bytes::new(), Vec::new());
+        let command = Bytes::new();
+        let mut data = Vec::new();
         LedgerRequest::Plain { command }.encode_into(timestamp_ms, &mut data);
         Entry::new(
             Term(1),
@@ -313,7 +317,8 @@ async fn updates_have_the_log_time_even_if_a_leader_wrote_a_lower_timestamp() {
 
 #[actix::test]
 async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() {
-    let (delivery, collected) = (start_delivery(), Arc::new(Mutex::new(Vec::new())));
+    let delivery = start_delivery();
+    let collected = Arc::new(Mutex::new(Vec::new()));
     let to = EventCollector(Arc::clone(&collected)).start();
     let subscribe = Subscribe::from_start(to.recipient::<crate::Delivered>());
     delivery.send(subscribe).await.unwrap().unwrap();
@@ -345,7 +350,8 @@ async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() 
 
 #[actix::test]
 async fn a_stopping_node_keeps_the_subscription_of_an_actor_that_subscribes_again() {
-    let (delivery, to) = (start_delivery(), EventCollector(Arc::default()).start());
+    let delivery = start_delivery();
+    let to = EventCollector(Arc::default()).start();
     let subscribe = || Subscribe::from_cursor("a", to.clone().recipient::<crate::Delivered>());
     let _first = delivery.send(subscribe()).await.unwrap().unwrap();
     delivery.send(StopApplying).await.unwrap();

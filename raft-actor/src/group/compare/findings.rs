@@ -45,7 +45,8 @@ impl Findings {
 impl<P: Ports> Group<P> {
     /// Publishes the notes with which this node has started.
     pub(crate) fn adopt_notes(&mut self) {
-        let (notes, serving) = (self.notes.summary(), &self.view.serving);
+        let notes = self.notes.summary();
+        let serving = &self.view.serving;
         // A start treats the entries up to a difference as committed, but a repair may have shortened the log.
         if notes.differs_at > Some(serving.last_at_start) {
             self.set_note(TIE, Some(serving.progress.index));
@@ -92,10 +93,8 @@ impl<P: Ports> Group<P> {
 
     /// Returns the result for the newest marker, unless this node has already acted on the same result.
     fn new_verdict(&self) -> Option<Comparison> {
-        let (index, configuration) = (
-            self.comparer.marker.0,
-            self.view.life.running()?.configuration(),
-        );
+        let index = self.comparer.marker.0;
+        let configuration = self.view.life.running()?.configuration();
         if index == LogIndex::ZERO || !configuration.contains(self.view.id) {
             return None;
         }
@@ -121,7 +120,8 @@ impl<P: Ports> Group<P> {
     }
 
     fn record_verdict(&mut self, found: &Comparison) {
-        let (index, parts) = (found.index, found.describe_parts());
+        let index = found.index;
+        let parts = found.describe_parts();
         match found.verdict {
             Verdict::Equal => {
                 tracing::info!(%index, "the replicas are equal");

@@ -51,8 +51,10 @@ impl<P: Ports> Group<P> {
 
     /// Returns the index after which this node needs a comparison.
     pub(super) fn wanted_marker(&self) -> Option<LogIndex> {
-        let (comparer, marker) = (&self.comparer, self.comparer.marker.0);
-        let (notes, view) = (self.notes.summary(), &self.view);
+        let comparer = &self.comparer;
+        let marker = self.comparer.marker.0;
+        let notes = self.notes.summary();
+        let view = &self.view;
         let differs = notes.differs_at.is_some();
         // The verdict probably changes if a member has missed the last comparison, or has begun a rebuild since.
         let has_changed =
@@ -75,8 +77,9 @@ impl<P: Ports> Group<P> {
     }
 
     pub(super) fn write_due_marker(&mut self) {
-        let (comparer, now, applied) =
-            (&self.comparer, self.view.now.instant, self.ports.applied());
+        let comparer = &self.comparer;
+        let now = self.view.now.instant;
+        let applied = self.ports.applied();
         let is_current =
             self.view.leads() && self.view.raft().is_some_and(|it| it.term() == applied.term);
         if !is_current

@@ -79,10 +79,8 @@ impl Comparer {
         has_fingerprints: bool,
         metrics: &Registry,
     ) -> Self {
-        let (now, is_scheduled) = (
-            view.now.instant,
-            has_fingerprints && view.config.compare_every.is_some(),
-        );
+        let now = view.now.instant;
+        let is_scheduled = has_fingerprints && view.config.compare_every.is_some();
         let agreement_gauge = metrics.gauge("raft_last_agreement_timestamp_seconds", &[]);
         agreement_gauge.set(if is_scheduled { 0.0 } else { -1.0 });
         Self {
@@ -122,7 +120,8 @@ impl Comparer {
 impl<P: Ports> Group<P> {
     /// Starts to hash the state at a marker, and cancels the work for an earlier one.
     pub(crate) fn on_state_pinned(&mut self, pinned: PinnedState) {
-        let (comparer, index) = (&mut self.comparer, pinned.index);
+        let comparer = &mut self.comparer;
+        let index = pinned.index;
         comparer.record_marker_time(pinned.log_time_ms);
         if index <= comparer.ignored_through {
             return;

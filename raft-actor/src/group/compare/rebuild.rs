@@ -72,7 +72,8 @@ impl<P: Ports> Group<P> {
 
     /// Returns why this node accepts no snapshot now, if that is because its state is disputed.
     pub(crate) fn snapshot_refusal(&self) -> Option<&'static str> {
-        let (notes, rebuild) = (self.notes.summary(), &self.comparer.rebuild);
+        let notes = self.notes.summary();
+        let rebuild = &self.comparer.rebuild;
         if notes.outvoted_at.is_some() && !notes.is_rebuilding {
             Some(
                 "the receiving node is outvoted, and keeps its state until an operator runs `raftctl compare --trust`",

@@ -76,7 +76,8 @@ impl ReplicaStatus {
 impl<P: Ports> Group<P> {
     pub(crate) fn update_own_status(&mut self) {
         let is_damaged = self.is_database_damaged();
-        let (notes, own) = (self.notes.summary(), &mut self.comparer.own);
+        let notes = self.notes.summary();
+        let own = &mut self.comparer.own;
         own.is_halted = self.ports.applied().is_halted;
         own.is_outvoted = notes.outvoted_at.is_some() || own.is_halted;
         (own.is_rebuilding, own.is_in_minority) = (notes.is_rebuilding, notes.is_in_minority);
@@ -160,7 +161,8 @@ impl<P: Ports> Group<P> {
     }
 
     pub(super) fn send_replica_status(&mut self) {
-        let (comparer, now) = (&mut self.comparer, self.view.now.instant);
+        let comparer = &mut self.comparer;
+        let now = self.view.now.instant;
         if comparer.own == comparer.sent.0 && now < comparer.sent.1 + STATUS_INTERVAL {
             return;
         }

@@ -25,10 +25,8 @@ const MARKER: LogIndex = LogIndex(9);
 /// Returns a leader, and its own id followed by those of its followers. The last follower has these features.
 fn leader_with(features: u64) -> (Node, [NodeId; 3]) {
     let mut views = cluster_views();
-    let (ids, mut node) = (
-        views.each_ref().map(|it| it.id),
-        Node::from_view(&mut views[0]),
-    );
+    let ids = views.each_ref().map(|it| it.id);
+    let mut node = Node::from_view(&mut views[0]);
     for (id, features) in [(ids[1], THIS_RELEASE), (ids[2], features)] {
         node.connect_peer(id, features);
         node.group().view.record_report(id, StatusReport::default());
@@ -347,7 +345,8 @@ async fn a_leader_whose_state_is_in_doubt_does_nothing_for_a_rebuild() {
 async fn a_snapshot_is_kept_during_its_trial_and_a_failed_trial_causes_a_pause() {
     let (mut node, ids) = leader();
     follow(&mut node, MARKER, ids[1], &[ids[0]]);
-    let (group, last) = (node.group(), LogId::new(Term(1), MARKER.next()));
+    let group = node.group();
+    let last = LogId::new(Term(1), MARKER.next());
     let configuration = Arc::new(group.view.raft().unwrap().configuration().clone());
     let snapshot = SnapshotMeta {
         last,

@@ -132,7 +132,8 @@ mod tests {
 
     /// Each word is the state of one member. `*` marks a copy, `~` a learner, `+` a newer version, and `-` no answer.
     fn compare(states: &str) -> (Verdict, Vec<u64>) {
-        let (mut configuration, mut statuses) = (Configuration::default(), BTreeMap::new());
+        let mut configuration = Configuration::default();
+        let mut statuses = BTreeMap::new();
         for (id, word) in (1..).map(NodeId).zip(states.split(' ')) {
             match word.contains('~') {
                 true => configuration.learners.insert(id),

@@ -110,7 +110,8 @@ impl<P: Ports> Group<P> {
 
     /// Returns the worst damage that a snapshot for a follower or a backup may contain now.
     pub(crate) fn tolerated_damage(&self) -> Option<Damage> {
-        let (view, raft) = (&self.view, self.view.raft()?);
+        let view = &self.view;
+        let raft = self.view.raft()?;
         let log_start = raft.status().log_start.index;
         let mut is_any_unknown = false;
         for id in raft

@@ -179,7 +179,8 @@ impl<P: Ports> Group<P> {
 
     /// Continues the check, repeats failed reads, and updates the warning. Called on every tick.
     pub(crate) fn watch_damage(&mut self) {
-        let (now, healing) = (self.view.now.instant, &mut self.healing);
+        let now = self.view.now.instant;
+        let healing = &mut self.healing;
         let Some(raft) = self.view.life.running() else {
             return;
         };
@@ -240,8 +241,10 @@ impl<P: Ports> Group<P> {
     }
 
     fn damage_warning(&self) -> HealthWarning {
-        let (view, healing) = (&self.view, &self.healing);
-        let (now, applied) = (view.now.instant, self.ports.applied().index);
+        let view = &self.view;
+        let healing = &self.healing;
+        let now = view.now.instant;
+        let applied = self.ports.applied().index;
         // A new snapshot needs a committed entry after the current snapshot, and a commit needs a majority.
         let is_applied =
             healing.log_through <= Some(applied) && self.snapshots.is_older_than(applied);

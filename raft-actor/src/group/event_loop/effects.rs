@@ -50,7 +50,8 @@ impl<P: Ports> Group<P> {
             Input::Received(envelope) => Some(envelope.from),
             _ => None,
         };
-        let (mut proposed, mut elected) = (None, false);
+        let mut proposed = None;
+        let mut elected = false;
         for effect in raft.step(input) {
             match effect {
                 Effect::Persist(persist) => {
@@ -263,7 +264,8 @@ impl<P: Ports> Group<P> {
 
     /// Returns the log time (the cluster's replicated clock) in milliseconds, which is the timestamp for new entries.
     pub(crate) fn log_time_ms(&mut self) -> u64 {
-        let (clock, now) = (&mut self.view.log_clock, self.view.now.instant);
+        let clock = &mut self.view.log_clock;
+        let now = self.view.now.instant;
         // Advance the clock to the applied log time, because the last entries that an older release wrote can have
         // lower timestamps than the entries before them.
         let (term, ms) = (clock.read(now).term, self.ports.applied().log_time_ms);

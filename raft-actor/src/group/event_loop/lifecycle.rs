@@ -63,7 +63,8 @@ impl<P: Ports> Group<P> {
         else {
             return;
         };
-        let (late, is_handing_over) = (self.view.now.instant >= *deadline, *is_handing_over);
+        let late = self.view.now.instant >= *deadline;
+        let is_handing_over = *is_handing_over;
         if is_handing_over {
             if late || self.has_transferred_leadership() {
                 self.close_node(StopMode::Clean);

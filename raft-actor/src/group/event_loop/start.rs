@@ -128,7 +128,8 @@ impl<L: Link> RecoveredGroup<L> {
             term: recovered.hard_state.term,
             last: recovered.last,
         };
-        let (first_index, last) = (recovered.log_start.index.next(), recovered.last.index);
+        let first_index = recovered.log_start.index.next();
+        let last = recovered.last.index;
         let progress = state.progress;
         let log_clock = LogClock::recover(store.reader().as_ref(), &progress, last)
             .map_err(NodeFailure::from)?;
@@ -231,7 +232,8 @@ impl<L: Link> RecoveredGroup<L> {
         if let Some(own) = members.get_mut(&view.id) {
             own.incarnation = Some(view.incarnation);
         }
-        let (starts, disk) = (view.core_config.start, self.disk_state);
+        let starts = view.core_config.start;
+        let disk = self.disk_state;
         let mut local = LocalNode::new(
             view.id,
             view.incarnation,
@@ -268,7 +270,8 @@ impl<L: Link> RecoveredGroup<L> {
             None => view.core_config.heartbeat_ticks,
         };
         let retention = config.retention.filter(|_| !view.has_machine);
-        let (starts, uses_tls) = (view.core_config.start, ports.local().tls_stats().is_some());
+        let starts = view.core_config.start;
+        let uses_tls = ports.local().tls_stats().is_some();
         Group {
             ports,
             clock: TickClock::new(TICK, max_ticks, recovered_at, now.since_boot),

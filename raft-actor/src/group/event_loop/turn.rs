@@ -139,7 +139,8 @@ impl<P: Ports> Group<P> {
         if let Some((leader, last)) = before.refused_snapshot
             && raft.contradicts_committed(last)
         {
-            let (term, index) = (raft.term(), last.index);
+            let term = raft.term();
+            let index = last.index;
             let violation = raft_core::Violation::CommittedConflict {
                 leader,
                 term,

@@ -225,7 +225,8 @@ impl Changes {
         {
             self.in_progress = None;
         }
-        let (now, leads) = (view.now.instant, view.leads());
+        let now = view.now.instant;
+        let leads = view.leads();
         if leads && self.in_progress.is_some() {
             return true;
         }
@@ -349,7 +350,8 @@ mod tests {
 
     #[test]
     fn a_repeated_request_is_queued_once_and_waits_longer() {
-        let (now, node) = (Instant::now(), NodeId(2));
+        let now = Instant::now();
+        let node = NodeId(2);
         let origin = Origin::Peer { node, request: 7 };
         let pending = |origin| QueuedRequest {
             origin,

@@ -101,7 +101,8 @@ impl<P: Ports> Group<P> {
         let Lifecycle::Running(raft) = &self.view.life else {
             return;
         };
-        let (committed, now) = (raft.committed_configuration(), self.view.now.instant);
+        let committed = raft.committed_configuration();
+        let now = self.view.now.instant;
         match self.leave_state.stage {
             LeaveStage::RecordingRemoval => {}
             _ if committed.has_departed(self.view.id) => self.record_removal(committed.clone()),
@@ -109,7 +110,8 @@ impl<P: Ports> Group<P> {
                 if now >= until || self.queue.waiting_count() == 0 =>
             {
                 self.leave_state.stage = LeaveStage::RemovalRequested;
-                let (steps, forced) = (vec![MemberChange::Remove(self.view.id)], false);
+                let steps = vec![MemberChange::Remove(self.view.id)];
+                let forced = false;
                 let timeout = deadline.saturating_duration_since(now);
                 self.ask_leader(Op::Change { steps, forced }, timeout, Requester::Leaving);
             }
@@ -144,7 +146,8 @@ impl<P: Ports> Group<P> {
     /// one in the log, the committed one, or the one recorded on disk. All three are checked because some of the voters
     /// may also have been removed while this node was offline.
     pub(crate) fn stop_if_removed(&mut self, refusal: &Refusal) -> bool {
-        let (view, node) = (&self.view, self.view.id);
+        let view = &self.view;
+        let node = self.view.id;
         if *refusal != (Refusal::Removed { node }) {
             return false;
         }
@@ -204,6 +207,7 @@ impl<P: Ports> Group<P> {
 fn is_removed_by<L>(configuration: &Configuration, view: &GroupView<L>) -> bool {
     let others = || configuration.voters.iter().filter(|id| **id != view.id);
     let reports = |id: &&NodeId| view.peers.get(id).is_some_and(|peer| peer.reports_removal);
-    let (all, reporting) = (others().count(), others().filter(reports).count());
+    let all = others().count();
+    let reporting = others().filter(reports).count();
     reporting > 0 && reporting >= majority(all + 1).min(all)
 }

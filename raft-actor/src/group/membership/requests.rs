@@ -180,7 +180,8 @@ impl<P: Ports> Group<P> {
         }
         let now = self.view.now.instant;
         let leader = self.view.life.running().and_then(|raft| raft.leader());
-        let (mut due, mut ended) = (Vec::new(), Vec::new());
+        let mut due = Vec::new();
+        let mut ended = Vec::new();
         for (number, request) in &self.leader_requests.pending {
             match leader {
                 _ if now >= request.deadline => {
@@ -368,8 +369,10 @@ mod tests {
 
     #[actix::test]
     async fn the_refusal_of_a_repetition_does_not_deny_the_effect_of_the_first_attempt() {
-        let (leader, waited) = (NodeId(3), Duration::ZERO);
-        let (busy, used) = (MembershipError::Busy, MembershipError::IdUsed(NodeId(4)));
+        let leader = NodeId(3);
+        let waited = Duration::ZERO;
+        let busy = MembershipError::Busy;
+        let used = MembershipError::IdUsed(NodeId(4));
         for (attempts, refusal, expected) in [
             (1, busy.clone(), busy.clone()),
             (1, used.clone(), used.clone()),
@@ -379,10 +382,12 @@ mod tests {
         ] {
             let mut node = Node::from_view(&mut follower_view(NodeId(1)));
             let (group, (caller, mut result)) = (node.group(), oneshot::channel());
-            let (steps, forced) = (vec![MemberChange::Remove(NodeId(4))], false);
+            let steps = vec![MemberChange::Remove(NodeId(4))];
+            let forced = false;
             let requester = Requester::Caller(Box::new(|result| drop(caller.send(result))));
             group.ask_leader(Op::Change { steps, forced }, QUEUE_TIMEOUT, requester);
-            let (number, now) = (group.leader_requests.last_request, group.view.now.instant);
+            let number = group.leader_requests.last_request;
+            let now = group.view.now.instant;
             for _ in 0..attempts {
                 group.leader_requests.mark_sent(number, leader, now);
             }

@@ -93,7 +93,8 @@ fn a_node_that_asks_again_is_a_member_only_once_its_admission_is_committed() {
 fn a_new_node_needs_a_valid_address_and_room_in_the_cluster() {
     let mut views = cluster_with_an_offline_member();
     advance_until_health_is_known(&mut views[0]);
-    let (node, offline) = (views[0].id, views[2].id);
+    let node = views[0].id;
+    let offline = views[2].id;
     let refused = |refusal| Err(MembershipError::Refused(Box::new(refusal)));
     for (sent, shown) in [("", ""), ("no port\n", "noport")] {
         let refusal = Refusal::Unreachable {
@@ -114,7 +115,8 @@ fn a_new_node_needs_a_valid_address_and_room_in_the_cluster() {
 #[test]
 fn a_follower_that_answers_but_stores_nothing_is_not_healthy() {
     let mut views = cluster_views();
-    let (id, answering) = (views[2].id, views[0].raft().unwrap().status());
+    let id = views[2].id;
+    let answering = views[0].raft().unwrap().status();
     let reason = |leader: &View, missing: u64| {
         let mut status = answering.clone();
         status.last.index.0 += missing;
@@ -134,7 +136,8 @@ fn only_a_healthy_voter_is_chosen_as_successor() {
     let successor =
         |leader: &View, only| leader.best_successor(leader.raft().unwrap(), |id| id == only);
     let mut views = cluster_views();
-    let (second, third) = (views[1].id, views[2].id);
+    let second = views[1].id;
+    let third = views[2].id;
     for id in [second, third] {
         assert_eq!(successor(&views[0], id), Some(id));
     }
@@ -149,7 +152,8 @@ fn only_a_healthy_voter_is_chosen_as_successor() {
 
 #[test]
 fn an_invitation_of_a_node_that_never_joins_times_out() {
-    let (mut view, mut invitations) = (follower_view(NodeId(1)), Invitations::default());
+    let mut view = follower_view(NodeId(1));
+    let mut invitations = Invitations::default();
     let (caller, mut answer) = oneshot::channel();
     let reply = Reply::for_caller(caller, || Err(MembershipError::NodeEnded));
     let invitation = Invitation::new(QUEUE_TIMEOUT, reply, view.now.instant);
@@ -166,7 +170,8 @@ fn an_invitation_of_a_node_that_never_joins_times_out() {
 /// Creates a cluster whose followers are on the hosts `online` and `offline`. The follower on `offline` has stopped.
 fn cluster_with_an_offline_member() -> [View; 3] {
     let mut views = cluster_views();
-    let (online, offline) = (views[1].id, views[2].id);
+    let online = views[1].id;
+    let offline = views[2].id;
     let steps = vec![
         describe_member_step(online, "online"),
         describe_member_step(offline, "offline"),
@@ -183,7 +188,8 @@ fn member_replaced_by(
     admissions: &Admissions,
     leader: &View,
 ) -> Result<Option<NodeId>, MembershipError> {
-    let (address, tls_name) = (format!("{host}:7001"), tls_name.to_owned());
+    let address = format!("{host}:7001");
+    let tls_name = tls_name.to_owned();
     let request = JoinRequest::new(Incarnation(9), address, tls_name, false, None);
     let steps = admissions.admission_steps(&request, certificate, leader, |_| Vec::new())?;
     Ok(steps.into_iter().find_map(|step| match step {
@@ -238,7 +244,8 @@ fn an_admission_records_the_address_of_each_member_that_has_none() {
 
 /// Returns a peer certificate with these names. The only way to obtain one is a TLS handshake.
 async fn peer_certificate(names: &[&str]) -> PeerCertificate {
-    let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let ca_key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = params.self_signed(&ca_key).unwrap();
@@ -254,7 +261,8 @@ async fn peer_certificate(names: &[&str]) -> PeerCertificate {
     let tls = Tls::load(TlsFiles { ca, cert, key }, None).unwrap();
 
     let bound = Listener::bind("127.0.0.1:0").unwrap();
-    let (address, limits) = (bound.local_addr().to_string(), Limits::default());
+    let address = bound.local_addr().to_string();
+    let limits = Limits::default();
     let ((inquiries, mut received), (attempts, _)) = (mpsc::channel(1), mpsc::channel(1));
     let listener = bound.start_joining(Some(tls.clone()), limits.clone(), inquiries, attempts);
     let _listener = listener.unwrap();
@@ -268,7 +276,8 @@ async fn peer_certificate(names: &[&str]) -> PeerCertificate {
 async fn with_tls_a_new_node_needs_a_unique_certificate_name() {
     let certificate = peer_certificate(&["new", "offline", "node-4", "node-7"]).await;
     let mut views = cluster_with_an_offline_member();
-    let (id, offline) = (views[0].id, views[2].id);
+    let id = views[0].id;
+    let offline = views[2].id;
     advance_until_health_is_known(&mut views[0]);
     let admissions = Admissions::new(&Config::new(id), true, views[0].now.instant);
     let replaced = |name, leader: &View| {
@@ -305,7 +314,8 @@ async fn with_tls_a_new_node_needs_a_unique_certificate_name() {
 
 #[test]
 fn a_leader_removes_only_new_members_that_have_not_connected_in_time() {
-    let (came, absent) = (NodeId(4), NodeId(5));
+    let came = NodeId(4);
+    let absent = NodeId(5);
     let mut views = Vec::from(cluster_views());
     views.push(follower_view(came));
     let config = Config::new(views[0].id);

@@ -219,10 +219,8 @@ mod tests {
     fn learners_do_not_change_the_tolerance() {
         let change = Change::Simple(vec![MemberChange::AddLearner(NodeId(4))]);
         let of = apply(&Configuration::of([1, 2, 3].map(NodeId)), &change).unwrap();
-        let (well, down) = (
-            compute_tolerance(&of, &unhealthy_nodes(&[])),
-            compute_tolerance(&of, &unhealthy_nodes(&[4])),
-        );
+        let well = compute_tolerance(&of, &unhealthy_nodes(&[]));
+        let down = compute_tolerance(&of, &unhealthy_nodes(&[4]));
         assert_eq!((well.now, well.voters), (1, 3));
         assert_eq!(well, down);
     }
@@ -230,11 +228,10 @@ mod tests {
     #[test]
     fn a_lasting_problem_and_its_end_are_logged() {
         let of = Configuration::of([1, 2, 3].map(NodeId));
-        let (whole, reduced) = (
-            compute_tolerance(&of, &unhealthy_nodes(&[])),
-            compute_tolerance(&of, &unhealthy_nodes(&[2])),
-        );
-        let (mut alarm, begin) = (ToleranceMonitor::default(), Instant::now());
+        let whole = compute_tolerance(&of, &unhealthy_nodes(&[]));
+        let reduced = compute_tolerance(&of, &unhealthy_nodes(&[2]));
+        let mut alarm = ToleranceMonitor::default();
+        let begin = Instant::now();
         let mut update = |tolerance, seconds: f64| {
             let now = begin + Duration::from_secs_f64(seconds);
             alarm.update(tolerance, now)
@@ -282,7 +279,8 @@ mod tests {
             one.to_string(),
             "0 of 1 voters may fail; only this voter's disk is guaranteed to contain all acknowledged data"
         );
-        let (mut alarm, begin) = (ToleranceMonitor::default(), Instant::now());
+        let mut alarm = ToleranceMonitor::default();
+        let begin = Instant::now();
         for (tolerance, seconds, notice) in [
             // If other nodes join soon enough, the warning about a single copy of the data is not logged.
             (&one, 0, None),

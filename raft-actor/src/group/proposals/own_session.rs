@@ -137,7 +137,8 @@ impl OwnSession {
         outstanding
             .lock_done()
             .extend(sequences.clone().map(|_| false));
-        let (session, outstanding) = (*id, Arc::clone(outstanding));
+        let session = *id;
+        let outstanding = Arc::clone(outstanding);
         if end > room {
             self.state = OwnSessionState::NotOpen;
         }
@@ -245,7 +246,8 @@ mod tests {
 
     #[test]
     fn a_new_session_is_requested_after_a_pause() {
-        let (mut own, now) = (OwnSession::new(Duration::from_secs(100)), Instant::now());
+        let mut own = OwnSession::new(Duration::from_secs(100));
+        let now = Instant::now();
         assert!(own.cluster_has_room(now) && own.begin_opening());
         own.record_open_failure(ProposeError::Busy, now);
         assert!(own.cluster_has_room(now) && own.begin_opening());

@@ -271,7 +271,8 @@ mod tests {
 
     #[test]
     fn a_single_caller_never_waits() {
-        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
+        let mut pacer = BatchPacer::new();
+        let start = Instant::now();
         for _ in 0..100 {
             assert!(!pacer.should_hold(1, start));
             assert_eq!(pacer.update_phase(true, 1, start), None);
@@ -282,7 +283,8 @@ mod tests {
 
     #[test]
     fn two_caller_groups_merge_into_one_batch() {
-        let (mut pacer, now) = (BatchPacer::new(), Instant::now());
+        let mut pacer = BatchPacer::new();
+        let now = Instant::now();
         assert!(!pacer.should_hold(30, now));
         pacer.update_phase(true, 30, now);
         assert!(pacer.should_hold(1, now), "a batch is on its way");
@@ -297,7 +299,8 @@ mod tests {
 
     #[test]
     fn pacer_pauses_if_callers_do_not_propose_again() {
-        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
+        let mut pacer = BatchPacer::new();
+        let start = Instant::now();
         pacer.update_phase(true, 8, start);
         pacer.update_phase(false, 8, start);
         assert!(pacer.should_hold(1, start));
@@ -320,7 +323,8 @@ mod tests {
 
     #[test]
     fn proposals_are_released_after_the_max_hold_time() {
-        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
+        let mut pacer = BatchPacer::new();
+        let start = Instant::now();
         pacer.update_phase(true, 8, start);
         assert!(pacer.should_hold(0, start), "no proposal is held yet");
         assert!(pacer.should_hold(1, ms_after(start, 5)));
@@ -330,7 +334,8 @@ mod tests {
 
     #[test]
     fn a_leader_with_distant_followers_waits_for_no_caller() {
-        let (mut pacer, now) = (BatchPacer::new(), Instant::now());
+        let mut pacer = BatchPacer::new();
+        let now = Instant::now();
         pacer.is_majority_far = true;
         pacer.update_phase(true, 8, now);
         assert!(pacer.should_hold(1, now), "the leader is syncing");
@@ -340,7 +345,8 @@ mod tests {
 
     #[test]
     fn a_full_batch_is_not_held_back() {
-        let (mut pacer, now) = (BatchPacer::new(), Instant::now());
+        let mut pacer = BatchPacer::new();
+        let now = Instant::now();
         pacer.update_phase(true, 1_000, now);
         assert!(!pacer.should_hold(MAX_HELD, now));
         pacer.update_phase(true, 1_000, now);
@@ -349,7 +355,8 @@ mod tests {
 
     #[test]
     fn no_batch_is_expected_after_callers_stop_proposing() {
-        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
+        let mut pacer = BatchPacer::new();
+        let start = Instant::now();
         pacer.update_phase(true, 1, start);
         pacer.update_phase(false, 1, start);
         assert!(!pacer.should_hold(1, start));
@@ -369,7 +376,8 @@ mod tests {
 
     #[test]
     fn a_late_proposal_resets_the_count_of_steady_rounds() {
-        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
+        let mut pacer = BatchPacer::new();
+        let start = Instant::now();
         let mut commit = |proposed_at: Instant| {
             pacer.update_phase(true, 1, start);
             pacer.update_phase(false, 1, start);

@@ -249,7 +249,8 @@ impl ProposalQueue {
 
     /// Checks a proposal, and reserves room for it.
     fn check_and_reserve(&self, message: &Propose) -> Result<Permit, ProposeError> {
-        let (len, max) = (message.command.len(), self.max_command_bytes);
+        let len = message.command.len();
+        let max = self.max_command_bytes;
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }

@@ -194,7 +194,9 @@ impl ProposalRouter {
                     let Some(named) = next_ids.as_mut().and_then(Iterator::next) else {
                         break;
                     };
-                    let (id, lowest_pending, command) = (named.id, 0, std::mem::take(command));
+                    let id = named.id;
+                    let lowest_pending = 0;
+                    let command = std::mem::take(command);
                     proposal.request = Request::InSession {
                         id,
                         lowest_pending,

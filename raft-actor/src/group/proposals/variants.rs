@@ -172,7 +172,8 @@ mod tests {
             decodes: |_| true,
         });
         view.serving.progress.supported.machine = 1;
-        let (now, permit) = (view.now.instant, Budget::new(1, 1).try_reserve(1).unwrap());
+        let now = view.now.instant;
+        let permit = Budget::new(1, 1).try_reserve(1).unwrap();
         let waiter = Waiter::new(ReplyTo::OwnSession(Box::new(drop)), now, now, permit);
         let command = b"\xa3New"[..].into();
         let mut proposal = Proposal::new(Request::Plain { command }, waiter);

@@ -88,7 +88,8 @@ impl PeerRecord {
 impl<L: Link> Peer<L> {
     /// Whether the peer is connected but does not answer, for example because its process is paused.
     pub(super) fn is_silent(&self, now: Instant) -> bool {
-        let (record, ping) = (&self.record, self.link.stats().round_trip);
+        let record = &self.record;
+        let ping = self.link.stats().round_trip;
         let is_overdue = record.asked_at.is_some_and(|at| now >= at + MAX_WAIT)
             || ping.is_some_and(|ping| ping.last >= MAX_PING_WAIT);
         let is_quiet = record.progress_at.is_none() || record.quiet_since(now).is_some();
@@ -109,7 +110,8 @@ impl Reporter {
 impl<P: Ports> Group<P> {
     /// Handles a request of the application.
     pub(crate) fn start_report(&mut self, request: GetReport, caller: ReportCaller) {
-        let (now, reporter) = (self.view.now.instant, &mut self.reporter);
+        let now = self.view.now.instant;
+        let reporter = &mut self.reporter;
         let is_recent = |at: Instant| now < at + REUSE_TIME;
         let measured_at = reporter.resources.as_ref().map(|(at, _)| *at);
         if reporter.measuring_since.is_none() && !measured_at.is_some_and(is_recent) {

@@ -149,7 +149,8 @@ impl<P: Ports> Group<P> {
 
     /// Records an election when a new term has a leader, and remembers why the previous leader was lost.
     pub(crate) fn record_leader(&mut self, term: Term, leader: Option<NodeId>) {
-        let (now, history) = (self.view.now.instant, &mut self.reporter.history);
+        let now = self.view.now.instant;
+        let history = &mut self.reporter.history;
         if history.leader_lost.is_none() && history.last_leader == leader.map(|id| (id, term)) {
             // Only this node's role has changed.
             return;

@@ -26,7 +26,9 @@ const MAX_VIEW_AGE: Duration = Duration::from_secs(2);
 
 impl<P: Ports> Group<P> {
     pub(super) fn summary(&mut self) -> Summary {
-        let (view, reporter, metrics) = (&self.view, &mut self.reporter, &self.observer.metrics);
+        let view = &self.view;
+        let reporter = &mut self.reporter;
+        let metrics = &self.observer.metrics;
         let url = reporter
             .labels
             .as_ref()
@@ -69,7 +71,8 @@ impl<P: Ports> Group<P> {
 
     /// Returns why a member is unhealthy, as far as a node that does not lead can tell.
     fn own_opinion(&self, member: &MemberStatus, of: Option<&Summary>) -> Option<UnhealthyReason> {
-        let (view, id) = (&self.view, member.id);
+        let view = &self.view;
+        let id = member.id;
         if !member.connected {
             let why = clean_text(&view.disconnect_reason_of(id));
             Some(UnhealthyReason::NotConnected(why))
@@ -113,7 +116,8 @@ impl<P: Ports> Group<P> {
 
     /// Builds the report from what is known now. `time` is the time of day.
     pub(super) fn merge_report(&mut self, time: SystemTime) -> ClusterReport {
-        let (now, status) = (self.view.now.instant, self.status());
+        let now = self.view.now.instant;
+        let status = self.status();
         let own = (now, self.summary());
         let answer_of = |id: NodeId| match self.view.peers.get(&id) {
             Some(peer) => peer.record.answer.as_ref(),
@@ -131,7 +135,8 @@ impl<P: Ports> Group<P> {
         let commit = commits.fold(status.commit, |max, (_, it)| max.max(it.commit));
         let progress = self.ports.applied();
         let report = |member: &MemberStatus| {
-            let (id, answer) = (member.id, answer_of(member.id));
+            let id = member.id;
+            let answer = answer_of(member.id);
             let summary = answer.map(|(_, summary)| summary);
             let lag = summary.map(|it| commit.0.saturating_sub(it.applied.0));
             let of_leader = leader.and_then(|(at, it)| Some((now - *at, it.members.get(&id)?)));

@@ -48,7 +48,8 @@ pub(crate) struct LeaderStalls {
 
 impl LeaderStalls {
     pub(super) fn update<L>(&mut self, view: &GroupView<L>) {
-        let (now, max_lag) = (view.now.instant, view.max_lag());
+        let now = view.now.instant;
+        let max_lag = view.max_lag();
         let leader = view.leader().and_then(|id| view.peers.get(&id)?.report());
         let is_stalled = leader.is_some_and(|it| it.leads && !it.serves) && view.can_serve(view.id);
         self.since = is_stalled.then(|| self.since.unwrap_or(now));
@@ -105,7 +106,8 @@ impl<P: Ports> Group<P> {
     /// Updates whether this node can serve, and sends status reports to the peers when necessary. Called on every tick.
     pub(crate) fn report_status(&mut self) {
         let now = self.view.now.instant;
-        let (progress, activity) = (self.ports.applied(), self.memory.applier_activity());
+        let progress = self.ports.applied();
+        let activity = self.memory.applier_activity();
         self.view.serving.watch_applier(progress, activity, now);
         self.view.update_required_index();
         self.leader_handover.stalls.update(&self.view);
@@ -193,8 +195,10 @@ impl<P: Ports> Group<P> {
     }
 
     pub(super) fn transfer_leadership_if_stalled(&mut self) {
-        let (view, state) = (&self.view, &mut self.leader_handover);
-        let (now, progress) = (view.now.instant, view.serving.progress);
+        let view = &self.view;
+        let state = &mut self.leader_handover;
+        let now = view.now.instant;
+        let progress = view.serving.progress;
         let is_stuck = view.leads() && !view.can_serve(view.id);
         let Some(raft) = view.raft().filter(|_| is_stuck) else {
             (state.stalled_since, state.successor_ready_since) = (None, None);

@@ -283,9 +283,11 @@ impl<L> GroupView<L> {
 
     /// Updates the log index up to which entries should have been applied by now.
     pub(crate) fn update_required_index(&mut self) {
-        let (now, max_lag) = (self.now.instant, self.max_lag());
+        let now = self.now.instant;
+        let max_lag = self.max_lag();
         let Some(raft) = self.life.raft() else { return };
-        let (serving, commit) = (&mut self.serving, raft.commit());
+        let serving = &mut self.serving;
+        let commit = raft.commit();
         serving.first_term = serving.first_term.or(raft.leader().map(|_| raft.term()));
         let delayed = serving.commits.update(commit, now, max_lag);
         serving.own_due = delayed.max(commit.min(serving.last_at_start));
@@ -324,7 +326,9 @@ impl<L> GroupView<L> {
     }
 
     pub(crate) fn record_report(&mut self, from: NodeId, report: StatusReport) {
-        let (now, max_gap, wait) = (self.now.instant, self.max_report_gap(), 3 * self.max_lag());
+        let now = self.now.instant;
+        let max_gap = self.max_report_gap();
+        let wait = 3 * self.max_lag();
         // Later on, the entries from before the start are due anyway.
         let is_starting = now < *self.serving.first_report_at.get_or_insert(now) + self.max_lag();
         let Some(peer) = self.peers.get_mut(&from) else {
@@ -359,7 +363,8 @@ impl<L> GroupView<L> {
 
     /// Whether node `id` can serve requests: see the [module](self).
     pub(crate) fn can_serve(&self, id: NodeId) -> bool {
-        let (serving, progress) = (&self.serving, &self.serving.progress);
+        let serving = &self.serving;
+        let progress = &self.serving.progress;
         let due_under_backlog = serving.due.min(serving.best);
         let Some(raft) = self.raft() else {
             return false;

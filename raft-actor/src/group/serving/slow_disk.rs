@@ -62,7 +62,9 @@ impl<P: Ports> Group<P> {
     /// Counts which voters have not synced the measured entry in time. Called before every event, because the event may
     /// be the late sync.
     pub(crate) fn count_late_syncs(&mut self) {
-        let (now, disk, view) = (self.view.now.instant, &mut self.slow_disk, &mut self.view);
+        let now = self.view.now.instant;
+        let disk = &mut self.slow_disk;
+        let view = &mut self.view;
         if let Some(sample) = &mut disk.sample
             && !sample.is_counted
             && sample.late_at.is_some_and(|at| now >= at)
@@ -83,7 +85,8 @@ impl<P: Ports> Group<P> {
 
     /// Chooses the entry to measure, and notes when it is committed. Called after every event.
     pub(crate) fn sample_syncs(&mut self) {
-        let (disk, now) = (&mut self.slow_disk, self.view.now.instant);
+        let disk = &mut self.slow_disk;
+        let now = self.view.now.instant;
         // Writing or sending a snapshot slows the disk down only for a while.
         let Some(raft) = self
             .view
@@ -112,7 +115,9 @@ impl<P: Ports> Group<P> {
     }
 
     pub(super) fn transfer_leadership_if_disk_is_slow(&mut self) {
-        let (now, disk, view) = (self.view.now.instant, &self.slow_disk, &mut self.view);
+        let now = self.view.now.instant;
+        let disk = &self.slow_disk;
+        let view = &mut self.view;
         if !view.leads() {
             view.serving.late_syncs.clear();
         }

@@ -57,7 +57,8 @@ impl<L: Link> GroupView<L> {
         raft: &Raft,
         eligible: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        let (status, configuration) = (raft.status(), raft.configuration());
+        let status = raft.status();
+        let configuration = raft.configuration();
         let candidates = status.peers.iter().filter(|peer| {
             configuration.voters.contains(&peer.id)
                 && eligible(peer.id)
@@ -65,7 +66,8 @@ impl<L: Link> GroupView<L> {
                 && self.unhealthy_reason(peer.id, &status).is_none()
         });
         let best = candidates.max_by_key(|peer| {
-            let (id, is_fast) = (peer.id, !self.has_slow_disk(peer.id));
+            let id = peer.id;
+            let is_fast = !self.has_slow_disk(peer.id);
             (
                 self.fitness(id),
                 configuration.priority(id),
@@ -124,7 +126,8 @@ impl<L: Link> GroupView<L> {
 impl<P: Ports> Group<P> {
     /// Returns the voter that should take over for `reason`, if this node leads and there is one.
     pub(super) fn successor(&self, reason: Reason) -> Option<NodeId> {
-        let (view, raft) = (&self.view, self.view.as_leader()?);
+        let view = &self.view;
+        let raft = self.view.as_leader()?;
         let priority = |id| raft.configuration().priority(id);
         let is_fit = |id| !view.fitness(id).contains(&false);
         let would_stay = |id| is_fit(id) && !self.is_providing_snapshot();
@@ -195,7 +198,8 @@ impl<P: Ports> Group<P> {
     }
 
     fn transfer_leadership_if_snapshot_failed(&mut self) {
-        let (view, now) = (&self.view, self.view.now.instant);
+        let view = &self.view;
+        let now = self.view.now.instant;
         if !self.snapshots.has_failed(now) {
             return;
         }

@@ -34,7 +34,8 @@ fn follower() -> (View, NodeId, NodeId) {
 
 #[test]
 fn the_report_encoding_is_stable_and_allows_appended_bytes() {
-    let (term, index) = (Term(3), LogIndex(11));
+    let term = Term(3);
+    let index = LogIndex(11);
     let mut report = StatusReport {
         due: LogIndex(8),
         time: LogTime { term, ms: 4 },
@@ -237,7 +238,8 @@ fn each_failure_as_the_leader_doubles_the_time_until_a_peer_is_reliable() {
     let (mut view, _, peer) = follower();
     report(&mut view, peer, |_| {});
     // Whether the peer leads, how long it serves before it fails, and how many seconds it then counts as unreliable.
-    let (brief, long) = (REPORT_INTERVAL, FAILURE_EXPIRY + REPORT_INTERVAL);
+    let brief = REPORT_INTERVAL;
+    let long = FAILURE_EXPIRY + REPORT_INTERVAL;
     let failures = [6, 12, 24, 48, 96, 192, 192].map(|seconds| (true, brief, seconds));
     let others = [(true, long, 6), (false, brief, 6)];
     for (leads, uptime, seconds) in failures.into_iter().chain(others) {
@@ -266,7 +268,8 @@ fn each_failure_as_the_leader_doubles_the_time_until_a_peer_is_reliable() {
 fn the_successor_is_a_voter_without_a_reason_to_hand_over() {
     let successor = |edit: fn(&mut StatusReport), late_syncs| {
         let [mut view, one, other] = cluster_views();
-        let (first, second) = (one.id.min(other.id), one.id.max(other.id));
+        let first = one.id.min(other.id);
+        let second = one.id.max(other.id);
         report(&mut view, first, edit);
         report(&mut view, second, |_| {});
         view.serving.late_syncs.insert(first, late_syncs);
@@ -293,7 +296,8 @@ fn the_successor_is_a_voter_without_a_reason_to_hand_over() {
 fn a_leader_starts_its_tasks_once_it_serves_in_its_term() {
     let [mut view, ..] = cluster_views();
     let term = view.raft().unwrap().term();
-    let (waiting, leading) = (LeaderState::Waiting, LeaderState::Leading(term));
+    let waiting = LeaderState::Waiting;
+    let leading = LeaderState::Leading(term);
     for (previous, applied_term, serves, is_leaving, expected) in [
         (waiting, term, true, false, leading),
         (waiting, Term(0), true, false, waiting),
@@ -374,9 +378,11 @@ mod group {
             (false, None, 1, true),
         ] {
             let (mut view, from, other) = follower();
-            let (mut node, case) = (Node::from_view(&mut view), (serves, third, candidate));
+            let mut node = Node::from_view(&mut view);
+            let case = (serves, third, candidate);
             let group = node.group();
-            let (own, view) = (group.view.raft().unwrap().last(), &mut group.view);
+            let own = group.view.raft().unwrap().last();
+            let view = &mut group.view;
             let beyond = |count| LogId {
                 index: LogIndex(own.index.0 + count),
                 ..own

@@ -104,7 +104,8 @@ impl<P: Ports> Group<P> {
     }
 
     fn take_wanted_snapshot(&mut self) {
-        let (schedule, now) = (&mut self.snapshots, self.view.now.instant);
+        let schedule = &mut self.snapshots;
+        let now = self.view.now.instant;
         let Some(index) = schedule.checkpoints.wanted_index else {
             return;
         };
@@ -147,7 +148,8 @@ impl<P: Ports> Group<P> {
                     Some(self.view.now.instant + longest_pause);
             }
         }
-        let (schedule, now) = (&mut self.snapshots, self.view.now.instant);
+        let schedule = &mut self.snapshots;
+        let now = self.view.now.instant;
         if !schedule.checkpoints.transfers.is_empty() {
             schedule.checkpoints.last_used_at = Some(now);
         }
@@ -160,7 +162,8 @@ impl<P: Ports> Group<P> {
 
     /// Proposes an entry without effect, as for the [timer](crate::group::timer), unless other entries wait to be applied.
     pub(crate) fn propose_empty_entry(&mut self) {
-        let (now, applied) = (self.view.now.instant, self.ports.applied().index);
+        let now = self.view.now.instant;
+        let applied = self.ports.applied().index;
         let next_at = &mut self.snapshots.checkpoints.next_empty_entry_at;
         let is_idle = self
             .view

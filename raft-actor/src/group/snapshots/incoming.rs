@@ -48,7 +48,8 @@ pub(crate) struct SnapshotFilter {
 impl SnapshotFilter {
     /// Checks whether `from` may send this snapshot. The message itself must already have been validated.
     fn check_offer(&self, from: NodeId, message: &InstallSnapshot) -> Result<(), String> {
-        let (term, own) = (message.term, self.term);
+        let term = message.term;
+        let own = self.term;
         if term < own {
             return Err(format!(
                 "its term {term} is over, because this node is in term {own}"
@@ -106,7 +107,8 @@ impl ChunkSink for IncomingFile {
     }
 
     fn finish(self: Box<Self>) -> Result<(), String> {
-        let (incoming, last) = (self.incoming, self.last);
+        let incoming = self.incoming;
+        let last = self.last;
         let filter = incoming.lock_filter().clone();
         filter.check_needed(last)?;
         self.sink.finish().map_err(error_text)?;

@@ -67,7 +67,8 @@ impl<P: Ports> Group<P> {
 
     /// The size limit of the margin on this disk.
     fn margin_bytes(&self) -> u64 {
-        let (config, is_on_disk) = (&self.view.config, self.snapshots.is_on_disk);
+        let config = &self.view.config;
+        let is_on_disk = self.snapshots.is_on_disk;
         fixed_bytes(config, is_on_disk)
             .unwrap_or_else(|| allowed_bytes(config, is_on_disk).min(self.share_of_room(3)))
     }
@@ -107,7 +108,8 @@ impl<P: Ports> Group<P> {
 
     /// Returns how many entries up to `last` stay in any case, and how many can stay for a follower that lacks them.
     fn compaction_limits(&self, last: LogIndex, snapshot_bytes: u64) -> (u64, u64) {
-        let (sizes, config) = (&self.memory.log_sizes, &self.view.config);
+        let sizes = &self.memory.log_sizes;
+        let config = &self.view.config;
         let mut margin = self.view.core_config.compaction_margin_entries;
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.
         if self.view.has_machine && margin != u64::MAX {
@@ -136,7 +138,8 @@ impl<P: Ports> Group<P> {
     /// On a small disk, returns how many entries up to `last` the named cursors need. A cursor keeps only as many as the
     /// log could have on a large disk, with a margin of `margin` entries.
     fn entries_for_cursors(&self, last: LogIndex, margin: u64) -> u64 {
-        let (schedule, sizes) = (&self.snapshots, &self.memory.log_sizes);
+        let schedule = &self.snapshots;
+        let sizes = &self.memory.log_sizes;
         let allowed = allowed_bytes(&self.view.config, schedule.is_on_disk);
         let is_small = self.margin_bytes() < allowed
             || self.share_of_room(8) < self.view.config.snapshots.every_bytes;

@@ -106,7 +106,8 @@ impl SnapshotSchedule {
         now: Instant,
     ) -> Self {
         let or_never = |threshold: u64| if threshold == 0 { u64::MAX } else { threshold };
-        let (index, mut checkpoints) = (stored.last.index, Checkpoints::default());
+        let index = stored.last.index;
+        let mut checkpoints = Checkpoints::default();
         match stored.kind_on_disk {
             Some(SnapshotKind::Checkpoint) => checkpoints.newest = Some(index),
             _ => checkpoints.last_used_at = (index > LogIndex::ZERO).then_some(now),
@@ -148,10 +149,8 @@ impl SnapshotSchedule {
 
     /// Whether the log has grown enough for a snapshot.
     fn is_due(&self, applied: LogIndex, applied_bytes: u64, now: Instant) -> bool {
-        let (entries, bytes) = (
-            applied.0.saturating_sub(self.snapshot_index.0),
-            self.growth_bytes(applied_bytes),
-        );
+        let entries = applied.0.saturating_sub(self.snapshot_index.0);
+        let bytes = self.growth_bytes(applied_bytes);
         let reaches = |value: u64, threshold: u64| {
             u128::from(value) * 1024 >= u128::from(threshold) * u128::from(self.threshold_share)
         };
@@ -205,7 +204,8 @@ impl SnapshotSchedule {
     /// write is durable.
     pub(crate) fn track_write(&mut self, persist: &Persist, applied_bytes: u64) {
         if let Some(write) = &persist.snapshot {
-            let (last, first) = (write.snapshot.last, write.log_start.index.next());
+            let last = write.snapshot.last;
+            let first = write.log_start.index.next();
             let begins = NewLogStart {
                 first,
                 snapshot: last,
@@ -267,8 +267,10 @@ impl<P: Ports> Group<P> {
             return;
         }
         let is_paused = self.serve_snapshot_requests() && self.snapshots.is_on_disk;
-        let (progress, bytes) = (self.ports.applied(), self.memory.applied_bytes());
-        let (schedule, now) = (&self.snapshots, self.view.now.instant);
+        let progress = self.ports.applied();
+        let bytes = self.memory.applied_bytes();
+        let schedule = &self.snapshots;
+        let now = self.view.now.instant;
         // A checkpoint needs a further commit, which may depend on the follower that waits.
         let is_awaited =
             self.healing.is_follower_waiting(now) && schedule.may_try(SnapshotKind::Full, now);
@@ -317,7 +319,8 @@ impl<P: Ports> Group<P> {
 
     /// Takes a full snapshot at a caller's request, and sends the result to `answer`.
     pub(crate) fn take_snapshot(&mut self, answer: Reply<Result<LogId, SnapshotError>>) {
-        let (progress, schedule) = (self.ports.applied(), &mut self.snapshots);
+        let progress = self.ports.applied();
+        let schedule = &mut self.snapshots;
         let error = if self.view.life.running().is_none() {
             SnapshotError::NodeEnded
         } else if progress.is_waiting_for_upgrade || self.view.serving.is_outvoted {
@@ -383,8 +386,10 @@ impl<P: Ports> Group<P> {
         result: Result<WrittenSnapshot, StateError>,
         took: Duration,
     ) {
-        let (last, now) = (meta.last, self.view.now.instant);
-        let (kind, older_checkpoint) = (self.snapshots.kind, self.snapshots.checkpoints.newest);
+        let last = meta.last;
+        let now = self.view.now.instant;
+        let kind = self.snapshots.kind;
+        let older_checkpoint = self.snapshots.checkpoints.newest;
         let WrittenSnapshot { bytes, finding } = match result {
             Ok(written) => written,
             Err(error) => return self.on_snapshot_failed(last.index, error),
@@ -497,7 +502,8 @@ mod tests {
     use super::*;
 
     fn new_schedule(id: u64, bytes: u64) -> SnapshotSchedule {
-        let (policy, mut stored) = (crate::SnapshotPolicy::default(), StoredSnapshot::default());
+        let policy = crate::SnapshotPolicy::default();
+        let mut stored = StoredSnapshot::default();
         stored.bytes = bytes;
         SnapshotSchedule::new(NodeId(id), &policy, None, stored, Instant::now())
     }
@@ -505,7 +511,8 @@ mod tests {
     #[test]
     fn nodes_take_snapshots_at_different_entries() {
         let due_at = |id| {
-            let (schedule, now) = (new_schedule(id, 0), Instant::now());
+            let schedule = new_schedule(id, 0);
+            let now = Instant::now();
             (0..=100_000).find(|at| schedule.is_due(LogIndex(*at), 0, now))
         };
         let expected = [100_000, 84_571, 94_141, 78_711, 88_282];

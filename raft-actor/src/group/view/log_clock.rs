@@ -60,7 +60,8 @@ impl LogClock {
         applied: &ApplyProgress,
         last: LogIndex,
     ) -> Result<Self, StorageError> {
-        let (term, ms) = (applied.term, applied.log_time_ms);
+        let term = applied.term;
+        let ms = applied.log_time_ms;
         let mut time = (applied.index > LogIndex::ZERO).then_some(LogTime { term, ms });
         for index in (applied.index.0 + 1..=last.0).rev().map(LogIndex) {
             if let Some(found) = log.read(index, index, 1)?.first().and_then(LogTime::parse) {

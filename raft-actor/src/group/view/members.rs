@@ -85,7 +85,8 @@ impl KnownMembers {
         raft: &Raft,
         wanted: &BTreeSet<NodeId>,
     ) -> (BTreeMap<NodeId, KnownMember>, NodeId) {
-        let (latest, committed) = (raft.configuration(), raft.committed_configuration());
+        let latest = raft.configuration();
+        let committed = raft.committed_configuration();
         let none = Member::default();
         let known = |id: NodeId| {
             let about = |from: &'_ Configuration| -> Option<Member> {

@@ -97,7 +97,8 @@ fn there_are_at_most_10000_sessions() {
 #[test]
 fn a_restored_ledger_also_drops_the_oldest_responses_first() {
     let mut log = TestLog::new();
-    let (a, b) = (log.open_session(5000), log.open_session(5000));
+    let a = log.open_session(5000);
+    let b = log.open_session(5000);
     let big = Bytes::from(vec![7; MIB]);
     let fit = (MAX_STORED_RESPONSE_BYTES / (MIB + RESPONSE_OVERHEAD_BYTES)) as u64;
     let sequences = |ledger: &Ledger, s| {

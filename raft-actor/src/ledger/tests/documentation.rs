@@ -17,7 +17,8 @@ fn the_documented_example_is_what_a_leader_sends() {
     enum Command<'c> {
         Put { key: &'c str, value: &'c str },
     }
-    let (key, value) = ("colour", "red");
+    let key = "colour";
+    let value = "red";
     let request = Request::InSession {
         id: proposal_id(4, 1),
         lowest_pending: 1,

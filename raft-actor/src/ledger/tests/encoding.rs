@@ -70,7 +70,8 @@ fn invalid_request_encodings_are_reported_as_malformed() {
         encode_envelope(&Request::OpenSession { timeout_ms: 0 }, 1),
     ];
     for (request, bytes) in requests_with_encodings() {
-        let (bytes, least) = (unhex(bytes), 9 + 24);
+        let bytes = unhex(bytes);
+        let least = 9 + 24;
         let has_command = matches!(request, Request::Plain { .. } | Request::InSession { .. });
         let shortest = match request {
             Request::Plain { .. } => 9,

@@ -140,8 +140,10 @@ impl LedgerModel {
 
     /// The state of a session at log time `now_ms`.
     fn session_state(&self, session: SessionId, now_ms: u64) -> SessionState {
-        let (mut is_open, mut lowest_pending_sequence, mut timeout, mut deadline) =
-            (false, 1, 0, 0);
+        let mut is_open = false;
+        let mut lowest_pending_sequence = 1;
+        let mut timeout = 0;
+        let mut deadline = 0;
         for done in &self.applied_entries {
             is_open &= done.time_ms < deadline;
             match &done.request {
@@ -259,7 +261,8 @@ impl LedgerModel {
     /// Adds an applied entry to the model, and drops the stored responses that are no longer needed or exceed the
     /// memory limit.
     fn push(&mut self, done: AppliedEntry) {
-        let (at, now_ms) = (done.log_id, done.time_ms);
+        let at = done.log_id;
+        let now_ms = done.time_ms;
         let applied_indexes = done
             .request
             .as_ref()

@@ -254,10 +254,8 @@ fn different_histories_have_different_digests() {
         log.ledger.digest()
     };
     let plain = |command| encode_envelope(&Request::Plain { command }, 5);
-    let (a, b) = (
-        plain(Bytes::from_static(b"a")),
-        plain(Bytes::from_static(b"b")),
-    );
+    let a = plain(Bytes::from_static(b"a"));
+    let b = plain(Bytes::from_static(b"b"));
     let command = EntryKind::Command;
     let digests = [
         digest_of(command, &a, empty_response(), 3),

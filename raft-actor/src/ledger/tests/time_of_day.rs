@@ -5,7 +5,8 @@ use super::*;
 const NOON_MS: u64 = 1_798_545_600_000;
 
 fn log_with_version(library: u32) -> TestLog {
-    let (mut log, machine) = (TestLog::new(), 0);
+    let mut log = TestLog::new();
+    let machine = 0;
     log.append(EntryKind::Noop, Bytes::new(), empty_response());
     let switch = Versions { library, machine }.to_switch(log.time_ms);
     log.append(EntryKind::Command, switch, empty_response());
@@ -78,7 +79,8 @@ fn a_reading_beyond_the_highest_time_is_ignored() {
 
 #[test]
 fn a_compacted_and_restored_ledger_knows_the_time_of_each_remaining_entry() {
-    let (mut log, mut seen) = (log_with_version(3), Vec::new());
+    let mut log = log_with_version(3);
+    let mut seen = Vec::new();
     for clock_ms in [NOON_MS, NOON_MS - 700, 5, NOON_MS + 9_000] {
         log.set_clock(clock_ms);
         for _ in 0..3 {
@@ -109,7 +111,9 @@ fn before_version_3_a_clock_entry_is_a_malformed_entry() {
 
 #[test]
 fn a_switch_to_version_3_sets_the_time() {
-    let (mut log, library, machine) = (log_with_version(2), 3, 0);
+    let mut log = log_with_version(2);
+    let library = 3;
+    let machine = 0;
     let reading = ClockReading {
         log_time_ms: 1500,
         unix_time_ms: NOON_MS,

@@ -83,7 +83,8 @@ fn the_encoding_of_a_version_switch_does_not_change() {
 /// further commands.
 #[test]
 fn a_version_switch_changes_the_digest() {
-    let (mut switched, mut not) = (TestLog::new(), TestLog::new());
+    let mut switched = TestLog::new();
+    let mut not = TestLog::new();
     append_version_switch(&mut switched, versions(1, 0));
     not.append(
         EntryKind::Command,
@@ -127,7 +128,8 @@ fn refusals_and_timers_are_encoded_from_version_2_on() {
 
     append_version_switch(&mut log, versions(2, 0));
     let session = log.open_session(1000);
-    let (refused, applied) = (append(&mut log, true), append(&mut log, false));
+    let refused = append(&mut log, true);
+    let applied = append(&mut log, false);
     log.ledger.record_timer(applied, 900, Some(900), false);
     let encoded = log.ledger.encode();
     let decoded = Ledger::decode(&encoded).unwrap();

@@ -61,7 +61,8 @@ pub(super) fn deserialize<T: DeserializeOwned>(
 /// Decodes a value directly from `bytes`, which avoids the copies that a [`Source`] needs. The value must have no
 /// nested `Some`s. Returns `None` if decoding fails, or if bytes remain after the value.
 pub(super) fn from_slice<T: DeserializeOwned>(bytes: &[u8], depth: &Depth) -> Option<T> {
-    let (source, some_mode) = (&Source::from_slice(&[]), NestedSomeMode::Ignored);
+    let source = &Source::from_slice(&[]);
+    let some_mode = NestedSomeMode::Ignored;
     let from = &mut rmp_serde::Deserializer::from_read_ref(bytes);
     let value = DecodeContext {
         source,
@@ -379,7 +380,8 @@ impl<'de, 'c, 's, A: EnumAccess<'de>> EnumAccess<'de> for DecodeWrapper<'c, 's, 
         self,
         seed: T,
     ) -> Result<(T::Value, Self::Variant), A::Error> {
-        let (position, mut seed) = (self.wrap(()), self.wrap(seed));
+        let position = self.wrap(());
+        let mut seed = self.wrap(seed);
         (seed.position, seed.nesting_level) = (ReadPosition::Extension, 0);
         let (name, variant) = self.inner.variant_seed(seed)?;
         Ok((name, position.wrap(variant)))

@@ -37,7 +37,8 @@ pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T
     let mut nils = std::mem::take(&mut source.0.borrow_mut().buffered);
     nils.sort();
     let fields: Vec<_> = nils.chunk_by(|a, b| a.field == b.field).collect();
-    let (mut untried, mut refused) = (vec![&fields[..]], Vec::new());
+    let mut untried = vec![&fields[..]];
+    let mut refused = Vec::new();
     for _ in 0..MAX_ATTEMPTS {
         match untried.pop() {
             None => break,

@@ -34,7 +34,8 @@ struct DamageError {
 impl Damage {
     /// Returns the error that reports this damage.
     pub fn error(self, cause: impl Display) -> io::Error {
-        let (cause, source) = (cause.to_string(), self);
+        let cause = cause.to_string();
+        let source = self;
         io::Error::new(io::ErrorKind::InvalidData, DamageError { cause, source })
     }
 
@@ -74,7 +75,8 @@ impl From<String> for StateError {
 
 impl From<io::Error> for StateError {
     fn from(error: io::Error) -> Self {
-        let (message, damage) = (error.to_string(), Damage::of(&error));
+        let message = error.to_string();
+        let damage = Damage::of(&error);
         Self { message, damage }
     }
 }

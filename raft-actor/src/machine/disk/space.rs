@@ -22,7 +22,8 @@ pub(crate) struct Space {
 /// Describes how much space a snapshot needs, and what the operator can do. The text completes a sentence whose subject
 /// is the snapshot.
 pub(crate) fn describe(needed_bytes: u64, free_bytes: u64) -> String {
-    let (needed, free) = (needed_bytes.div_ceil(MIB), free_bytes / MIB);
+    let needed = needed_bytes.div_ceil(MIB);
+    let free = free_bytes / MIB;
     format!(
         "needs {needed} MiB of free disk space, and {free} MiB are free: free some space, or enlarge the disk"
     )

@@ -115,7 +115,9 @@ impl<'a> Hasher<'a> {
         value: &T,
         is_root: bool,
     ) -> Result<Hashed, Error> {
-        let (fingerprint, depth, level) = (&mut *self.fingerprint, self.depth, self.level + 1);
+        let fingerprint = &mut *self.fingerprint;
+        let depth = self.depth;
+        let level = self.level + 1;
         fingerprint
             .pacer
             .pace(BYTES_PER_VALUE)

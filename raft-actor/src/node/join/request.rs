@@ -170,9 +170,11 @@ impl JoinAttempt {
         mut listening: JoinListener,
     ) -> Result<(Welcome, String, BoundListener), JoinError> {
         let until = self.started_at + self.timeout;
-        let (incarnation, waits) = (self.request.incarnation(), self.seed_addresses.is_empty());
+        let incarnation = self.request.incarnation();
+        let waits = self.seed_addresses.is_empty();
         let (invitations, mut invited) = mpsc::channel(1);
-        let (mut inquiries, expected_by) = (listening.inquiries, self.expected_by.clone());
+        let mut inquiries = listening.inquiries;
+        let expected_by = self.expected_by.clone();
         // The leader admits only nodes that it can reach, so the listener must answer during the request.
         let responder = actix_rt::spawn(async move {
             loop {

@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn only_a_single_copy_that_a_leader_still_has_to_answer_waits() {
-        let (watches, now) = (Watches::default(), Instant::now());
+        let watches = Watches::default();
+        let now = Instant::now();
         for (copies, at, is_sent, at_once, later) in [
             (0, LAST, false, false, false),
             (1, NEXT, true, false, true),

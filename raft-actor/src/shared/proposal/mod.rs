@@ -195,7 +195,8 @@ impl Proposal {
             && let Request::Plain { command } | Request::InSession { command, .. } =
                 &mut self.request
         {
-            let (first, nested) = (std::mem::take(command), Some(*nested_encoding));
+            let first = std::mem::take(command);
+            let nested = Some(*nested_encoding);
             *command = Encoded { first, nested }.into_version(library);
         }
     }

@@ -150,13 +150,15 @@ pub(crate) fn to_forward_outcome(outcome: ProposalOutcome) -> ForwardOutcome {
 
 /// Returns the error for a caller whose node stops before the outcome of the proposal is known.
 pub(crate) fn node_ended<T>() -> Result<T, ProposeError> {
-    let (cause, id) = (UnknownCause::NodeEnded, None);
+    let cause = UnknownCause::NodeEnded;
+    let id = None;
     Err(ProposeError::Unknown { cause, id })
 }
 
 /// Builds the outcome of `request` from the leader's `response`. The request was committed at `at`.
 pub(crate) fn from_response(request: &Request, at: LogId, response: Bytes) -> Settled {
-    let (session, answer) = (SessionId(at.index.0), Ok(response));
+    let session = SessionId(at.index.0);
+    let answer = Ok(response);
     let outcome = match request {
         Request::OpenSession { .. } => EntryOutcome::SessionOpened { session },
         Request::Close { .. } => EntryOutcome::SessionClosed,

@@ -57,7 +57,8 @@ fn send_answers(
 ) -> Vec<u64> {
     let mut answers = answers.into_iter().peekable();
     while answers.peek().is_some() {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < MAX_FRAME_ITEMS
             && bytes < MAX_FRAME_BYTES
             && let Some(answer) = answers.next()
@@ -146,7 +147,8 @@ mod tests {
             committed_answer(3, 1),
         ];
         let received = send_and_receive(&mut AnswerSender::default(), answers.clone());
-        let (index, term) = (LogIndex(2), Term(1));
+        let index = LogIndex(2);
+        let term = Term(1);
         let why = NotApplied::AnswerForgotten { index, term };
         answers[1].outcome = ForwardOutcome::NotApplied { why };
         assert_eq!(received, answers);
@@ -157,7 +159,8 @@ mod tests {
         let mut sender = AnswerSender::default();
         let answers = [(PEER, vec![committed_answer(1, 1)])].into();
         sender.send(answers, |_, _| Err(SendFailure::QueueFull));
-        let (request, outcome) = (1, ForwardOutcome::Unknown);
+        let request = 1;
+        let outcome = ForwardOutcome::Unknown;
         let unknown = PeerAnswer { request, outcome };
         assert_eq!(send_and_receive(&mut sender, Vec::new()), [unknown]);
         assert_eq!(send_and_receive(&mut sender, Vec::new()), []);

@@ -27,7 +27,8 @@ impl Kind {
         fn poll<T: 'static>(mut answer: Receiver<T>) -> Box<dyn FnMut() -> bool> {
             Box::new(move || answer.try_recv().is_ok())
         }
-        let (limiter, now) = (&node.read_limiter, node.group.view.now.instant);
+        let limiter = &node.read_limiter;
+        let now = node.group.view.now.instant;
         let id = ProposalId {
             session: SessionId(1),
             sequence: 1,
@@ -152,7 +153,8 @@ fn reads_under_a_lease_succeed_after_a_pause_of_the_process() {
 #[test]
 fn a_stale_read_waits_for_each_outcome_that_a_leader_has_reported() {
     let _runtime = enter_runtime();
-    let (node, term) = (lone_leader(), Term(1));
+    let node = lone_leader();
+    let term = Term(1);
     let committed = |index| ForwardOutcome::Committed {
         index,
         term,
@@ -242,7 +244,8 @@ fn the_time_of_a_read_is_between_the_last_entry_and_the_next_deadline() {
     let (mut single, database) = SingleNode::with_database(config(), 0);
     single.commit(&[0, 10]);
     let deadline_ms = database.lock().current.deadline_ms.unwrap();
-    let (node, entry_ms) = (&mut single.node, deadline_ms - 1000);
+    let node = &mut single.node;
+    let entry_ms = deadline_ms - 1000;
     let seen = [0, entry_ms + 5, deadline_ms + 5].map(|clock_ms| {
         let read = Read::with_time(|_: &Database, time_ms| time_ms);
         let (reply, job) = node.read_limiter.read(read, node.group.view.now.instant);

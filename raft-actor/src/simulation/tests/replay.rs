@@ -36,7 +36,8 @@ fn a_restart_after_any_transaction_keeps_all_commands_and_timers() {
                 single.commit(b"x");
             }
             assert!(rounds < 3 || single.node.last_snapshot().is_some());
-            let (disk, expected) = (single.crash(), database.lock().current.clone());
+            let disk = single.crash();
+            let expected = database.lock().current.clone();
             if loses_power {
                 database.lose_power();
             }
@@ -96,7 +97,8 @@ fn a_rebuilt_database_is_synced_and_must_give_the_same_responses() {
     let _runtime = enter_runtime();
     for response in [0, 1] {
         let (single, _) = SingleNode::with_database(config_with_snapshots(150, 100), 160);
-        let (last, database) = (checkpoint_of(&single), Database::default());
+        let last = checkpoint_of(&single);
+        let database = Database::default();
         database.lock().response = response;
         match SingleNode::start(config(), single.crash(), database.clone()) {
             Ok(_) if response == 0 => {
@@ -140,7 +142,8 @@ fn a_snapshot_without_records_gets_a_synced_one_and_keeps_its_timer() {
     let last = single.take_snapshot();
 
     // The first start restores the snapshot, and the second one continues with the database.
-    let (mut disk, database) = (single.crash(), Database::default());
+    let mut disk = single.crash();
+    let database = Database::default();
     for _ in 0..2 {
         let single = SingleNode::start(config(), disk, database.clone()).unwrap();
         let progress = single.node.applier.replica().progress();
@@ -214,7 +217,8 @@ fn an_older_snapshot_does_not_replace_the_state() {
 #[test]
 fn a_checkpoint_needs_a_later_transaction() {
     let _runtime = enter_runtime();
-    let (library, machine) = (0, 9);
+    let library = 0;
+    let machine = 9;
     let unsupported = Versions { library, machine }.to_switch(0);
     let is_captured = [command_at(0), unsupported].map(|data| {
         let (mut single, _) = SingleNode::with_database(config(), 1);
@@ -254,7 +258,8 @@ fn an_outvoted_leader_does_not_fill_its_log_with_copies_of_a_proposal() {
     let _runtime = enter_runtime();
     let (mut single, _) = SingleNode::with_database(config(), 1);
     single.node.group.set_note(OUTVOTED, Some(LogIndex(1)));
-    let (before, _caller) = (single.node.status().commit, single.propose(b"x"));
+    let before = single.node.status().commit;
+    let _caller = single.propose(b"x");
     single.run_for(Duration::from_secs(1));
     let copies = single.node.status().commit.0 - before.0;
     assert!((2..20).contains(&copies), "{copies}");

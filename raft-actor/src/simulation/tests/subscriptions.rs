@@ -54,7 +54,8 @@ fn a_compaction_during_a_read_results_in_the_snapshot_and_the_commands_after_it(
     single.node.applier_ports_mut().busy_until = Some(Instant::now());
     single.node.run_subscriptions(true);
     single.node.applier_ports_mut().end_busy_period();
-    let (last, next) = (single.take_snapshot(), single.commit(UNIT));
+    let last = single.take_snapshot();
+    let next = single.commit(UNIT);
 
     let mut events = receive(&mut single, &events).into_iter();
     assert!(

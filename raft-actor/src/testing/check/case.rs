@@ -43,7 +43,8 @@ pub(super) enum Step {
 
 /// Returns the variants that `draw` creates, in the same order for every seed. A type that is no enum has one variant.
 pub(super) fn find_variants<C>(draw: impl Fn(&mut Rng) -> C) -> Vec<Discriminant<C>> {
-    let (mut rng, mut seen) = (Rng::with_seed(0), HashSet::new());
+    let mut rng = Rng::with_seed(0);
+    let mut seen = HashSet::new();
     let variants = (0..MAX_DRAWS).map(|_| discriminant(&draw(&mut rng)));
     variants.filter(|variant| seen.insert(*variant)).collect()
 }
@@ -63,7 +64,8 @@ pub(super) fn generate<C>(
             .find(|it| wanted.is_none_or(|wanted| discriminant(it) == wanted));
         Step::Command(encode(found.unwrap_or_else(|| draw(rng))))
     };
-    let (rng, mut steps) = (&mut Rng::with_seed(seed), Vec::new());
+    let rng = &mut Rng::with_seed(seed);
+    let mut steps = Vec::new();
     let count = rng.usize(1..=MAX_COMMANDS);
     for number in 0..count {
         if seed.is_multiple_of(SEEDS_PER_BURST) && number == count / 2 {
@@ -141,7 +143,8 @@ impl Log {
 
     pub(super) fn push_switch(&mut self, machine: u32) {
         if self.lacks_time_of_day {
-            let (library, machine) = (RECORDS_VERSION, 0);
+            let library = RECORDS_VERSION;
+            let machine = 0;
             return self.push(Versions { library, machine }.to_switch(self.time_ms));
         }
         let library = LIBRARY_VERSION;

@@ -28,7 +28,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         steps: &[Step],
         log: &mut Log,
     ) -> Result<(), Violation> {
-        let (mut trace, incompatible) = (Vec::new(), Rule::CompatibleBeforeSwitch);
+        let mut trace = Vec::new();
+        let incompatible = Rule::CompatibleBeforeSwitch;
         log.delays_switch = true;
         self.record_into(steps, log, &mut trace)?;
         if old.version == self.version {
@@ -51,7 +52,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 it
             });
         }
-        let (refusal, mut result) = (Some(Err(ApplyError::unknown_command().into())), Ok(()));
+        let refusal = Some(Err(ApplyError::unknown_command().into()));
+        let mut result = Ok(());
         for (entry, seen) in log.entries[1..].iter().zip(trace.windows(2)) {
             if let Ok((_, Request::Plain { command })) = Request::decode_borrowed(&entry.data)
                 && let Some(name) = old.missing_variant(command)

@@ -41,7 +41,8 @@ pub(super) struct Snapshot(OpenedStore, LogId);
 
 impl Snapshot {
     pub(super) fn write(state: CapturedState) -> Result<Self, String> {
-        let (store, last) = (open_store(&[])?, state.ledger.last_applied());
+        let store = open_store(&[])?;
+        let last = state.ledger.last_applied();
         let meta = SnapshotMeta {
             last,
             ..SnapshotMeta::default()
@@ -57,7 +58,8 @@ fn open_store(entries: &[Entry]) -> Result<OpenedStore, String> {
     let mut opened = MemoryDisk::new()
         .open(None)
         .map_err(|error| error.to_string())?;
-    let (mut batch, term) = (Batch::new(), Term(1));
+    let mut batch = Batch::new();
+    let term = Term(1);
     batch.push(
         Some(HardState {
             term,
@@ -94,7 +96,8 @@ impl TestReplica {
         folder: Option<Folder>,
         entries: &[Entry],
     ) -> Result<Self, String> {
-        let (replica, store) = (Replica::new(Some(new_machine())), open_store(entries)?);
+        let replica = Replica::new(Some(new_machine()));
+        let store = open_store(entries)?;
         let mut this = Self { replica, folder };
         let recovered = if this.replica.journal.is_some() {
             let create = || {

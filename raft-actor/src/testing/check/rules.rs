@@ -68,7 +68,8 @@ type Trace<V> = [Observation<V>];
 impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     /// Turns `steps` into a log, and applies it. After a violation, the log ends with the entry that has caused it.
     pub(super) fn record(&self, steps: &[Step]) -> (Log, Result<Vec<Observation<V>>, Violation>) {
-        let (mut log, mut trace) = (Log::default(), Vec::new());
+        let mut log = Log::default();
+        let mut trace = Vec::new();
         let recorded = self.record_into(steps, &mut log, &mut trace);
         (log, recorded.map(|()| trace))
     }
@@ -79,7 +80,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         log: &mut Log,
         trace: &mut Vec<Observation<V>>,
     ) -> Result<(), Violation> {
-        let (mut replica, mut old) = (start(&self.new_machine)?, self.old.as_ref());
+        let mut replica = start(&self.new_machine)?;
+        let mut old = self.old.as_ref();
         log.push_switch(old.map_or(self.version, |old| old.version));
         old = old.filter(|_| !log.delays_switch);
         self.observe(&mut replica, log, trace)?;
@@ -137,7 +139,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         log: &Log,
         trace: &mut Vec<Observation<V>>,
     ) -> Result<(), Violation> {
-        let (new, entry) = (&log.entries[trace.len()..], log.entries.len());
+        let new = &log.entries[trace.len()..];
+        let entry = log.entries.len();
         if new.is_empty() {
             return Ok(());
         }
@@ -315,7 +318,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         let mut replica = replica
             .reopen(&self.new_machine, &log.entries)
             .map_err(rule.broken())?;
-        let (found, expected) = (replica.position(), committed.len());
+        let found = replica.position();
+        let expected = committed.len();
         rule.ensure(found == expected, || {
             format!("the records end at entry {found} instead of {expected}")
         })?;
@@ -328,7 +332,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         };
         let switch = log.switch_at.unwrap_or(trace.len());
         let at = log.snapshot_at.map_or(switch, |at| at.min(switch));
-        let (mut new, mut undisturbed) = (start(&self.new_machine)?, start(&old.new_machine)?);
+        let mut new = start(&self.new_machine)?;
+        let mut undisturbed = start(&old.new_machine)?;
         self.follow(&mut new, log, &trace[..at], Rule::Deterministic)?;
         self.follow(&mut undisturbed, log, &trace[..switch], rule)?;
         let mut restored = start(&old.new_machine)?;
@@ -383,7 +388,9 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 Some(Err(reason)) => format!("a refusal ({reason})"),
                 None => "missing".to_owned(),
             };
-            let (entry, found, expected) = (position + 1, describe(found), describe(expected));
+            let entry = position + 1;
+            let found = describe(found);
+            let expected = describe(expected);
             let note = if found == expected {
                 ", encoded differently"
             } else {

@@ -77,7 +77,8 @@ fn a_time_that_the_sources_do_not_locate_is_refused() {
         command_at(99_000),
     ];
     let log = log_of(1, data);
-    let (whole, short) = (folder_of(&log, 0, 0), folder_of(&log[..2], 0, 0));
+    let whole = folder_of(&log, 0, 0);
+    let short = folder_of(&log[..2], 0, 0);
     let why = extract(&[&whole, &short], Some(30_000), Counter::default()).unwrap_err();
     assert!(why.contains("earlier again"), "{why}");
 }
@@ -164,7 +165,8 @@ fn a_failed_write_of_the_last_bytes_is_an_error() {
     let (folder, target) = (folder_of(&log(0), 0, 0), tempfile::tempdir().unwrap());
     let file = target.path().join("state");
     fs::write(&file, "").unwrap();
-    let (scratch, read_only) = (target.path().join("node"), File::open(file).unwrap());
+    let scratch = target.path().join("node");
+    let read_only = File::open(file).unwrap();
     let filled = Extraction::new(folder.path()).fill(
         Counter::default(),
         &[folder.path()],
@@ -185,7 +187,8 @@ fn tools_show_the_time_of_day_that_the_state_machine_has_seen() {
         command_at(70),
         command_at(80),
     ];
-    let (log, mut times) = (log_of(1, data), LogTimes::default());
+    let log = log_of(1, data);
+    let mut times = LogTimes::default();
     assert!(log[..5].iter().all(|entry| times.push(entry)));
     let past_noon = [1, 2, 4, 5].map(|at| times.unix_time_ms(&log[at]).map(|ms| ms - NOON_MS));
     assert_eq!(past_noon, [Some(50), Some(50), Some(9010), None]);

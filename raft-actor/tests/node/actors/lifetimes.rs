@@ -46,10 +46,8 @@ async fn a_restarted_actor_with_a_stream_handles_each_event_once() {
 async fn an_actor_that_always_stops_at_one_event_restarts_slowly() {
     let cluster = local_node();
     commit(&cluster[1], 0..3).await;
-    let (record, began) = (
-        Record::with_faults([(1, Fault::AlwaysStop)]),
-        Instant::now(),
-    );
+    let record = Record::with_faults([(1, Fault::AlwaysStop)]);
+    let began = Instant::now();
     let _worker = record
         .worker(Kind::Atomic)
         .subscribing(&cluster[1], with_cursor)
@@ -62,7 +60,8 @@ async fn an_actor_that_always_stops_at_one_event_restarts_slowly() {
 
 #[actix::test]
 async fn an_actor_keeps_its_other_subscriptions_and_its_cursor() {
-    let (cluster, record) = (local_node(), Record::default());
+    let cluster = local_node();
+    let record = Record::default();
     let [worker, other] = [(); 2].map(|()| record.worker(Kind::Sync).start());
     let second_cursor = Subscribe::from_cursor("second", worker.clone().recipient::<Delivered>());
     for subscribe in [
@@ -88,7 +87,8 @@ async fn an_actor_keeps_its_other_subscriptions_and_its_cursor() {
 
 #[actix::test]
 async fn the_cursor_of_a_stopping_actor_can_be_used_or_deleted() {
-    let (cluster, record) = (local_node(), Record::default());
+    let cluster = local_node();
+    let record = Record::default();
     let indexes = commit(&cluster[1], 0..3).await;
     let [first, second] = [(); 2].map(|()| record.worker(Kind::Sync).start());
     let subscription = cluster[1].ask_ok(with_cursor(&first)).await;
@@ -141,7 +141,8 @@ async fn an_idle_node_keeps_nothing_of_stopped_subscribers() {
 
 #[actix::test]
 async fn an_idle_node_keeps_nothing_of_stopped_watchers() {
-    let (cluster, record) = (local_node(), Record::default());
+    let cluster = local_node();
+    let record = Record::default();
     commit(&cluster[1], 0..1).await;
     let worker = record.worker(Kind::Sync).start();
     cluster[1].do_send(WatchStatus(worker.clone().recipient()));

@@ -6,10 +6,8 @@ use super::*;
 async fn a_shutdown_delivers_the_applied_commands() {
     for kind in Kind::ALL {
         for subscribe in [with_cursor, from_start] {
-            let (cluster, record) = (
-                local_node(),
-                Record::with_faults([(63, Fault::Slow(30)), (69, Fault::Slow(30))]),
-            );
+            let cluster = local_node();
+            let record = Record::with_faults([(63, Fault::Slow(30)), (69, Fault::Slow(30))]);
             cluster[1]
                 .ask_ok(subscribe(&record.worker(kind).start()))
                 .await;
@@ -23,7 +21,8 @@ async fn a_shutdown_delivers_the_applied_commands() {
 
 #[actix::test]
 async fn a_shutdown_delivers_to_the_stream_of_an_actor() {
-    let (cluster, record) = (local_node(), Record::with_faults([(0, Fault::Slow(100))]));
+    let cluster = local_node();
+    let record = Record::with_faults([(0, Fault::Slow(100))]);
     let _worker = StreamWorker::supervise(&cluster[1], &record).await;
     commit(&cluster[1], 0..1).await;
     record.wait_until_finished(1).await;
@@ -47,7 +46,8 @@ async fn a_shutdown_does_not_wait_for_other_streams() {
 #[actix::test]
 async fn a_follower_delivers_its_own_commands_before_it_stops() {
     let cluster = Cluster::without_sockets(3).machine(|id| Delay(if id == 2 { 10 } else { 0 }));
-    let (cluster, record) = (cluster.start_stable(NEVER).await, Record::default());
+    let cluster = cluster.start_stable(NEVER).await;
+    let record = Record::default();
     cluster[2]
         .ask_ok(from_start(&record.worker(Kind::Sync).start()))
         .await;

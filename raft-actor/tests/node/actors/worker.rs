@@ -278,7 +278,8 @@ pub(super) struct StreamWorker {
 impl StreamWorker {
     pub(super) async fn supervise(node: &Addr<RaftActor>, record: &Record) -> Addr<Self> {
         let raft = Raft::from_addr(node.clone()).await.unwrap();
-        let (next, record) = (LogIndex(1), record.clone());
+        let next = LogIndex(1);
+        let record = record.clone();
         Supervisor::start(move |_| Self { raft, next, record })
     }
 }
@@ -288,7 +289,8 @@ impl Actor for StreamWorker {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         self.record.get().starts += 1;
-        let (raft, from) = (self.raft.clone(), Position::Index(self.next));
+        let raft = self.raft.clone();
+        let from = Position::Index(self.next);
         let updates = async move { raft.updates(from).await }.into_actor(self);
         ctx.wait(updates.map(|updates, _, ctx| {
             if let Ok(updates) = updates {

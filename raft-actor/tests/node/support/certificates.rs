@@ -13,7 +13,8 @@ pub(crate) struct TestCa(TempDir, Issuer<'static, KeyPair>);
 
 impl TestCa {
     pub(crate) fn new() -> Self {
-        let (dir, key) = (TempDir::new().unwrap(), KeyPair::generate().unwrap());
+        let dir = TempDir::new().unwrap();
+        let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new([]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = params.self_signed(&key).unwrap();

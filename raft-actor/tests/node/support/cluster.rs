@@ -263,7 +263,8 @@ impl Cluster {
     /// Transfers the leadership to node `id`, unless it leads already.
     pub(crate) async fn make_leader(&self, id: u64) {
         wait_until(&format!("node {id} to lead"), async || {
-            let (leader, to) = (self.leader().await, Some(NodeId(id)));
+            let leader = self.leader().await;
+            let to = Some(NodeId(id));
             if leader != id {
                 let _ = self[leader].ask(TransferLeadership { to }).await;
             }

@@ -98,7 +98,8 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
     type Transaction<'a> = (&'a mut Self, Account);
 
     fn open(folder: &Path) -> Result<Self, Fatal> {
-        let (file, probe) = (folder.join("db"), Probe::default());
+        let file = folder.join("db");
+        let probe = Probe::default();
         let (account, records) = match std::fs::read(&file) {
             Ok(bytes) => rmp_serde::from_slice(&bytes)?,
             Err(_) => Default::default(),

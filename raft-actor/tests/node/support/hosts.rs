@@ -35,7 +35,8 @@ impl Host {
 
     /// Returns a host with the same disk and a new address.
     pub(crate) fn with_new_address(&self) -> Self {
-        let (address, disk) = (free_address(), self.disk.clone());
+        let address = free_address();
+        let disk = self.disk.clone();
         Self { address, disk }
     }
 

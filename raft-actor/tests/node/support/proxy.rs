@@ -44,7 +44,8 @@ impl Proxy {
     }
 
     fn forward_bytes(&self, mut from: TcpStream, mut to: TcpStream) {
-        let (generation, mut buffer) = (self.generation.load(SeqCst), vec![0; 64 << 10]);
+        let generation = self.generation.load(SeqCst);
+        let mut buffer = vec![0; 64 << 10];
         while let Ok(len @ 1..) = from.read(&mut buffer) {
             while self.is_paused.load(SeqCst) {
                 thread::sleep(Duration::from_millis(5));

@@ -120,7 +120,8 @@ mod tests {
     use super::*;
 
     fn replicas_differ_warning(agreed: u64, index: u64) -> Option<HealthWarning> {
-        let (agreed, index) = (LogIndex(agreed), LogIndex(index));
+        let agreed = LogIndex(agreed);
+        let index = LogIndex(index);
         Some(HealthWarning::ReplicasDiffer {
             agreed,
             index,
@@ -130,10 +131,8 @@ mod tests {
 
     #[test]
     fn a_disagreement_is_logged_once_and_then_each_hour() {
-        let (mut disagreement, start) = (
-            DigestDisagreement::new(&Registry::new(NodeId(1))),
-            Instant::now(),
-        );
+        let mut disagreement = DigestDisagreement::new(&Registry::new(NodeId(1)));
+        let start = Instant::now();
         disagreement.record_comparison(start, Some(LogIndex(7)), None);
         disagreement.record_difference(LogIndex(9), true, start);
         let reported =
@@ -154,10 +153,8 @@ mod tests {
 
     #[test]
     fn voters_that_are_offline_are_not_waited_for() {
-        let (mut disagreement, start) = (
-            DigestDisagreement::new(&Registry::new(NodeId(1))),
-            Instant::now(),
-        );
+        let mut disagreement = DigestDisagreement::new(&Registry::new(NodeId(1)));
+        let start = Instant::now();
         disagreement.record_difference(LogIndex(8), false, start);
         disagreement.record_difference(LogIndex(8), false, start + OFFLINE_TIMEOUT / 2);
         assert_eq!(disagreement.warning(), None);

@@ -27,10 +27,8 @@ impl<P: Ports> Group<P> {
         if is_changing || self.changes.in_progress.is_some() || !self.view.leads() {
             return false;
         }
-        let (forced, skip_handover) = (
-            matches!(first.action, Action::Change { forced: true, .. }),
-            first.skip_handover,
-        );
+        let forced = matches!(first.action, Action::Change { forced: true, .. });
+        let skip_handover = first.skip_handover;
         let result = match &first.action {
             Action::Transfer { target } => self.begin_transfer(*target, first.queued_at),
             Action::Change { steps, .. } => validate_steps(steps, raft.configuration())
@@ -56,7 +54,8 @@ impl<P: Ports> Group<P> {
         forced: bool,
         skip_handover: bool,
     ) -> BeginResult {
-        let (view, change) = (&self.view, Change::Auto(steps));
+        let view = &self.view;
+        let change = Change::Auto(steps);
         let Some(raft) = view.raft() else {
             return Ok(false);
         };

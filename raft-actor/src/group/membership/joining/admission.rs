@@ -138,7 +138,8 @@ impl<P: Ports> Group<P> {
 
     /// Handles a request to join. If the node may join, this leader first checks that it can reach the node.
     fn handle_join_request(&mut self, request: JoinRequest, inquiry: Inquiry) {
-        let (certificate, host) = (inquiry.shown, inquiry.remote.ip());
+        let certificate = inquiry.shown;
+        let host = inquiry.remote.ip();
         if let Some(answer) = self.immediate_answer(&request, certificate.as_ref(), host) {
             return send_answer(inquiry.reply, answer);
         }
@@ -210,7 +211,8 @@ impl<P: Ports> Group<P> {
         certificate: Option<PeerCertificate>,
         found: Reachability,
     ) {
-        let (folder, address) = (request.incarnation(), request.address.clone());
+        let folder = request.incarnation();
+        let address = request.address.clone();
         let (why, refusal) = match found {
             Reachability::Reached => {
                 self.view.config.steps.reach(Step::HostReached);
@@ -235,7 +237,8 @@ impl<P: Ports> Group<P> {
                 Refusal::Unreachable { address },
             ),
             Reachability::ReleaseTooOld => {
-                let (number, text) = (Refusal::PROGRAM_TOO_OLD, RELEASE_TOO_OLD_MESSAGE.to_owned());
+                let number = Refusal::PROGRAM_TOO_OLD;
+                let text = RELEASE_TOO_OLD_MESSAGE.to_owned();
                 (RELEASE_TOO_OLD_MESSAGE, Refusal::Other { number, text })
             }
         };
@@ -307,7 +310,8 @@ impl Admissions {
                 match committed.and_then(|members| super::member_with(incarnation, members)) {
                     Some(id) => {
                         tracing::info!(peer = %id, "admitted node {id}");
-                        let (now, timeout) = (view.now.instant, view.offline_timeout());
+                        let now = view.now.instant;
+                        let timeout = view.offline_timeout();
                         let admitted = &mut self.admitted_at;
                         admitted.retain(|_, since| now - *since < timeout);
                         admitted.insert(id, now);

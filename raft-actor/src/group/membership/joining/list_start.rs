@@ -101,7 +101,9 @@ impl ListStart {
     pub(crate) fn decide(&mut self, answers: &SurveyAnswers) -> StartDecision {
         let own_id = |founders: &Configuration| member_with(self.own.incarnation(), founders);
         let id = self.founders.as_ref().and_then(own_id);
-        let (mut reports, mut members, mut awaited) = (BTreeMap::new(), vec![], BTreeMap::new());
+        let mut reports = BTreeMap::new();
+        let mut members = vec![];
+        let mut awaited = BTreeMap::new();
         for address in self.other_addresses() {
             let why = match answers.get(&address) {
                 Some(Ok(InquiryAnswer::InCluster { knows_asker })) => {

@@ -111,7 +111,8 @@ impl Admissions {
             return Vec::new();
         }
         let timeout = self.pending_member_timeout;
-        let (mut to_remove, mut silent) = (Vec::new(), Vec::new());
+        let mut to_remove = Vec::new();
+        let mut silent = Vec::new();
         let peers = raft.status().peers;
         for peer in peers.iter().filter(|peer| joining.contains(&peer.id)) {
             let id = peer.id;
@@ -165,11 +166,10 @@ impl Admissions {
         }
         let steps = view.config.steps;
         let names = now.contains(view.id);
-        let (more, votes) = (
-            now.learners.difference(&before.learners).next().is_some(),
-            now.voters.difference(&before.voters).next().is_some(),
-        );
-        let (named, first) = (*named, before.members().is_empty());
+        let more = now.learners.difference(&before.learners).next().is_some();
+        let votes = now.voters.difference(&before.voters).next().is_some();
+        let named = *named;
+        let first = before.members().is_empty();
         self.last_configuration = (now.clone(), names);
         if names && !named && !now.voters.contains(&view.id) {
             steps.reach(Step::Joined);

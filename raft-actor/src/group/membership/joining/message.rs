@@ -210,7 +210,8 @@ impl Welcome {
     /// Returns the configuration that the new node writes to disk, in which the node itself is a learner. Only the
     /// first members of a cluster record themselves as voters. A new node learns the voters from the log.
     pub(crate) fn configuration_to_record(&self) -> Option<Configuration> {
-        let (id, mut known) = (self.id(), self.configuration()?);
+        let id = self.id();
+        let mut known = self.configuration()?;
         known.voters.remove(&id);
         known.voters_outgoing.remove(&id);
         known.joining.remove(&id);
@@ -308,7 +309,8 @@ mod tests {
     use super::*;
 
     fn sample_join_request() -> JoinRequest {
-        let (address, name) = ("10.0.0.2:7001".to_owned(), "two.example".to_owned());
+        let address = "10.0.0.2:7001".to_owned();
+        let name = "two.example".to_owned();
         JoinRequest::new(Incarnation(7), address, name, true, Some(NodeId(3)))
     }
 
@@ -321,10 +323,8 @@ mod tests {
             replacing: 0,
         };
         let who = InquiryRequest::find_nodes(ClusterId(9));
-        let (reach, upgraded) = (
-            InquiryRequest::reach(Incarnation(8)),
-            InquiryRequest::reach_upgraded(Incarnation(8)),
-        );
+        let reach = InquiryRequest::reach(Incarnation(8));
+        let upgraded = InquiryRequest::reach_upgraded(Incarnation(8));
         for ask in [
             InquiryRequest::Join(sample_join_request()),
             reach,

@@ -24,7 +24,8 @@ fn begin_request(node: &mut Node, goal: Action) -> bool {
 }
 
 fn change_action(step: MemberChange) -> Action {
-    let (steps, forced) = (vec![step], false);
+    let steps = vec![step];
+    let forced = false;
     Action::Change { steps, forced }
 }
 
@@ -73,7 +74,8 @@ async fn a_healthy_voter_is_not_removed_while_another_voter_is_unresponsive() {
 #[actix::test]
 async fn a_failed_transfer_does_not_block_later_requests() {
     let [mut leader, follower, _] = cluster_views();
-    let (mut node, to) = (Node::from_view(&mut leader), follower.id);
+    let mut node = Node::from_view(&mut leader);
+    let to = follower.id;
     assert!(begin_request(
         &mut node,
         Action::Transfer { target: Some(to) }
@@ -85,7 +87,8 @@ async fn a_failed_transfer_does_not_block_later_requests() {
     );
 
     // A queued request can only time out if no other one is in progress.
-    let (group, goal) = (node.group(), Action::Transfer { target: Some(to) });
+    let group = node.group();
+    let goal = Action::Transfer { target: Some(to) };
     group
         .changes
         .enqueue(Origin::Local(2), goal, QUEUE_TIMEOUT, &group.view);
@@ -100,7 +103,8 @@ async fn a_failed_transfer_does_not_block_later_requests() {
 #[actix::test]
 async fn the_leadership_is_not_transferred_to_a_node_that_is_not_ready() {
     let [mut leader, follower, _] = cluster_views();
-    let (mut node, to) = (Node::from_view(&mut leader), follower.id);
+    let mut node = Node::from_view(&mut leader);
+    let to = follower.id;
     // The follower has not reported yet that it is ready to serve requests.
     let peer = node.group().view.peers.get_mut(&to).unwrap();
     (peer.connected, peer.abilities.features) = (true, Abilities::PROGRESS_REPORTS);
@@ -169,7 +173,8 @@ async fn a_node_stops_when_its_removal_is_committed_in_its_log() {
 #[actix::test]
 async fn a_node_stops_when_a_majority_reports_that_it_was_removed() {
     let mut node = Node::from_view(&mut follower_view(NodeId(3)));
-    let (group, refusal) = (node.group(), Refusal::Removed { node: NodeId(3) });
+    let group = node.group();
+    let refusal = Refusal::Removed { node: NodeId(3) };
     for peer in [NodeId(1), NodeId(2)] {
         assert!(!group.stop_if_removed(&refusal));
         group.view.peers.get_mut(&peer).unwrap().reports_removal = true;

@@ -65,7 +65,8 @@ fn proposal_from(
 ) -> (View, ProposalRouter, Proposal, ResultReceiver) {
     let (view, mut router, queue) = new_test_node();
     let caller = propose(&view, &queue, message);
-    let (mut gathered, now) = (queue.take_all(), view.now.instant);
+    let mut gathered = queue.take_all();
+    let now = view.now.instant;
     router.on_own_session_opened(Ok(SESSION), now);
     router.assign_ids(&mut gathered, Some(0), now);
     let mut proposal = gathered.remove(0);
@@ -99,7 +100,8 @@ fn error_of(caller: &mut ResultReceiver) -> Option<ProposeError> {
 fn a_proposal_gets_a_new_id_only_if_no_other_copy_can_have_been_applied() {
     for (copies, expected) in [(1, None), (2, Some(ProposeError::SessionExpired(SESSION)))] {
         let (view, mut router, proposal, mut caller) = proposal_with_id(copies);
-        let (at, outcome) = (LogId::ZERO, EntryOutcome::SessionExpired);
+        let at = LogId::ZERO;
+        let outcome = EntryOutcome::SessionExpired;
         router.on_commit(proposal, Settled { at, outcome }, &view);
         assert_eq!(router.begin_opening_session(), expected.is_none());
         assert_eq!(caller.try_recv().ok(), expected.map(Err));
@@ -118,7 +120,8 @@ fn a_proposal_is_refused_as_busy_only_if_no_copy_can_be_applied() {
         let (view, mut router, proposal, mut caller) = proposal_with_id(copies);
         router.wait_for_leader(proposal);
         router.mark_forwarded(NodeId(2), 1);
-        let (request, outcome) = (1, ForwardOutcome::Busy);
+        let request = 1;
+        let outcome = ForwardOutcome::Busy;
         let answers = vec![Answer { request, outcome }];
         router.on_leader_answers(NodeId(3), answers.clone(), &view);
         assert!(
@@ -134,10 +137,8 @@ fn a_proposal_is_refused_as_busy_only_if_no_copy_can_be_applied() {
 #[test]
 fn a_proposal_is_not_finally_refused_while_another_copy_can_be_applied() {
     let (view, mut router, proposal, mut caller) = proposal_with_id(2);
-    let (at, outcome) = (
-        LogId::ZERO,
-        EntryOutcome::SequenceTooHigh { lowest_pending: 0 },
-    );
+    let at = LogId::ZERO;
+    let outcome = EntryOutcome::SequenceTooHigh { lowest_pending: 0 };
     router.on_commit(proposal, Settled { at, outcome }, &view);
     let error = caller.try_recv().unwrap().unwrap_err();
     assert!(!error.is_certainly_not_applied(), "{error}");
@@ -242,7 +243,8 @@ fn an_unknown_outcome_is_not_acknowledged_so_that_it_can_be_resolved() {
 fn proposals_wait_for_one_session_unless_the_cluster_has_no_room_for_it() {
     let (view, mut router, queue) = new_test_node();
     let _caller = propose(&view, &queue, Propose::new("x"));
-    let (mut gathered, now) = (queue.take_all(), view.now.instant);
+    let mut gathered = queue.take_all();
+    let now = view.now.instant;
     router.assign_ids(&mut gathered, Some(0), now);
     assert!(gathered.is_empty());
     assert!(router.begin_opening_session());
@@ -296,7 +298,8 @@ fn a_forwarded_proposal_is_refused_instead_of_forwarded_again() {
     assert!(!gathered[0].may_be_sent_again());
     assert!(gathered[0].waiter.deadline > now + HOUR);
     let leader = Some(LEADER);
-    let (request, outcome) = (1, ForwardOutcome::NotLeader { leader });
+    let request = 1;
+    let outcome = ForwardOutcome::NotLeader { leader };
     let answer = Answer { request, outcome };
     assert_eq!(
         router.wait_or_refuse(gathered, leader),

@@ -96,7 +96,8 @@ impl<P: Ports> Group<P> {
                 });
             }
             Some(Proposed::Rejected(Rejection::Busy)) => {
-                let (id, now) = (self.view.id, self.view.now.instant);
+                let id = self.view.id;
+                let now = self.view.now.instant;
                 let refuse = |proposal| self.router.refuse_as_busy(proposal, id, now);
                 let answers = proposals.into_iter().filter_map(refuse).collect();
                 self.answer_peers(answers);
@@ -145,7 +146,8 @@ impl<P: Ports> Group<P> {
     /// Answers the proposals that are [due](Proposal::is_due), and retries sending those that still wait.
     pub(crate) fn expire_proposals(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
-        let (now, has_outcomes) = (self.view.now.instant, self.memory.watches.has_outcomes());
+        let now = self.view.now.instant;
+        let has_outcomes = self.memory.watches.has_outcomes();
         self.router.answer_due(now, is_forming, has_outcomes);
         self.answer_due_appended(has_outcomes);
         // The flush also releases proposals that were held back for batching, if no other event has released them.
@@ -169,7 +171,8 @@ impl<P: Ports> Group<P> {
                 "refused a command: node {member} accepts at most {max} bytes. Set the same max_command_bytes on all nodes"
             );
         }
-        let (mut fitting, mut answers) = (Vec::new(), Vec::new());
+        let mut fitting = Vec::new();
+        let mut answers = Vec::new();
         let mut refused_peers = BTreeSet::new();
         for proposal in proposals {
             let len = proposal.command_len();

@@ -62,7 +62,8 @@ fn the_encoding_is_stable_and_allows_appended_bytes() {
 
 #[test]
 fn long_lists_are_refused() {
-    let (member, event) = (&example().members[&NodeId(10)], &example().events[0]);
+    let member = &example().members[&NodeId(10)];
+    let event = &example().events[0];
     let members = (0..513).map(|id| (NodeId(id), member.clone()));
     assert_eq!(received(|it| it.members = members.collect()), None);
     assert_eq!(received(|it| it.events = vec![event.clone(); 33]), None);
@@ -76,7 +77,8 @@ fn texts_are_cleaned_and_invalid_urls_are_omitted() {
         it.events[0].cause.clone_from(&text);
         it.members.get_mut(&NodeId(10)).unwrap().unhealthy = Some(UnhealthyReason::Refuses(text));
     });
-    let (summary, clean) = (summary.unwrap(), format!(" [2J {}", "a".repeat(195)));
+    let summary = summary.unwrap();
+    let clean = format!(" [2J {}", "a".repeat(195));
     assert_eq!(summary.events[0].cause, clean);
     let reason = &summary.members[&NodeId(10)].unhealthy;
     assert_eq!(*reason, Some(UnhealthyReason::Refuses(clean)));

@@ -24,7 +24,8 @@ fn node(config: Config, is_on_disk: bool, room_mib: u64) -> Node {
     ) {
         group.memory.log_sizes.add_entries(MIB - 1, &[entry]);
     }
-    let (id, now) = (group.view.id, group.view.now.instant);
+    let id = group.view.id;
+    let now = group.view.now.instant;
     group.snapshots =
         super::super::SnapshotSchedule::new(id, &config.snapshots, None, Default::default(), now);
     group.snapshots.is_on_disk = is_on_disk;

@@ -37,7 +37,8 @@ impl Follower {
     /// Lets any backoff end, and returns what the node forwards then.
     fn forward_frame(&mut self) -> Vec<Forwarded> {
         self.view.now.instant += Duration::from_secs(1);
-        let (mut gathered, now) = (self.queue.take_all(), self.view.now.instant);
+        let mut gathered = self.queue.take_all();
+        let now = self.view.now.instant;
         self.router.assign_ids(&mut gathered, Some(0), now);
         self.router.wait_or_refuse(gathered, None);
         if !self.router.may_forward(LEADER, now) {
@@ -190,7 +191,8 @@ fn a_leader_refuses_the_rest_of_a_run_that_it_could_not_append() {
     );
     let accepted = leader.from_peers.remove(0);
     leader.refuse_as_busy(accepted, LEADER, now);
-    let (request, outcome) = (2, NOT_LEADER);
+    let request = 2;
+    let outcome = NOT_LEADER;
     assert_eq!(
         leader.accept_forwarded(OTHER_NODE, second, None, TERM, now),
         [(OTHER_NODE, Answer { request, outcome })]

@@ -11,7 +11,8 @@ fn starting_node() -> JoinRequest {
 }
 
 fn sample_requests() -> Vec<(&'static str, InquiryRequest)> {
-    let (address, name) = ("10.0.0.2:7001".to_owned(), "two.example".to_owned());
+    let address = "10.0.0.2:7001".to_owned();
+    let name = "two.example".to_owned();
     let voter = JoinRequest::new(FOLDER_ID, address.clone(), String::new(), false, None);
     let learner = JoinRequest::new(FOLDER_ID, address.clone(), name, true, Some(NodeId(300)));
     vec![
