@@ -148,7 +148,8 @@ impl Endpoint {
 /// Connects to the first address that accepts, or returns the last error. A slow address does not hold up the others:
 /// `localhost` has two addresses, and Windows reports a refusal only after about 2 s.
 async fn connect_to_any(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
-    let (mut addresses, mut attempts) = (addresses.peekable(), FuturesUnordered::new());
+    let mut addresses = addresses.peekable();
+    let mut attempts = FuturesUnordered::new();
     let mut last_error = io::Error::other("the name has no address");
     loop {
         attempts.extend(addresses.next().map(TcpStream::connect));

@@ -174,10 +174,8 @@ impl EventStream {
             } else if let Some(data) = line.strip_prefix(b"data:") {
                 self.data.extend_from_slice(data);
             } else if line.trim_ascii().is_empty() && !self.data.is_empty() {
-                let (name, data) = (
-                    std::mem::take(&mut self.name),
-                    std::mem::take(&mut self.data),
-                );
+                let name = std::mem::take(&mut self.name);
+                let data = std::mem::take(&mut self.data);
                 if name == "end" {
                     return Err(ClientError::from_problem(
                         &self.body.attempts.endpoint().url,

@@ -103,10 +103,13 @@ impl Queue {
 
     /// Returns the oldest calls that fit into a request of `session`, and their keys.
     fn next_batch(&mut self, session: &Arc<Mutex<SessionState>>) -> (Vec<u64>, Batch) {
-        let (mut keys, mut batch, mut bytes) = (Vec::new(), Batch::default(), 0);
+        let mut keys = Vec::new();
+        let mut batch = Batch::default();
+        let mut bytes = 0;
         let limit = self.calls.values().next().map_or(0, |it| it.max_commands);
         let fitting = MAX_RESPONSE_BYTES / self.response_bytes.unwrap_or(FIRST_RESPONSE_BYTES);
-        let (limit, mut state) = (limit.min(fitting.max(1)), lock(session));
+        let limit = limit.min(fitting.max(1));
+        let mut state = lock(session);
         for (&key, call) in self.calls.iter_mut().take(limit) {
             bytes += call.proposal.size();
             let is_of_session = (call.reserved.as_ref())
@@ -177,7 +180,8 @@ pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
 
 /// Makes attempts until the queue is empty, or another task has replaced this one.
 async fn run(client: Client, task: Arc<Notify>) {
-    let (queue, me) = (&client.shared.queue, Arc::downgrade(&task));
+    let queue = &client.shared.queue;
+    let me = Arc::downgrade(&task);
     let mut attempts = Attempts::new(&client);
     loop {
         {
@@ -261,7 +265,9 @@ async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) ->
     };
     let must_split = keys.len() > 1 && outcomes.as_ref().is_err_and(is_refusal);
     let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); keys.len()]);
-    let (mut queue, mut has_failed, mut fitting) = (queue()?, false, None);
+    let mut queue = queue()?;
+    let mut has_failed = false;
+    let mut fitting = None;
     let size = |it: &Applied| {
         it.response.as_str().len() + it.response_base64.as_ref().map_or(0, |it| it.0.len())
     };

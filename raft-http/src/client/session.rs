@@ -142,7 +142,8 @@ impl Proposal {
     /// Returns an upper bound for the bytes that this proposal takes in a request, including its id and the field
     /// names.
     pub(super) fn size(&self) -> usize {
-        let (json, bytes) = (&self.command.command, &self.command.command_base64);
+        let json = &self.command.command;
+        let bytes = &self.command.command_base64;
         let json = json.as_ref().map_or(0, |json| json.as_str().len());
         128 + json + bytes.as_ref().map_or(0, |bytes| bytes.0.len() / 3 * 4)
     }
@@ -257,7 +258,8 @@ async fn submit(
                 commands: open.iter().map(|it| it.with_id(&session)).collect(),
             }
         };
-        let (count, started) = (open.len(), Instant::now());
+        let count = open.len();
+        let started = Instant::now();
         let outcomes = send_batch(attempts, batch)
             .await
             .unwrap_or_else(|error| vec![Err(error); count]);

@@ -137,7 +137,9 @@ impl Access {
         token: impl Into<String>,
         rights: impl IntoIterator<Item = Right>,
     ) -> Self {
-        let (name, secret, rights) = (name.into(), token.into(), rights.into_iter().collect());
+        let name = name.into();
+        let secret = token.into();
+        let rights = rights.into_iter().collect();
         self.tokens.push(Token {
             name,
             secret,

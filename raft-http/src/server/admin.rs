@@ -115,7 +115,8 @@ async fn add_member(
     }
     let invite = Invite::new(&address).learner(learner);
     let before = begin_dry_run(&node, []).await?;
-    let (mut after, mut added) = (before.invite(&invite)?, None);
+    let mut after = before.invite(&invite)?;
+    let mut added = None;
     if !dry_run {
         added = Some(node.raft.invite(invite.clone()).await?);
         // With TLS, the new node replaces the member that has the same certificate name. A dry run does not know that
@@ -207,7 +208,8 @@ async fn change(
     request: &ChangeMembers,
     ChangeParameters { dry_run, force }: ChangeParameters,
 ) -> Result<Reply<MembersChanged>, Problem> {
-    let (mut change, mut ids) = (ChangeMembership::new(), BTreeSet::new());
+    let mut change = ChangeMembership::new();
+    let mut ids = BTreeSet::new();
     // The priorities come first, because a removed node cannot have one.
     let priorities = request
         .priority

@@ -106,10 +106,8 @@ impl StreamBudget {
 
 /// Counts a response of known length, or replaces it with an error. Streams have limits of their own.
 pub(super) fn count_response(shared: &Shared, mut response: Response, right: Right) -> Response {
-    let (length, mut counted) = (
-        response.size_hint().exact().unwrap_or(0),
-        Counted::default(),
-    );
+    let length = response.size_hint().exact().unwrap_or(0);
+    let mut counted = Counted::default();
     match counted.grow_to(shared, usize::try_from(length).unwrap_or(usize::MAX)) {
         Ok(()) if counted.0.is_none() => return response,
         Ok(()) => response.headers_mut().insert(CONTENT_LENGTH, length.into()),

@@ -114,7 +114,8 @@ fn reports(node: Node) -> impl Stream<Item = Result<bytes::Bytes, Problem>> {
 }
 
 fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
-    let (status, versions) = (&report.status, &report.versions);
+    let status = &report.status;
+    let versions = &report.versions;
     let resources = report.resources.clone().unwrap_or_default();
     let warnings = resources.warnings.iter().map(|it| wire::WarningDetails {
         kind: it.kind().to_owned(),
@@ -297,11 +298,9 @@ pub(super) fn replicas_differ(report: &ClusterReport) -> bool {
 
 /// Returns the verdict and its reason.
 fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, String) {
-    let (status, voters, needed) = (
-        &report.status,
-        report.tolerance.voters,
-        report.needed_voters,
-    );
+    let status = &report.status;
+    let voters = report.tolerance.voters;
+    let needed = report.needed_voters;
     let is_reachable = |it: &&wire::MemberReport| it.votes && it.state != MemberState::Unreachable;
     let reachable = members.iter().filter(is_reachable).count();
     let verdict = match (&status.phase, status.leader) {

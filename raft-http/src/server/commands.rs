@@ -64,7 +64,8 @@ fn prepare(
     let Some(id) = id else {
         return Ok((command, None));
     };
-    let (command, flag) = (command.with_id(cluster.proposal(id)?), Arc::default());
+    let command = command.with_id(cluster.proposal(id)?);
+    let flag = Arc::default();
     Ok((
         command
             .done_below(done_below)
@@ -158,7 +159,8 @@ async fn propose_batch(
             (None, Some(bytes)) => Propose::new(bytes.0.clone()),
             _ => return Err(invalid("give either `command` or `command_base64`")),
         };
-        let (id, done_below) = (item.proposal.as_deref(), done_below.unwrap_or(0));
+        let id = item.proposal.as_deref();
+        let done_below = done_below.unwrap_or(0);
         let (proposal, flag) = prepare(&node, cluster, command, id, done_below)?;
         proposals.push(proposal);
         Ok(flag)
@@ -172,7 +174,9 @@ async fn propose_batch(
     let outcomes = propose_in_parts(&node.raft, &proposals).await.into_iter();
     let mut outcomes = outcomes.enumerate().map(|(position, outcome)| {
         let committed = outcome?;
-        let (index, term, bytes) = (committed.index, committed.term, committed.response.len());
+        let index = committed.index;
+        let term = committed.term;
+        let bytes = committed.response.len();
         if bytes > SMALL_RESPONSE_BYTES {
             if position > 0 && response_bytes + bytes > MAX_BATCH_RESPONSE_BYTES {
                 return Err(ProposeError::ResponseForgotten { index, term });
@@ -209,7 +213,8 @@ async fn propose_in_parts(
     proposals: &[Propose],
 ) -> Vec<Result<Committed, ProposeError>> {
     let is_busy = |outcome: &Result<_, _>| matches!(outcome, Err(ProposeError::Busy));
-    let (mut outcomes, mut size) = (Vec::new(), proposals.len());
+    let mut outcomes = Vec::new();
+    let mut size = proposals.len();
     let started = Instant::now();
     while outcomes.len() < proposals.len() && started.elapsed() < raft.propose_timeout() {
         let part = match &proposals[outcomes.len()..][..size] {

@@ -86,7 +86,8 @@ pub(super) fn describe(found: &Comparison) -> wire::Comparison {
             " Only the responses were compared, because the state machine has no fingerprint.";
     }
     let part = |(name, it): (&String, &PartHash)| {
-        let (rows, hash) = (it.rows, format!("{:032x}", it.hash));
+        let rows = it.rows;
+        let hash = format!("{:032x}", it.hash);
         (name.clone(), wire::PartHash { rows, hash })
     };
     let members = found.members.iter().map(|it| wire::ComparedMember {

@@ -187,7 +187,8 @@ pub enum ServeError {
 
 impl ServeError {
     pub(super) fn file(path: impl Into<PathBuf>, why: impl ToString) -> Self {
-        let (path, why) = (path.into(), why.to_string());
+        let path = path.into();
+        let why = why.to_string();
         Self::File { path, why }
     }
 }

@@ -51,7 +51,8 @@ impl Dashboard {
     pub(super) fn routes(&self) -> Router<Arc<Shared>> {
         // Browsers convert line breaks before they compute a hash.
         let join = |page: &str, panels: &str| [page, panels].concat().replace("\r\n", "\n");
-        let (css, script) = (join(CSS, &self.css), join(SCRIPT, &self.script));
+        let css = join(CSS, &self.css);
+        let script = join(SCRIPT, &self.script);
         let hash = |text: &str| STANDARD.encode(digest(&SHA256, text.as_bytes()));
         let policy = format!(
             "default-src 'none'; script-src 'sha256-{}'; style-src 'sha256-{}'; connect-src 'self'; img-src data:; \

@@ -96,7 +96,8 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         keep_alive: config.keep_alive,
         log_limiter: Mutex::default(),
     });
-    let (limit, threads) = (connection_limit(config.max_connections), config.threads);
+    let limit = connection_limit(config.max_connections);
+    let threads = config.threads;
 
     // The thread creates the runtime, because tokio does not allow dropping one in an async function of the caller.
     let (started, start) = std::sync::mpsc::channel();
@@ -145,7 +146,8 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
 
 /// Binds all usable addresses of a host name, such as the IPv4 and the IPv6 address of `localhost`.
 fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpSocket>> {
-    let (mut sockets, mut last_error) = (Vec::new(), io::Error::other("the name has no address"));
+    let mut sockets = Vec::new();
+    let mut last_error = io::Error::other("the name has no address");
     for address in addresses {
         match platform::bind(*address) {
             Ok(socket) => sockets.push(socket),
@@ -183,7 +185,8 @@ async fn accept(
     connections: Arc<Connections>,
 ) {
     let mut stop = connections.shared.stop.subscribe();
-    let (mut regular, mut reserve) = (JoinSet::new(), JoinSet::new());
+    let mut regular = JoinSet::new();
+    let mut reserve = JoinSet::new();
     let mut oldest_first = VecDeque::<AbortHandle>::new();
     let mut activities = HashMap::new();
     loop {
@@ -233,7 +236,8 @@ async fn accept(
             certificate: None,
             is_over_limit,
         };
-        let (activity, tls) = (Activity::new(), tls.as_mut().map(Tls::acceptor));
+        let activity = Activity::new();
+        let tls = tls.as_mut().map(Tls::acceptor);
         let serving = Arc::clone(&connections).serve(stream, tls, peer, activity.clone());
         if !is_over_limit {
             let task = regular.spawn(serving);

@@ -30,7 +30,8 @@ pub(super) async fn observe(
     request: Request,
     next: Next,
 ) -> Response {
-    let (started, uri) = (Instant::now(), request.uri().clone());
+    let started = Instant::now();
+    let uri = request.uri().clone();
     let method = METHODS
         .into_iter()
         .find(|it| request.method() == it)
@@ -45,7 +46,8 @@ pub(super) async fn observe(
         "other"
     };
     let route = route.as_ref().map_or(unmatched, MatchedPath::as_str);
-    let (status, took) = (response.status().as_u16(), started.elapsed());
+    let status = response.status().as_u16();
+    let took = started.elapsed();
     if let Some(metrics) = shared.metrics()
         && response.extensions().get::<HasOwnMetrics>().is_none()
     {

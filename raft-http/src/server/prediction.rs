@@ -21,13 +21,15 @@ pub(super) struct Prediction {
 
 impl Prediction {
     pub(super) fn describe(&self) -> MembersChanged {
-        let (before, after) = (count_voters(&self.before), count_voters(&self.after));
+        let before = count_voters(&self.before);
+        let after = count_voters(&self.after);
         let outcome = match self.added {
             Some(id) => &format!("Node {id} is a member"),
             None if self.dry_run => "Dry run",
             None => "Done",
         };
-        let (old, new) = (describe_voters(before), describe_voters(after));
+        let old = describe_voters(before);
+        let new = describe_voters(after);
         let voters = match (self.dry_run, old == new) {
             (true, true) => format!("would still have {new}"),
             (true, false) => format!("would go from {old} to {new}"),
@@ -52,7 +54,8 @@ impl Prediction {
 
     /// Returns the member and a sentence about it, or `None` if the change does not concern it.
     fn describe_member(&self, id: NodeId) -> Option<(ChangedMember, String)> {
-        let (old, new) = (self.before.configuration(), self.after.configuration());
+        let old = self.before.configuration();
+        let new = self.after.configuration();
         let [before, after] = [old, new].map(|members| {
             let role = if members.votes(id) {
                 "voter"
@@ -96,7 +99,8 @@ impl Prediction {
 
 /// Describes a transfer of the leadership in `cluster` to `leader`.
 pub(super) fn describe_transfer(cluster: &DryRun, leader: NodeId, dry_run: bool) -> LeaderChanged {
-    let (previous, preferred) = (cluster.leader(), cluster.preferred_over(leader));
+    let previous = cluster.leader();
+    let preferred = cluster.preferred_over(leader);
     let name = |id| format!("{id} at {}", address(cluster, id));
     let (leads, will) = match dry_run {
         true => ("would lead", "would"),
@@ -148,7 +152,8 @@ fn count_voters(cluster: &DryRun) -> VoterCounts {
 }
 
 fn describe_voters(counts: VoterCounts) -> String {
-    let (voters, healthy) = (counts.voters, counts.healthy);
+    let voters = counts.voters;
+    let healthy = counts.healthy;
     let plural = if voters == 1 { "" } else { "s" };
     let tolerance = match healthy > voters / 2 {
         true => &format!("{} can fail", counts.can_fail),

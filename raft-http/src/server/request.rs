@@ -131,7 +131,8 @@ pub(super) async fn receive(
     shared: &Arc<Shared>,
     mut source: axum::body::Body,
 ) -> Result<(Bytes, Counted), Problem> {
-    let (mut bytes, mut counted) = (Vec::new(), Counted::default());
+    let mut bytes = Vec::new();
+    let mut counted = Counted::default();
     let receiving = async {
         loop {
             let announced = source.size_hint().lower();
@@ -218,7 +219,8 @@ pub(super) fn check_nesting(json: &str) -> Result<&str, Problem> {
 
 /// serde_json does not limit the nesting of JSON that it keeps as text.
 fn is_too_deep(json: &str) -> bool {
-    let (mut depth, mut is_in_string) = (0_usize, false);
+    let mut depth = 0_usize;
+    let mut is_in_string = false;
     // Strings are most of a large body, and `split` skips them several bytes at a time.
     for part in json.split('"') {
         if is_in_string {

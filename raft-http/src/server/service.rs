@@ -144,7 +144,8 @@ impl Service {
         node: ConfigArgs,
         server: HttpArgs,
     ) -> Self {
-        let (http, sources) = (server.config(), Some((node, server)));
+        let http = server.config();
+        let sources = Some((node, server));
         let http = http.map_err(|error| locate(error, sources.as_ref()));
         let settings = http.and_then(|http| Ok((config?, http.ok_or("--http is missing")?)));
         Self {

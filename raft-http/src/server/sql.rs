@@ -64,7 +64,8 @@ async fn query_sql(
     activity: Option<Extension<Activity>>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (hook, request) = (hook(&node, &shared)?, body.json::<SqlQuery>()?);
+    let hook = hook(&node, &shared)?;
+    let request = body.json::<SqlQuery>()?;
     let limit = Duration::from_millis(request.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS).into());
     if request.timeout_ms > Some(MAX_TIMEOUT_MS) {
         return Err(invalid("the timeout can be at most 10 minutes"));
@@ -122,7 +123,8 @@ async fn write_sql(
     _: Query<Nothing>,
     body: Body,
 ) -> Result<Reply<SqlWritten>, Problem> {
-    let (hook, request) = (hook(&node, &shared)?, body.json::<SqlWrite>()?);
+    let hook = hook(&node, &shared)?;
+    let request = body.json::<SqlWrite>()?;
     let written = (hook.write)(node.raft.clone(), request.sql, request.expect).await;
     let written = written.map_err(problem)?;
     Ok(Reply(SqlWritten {

@@ -73,7 +73,8 @@ impl StderrQueue {
 
     /// Queues the messages of panics while the standard error is not read, because the usual hook would block.
     pub(super) fn guard_panic_hook(self) {
-        let (usual, limit) = (std::panic::take_hook(), Duration::from_millis(100));
+        let usual = std::panic::take_hook();
+        let limit = Duration::from_millis(100);
         std::panic::set_hook(Box::new(move |panic| {
             match self.room.available_permits() > 0 && self.drain(String::new(), limit) {
                 true => usual(panic),

@@ -103,7 +103,8 @@ impl TokenFile {
     /// Reads the file when the server starts. An error is returned, because there are no earlier tokens to fall back
     /// on.
     pub(super) fn load(&self) -> Result<(), ServeError> {
-        let (version, tokens) = (self.version(), self.read()?);
+        let version = self.version();
+        let tokens = self.read()?;
         if tokens.is_empty() {
             return Err(ServeError::file(&self.path, "it contains no token"));
         }

@@ -113,7 +113,8 @@ async fn every_described_route_needs_its_own_right() {
         .filter(|(path, _)| !OPEN_PATHS.contains(&path.as_str()))
     {
         for (method, operation) in operations.as_object().unwrap() {
-            let (method, path) = (method.to_uppercase(), path.replace("{id}", "9"));
+            let method = method.to_uppercase();
+            let path = path.replace("{id}", "9");
             let all_needed = operation["security"][0]["token"].as_array().unwrap();
             let needed = all_needed[0].as_str().unwrap();
             for stranger in [
@@ -201,10 +202,8 @@ pub(crate) fn new_ca() -> Ca {
 }
 
 fn issue(ca: &Ca) -> (rcgen::Certificate, KeyPair) {
-    let (params, key) = (
-        CertificateParams::new(["localhost".to_owned()]).unwrap(),
-        KeyPair::generate().unwrap(),
-    );
+    let params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    let key = KeyPair::generate().unwrap();
     (params.signed_by(&key, ca).unwrap(), key)
 }
 
@@ -235,10 +234,8 @@ pub(crate) async fn https(
                 .unwrap()
         }
     };
-    let (connector, stream) = (
-        tokio_rustls::TlsConnector::from(Arc::new(config)),
-        TcpStream::connect(&http.address).await?,
-    );
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+    let stream = TcpStream::connect(&http.address).await?;
     let stream = connector
         .connect("localhost".try_into().unwrap(), stream)
         .await?;
@@ -247,7 +244,9 @@ pub(crate) async fn https(
 
 #[tokio::test]
 async fn client_certificates_give_rights_and_server_certificates_can_be_renewed() {
-    let (files, server_ca, client_ca) = (tempfile::tempdir().unwrap(), new_ca(), new_ca());
+    let files = tempfile::tempdir().unwrap();
+    let server_ca = new_ca();
+    let client_ca = new_ca();
     let file = |name| files.path().join(name);
     write_certificate(&server_ca, files.path());
     std::fs::write(file("ca"), client_ca.pem()).unwrap();
@@ -338,7 +337,8 @@ async fn tokens_are_read_from_a_file() {
 #[tokio::test]
 async fn the_file_of_tokens_can_have_quotes_and_any_unicode_encoding() {
     let cluster = Served::plain(1).await;
-    let (file, secret) = (tempfile::NamedTempFile::new().unwrap(), token("read"));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let secret = token("read");
     let text = format!("\u{feff}zoë: read {secret} \r\n");
     for content in [
         format!("read \"{secret}\"\n").into_bytes(),

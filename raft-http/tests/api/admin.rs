@@ -81,7 +81,8 @@ async fn change(
 
 /// Adds the next node, which does not become a voter yet.
 async fn add_spare(served: &Served, asked: u64, counts: Counts) -> Raft {
-    let (http, id) = (served.http(asked), counts[0] + 1);
+    let http = served.http(asked);
+    let id = counts[0] + 1;
     let address = served.nodes.address(NodeId(id));
     let config = patient(Config::at(&address).memory(MemoryDisk::new()));
     let joining = tokio::spawn(Raft::join_with(
@@ -90,7 +91,8 @@ async fn add_spare(served: &Served, asked: u64, counts: Counts) -> Raft {
         Counters::default(),
     ));
     let add = async |query: &str| {
-        let (path, body) = (format!("/v1/members{query}"), json!({"address": address}));
+        let path = format!("/v1/members{query}");
+        let body = json!({"address": address});
         // The node may not be waiting yet.
         eventually(async || {
             Some(http.post(&path, body.clone()).await).filter(|answer| answer.status != 409)
@@ -107,7 +109,8 @@ async fn add_spare(served: &Served, asked: u64, counts: Counts) -> Raft {
 #[tokio::test]
 async fn a_follower_changes_the_members_as_the_dry_run_predicts() {
     let (served, [leader, asked, other]) = three().await;
-    let (http, raft) = (served.http(asked), served.raft(asked));
+    let http = served.http(asked);
+    let raft = served.raft(asked);
     let id = other.to_string();
 
     let body = json!({"demote": [id], "priority": {&id: 7}});
@@ -201,7 +204,8 @@ async fn the_only_voter_removes_itself_once_it_has_a_successor() {
 #[tokio::test]
 async fn a_dry_run_has_the_refusals_of_the_leader() {
     let (mut served, [leader, asked, dead]) = three().await;
-    let (http, raft) = (served.http(asked), served.raft(asked));
+    let http = served.http(asked);
+    let raft = served.raft(asked);
     served.nodes.kill(NodeId(dead)).await.unwrap();
     reaches(&raft, [3, 2, 0]).await;
     let last = served.raft(leader).status().await.unwrap().last;
@@ -250,10 +254,8 @@ async fn a_dry_run_has_the_refusals_of_the_leader() {
         .await
         .problem(409, "conflict", "none");
     // A dry run that is misspelt or misplaced must not become a real one.
-    let (path, with_body) = (
-        format!("/v1/members/{dead}"),
-        http.with("content-type", "application/json"),
-    );
+    let path = format!("/v1/members/{dead}");
+    let with_body = http.with("content-type", "application/json");
     http.send("DELETE", &format!("{path}?dryrun=true"), "")
         .await
         .problem(400, "invalid", "none");
@@ -310,7 +312,8 @@ async fn a_node_that_replaces_a_lost_member_is_named_with_it() {
     let (mut served, [_, asked, lost]) = three().await;
     served.nodes.kill(NodeId(lost)).await.unwrap();
     reaches(&served.raft(asked), [3, 2, 0]).await;
-    let (http, address) = (served.http(asked), served.nodes.address(NodeId(lost)));
+    let http = served.http(asked);
+    let address = served.nodes.address(NodeId(lost));
     let body = json!({"address": address});
     let dry = http.post("/v1/members?dry_run=true", body).await.ok();
     let summary = format!(
@@ -327,7 +330,8 @@ async fn a_node_that_replaces_a_lost_member_is_named_with_it() {
 async fn an_invitation_without_an_answer_has_an_unknown_effect() {
     let served = Served::counters(1).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (http, address) = (served.http(1), listener.local_addr().unwrap().to_string());
+    let http = served.http(1);
+    let address = listener.local_addr().unwrap().to_string();
     reaches(&served.raft(1), [1, 1, 0]).await;
     for (sent, status, code, effect) in [
         ("", 504, "outcome_unknown", "unknown"),
@@ -351,8 +355,10 @@ async fn an_invitation_without_an_answer_has_an_unknown_effect() {
 async fn a_transfer_to_a_paused_node_has_an_unknown_effect() {
     let names = TestCluster::new(3).unwrap();
     let config = |id| patient(names.config(NodeId(id)));
-    let (first, second) = (Raft::start(config(1)), Raft::start(config(2)));
-    let (first, second) = (first.await.unwrap(), second.await.unwrap());
+    let first = Raft::start(config(1));
+    let second = Raft::start(config(2));
+    let first = first.await.unwrap();
+    let second = second.await.unwrap();
     let (config, (started, third)) = (config(3).current_thread(), oneshot::channel());
     std::thread::spawn(move || {
         let system = actix::System::new();
@@ -385,13 +391,15 @@ async fn a_transfer_to_a_paused_node_has_an_unknown_effect() {
 #[tokio::test]
 async fn a_transfer_names_the_voter_that_takes_the_leadership_back() {
     let (served, [leader, to, equal]) = three().await;
-    let (http, raft) = (served.http(equal), served.raft(leader));
+    let http = served.http(equal);
+    let raft = served.raft(leader);
     let priorities = ChangeMembership::new().priority(NodeId(leader), 5);
     raft.change(priorities.priority(NodeId(equal), 5))
         .await
         .unwrap();
     let transfer = async |query: &str, to: u64| {
-        let (path, body) = (format!("/v1/leader{query}"), json!({"to": to.to_string()}));
+        let path = format!("/v1/leader{query}");
+        let body = json!({"to": to.to_string()});
         http.post(&path, body).await.ok()
     };
     let name = |id| format!("{id} at {}", served.nodes.address(NodeId(id)));
@@ -434,11 +442,13 @@ async fn the_highest_node_id_can_lead_and_be_removed() {
     ];
     let config = |id| patient(Config::new(NodeId(id)).peers(peers.clone()));
     let start = |id| Raft::start(config(id).memory(MemoryDisk::new()));
-    let (raft, _highest) = (start(1).await.unwrap(), start(u64::MAX).await.unwrap());
+    let raft = start(1).await.unwrap();
+    let _highest = start(u64::MAX).await.unwrap();
     let server = raft_http::serve("127.0.0.1:0", &raft, Api::new())
         .await
         .unwrap();
-    let (http, id) = (Http::new(server.addresses()[0]), u64::MAX.to_string());
+    let http = Http::new(server.addresses()[0]);
+    let id = u64::MAX.to_string();
     reaches(&raft, [2, 2, 0]).await;
 
     assert_eq!(
@@ -476,7 +486,8 @@ async fn the_highest_node_id_can_lead_and_be_removed() {
 async fn snapshots_and_upgrades_concern_the_node_that_is_asked() {
     let served = Served::counters_with(2, |config| config.automatic_upgrade(false)).await;
     let leader = served.nodes.leader().await.unwrap().0;
-    let (http, follower) = (served.http(3 - leader), served.raft(3 - leader));
+    let http = served.http(3 - leader);
+    let follower = served.raft(3 - leader);
     let applied = http
         .post("/v1/commands", json!({"key": "a", "by": 1}))
         .await

@@ -53,7 +53,8 @@ async fn truncated_and_damaged_files_are_refused() {
     let hello = served.raft(1).propose("hello").await.unwrap();
     let whole = served.http(1).get(PATH).await.bytes;
     let temp = tempfile::tempdir().unwrap();
-    let (file, dir) = (temp.path().join("file"), temp.path().join("dir"));
+    let file = temp.path().join("file");
+    let dir = temp.path().join("dir");
     let flipped =
         (0..whole.len()).map(|at| [&whole[..at], &[whole[at] ^ 1], &whole[at + 1..]].concat());
     let truncated = (0..whole.len()).map(|len| whole[..len].to_vec());
@@ -125,7 +126,8 @@ mod slow {
             let served = Served::counters_with(3, move |config| config.store(store)).await;
             let leader = served.nodes.leader().await.unwrap().0;
             let id = leader % 3 + 1;
-            let (http, writer) = (served.http(id), served.http(leader));
+            let http = served.http(id);
+            let writer = served.http(leader);
             let session = http.send("POST", "/v1/sessions", "").await.ok()["session"].clone();
             let position = http.post("/v1/queries", json!("a")).await.ok()["position"].clone();
 
@@ -161,7 +163,8 @@ mod slow {
             );
 
             let names = TestCluster::new(3).unwrap();
-            let (file, dir) = (names.data_dir(NodeId(9)), names.data_dir(NodeId(id)));
+            let file = names.data_dir(NodeId(9));
+            let dir = names.data_dir(NodeId(id));
             fs::write(&file, &backup.bytes).unwrap();
             let summary = offline::check_backup_file(&file).unwrap();
             assert!(

@@ -187,10 +187,8 @@ async fn calls_move_on_from_a_stopped_and_a_frozen_node() {
 #[tokio::test]
 async fn commands_are_applied_once_behind_a_proxy_that_drops_each_tenth_response() {
     let cluster = Served::counters(3).await;
-    let (nodes, count) = (
-        [1, 2, 3].map(|id| cluster.http(id)),
-        Arc::new(AtomicUsize::new(1)),
-    );
+    let nodes = [1, 2, 3].map(|id| cluster.http(id));
+    let count = Arc::new(AtomicUsize::new(1));
     let url = proxy(async move |request| {
         let number = count.fetch_add(1, Relaxed);
         let response = request.forward(&nodes[number % 3]).await;
@@ -221,7 +219,8 @@ async fn commands_are_applied_once_behind_a_proxy_that_drops_each_tenth_response
 #[tokio::test]
 async fn an_expired_session_is_replaced_only_for_commands_that_were_not_applied() {
     let cluster = Served::counters(1).await;
-    let (node, count) = (cluster.http(1), Arc::new(AtomicUsize::new(1)));
+    let node = cluster.http(1);
+    let count = Arc::new(AtomicUsize::new(1));
     let url = proxy(async move |request| {
         let response = request.forward(&node).await;
         let Some(session) = request.session() else {
@@ -387,7 +386,8 @@ async fn events_have_no_gap_and_no_repeat_while_nodes_restart() {
     let mut addresses =
         Vec::from_iter(cluster.servers.values().map(|server| server.addresses()[0]));
     addresses.push(reserved.local_addr().unwrap());
-    let (client, mut sent) = (connect(&addresses), Vec::new());
+    let client = connect(&addresses);
+    let mut sent = Vec::new();
     let mut events = connect(&addresses).events("start");
     let mut received = Vec::new();
     for id in [1, 2, 3] {
@@ -479,10 +479,8 @@ async fn the_client_authenticates_without_revealing_its_token() {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let (params, key) = (
-            CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(),
-            KeyPair::generate().unwrap(),
-        );
+        let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        let key = KeyPair::generate().unwrap();
         std::fs::write(file(&format!("{name}.ca")), ca.pem()).unwrap();
         std::fs::write(
             file(name),
@@ -568,7 +566,8 @@ fn invalid_settings_name_their_cause() {
 #[tokio::test]
 async fn a_number_that_another_process_has_used_is_an_error_and_ends_the_session() {
     let cluster = Served::counters(1).await;
-    let (node, is_forked) = (cluster.http(1), Arc::new(Mutex::new(true)));
+    let node = cluster.http(1);
+    let is_forked = Arc::new(Mutex::new(true));
     let client = connect([proxy(async move |request| {
         if request.session().is_some() && std::mem::take(&mut *is_forked.lock().unwrap()) {
             let mut other = request.json();
@@ -635,7 +634,8 @@ impl Batches {
 
     /// Forwards all batches until `calls` has ended. Also returns the batches.
     async fn serve<T>(&mut self, calls: impl Future<Output = T>) -> (T, Vec<Value>) {
-        let (mut calls, mut seen) = (Box::pin(calls), Vec::new());
+        let mut calls = Box::pin(calls);
+        let mut seen = Vec::new();
         loop {
             tokio::select! {
                 result = &mut calls => return (result, seen),
@@ -829,7 +829,8 @@ async fn calls_that_are_dropped_or_time_out_do_not_affect_the_others() {
 async fn merged_calls_are_checked_for_repeats_and_move_to_a_new_session_in_order() {
     let cluster = Served::counters(1).await;
     let (url, mut batches) = Batches::start(&cluster).await;
-    let (client, node) = (connect([url]), cluster.http(1));
+    let client = connect([url]);
+    let node = cluster.http(1);
     let calls = [1, 1, 1].map(|by| start(client.propose(add(by))));
     let (request, answer) = batches.next().await;
     let path = format!("/v1/sessions/{}", request.session().unwrap());

@@ -112,7 +112,8 @@ async fn every_node_reports_the_values_of_all() {
 #[tokio::test]
 async fn a_node_reports_its_disk_and_subscribers_and_limits_its_lists() {
     let served = Served::counters(1).await;
-    let (raft, http) = (served.raft(1), served.http(1));
+    let raft = served.raft(1);
+    let http = served.http(1);
     let mut subscribers = Vec::new();
     let named = Position::Cursor("<b>mailer".to_owned());
     for position in vec![Position::Start; 40].into_iter().chain([named]) {
@@ -155,7 +156,8 @@ async fn a_node_reports_its_disk_and_subscribers_and_limits_its_lists() {
 #[tokio::test]
 async fn a_blocked_state_machine_does_not_block_a_report() {
     let served = Served::counters(1).await;
-    let (raft, http) = (served.raft(1), served.http(1));
+    let raft = served.raft(1);
+    let http = served.http(1);
     report(&http, |it| it["node"]["age_ms"].is_u64()).await;
     let (release, released) = mpsc::channel::<()>();
     tokio::spawn(async move { raft.read_stale(move |_: &Counters| released.recv()).await });
@@ -167,7 +169,8 @@ async fn a_blocked_state_machine_does_not_block_a_report() {
 #[tokio::test]
 async fn the_history_has_causes_and_missing_nodes_are_named() {
     let (mut served, [first, second, third]) = three(|config| config).await;
-    let (raft, http) = (served.raft(third), served.http(third));
+    let raft = served.raft(third);
+    let http = served.http(third);
     report(&http, is_healthy).await;
     raft.demote(NodeId(third)).await.unwrap();
     raft.transfer_leadership(NodeId(second)).await.unwrap();
@@ -288,7 +291,8 @@ async fn the_stream_continues_without_a_leader_and_ends_with_the_node() {
         response.headers()["content-type"],
         "text/event-stream; charset=utf-8"
     );
-    let (mut body, mut text) = (response.into_body(), String::new());
+    let mut body = response.into_body();
+    let mut text = String::new();
     let mut next = async || {
         while !text.contains("\n\n") {
             let data = in_time(body.frame()).await?.unwrap().into_data().unwrap();

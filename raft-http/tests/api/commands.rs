@@ -327,14 +327,12 @@ async fn only_the_leader_answers_leader() {
     let leader = eventually(async || {
         let leader = cluster.nodes.leader().await.ok()?.0;
         for id in 1..=3 {
-            let (http, code) = (
-                cluster.http(id),
-                if id == leader {
-                    Value::Null
-                } else {
-                    json!("not_leader")
-                },
-            );
+            let http = cluster.http(id);
+            let code = if id == leader {
+                Value::Null
+            } else {
+                json!("not_leader")
+            };
             (http.get("/readyz").await.status == 200
                 && http.get("/leader").await.json["code"] == code)
                 .then_some(())?;
@@ -480,7 +478,8 @@ async fn of_concurrent_first_attempts_with_one_id_only_one_is_not_a_repeat() {
 async fn a_number_of_a_nodes_own_session_drops_no_other_command() {
     let cluster = Served::counters(3).await;
     for (own, other) in [(1, 2), (2, 3), (3, 1)] {
-        let (http, other) = (cluster.http(own), cluster.http(other));
+        let http = cluster.http(own);
+        let other = cluster.http(other);
         let index = http.post("/v1/commands", add(1)).await.ok()["index"]
             .as_u64()
             .unwrap();

@@ -152,7 +152,8 @@ async fn a_new_client_replaces_the_connection_that_has_been_idle_longest() {
         "",
     ] {
         let cluster = Served::plain_with(1, |config| config.max_connections(2)).await;
-        let (http, mut idle) = (cluster.http(1), Vec::new());
+        let http = cluster.http(1);
+        let mut idle = Vec::new();
         for _ in 0..2 {
             idle.push(TcpStream::connect(&http.address).await.unwrap());
             idle.last_mut()

@@ -33,10 +33,8 @@ impl Events {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(128 << 10).unwrap();
         let socket = socket.connect(http.address.parse().unwrap()).await.unwrap();
-        let (http, path) = (
-            http.with("accept", "text/event-stream"),
-            format!("/v1/log?{query}"),
-        );
+        let http = http.with("accept", "text/event-stream");
+        let path = format!("/v1/log?{query}");
         let (parts, body) = http.open_on(socket, "GET", &path, "").await.into_parts();
         assert_eq!(parts.status, 200);
         Self {
@@ -185,7 +183,8 @@ async fn pages_continue_on_any_node_and_mark_refused_commands() {
 #[tokio::test]
 async fn a_position_ahead_of_the_node_waits() {
     let served = Served::plain(1).await;
-    let (http, raft) = (served.http(1), served.raft(1));
+    let http = served.http(1);
+    let raft = served.raft(1);
     let ahead = format!("after={}", propose(&raft, [0]).await + 2);
     let mut events = Events::open(&http, &ahead).await;
     let start = events.expect("progress").await;
@@ -252,10 +251,8 @@ async fn any_command_arrives_unchanged_with_its_own_id() {
             .unwrap()
             .index
             .0;
-        let (entry, as_bytes) = (
-            events.expect("command").await,
-            bytes.expect("command").await,
-        );
+        let entry = events.expect("command").await;
+        let as_bytes = bytes.expect("command").await;
         assert!(
             entry["position"]
                 .as_str()
@@ -309,7 +306,8 @@ async fn a_compacted_position_is_refused_and_a_query_gives_a_new_one() {
         ..SnapshotPolicy::default()
     };
     let served = Served::counters_with(1, move |config| config.snapshots(policy)).await;
-    let (http, raft) = (served.http(1), served.raft(1));
+    let http = served.http(1);
+    let raft = served.raft(1);
     let mut live = Events::open(&http, "after=start").await;
     let add = async |by: u64| {
         http.post("/v1/commands", json!({"key": "a", "by": by}))
@@ -352,7 +350,8 @@ async fn a_compacted_position_is_refused_and_a_query_gives_a_new_one() {
 
 #[tokio::test]
 async fn bad_parameters_and_positions_of_other_clusters_are_refused() {
-    let (served, other) = (Served::plain(1).await, Served::plain(1).await);
+    let served = Served::plain(1).await;
+    let other = Served::plain(1).await;
     let foreign = page(&other.http(1), "after=now").await["next"].clone();
     for http in [
         served.http(1),
@@ -395,7 +394,8 @@ async fn a_server_without_a_node_ends_streams_but_refuses_pages() {
 #[tokio::test]
 async fn a_stream_names_its_charset_and_resumes_from_a_parameter() {
     let cluster = Served::plain(1).await;
-    let (http, text) = (cluster.http(1), json!("Zoë \u{85}\u{2028}\u{2029}"));
+    let http = cluster.http(1);
+    let text = json!("Zoë \u{85}\u{2028}\u{2029}");
     let first = http.post("/v1/commands", json!(1)).await.ok();
     http.post("/v1/commands", text.clone()).await.ok();
     let mut events = Events::open(
@@ -475,10 +475,8 @@ mod slow {
             .await
             .unwrap();
         let served = Served::serve(nodes, 1, raft_http::Api::new, |config| config).await;
-        let (raft, mut events) = (
-            served.raft(1),
-            Events::open(&served.http(1), "after=last:0").await,
-        );
+        let raft = served.raft(1);
+        let mut events = Events::open(&served.http(1), "after=last:0").await;
         events.expect("progress").await;
         let node = served.http(1).get("/v1/node").await.ok();
         assert_eq!(node["subscriber_count"], 1);
@@ -517,7 +515,8 @@ mod slow {
         });
         served.raft(follower).addr().do_send(read);
         in_time(has_entered).await.unwrap();
-        let (http, command) = (served.http(leader), json!({"key": "a", "by": 7}));
+        let http = served.http(leader);
+        let command = json!({"key": "a", "by": 7});
         http.post("/v1/commands", command.clone()).await.ok();
 
         blocked.expect_end("not_ready").await;
@@ -533,13 +532,15 @@ mod slow {
     async fn only_a_node_that_stays_without_a_leader_ends_its_streams() {
         let mut served = Served::plain(3).await;
         let old = served.nodes.leader().await.unwrap().0;
-        let (other, third) = (old % 3 + 1, (old + 1) % 3 + 1);
+        let other = old % 3 + 1;
+        let third = (old + 1) % 3 + 1;
         let mut cut_off = Events::open(&served.http(old), "after=now").await;
         let mut surviving = Events::open(&served.http(other), "after=now").await;
         let start = cut_off.expect("progress").await;
 
         served.nodes.disconnect(NodeId(old));
-        let (http, query) = (served.http(old), "/v1/log?after=now&wait=60");
+        let http = served.http(old);
+        let query = "/v1/log?after=now&wait=60";
         let (_, waited) = tokio::join!(cut_off.expect_end("no_leader"), http.get(query));
         waited.problem(503, "no_leader", "none");
         propose(&served.raft(other), [7]).await;

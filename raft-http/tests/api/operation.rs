@@ -141,7 +141,8 @@ async fn a_changed_file_of_tokens_applies_at_once_and_ends_revoked_streams() {
 #[tokio::test]
 async fn certificates_have_an_expiry_and_a_name_and_the_ca_of_the_nodes_causes_a_warning() {
     log();
-    let (folder, ca) = (tempfile::tempdir().unwrap(), new_ca());
+    let folder = tempfile::tempdir().unwrap();
+    let ca = new_ca();
     let file = |name| folder.path().join(name);
     write_certificate(&ca, folder.path());
     let key = KeyPair::generate().unwrap();

@@ -54,7 +54,8 @@ fn answer(probe: &Probe, counters: &Counters, query: &str, now_ms: u64) -> Resul
 async fn start(change: fn(Config) -> Config) -> (Served, Http, Arc<Probe>) {
     let probe = Arc::new(Probe::default());
     let api = || {
-        let (first, second) = (Arc::clone(&probe), Arc::clone(&probe));
+        let first = Arc::clone(&probe);
+        let second = Arc::clone(&probe);
         Api::of::<Counters>().blocking_queries(
             move |counters| pin(&first, counters),
             move |counters, query: String, now_ms| answer(&second, &counters, &query, now_ms),
@@ -85,7 +86,8 @@ async fn query(http: &Http, query: &str) -> Answer {
 
 /// Starts the query `"wait"`, and returns when it is blocked.
 async fn start_blocked(http: &Http, probe: &Probe) -> JoinHandle<Answer> {
-    let (http, before) = (http.clone(), probe.answering.load(SeqCst));
+    let http = http.clone();
+    let before = probe.answering.load(SeqCst);
     let blocked = tokio::spawn(async move {
         // On a busy machine, the read can time out.
         for _ in 0..10 {

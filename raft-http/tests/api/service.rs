@@ -146,7 +146,8 @@ fn the_exit_code_says_whether_a_restart_can_help() {
 
 #[test]
 fn a_panic_in_the_api_closure_shuts_the_node_down() {
-    let (cluster, mut node) = (TestCluster::new(1).unwrap(), None);
+    let cluster = TestCluster::new(1).unwrap();
+    let mut node = None;
     let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0");
     let api = |raft: &Raft| {
         node = Some(raft.clone());

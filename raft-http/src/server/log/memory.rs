@@ -44,7 +44,8 @@ pub(super) struct Chunk {
 impl Chunk {
     /// Creates a chunk that does not count towards the limit.
     pub(super) fn short(bytes: impl Into<Bytes>) -> Self {
-        let (bytes, permit) = (bytes.into(), None);
+        let bytes = bytes.into();
+        let permit = None;
         Self { bytes, permit }
     }
 
@@ -103,7 +104,8 @@ impl Memory {
                 .map_err(|_| size)?,
         };
         bytes.shrink_to_fit();
-        let (bytes, permit) = (bytes.into(), Some(permit));
+        let bytes = bytes.into();
+        let permit = Some(permit);
         Ok(Chunk { bytes, permit })
     }
 }
