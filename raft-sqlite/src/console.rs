@@ -66,7 +66,9 @@ fn read_table(db: &Connection, sql: &str, encode: EncodeRow) -> Result<Table, Er
     let names = (0..statement.column_count())
         .map(|column| statement.column_name(column).map(str::to_owned));
     let columns = names.collect::<Result<Vec<_>, _>>()?;
-    let (mut found, mut rows, mut bytes) = (statement.query([])?, Vec::new(), 0);
+    let mut found = statement.query([])?;
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     while let Some(row) = found.next()? {
         let mut values = Vec::with_capacity(columns.len());
         for column in 0..columns.len() {
@@ -117,10 +119,8 @@ async fn check<A: Application>(db: &Db<A>, text: &str) -> Result<Script, Error> 
     check_text(text)?;
     check_line_ends(text).map_err(Error::refuse)?;
     let mut script = Script::parse(text);
-    let (len, max) = (
-        script.statements.iter().map(String::len).sum(),
-        db.raft().max_command_bytes(),
-    );
+    let len = script.statements.iter().map(String::len).sum();
+    let max = db.raft().max_command_bytes();
     if len > max {
         return Err(Error::Propose(ProposeError::TooLarge { len, max }));
     }

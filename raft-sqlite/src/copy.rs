@@ -281,7 +281,8 @@ fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {
     }
     // SQLite must write to recover a WAL or a journal. If SQLite cannot write, for example on a read-only volume, it
     // works on copies of the files.
-    let (database, scratch) = (fs::canonicalize(database)?, tempfile::tempdir_in(folder)?);
+    let database = fs::canonicalize(database)?;
+    let scratch = tempfile::tempdir_in(folder)?;
     for suffix in ["", "-wal", "-journal"] {
         let mut from = database.clone().into_os_string();
         from.push(suffix);

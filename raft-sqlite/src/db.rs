@@ -165,7 +165,8 @@ impl<A: Application> Db<A> {
         T: Send + 'static,
         F: FnMut(&Row<'_>) -> rusqlite::Result<T> + Send + 'static,
     {
-        let (db, executed) = (self.current(), executed.clone());
+        let db = self.current();
+        let executed = executed.clone();
         async move {
             let rows = db.read(move |db| executed.map_rows(db, convert)).await;
             rows.map_err(|error| match error.is_certainly_not_applied() {
@@ -311,7 +312,8 @@ impl<A: Application> Db<A> {
         let file = file.as_ref().to_owned();
         let pool = self.pool().await?;
         let write = move |tolerates_damage| {
-            let (pool, file) = (Arc::clone(&pool), file.clone());
+            let pool = Arc::clone(&pool);
+            let file = file.clone();
             self.read(move |db| Ok(copy::write_backup(db, &pool, &file, tolerates_damage)))
         };
         let Err(failure) = write(false).await? else {
@@ -435,7 +437,8 @@ impl<A: Application> Db<A> {
             other => return Ok(other?),
         };
         // The text names the member if one lacks the command.
-        let (text, reason) = (reason.to_string(), reason.reason().to_owned());
+        let text = reason.to_string();
+        let reason = reason.reason().to_owned();
         let detail = match text == reason {
             true => self.detail(index).await,
             false => Some(text),

@@ -55,7 +55,8 @@ impl Error {
     /// on every node. The caller receives its first 1,024 bytes as the `reason`.
     #[must_use]
     pub fn refuse(reason: impl Into<String>) -> Self {
-        let (reason, detail) = (reason.into(), None);
+        let reason = reason.into();
+        let detail = None;
         Self::Refused { reason, detail }
     }
 
@@ -138,7 +139,8 @@ impl Error {
     }
 
     pub(crate) fn file(path: &Path, reason: impl ToString) -> Self {
-        let (path, reason) = (path.to_owned(), reason.to_string());
+        let path = path.to_owned();
+        let reason = reason.to_string();
         Self::File { path, reason }
     }
 

@@ -103,7 +103,8 @@ fn data_offset(base: &sqlite3_vfs) -> usize {
 /// Returns a new path for a temporary file, or `None` to let SQLite choose one.
 fn temporary_path() -> Option<String> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    let process = std::process::id();
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let folder = TEMPORARY_FOLDER.try_with(|folder| folder.borrow().clone());
     let folder = folder
         .ok()
@@ -247,7 +248,8 @@ pub(crate) fn clear_last_insert_rowid(db: &Connection) {
 
 /// Whether a commit would fail because of a deferred foreign key.
 pub(crate) fn violates_deferred_key(db: &Connection) -> bool {
-    let (mut current, mut highest) = (0, 0);
+    let mut current = 0;
+    let mut highest = 0;
     let counter = ffi::SQLITE_DBSTATUS_DEFERRED_FKS;
     // SAFETY: The handle and both places for the results are valid.
     unsafe { ffi::sqlite3_db_status(db.handle(), counter, &mut current, &mut highest, 0) };

@@ -64,7 +64,8 @@ pub(crate) fn of(db: &Connection) -> Result<Fingerprint, Fatal> {
 /// Checks the database for damage, with the same pauses and limits as the scan.
 fn check(mut db: Connection, wal: &WalLimit, mut pacer: Pacer) -> Result<(), Fatal> {
     (wal.pool.setup)(&db)?;
-    let (wal, mut pauses) = (wal.clone(), 0_u32);
+    let wal = wal.clone();
+    let mut pauses = 0_u32;
     let mut pace = move || -> Result<(), Fatal> {
         pauses = pauses.wrapping_add(1);
         if pauses.is_multiple_of(PAUSES_PER_WAL_CHECK) && wal.must_hurry()? {
@@ -184,7 +185,8 @@ impl<'a> Scan<'a> {
         params: impl rusqlite::Params,
     ) -> Result<(), Fatal> {
         let mut select = self.db.prepare_cached(sql)?;
-        let (columns, mut encoded) = (select.column_count(), Vec::new());
+        let columns = select.column_count();
+        let mut encoded = Vec::new();
         let mut rows = select.query(params)?;
         while let Some(row) = rows.next()? {
             encoded.clear();

@@ -136,7 +136,8 @@ impl<A> Sqlite<A> {
 impl<A: Application> Sqlite<A> {
     pub(crate) fn open_with(folder: &Path, options: &Options) -> Result<Self, Fatal> {
         let folder = std::path::absolute(folder)?;
-        let (file, copies) = (folder.join(DATABASE), folder.join(COPIES));
+        let file = folder.join(DATABASE);
+        let copies = folder.join(COPIES);
         // If a copy cannot be deleted now, the next start tries again.
         let _ = fs::remove_dir_all(&copies);
         fs::create_dir_all(&copies)?;

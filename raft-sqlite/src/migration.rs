@@ -43,7 +43,8 @@ impl Migration {
     /// Creates a migration, for example with `include_str!`.
     #[must_use]
     pub fn new(name: impl Into<String>, sql: impl Into<String>) -> Self {
-        let (name, sql) = (name.into(), sql.into());
+        let name = name.into();
+        let sql = sql.into();
         Self { name, sql }
     }
 

@@ -33,11 +33,13 @@ struct Inner {
 
 impl Reader {
     pub(crate) fn pin(pool: &Arc<Pool>) -> Self {
-        let (pinned, query) = (pool.pin(), QueryContext::current());
+        let pinned = pool.pin();
+        let query = QueryContext::current();
         if let (None, Some(query)) = (&pinned, &query) {
             query.request_retry();
         }
-        let (pool, pinned) = (Arc::clone(pool), Mutex::new(pinned));
+        let pool = Arc::clone(pool);
+        let pinned = Mutex::new(pinned);
         Self(Arc::new(Inner {
             pool,
             pinned,

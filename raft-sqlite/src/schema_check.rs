@@ -73,7 +73,8 @@ fn refused_writes(db: &Connection) -> rusqlite::Result<Vec<String>> {
 
 fn forbidden_call(sql: &str) -> Option<String> {
     // The token before each open parenthesis.
-    let (mut callers, mut previous) = (Vec::<&str>::new(), "");
+    let mut callers = Vec::<&str>::new();
+    let mut previous = "";
     for (_, token) in tokens(sql) {
         let is_in_date = callers
             .last()
@@ -152,7 +153,8 @@ fn explain(error: rusqlite::Error) -> String {
 fn effects_of_foreign_keys(db: &Connection) -> rusqlite::Result<Vec<String>> {
     let sql = r#"SELECT DISTINCT k."table" FROM main.sqlite_schema s, pragma_foreign_key_list(s.name, 'main') k
         WHERE s.type = 'table' AND s.rootpage > 0 AND k.on_delete IN ('CASCADE', 'SET NULL', 'SET DEFAULT') ORDER BY 1"#;
-    let (parents, orphans) = (names(db, sql)?, schema::count_orphans(db)?);
+    let parents = names(db, sql)?;
+    let orphans = schema::count_orphans(db)?;
     let mut findings = Vec::new();
     if !parents.is_empty() {
         findings.push(format!(

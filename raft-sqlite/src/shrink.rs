@@ -27,7 +27,8 @@ pub(crate) fn shrink(writer: &mut Connection, pool: &Pool) -> Result<(), Fatal> 
     let original = || open(&pool.file, OpenFlags::SQLITE_OPEN_READ_ONLY);
     // The copy would hide damage.
     damage::check(&original()?)?;
-    let (original, file) = (original()?, NamedTempFile::new_in(&pool.temporary_folder)?);
+    let original = original()?;
+    let file = NamedTempFile::new_in(&pool.temporary_folder)?;
     let path = file.path().to_str().ok_or("its path is not UTF-8")?;
     original.execute("VACUUM INTO ?1", [path])?;
 

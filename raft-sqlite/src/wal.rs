@@ -205,7 +205,8 @@ impl Worker {
             if state.is_closed || state.error.is_some() {
                 return;
             }
-            let (needs_sync, wal) = (state.wal.needs_sync(), &mut state.wal);
+            let needs_sync = state.wal.needs_sync();
+            let wal = &mut state.wal;
             let must_copy = wal.bytes > COPY_BYTES.max(wal.copied_bytes)
                 && (wal.bytes >= wal.retry_at_bytes || !needs_sync)
                 && Arc::strong_count(&self.pool.pins) == 1;

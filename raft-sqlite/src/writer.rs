@@ -219,7 +219,8 @@ impl Writer {
         access: Access,
         code: impl FnOnce(&Connection, Context) -> Result<T, Error>,
     ) -> Result<Outcome<T>, Fatal> {
-        let (db, old_clock) = (&self.db, self.clock);
+        let db = &self.db;
+        let old_clock = self.clock;
         let stamp = stamp.filter(|_| unix_time_ms.is_none() || old_clock.secret.is_none());
         let clock = stamp.map_or(old_clock, |stamp| {
             old_clock.corrected(stamp, at.log_time_ms)
@@ -299,7 +300,8 @@ impl Writer {
         &self,
         code: impl FnOnce(&Connection) -> Result<T, Error>,
     ) -> Result<Outcome<T>, Fatal> {
-        let (db, changes) = (&self.db, self.db.total_changes());
+        let db = &self.db;
+        let changes = self.db.total_changes();
         let (result, effects) = run_guarded(db, Inputs::default(), || code(db))?;
         let lost_transaction = effects.lost_transaction
             || effects.may_have_changed_schema

@@ -42,7 +42,8 @@ impl Script {
 
     /// Whether the script ends with changes in an open savepoint, which `sqlite3` would discard.
     fn ends_in_savepoint(&self) -> bool {
-        let (mut open, mut is_undone) = (Vec::new(), false);
+        let mut open = Vec::new();
+        let mut is_undone = false;
         for words in self.statements.iter().map(|sql| first_words(sql)) {
             let named = open.iter().rposition(|name| Some(name) == words.last());
             is_undone = words[0] == "ROLLBACK" && named == Some(0);
@@ -114,8 +115,11 @@ fn boundary(words: &[&str]) -> Option<Boundary> {
 
 /// Returns the statements of a script, without their semicolons.
 fn split(script: &str) -> Vec<&str> {
-    let (mut statements, mut start, mut end) = (Vec::new(), None, 0);
-    let (mut is_in_trigger, mut previous) = (false, "");
+    let mut statements = Vec::new();
+    let mut start = None;
+    let mut end = 0;
+    let mut is_in_trigger = false;
+    let mut previous = "";
     for (offset, token) in tokens(script) {
         if token != ";" {
             (start, end) = (start.or(Some(offset)), offset + token.len());

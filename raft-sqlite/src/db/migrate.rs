@@ -55,7 +55,8 @@ impl<A: Application> Db<A> {
         let propose = |list| self.propose::<usize>(Sql::Migrations(list), MIGRATION_TIMEOUT);
         // An empty list also waits for a leader, and gives a new cluster its secret for random numbers.
         propose(Vec::new()).await?;
-        let (mut history, mut count) = (self.migration_history().await?, 0);
+        let mut history = self.migration_history().await?;
+        let mut count = 0;
         while let Some(part) = history.next_part(migrations, self.raft.max_command_bytes())? {
             let refusal = match propose(part.list).await {
                 Ok(applied) => {

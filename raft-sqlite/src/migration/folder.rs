@@ -39,7 +39,8 @@ impl Migration {
     /// # Errors
     /// A file cannot be read, a name has no number or the same number as another, or the folder has no migration.
     pub fn from_dir(folder: impl AsRef<Path>) -> Result<Vec<Self>, Error> {
-        let (folder, mut paths) = (folder.as_ref(), BTreeSet::new());
+        let folder = folder.as_ref();
+        let mut paths = BTreeSet::new();
         list_files(folder, Path::new(""), &mut paths)?;
         read_all(folder, &paths, |path| fs::read(folder.join(path)))
     }
@@ -68,7 +69,8 @@ impl Migration {
     /// The implementation of [`embed_migrations!`](crate::embed_migrations).
     #[doc(hidden)]
     pub fn from_embedded(folder: &include_dir::Dir<'_>) -> Result<Vec<Self>, Error> {
-        let (mut folders, mut files) = (vec![folder], Vec::new());
+        let mut folders = vec![folder];
+        let mut files = Vec::new();
         while let Some(folder) = folders.pop() {
             files.extend(folder.files().map(|file| (file.path(), file.contents())));
             folders.extend(folder.dirs());
@@ -126,7 +128,8 @@ fn read_all(
     }
     found.sort_by(|first, second| first.0.cmp(&second.0));
     if let Some(pair) = found.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-        let (first, second) = (&pair[0].1.name, &pair[1].1.name);
+        let first = &pair[0].1.name;
+        let second = &pair[1].1.name;
         return Err(Error::file(
             root,
             format!("{first} and {second} have the same number"),

@@ -97,7 +97,8 @@ impl History {
             );
         }
         for migration in adopted {
-            let (name, tables) = (&migration.name, self.others.tables.join(" and "));
+            let name = &migration.name;
+            let tables = self.others.tables.join(" and ");
             match self.others.has_other_text(migration) {
                 false => tracing::info!("migration {name} does not run, because {tables} has it"),
                 true => tracing::warn!(
@@ -116,7 +117,8 @@ impl History {
                 .map(|it| (it.proposed(true), it))
                 .enumerate(),
         );
-        let (mut rows, mut last_applied) = (Vec::from_iter(&self.applied), None);
+        let mut rows = Vec::from_iter(&self.applied);
+        let mut last_applied = None;
         // A migration that was only renamed is still applied.
         for compares_names in [true, false] {
             rows.retain(|row| {
@@ -163,7 +165,8 @@ impl History {
         adopted: &[&Migration],
         new: &[&Migration],
     ) -> Result<(), Error> {
-        let (tables, recorded) = (self.others.tables.join(" and "), &self.others.versions);
+        let tables = self.others.tables.join(" and ");
+        let recorded = &self.others.versions;
         if let Some(failed) = self
             .others
             .failed
@@ -208,7 +211,8 @@ impl History {
         max_bytes: usize,
     ) -> Result<usize, Error> {
         let mut earlier_bytes = OVERHEAD_BYTES + command::encode(&self.applied)?.len();
-        let (mut total_bytes, mut count) = (earlier_bytes, 0);
+        let mut total_bytes = earlier_bytes;
+        let mut count = 0;
         for script in scripts {
             let bytes = command::encode(script)?.len();
             if earlier_bytes + bytes > max_bytes {

@@ -49,7 +49,8 @@ pub(super) fn is_code(migration: &Migration) -> bool {
 
 /// goose, dbmate and sql-migrate keep both directions in one file, and divide it with comments.
 fn without_down_sections(sql: &str) -> Result<String, &'static str> {
-    let (mut up, mut is_up) = (String::new(), true);
+    let mut up = String::new();
+    let mut is_up = true;
     for line in sql.split_inclusive('\n') {
         let comment = line
             .trim_start()

@@ -51,7 +51,8 @@ async fn every_node_writes_reads_and_explains_refusals() {
     let (_cluster, nodes) = start_with_users(3).await;
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     for (id, db) in (1..).zip(&nodes) {
-        let (db, name) = (db.clone(), format!("user {id}"));
+        let db = db.clone();
+        let name = format!("user {id}");
         // The futures are `Send`.
         let task = tokio::spawn(async move {
             let done = db
@@ -161,7 +162,8 @@ async fn the_writer_waits_for_an_outside_lock() {
     const INSERT: &str = "INSERT INTO users DEFAULT VALUES";
     let (cluster, nodes) = start_with_users(3).await;
     let leader = cluster.leader().await.unwrap().0 as usize;
-    let (locked, other) = (&nodes[leader - 1], &nodes[leader % 3]);
+    let locked = &nodes[leader - 1];
+    let other = &nodes[leader % 3];
     let outside = Connection::open(locked.file().await.unwrap()).unwrap();
     let has_warning = async || {
         let report = locked.raft().local_report().await.unwrap();

@@ -159,7 +159,8 @@ async fn an_expected_total_is_exact_even_if_another_write_follows_the_trial() {
 #[tokio::test]
 async fn a_query_ignores_no_part_of_its_text_and_leaves_the_limits_unchanged() {
     let (_cluster, nodes) = start::<SqlOnly>(1).await;
-    let (raft, hook) = (nodes[0].raft(), nodes[0].raft().sql_hook().unwrap());
+    let raft = nodes[0].raft();
+    let hook = nodes[0].raft().sql_hook().unwrap();
     let max_length = || nodes[0].read(|db| Ok(db.limit(Limit::SQLITE_LIMIT_LENGTH)?));
     let before = max_length().await.unwrap();
     for (sql, cause) in [
@@ -186,7 +187,9 @@ fn choose<'a>(rng: &mut Rng, choices: &'a str) -> &'a str {
 }
 
 fn random_write(rng: &mut Rng) -> String {
-    let (table, a, b) = (choose(rng, "p|p|c|g|x"), rng.u8(1..6), rng.u8(1..5));
+    let table = choose(rng, "p|p|c|g|x");
+    let a = rng.u8(1..6);
+    let b = rng.u8(1..5);
     match rng.u8(..7) {
         0 => format!("DELETE FROM {table} WHERE id = {a}"),
         1 => format!("UPDATE {table} SET id = id + 10 WHERE id = {a}"),
@@ -203,10 +206,8 @@ fn random_write(rng: &mut Rng) -> String {
 }
 
 fn random_trigger(rng: &mut Rng) -> String {
-    let (event, table) = (
-        choose(rng, "INSERT|UPDATE|DELETE"),
-        choose(rng, "p|c|g|x|x"),
-    );
+    let event = choose(rng, "INSERT|UPDATE|DELETE");
+    let table = choose(rng, "p|c|g|x|x");
     format!(
         "CREATE TRIGGER t{} AFTER {event} ON {table} BEGIN {}; END",
         rng.u32(..),
@@ -251,10 +252,13 @@ fn in_plain_sqlite(schema: &str, script: &str) -> Option<Vec<String>> {
 async fn check_generated_scripts(seeds: Range<u64>) {
     let (_cluster, nodes) = start::<SqlOnly>(1).await;
     let count = seeds.end - seeds.start;
-    let (db, mut equal, mut refused) = (&nodes[0], [0; 2], 0);
+    let db = &nodes[0];
+    let mut equal = [0; 2];
+    let mut refused = 0;
     for seed in seeds {
         let rng = &mut Rng::with_seed(seed);
-        let (schema, is_off) = (random_schema(rng), rng.bool());
+        let schema = random_schema(rng);
+        let is_off = rng.bool();
         let body = Vec::from_iter((0..rng.u8(1..4)).map(|_| match rng.u8(..14) {
             0 => rng.choice([REBUILD, RENAME_FIRST]).unwrap().to_owned(),
             1 => format!("DROP TABLE {}", choose(rng, "p|c|g")),

@@ -210,7 +210,8 @@ fn a_flipped_bit_in_a_name_or_in_the_header_is_not_an_ordinary_error() {
     let mut replica = Replica::new();
     replica.apply(1, &[Command::Migrations(vec![INDEXED.into()])]);
     let replica = replica.restart();
-    let (file, intact) = (replica.machine.file(), replica.fingerprint());
+    let file = replica.machine.file();
+    let intact = replica.fingerprint();
     let bytes = fs::read(&file).unwrap();
     let find = |text: &str| {
         bytes

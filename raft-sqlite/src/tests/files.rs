@@ -78,7 +78,8 @@ pub(super) fn create(file: &Path, sql: &str) -> Connection {
 
 /// Returns a replica that starts from `file`, as with `Config::first_state`.
 pub(super) fn start_from(file: &Path) -> Result<Replica, String> {
-    let (mut bytes, folder) = (Vec::new(), tempfile::tempdir().unwrap());
+    let mut bytes = Vec::new();
+    let folder = tempfile::tempdir().unwrap();
     let empty = Replica::new();
     let write = empty
         .machine
@@ -213,7 +214,8 @@ fn shrinking_changes_nothing_that_a_command_can_see_although_another_program_has
         CREATE VIEW v AS SELECT x FROM a; CREATE TABLE b (x); CREATE INDEX by_x ON b (x); CREATE TABLE c (x);
         DROP TABLE gone; INSERT INTO a VALUES (zeroblob(900000)), (2); DELETE FROM a WHERE rowid = 1";
     replica.apply(1, &[Command::Migrations(vec![schema.into()])]);
-    let (file, dump) = (replica.machine.file(), replica.dump());
+    let file = replica.machine.file();
+    let dump = replica.dump();
     let shell = Connection::open_with_flags(&file, OpenFlags::SQLITE_OPEN_READ_ONLY).unwrap();
     assert_eq!(rows(&shell, "SELECT rowid, x FROM a").unwrap(), "2|2");
     // The file keeps its owner and its permissions, because it is not replaced.
@@ -282,14 +284,13 @@ mod slow {
             1,
             &[Command::sql("CREATE TABLE a AS SELECT 0 AS n, '' AS x")],
         );
-        let (reader, is_done, wal) = (
-            replica.machine.reader(),
-            AtomicBool::new(false),
-            replica.folder.path().join("db-wal"),
-        );
+        let reader = replica.machine.reader();
+        let is_done = AtomicBool::new(false);
+        let wal = replica.folder.path().join("db-wal");
         let largest = std::thread::scope(|scope| {
             for pause_ms in [31, 37, 41, 43, 47, 53] {
-                let (reader, is_done) = (&reader, &is_done);
+                let reader = &reader;
+                let is_done = &is_done;
                 scope.spawn(move || {
                     for _ in (0..10_000).take_while(|_| !is_done.load(Relaxed)) {
                         let read = reader.read(|db| {

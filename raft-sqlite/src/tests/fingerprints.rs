@@ -59,10 +59,8 @@ fn an_edit_from_outside_changes_only_its_part() {
     ] {
         let pinned = replica.machine.fingerprint().unwrap().unwrap();
         tool.execute_batch(sql).unwrap();
-        let (before, mut after) = (
-            Fingerprint::compute(pinned, None, None).unwrap(),
-            replica.fingerprint(),
-        );
+        let before = Fingerprint::compute(pinned, None, None).unwrap();
+        let mut after = replica.fingerprint();
         after.retain(|name, part| before.get(name) != Some(part));
         assert_eq!(String::from_iter(after.into_keys()), expected, "{sql}");
     }

@@ -131,7 +131,9 @@ fn generate(rng: &mut Rng) -> Vec<Command> {
     let mut migrations = vec![expand(schema, rng)];
     let mut commands = vec![Command::Migrations(migrations.clone())];
     for _ in 0..rng.usize(20..80) {
-        let (kind, count, is_stamped) = (rng.u8(..20), rng.usize(1..5), rng.bool());
+        let kind = rng.u8(..20);
+        let count = rng.usize(1..5);
+        let is_stamped = rng.bool();
         let mut several = |text| Vec::from_iter((0..count).map(|_| expand(text, rng)));
         commands.push(match kind {
             0 => {
@@ -223,7 +225,9 @@ fn replicas_agree_on_generated_sql() {
 }
 
 fn check_seeds(seeds: impl Iterator<Item = u64>) {
-    let (mut count, mut applied, mut refused) = (0, 0, 0);
+    let mut count = 0;
+    let mut applied = 0;
+    let mut refused = 0;
     for seed in seeds {
         let counts = check_seed(seed);
         (count, applied, refused) = (count + 1, applied + counts.0, refused + counts.1);

@@ -115,7 +115,8 @@ async fn check_positions(count: usize) {
     };
     let (seen, ()) = tokio::join!(queries, writes);
     // An answer can also be at an internal entry.
-    let (log, mut commands) = (db.raft().applied_log().await.unwrap(), BTreeSet::new());
+    let log = db.raft().applied_log().await.unwrap();
+    let mut commands = BTreeSet::new();
     let mut position = LogIndex::ZERO;
     while position < log.last_index() {
         let (updates, last) = log.read_after(position, 1 << 20).await.unwrap();

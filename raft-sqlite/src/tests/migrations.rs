@@ -33,7 +33,8 @@ async fn single() -> (TestCluster, Db) {
 
 /// The caller must shut the node down, because RocksDB can abort a process that exits while a database is open.
 async fn adopt(sql: &str) -> (TestCluster, Db) {
-    let (folder, cluster) = (tempfile::tempdir().unwrap(), TestCluster::new(1).unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = TestCluster::new(1).unwrap();
     let file = folder.path().join("app.db");
     Connection::open(&file).unwrap().execute_batch(sql).unwrap();
     let config = Config::at(cluster.address(NodeId(1))).data_dir(cluster.data_dir(NodeId(1)));

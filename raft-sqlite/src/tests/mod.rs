@@ -86,7 +86,8 @@ fn rows(db: &Connection, sql: &str) -> Result<String, Error> {
         ValueRef::Real(number) => format!("{number:?}"),
         ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.escape_ascii().to_string(),
     };
-    let (mut rows, mut all) = (statement.query([])?, Vec::new());
+    let mut rows = statement.query([])?;
+    let mut all = Vec::new();
     while let Some(row) = rows.next()? {
         // Until its first row, a cached statement has the columns from before a change of the schema.
         let columns = row.as_ref().column_count();

@@ -119,12 +119,11 @@ async fn long_and_panicking_reads_do_not_hold_up_others() {
         assert!(read.await.unwrap_err().is_panic());
     }
     // These reads end only if all of them run at the same time.
-    let (mut reads, barrier) = (
-        tokio::task::JoinSet::new(),
-        Arc::new(Barrier::new(MAX_READS)),
-    );
+    let mut reads = tokio::task::JoinSet::new();
+    let barrier = Arc::new(Barrier::new(MAX_READS));
     for _ in 0..MAX_READS {
-        let (db, barrier) = (db.stale(), Arc::clone(&barrier));
+        let db = db.stale();
+        let barrier = Arc::clone(&barrier);
         reads.spawn(async move {
             let read = db.read(move |_| {
                 barrier.wait();

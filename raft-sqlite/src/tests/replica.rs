@@ -126,7 +126,8 @@ impl Replica {
     }
 
     pub(super) fn restore(self) -> Self {
-        let (mut bytes, folder) = (Vec::new(), tempfile::tempdir().unwrap());
+        let mut bytes = Vec::new();
+        let folder = tempfile::tempdir().unwrap();
         self.machine.snapshot().unwrap()(&mut bytes).unwrap();
         Machine::restore(folder.path(), 0, &mut bytes.as_slice()).unwrap();
         Self::open(folder)
@@ -154,7 +155,8 @@ impl Replica {
         commands: &[Command],
         mut after: impl FnMut() -> After,
     ) -> (Self, Vec<Answer>) {
-        let (mut replica, mut answers) = (Self::new(), Vec::new());
+        let mut replica = Self::new();
+        let mut answers = Vec::new();
         for end in 1..=commands.len() {
             let after = after();
             if after != After::Continue || end == commands.len() {

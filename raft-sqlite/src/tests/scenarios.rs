@@ -34,7 +34,8 @@ fn run(scenario: &str, others: &[After]) {
             .map(parse_line),
     );
     let (reads, writes): (Vec<_>, Vec<_>) = lines.iter().partition(|(_, kind, ..)| *kind == "read");
-    let (mut migrations, mut commands) = (Vec::new(), Vec::new());
+    let mut migrations = Vec::new();
+    let mut commands = Vec::new();
     for (_, kind, sql, _) in &writes {
         let parts = || sql.split(" ;; ");
         commands.push(match *kind {
@@ -129,7 +130,8 @@ mod slow {
         };
         let mut commands = vec![Command::sql("CREATE TABLE t (a)")];
         for count in [300, 990, 20_000] {
-            let (last, tables) = (count - 1, String::from_iter(chain(count)));
+            let last = count - 1;
+            let tables = String::from_iter(chain(count));
             commands.extend([
                 Command::sql(&format!(
                     "WITH c0 AS (SELECT 1 AS a){tables} INSERT INTO t SELECT a FROM c{last}"

@@ -30,7 +30,8 @@ async fn a_command_without_a_stamp_has_the_right_time_in_a_new_cluster_and_after
         let options = Options::new().initial_schema(EVENTS);
         let config = cluster.config(NodeId(1)).propose_timeout(TIMEOUT);
         let db = Db::<Script>::start_with(config, options).await.unwrap();
-        let (before, insert) = (now(), vec!["INSERT INTO events DEFAULT VALUES".to_owned()]);
+        let before = now();
+        let insert = vec!["INSERT INTO events DEFAULT VALUES".to_owned()];
         db.raft()
             .apply::<OnDisk<Sqlite<Script>>>(&insert)
             .await

@@ -129,7 +129,8 @@ fn only_a_lock_or_a_lack_of_space_postpones_the_copy() {
 fn the_last_pass_includes_the_running_transaction_and_delays_the_next_one() {
     let mut db = Database::new();
     let worker = db.worker();
-    let (shared, thread) = (Arc::clone(&worker.shared), None);
+    let shared = Arc::clone(&worker.shared);
+    let thread = None;
     let copier = WalCopier { shared, thread };
     copier.before_transaction().unwrap();
     let pass = std::thread::spawn(move || (worker.copy(0).unwrap(), worker));
