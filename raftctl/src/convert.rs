@@ -13,7 +13,8 @@ pub(crate) fn convert(args: &ConvertArgs, out: &mut Out) -> anyhow::Result<Exit>
         StoreKind::Segments => StoreKind::RocksDb,
         _ => StoreKind::Segments,
     };
-    let (dir, to) = (args.dir.display(), args.to.display());
+    let dir = args.dir.display();
+    let to = args.to.display();
     let entries = if args.yes {
         let entries = offline::convert(&args.dir, &args.to)?.entries;
         let next = match crate::log::is_backup(&offline::status(&args.to)?) {

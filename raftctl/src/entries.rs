@@ -41,13 +41,11 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
     if left == 0 {
         return Ok(Exit::Good);
     }
-    let (mut end_ms, rest) = (
-        0,
-        EntryRange {
-            from,
-            through: LogIndex::MAX,
-        },
-    );
+    let mut end_ms = 0;
+    let rest = EntryRange {
+        from,
+        through: LogIndex::MAX,
+    };
     // Ignore errors in this first pass. The second pass prints the readable entries, and then reports the error.
     let _ = offline::entries(&args.dir, rest, |entry| {
         end_ms = LogTimes::timestamp_ms(&entry).unwrap_or(end_ms);
@@ -96,7 +94,8 @@ fn show(
     first: bool,
     out: &mut Out,
 ) -> anyhow::Result<()> {
-    let (id, size) = (entry.id, entry.data.len());
+    let id = entry.id;
+    let size = entry.data.len();
     let kind = kind(entry.kind);
     if out.is_json() {
         let (words, (name, raw)) = (in_words(entry), unwrapped(entry));
@@ -138,7 +137,10 @@ fn show(
         });
     }
     if first {
-        let (index, term, kind, bytes) = ("index", "term", "kind", "bytes");
+        let index = "index";
+        let term = "term";
+        let kind = "kind";
+        let bytes = "bytes";
         out.line(format!(
             "{index:>10} {term:>8} {:>9} {:<24} {kind:<13} {bytes:>9}  data",
             "age", "time"
@@ -255,7 +257,8 @@ fn in_words(entry: &Entry) -> Option<(String, Value)> {
                     (time_ms, format!("session {session} is closed"))
                 }
                 (time_ms, LogEntryData::Cancel(id)) => {
-                    let (sequence, session) = (id.sequence, id.session);
+                    let sequence = id.sequence;
+                    let session = id.session;
                     (
                         time_ms,
                         format!("sequence {sequence} of session {session} is cancelled"),

@@ -28,7 +28,8 @@ struct Extracted {
 }
 
 pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit> {
-    let (source, file) = (args.source.display(), args.file.display());
+    let source = args.source.display();
+    let file = args.file.display();
     if args.file.symlink_metadata().is_ok() {
         bail!(OfflineError::Exists {
             path: args.file.clone()
@@ -79,7 +80,8 @@ pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit>
             "warnings": warnings,
         })
     })?;
-    let (last, size) = (text::entry(extracted.last), text::size(extracted.bytes));
+    let last = text::entry(extracted.last);
+    let size = text::size(extracted.bytes);
     out.line(format!(
         "extracted the state through {last} to {file}, {size}"
     ))?;

@@ -62,7 +62,9 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         lines.push(row(kind, snapshot_words(snapshot)));
     }
     let disk = status.disk;
-    let (total, database, snapshots) = (disk.total, disk.database, disk.snapshots);
+    let total = disk.total;
+    let database = disk.database;
+    let snapshots = disk.snapshots;
     let parts = format!(
         "log store {}, snapshots {}",
         size(database),
@@ -144,7 +146,8 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
     };
     lines.push(row("configuration", configuration));
     if let Some(forced) = &content.forced {
-        let (through, configuration) = (forced.through, &forced.configuration);
+        let through = forced.through;
+        let configuration = &forced.configuration;
         let words = format!(
             "{configuration}: an operator has recovered this cluster, which replaced all membership changes up to entry \
              {through}"
@@ -162,7 +165,8 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
 
 /// Describes the range of entries in the log.
 pub(crate) fn range(content: &DatabaseStatus) -> String {
-    let (start, last) = (content.log_start.index, content.last.index);
+    let start = content.log_start.index;
+    let last = content.last.index;
     let compacted = match start.0 {
         0 => String::new(),
         _ => format!("; entries up to {start} are only in the snapshot"),

@@ -9,7 +9,8 @@ use crate::text;
 
 pub(crate) fn repair(args: &RepairArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let report = offline::repair(&args.dir, &args.to, &args.from)?;
-    let (dir, to) = (args.dir.display(), args.to.display());
+    let dir = args.dir.display();
+    let to = args.to.display();
     let is_complete = report.missing.is_empty();
     let advice = |result: String, last_resort: String| {
         format!(

@@ -24,7 +24,8 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
             (describe(&report, &found)?, report.copy)
         }
     };
-    let (node, cluster) = (restored.node.unwrap_or_default(), restored.cluster);
+    let node = restored.node.unwrap_or_default();
+    let cluster = restored.cluster;
     let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
     let dir = args.dir.display();
     let steps = format!(
@@ -40,7 +41,8 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
 
 /// Returns lines that say what was taken and what was left out.
 fn describe(report: &RestoreReport, found: &times::Found) -> anyhow::Result<String> {
-    let (mut lines, last) = (report.notes.clone(), report.newest.index);
+    let mut lines = report.notes.clone();
+    let last = report.newest.index;
     let before = found.index;
     lines.push(match (&found.command, &report.left_out) {
         (Some((entry, ms)), _) => format!(

@@ -98,7 +98,8 @@ fn summary(info: &SnapshotInfo) -> String {
         Some(cluster) => format!("cluster {cluster}"),
         None => "an unknown cluster".to_owned(),
     };
-    let (last, bytes) = (text::entry(info.meta.last), size(info.bytes));
+    let last = text::entry(info.meta.last);
+    let bytes = size(info.bytes);
     format!("the snapshot of {cluster} through {last}, {bytes} of state")
 }
 

@@ -20,8 +20,10 @@ fn files(ca: &Path, nodes: &Path, id: u64) -> TlsFiles {
 #[test]
 fn a_ca_and_its_certificates_are_what_a_node_starts_with() {
     let dir = tempfile::tempdir().unwrap();
-    let (ca, nodes) = (dir.path().join("ca"), dir.path().join("nodes"));
-    let (ca_text, nodes_text) = (ca.display().to_string(), nodes.display().to_string());
+    let ca = dir.path().join("ca");
+    let nodes = dir.path().join("nodes");
+    let ca_text = ca.display().to_string();
+    let nodes_text = nodes.display().to_string();
     let (code, out, _) = told(&["cert", "ca", "--out", &ca_text]);
     assert_eq!(code, 0);
     assert!(out.contains("ca.pem") && out.contains("--tls-ca"), "{out}");
@@ -172,7 +174,8 @@ fn nothing_is_replaced_unless_asked_for() {
 /// With the certificate of one CA and the key of another, no node would accept the new certificate.
 #[test]
 fn a_key_that_is_not_the_cas_makes_nothing() {
-    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let one = tempfile::tempdir().unwrap();
+    let two = tempfile::tempdir().unwrap();
     let texts = [&one, &two].map(|dir| dir.path().display().to_string());
     for text in &texts {
         assert_eq!(told(&["cert", "ca", "--out", text]).0, 0);

@@ -157,7 +157,8 @@ fn too_few_open_files_are_not_said_to_be_the_folders_fault() {
     let _node = open(dir.path(), Some(NODE)).unwrap();
     let temp = tempfile::tempdir().unwrap();
     let copy = temp.path().join("copy");
-    let (dir, copy) = (path(dir.path()), path(&copy));
+    let dir = path(dir.path());
+    let copy = path(&copy);
     let status = ["log", "status", dir];
     // A soft limit has no effect, because raftctl raises it.
     let (code, text) = limited("ulimit -S -n 12", &status);
@@ -203,7 +204,8 @@ fn set_mode(path: &Path, mode: u32) {
 fn a_folder_without_access_is_said_to_be_unreadable() {
     let dir = member();
     let temp = tempfile::tempdir().unwrap();
-    let (dir, copy) = (path(dir.path()), temp.path().join("copy"));
+    let dir = path(dir.path());
+    let copy = temp.path().join("copy");
     let commands = [
         vec!["log", "status", dir],
         vec!["log", "verify", dir],
@@ -433,7 +435,8 @@ fn the_first_entry_is_described_to_people_and_keeps_its_name_for_scripts() {
     let entries = ["log", "entries", path(dir.path())];
     let (code, text, _) = told(&entries);
     assert_eq!(code, 0, "{text}");
-    let (cluster, folder) = (ClusterId(0xabc), Incarnation(7));
+    let cluster = ClusterId(0xabc);
+    let folder = Incarnation(7);
     let words = format!("forms cluster {cluster} with nodes 2 ({folder})\n");
     assert!(
         text.contains(" first entry ") && text.ends_with(&words),
@@ -485,7 +488,9 @@ fn a_verification_ends_with_0_with_1_or_with_2() {
 #[test]
 fn a_snapshot_goes_from_one_folder_to_another() {
     for kind in stores() {
-        let (from, to, temp) = (member_with(kind), member(), tempfile::tempdir().unwrap());
+        let from = member_with(kind);
+        let to = member();
+        let temp = tempfile::tempdir().unwrap();
         compact(from.path(), id(3, 100));
         let file = temp.path().join("snapshot");
         let export = ["snapshot", "export", path(from.path()), "--to", path(&file)];
@@ -538,7 +543,8 @@ fn a_snapshot_goes_from_one_folder_to_another() {
 
 #[test]
 fn a_file_that_is_no_snapshot_is_not_said_to_be_the_folders_fault() {
-    let (dir, temp) = (member(), tempfile::tempdir().unwrap());
+    let dir = member();
+    let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("t.sh");
     let import = ["snapshot", "import", path(dir.path()), path(&file)];
     for (content, words) in [
@@ -563,7 +569,8 @@ fn a_file_that_is_no_snapshot_is_not_said_to_be_the_folders_fault() {
 #[test]
 fn a_backup_says_what_it_is_for() {
     for kind in stores() {
-        let (dir, temp) = (member_with(kind), tempfile::tempdir().unwrap());
+        let dir = member_with(kind);
+        let temp = tempfile::tempdir().unwrap();
         let to = temp.path().join("copy");
         let (code, text, _) = told(&["backup", path(dir.path()), path(&to)]);
         assert_eq!(code, 0, "{text}");
@@ -587,7 +594,8 @@ fn a_backup_says_what_it_is_for() {
 
 #[test]
 fn missing_parents_are_created_but_not_in_a_data_folder() {
-    let (dir, temp) = (member(), tempfile::tempdir().unwrap());
+    let dir = member();
+    let temp = tempfile::tempdir().unwrap();
     compact(dir.path(), id(3, 100));
     let from = path(dir.path());
     let mut commands = vec![
@@ -614,15 +622,14 @@ fn a_signal_leaves_no_unfinished_copy() {
     for signal in [Signal::INT, Signal::TERM] {
         let temp = tempfile::tempdir().unwrap();
         // Opening this pipe blocks, so the command never ends by itself.
-        let (pipe, to) = (temp.path().join("pipe"), temp.path().join("restored"));
+        let pipe = temp.path().join("pipe");
+        let to = temp.path().join("restored");
         assert!(command("mkfifo").arg(&pipe).status().unwrap().success());
         let mut restore = command(env!("CARGO_BIN_EXE_raftctl"));
         restore.arg("restore").args([pipe, to]);
         let restore = Process::start("raftctl", restore, Capture::in_memory().ok()).unwrap();
-        let (count, limit) = (
-            || fs::read_dir(temp.path()).unwrap().count(),
-            Duration::from_secs(60),
-        );
+        let count = || fs::read_dir(temp.path()).unwrap().count();
+        let limit = Duration::from_secs(60);
         wait_for(limit, || (count() == 2).then_some(())).unwrap();
         restore.signal(signal);
         assert_eq!((restore.wait(limit).unwrap().code(), count()), (Some(1), 1));
@@ -633,12 +640,14 @@ fn a_signal_leaves_no_unfinished_copy() {
 #[test]
 fn each_restore_of_a_backup_is_another_cluster_unless_several_nodes_remain() {
     for kind in stores() {
-        let (dir, temp) = (member_with(kind), tempfile::tempdir().unwrap());
+        let dir = member_with(kind);
+        let temp = tempfile::tempdir().unwrap();
         let restore = |from: &Path, name: &str, voters: &str| {
             let copy = temp.path().join(name);
             assert_eq!(told(&["backup", path(from), path(&copy)]).0, 0);
             let recover = ["recover", path(&copy), "--voters", voters, "--yes"];
-            let (first, repeated) = (json(&recover).1, json(&recover).1);
+            let first = json(&recover).1;
+            let repeated = json(&recover).1;
             assert_eq!(repeated[0]["done_before"], true);
             assert_eq!(repeated[0]["cluster"], first[0]["cluster"]);
             let (_, text, _) = told(&["log", "status", path(&copy)]);
@@ -803,16 +812,18 @@ fn a_running_nodes_folder_is_read_and_not_written() {
 
 #[test]
 fn a_folder_is_converted_to_the_other_store_and_back() {
-    let (first, temp) = (
-        member_with(StoreKind::Segments),
-        tempfile::tempdir().unwrap(),
-    );
+    let first = member_with(StoreKind::Segments);
+    let temp = tempfile::tempdir().unwrap();
     compact(first.path(), id(3, 100));
-    let (second, third) = (temp.path().join("second"), temp.path().join("third"));
-    let (first, second, third) = (path(first.path()), path(&second), path(&third));
+    let second = temp.path().join("second");
+    let third = temp.path().join("third");
+    let first = path(first.path());
+    let second = path(&second);
+    let third = path(&third);
     let status = |dir| json(&["log", "status", dir]).1.remove(0);
     let entries = |dir| json(&["log", "entries", dir, "--data"]);
-    let (before, logged) = (status(first), entries(first));
+    let before = status(first);
+    let logged = entries(first);
     if stores().count() == 1 {
         let (code, _, error) = told(&["convert", first, second, "--yes"]);
         assert!(code == 1 && error.contains("feature `rocksdb`"), "{error}");

@@ -185,7 +185,8 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Self {
-        let (places, mut nodes) = (TestCluster::new(3).unwrap(), Vec::new());
+        let places = TestCluster::new(3).unwrap();
+        let mut nodes = Vec::new();
         for config in places.configs() {
             nodes.push(Node::start(config).await);
         }
@@ -336,7 +337,8 @@ async fn a_comparison_that_meets_a_malformed_page_makes_the_status_show_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_and_a_programs_backup_report_the_damage_that_they_meet() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let [first, second, _] = [0, 1, 2].map(|place| &cluster.nodes[place]);
     first.damage_page_header().await;
     let read = first.db.query("SELECT photo FROM users", [], |_| Ok(()));
@@ -379,7 +381,8 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_wrong_index_on_all_nodes_stops_nothing_and_reindex_repairs_it() {
-        let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+        let cluster = Cluster::start().await;
+        let folder = tempfile::tempdir().unwrap();
         let expected = cluster.nodes[0].content().await;
         for node in &cluster.nodes {
             node.damage_index().await;
@@ -430,10 +433,8 @@ mod slow {
     async fn a_rebuild_waits_for_its_disk_and_continues_after_a_restart() {
         let mut cluster = Cluster::start().await;
         let victim = cluster.nodes.remove(2);
-        let (raft, folder) = (
-            cluster.nodes[0].db.raft(),
-            cluster.places.data_dir(victim.id),
-        );
+        let raft = cluster.nodes[0].db.raft();
+        let folder = cluster.places.data_dir(victim.id);
         victim.damage_index().await;
         let damaged = content(&victim.file);
         // The trial of the snapshot cannot create its folder.

@@ -53,7 +53,8 @@ impl StateMachine for Text {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (text, controls) = (self.text.clone(), Arc::clone(&self.controls));
+        let text = self.text.clone();
+        let controls = Arc::clone(&self.controls);
         controls.snapshots.add_permits(1);
         Box::new(move |to| match *controls.writing.blocking_lock() {
             true => Err(io::Error::other("as the test wants it")),
@@ -80,7 +81,8 @@ struct Node {
 
 impl Node {
     async fn start() -> Self {
-        let (cluster, machine) = (TestCluster::new(1).unwrap(), Text::default());
+        let cluster = TestCluster::new(1).unwrap();
+        let machine = Text::default();
         Self {
             controls: Arc::clone(&machine.controls),
             raft: Raft::start_with(patient(cluster.config(NODE)), machine)
@@ -134,7 +136,8 @@ fn assert_refused(source: &Path, why: &str) {
 
 #[tokio::test]
 async fn every_kind_of_source_gives_the_same_bytes() {
-    let (node, state) = (Node::start().await, "0123456789".repeat(60_000));
+    let node = Node::start().await;
+    let state = "0123456789".repeat(60_000);
     let dir = node.cluster.data_dir(NODE);
     node.append(&state).await;
     assert_refused(&dir, "has no snapshot. To get one, start the node");
@@ -253,7 +256,8 @@ async fn a_program_without_a_state_machine_has_only_its_log() {
         .start()
         .await
         .unwrap();
-    let (raft, dir) = (cluster.node(NODE), cluster.data_dir(NODE));
+    let raft = cluster.node(NODE);
+    let dir = cluster.data_dir(NODE);
     raft.propose("hello").await.unwrap();
     raft.open_backup(Consistency::Linearizable).await.unwrap();
     assert_refused(&dir, "has no snapshot");

@@ -190,10 +190,8 @@ async fn a_refusal_repeats_only_a_few_commands_of_an_extraction() {
 
 #[actix::test]
 async fn a_timer_without_its_table_is_reported_only_after_the_migrations() {
-    let (temp, log) = (
-        tempfile::tempdir().unwrap(),
-        tempfile::NamedTempFile::new().unwrap(),
-    );
+    let temp = tempfile::tempdir().unwrap();
+    let log = tempfile::NamedTempFile::new().unwrap();
     // With a single subscriber, `tracing` would let another test's thread disable the warning.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let _guard = tracing::subscriber::set_default(

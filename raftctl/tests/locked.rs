@@ -54,10 +54,8 @@ impl DiskStateMachine for Empty {
 
 #[test]
 fn the_status_and_readyz_name_a_locked_database() {
-    let (runtime, places) = (
-        tokio::runtime::Runtime::new().unwrap(),
-        TestCluster::new(1).unwrap(),
-    );
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let places = TestCluster::new(1).unwrap();
     let config = places.config(NodeId(1)).propose_timeout(TIMEOUT);
     let start = Raft::start_with(config, OnDisk::with(Empty::open));
     let raft = runtime.block_on(start).unwrap();

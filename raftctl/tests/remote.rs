@@ -34,7 +34,8 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Self {
-        let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(3).unwrap());
+        let runtime = Runtime::new().unwrap();
+        let places = TestCluster::new(3).unwrap();
         let ids = [1, 2, u64::MAX].map(NodeId);
         let peers: Vec<_> = ids
             .into_iter()
@@ -205,7 +206,8 @@ fn an_address_stands_for_the_id_of_its_member() {
 
 #[test]
 fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
-    let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(2).unwrap());
+    let runtime = Runtime::new().unwrap();
+    let places = TestCluster::new(2).unwrap();
     let nodes = [1, 2].map(NodeId).map(|id| {
         runtime.block_on(async {
             let config = Config::at(places.address(id)).data_dir(places.data_dir(id));
@@ -263,7 +265,8 @@ fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
 
 #[test]
 fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
-    let (cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start();
+    let folder = tempfile::tempdir().unwrap();
     let file = format!("{}/file", folder.path().display());
     cluster.stop(0);
     cluster.stop(1);
@@ -288,7 +291,8 @@ fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
         fake_node(move || response(200, report.to_string().as_bytes()))
     };
     let log = |last_term, last| node(Some("a"), last_term, last);
-    let (empty, file) = (node(None, Some(0), 0), format!("{file}2"));
+    let empty = node(None, Some(0), 0);
+    let file = format!("{file}2");
     for (older, newest) in [
         (log(Some(2), 8), log(Some(2), 9)),
         (log(Some(1), 10), log(Some(2), 9)),
@@ -381,17 +385,16 @@ fn a_node_with_a_damaged_database_is_neither_outvoted_nor_trusted() {
 
 #[test]
 fn a_waiting_node_is_added() {
-    let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(2).unwrap());
+    let runtime = Runtime::new().unwrap();
+    let places = TestCluster::new(2).unwrap();
     let config =
         |id| patient(Config::at(places.address(NodeId(id)))).data_dir(places.data_dir(NodeId(id)));
     let leader = runtime.block_on(Raft::lead(config(1))).unwrap();
     let server = runtime
         .block_on(raft_http::serve("127.0.0.1:0", &leader, Api::new()))
         .unwrap();
-    let (address, joining) = (
-        places.address(NodeId(2)),
-        runtime.spawn(Raft::join(config(2), Vec::<String>::new())),
-    );
+    let address = places.address(NodeId(2));
+    let joining = runtime.spawn(Raft::join(config(2), Vec::<String>::new()));
     until(server.url(), &["add", &address, "--dry-run"], 0, "Dry run");
     assert!(!joining.is_finished());
     until(
@@ -504,7 +507,8 @@ fn snapshot_and_upgrade_act_on_each_listed_node() {
 
 #[test]
 fn a_backup_gets_its_name_only_if_it_is_complete_and_the_name_is_free() {
-    let (cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start();
+    let folder = tempfile::tempdir().unwrap();
     let [file, restored, other] =
         ["file", "restored", "other"].map(|name| format!("{}/{name}", folder.path().display()));
     let client = raft_http::Client::new(cluster.urls().split(','))
@@ -625,7 +629,8 @@ fn a_change_without_an_answer_has_an_unknown_effect() {
 
 #[test]
 fn raftctl_authenticates_without_printing_its_token() {
-    let (cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start();
+    let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| format!("{}/{name}", folder.path().display());
     let certs = path("");
     told(&["cert", "ca", "--out", &certs]);
@@ -759,7 +764,8 @@ impl SimpleStateMachine for Byte {
 
 /// Starts the nodes 1, 2 and 3 with these states.
 fn cluster_of(values: [Option<u8>; 3]) -> Cluster {
-    let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(3).unwrap());
+    let runtime = Runtime::new().unwrap();
+    let places = TestCluster::new(3).unwrap();
     let start = async |(config, value)| {
         let raft = Raft::start_with(patient(config), Byte { value })
             .await

@@ -23,7 +23,8 @@ pub(crate) struct Node {
 
 impl Node {
     fn start(has_sqlite: bool, access: Access, api: Api) -> Self {
-        let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(1).unwrap());
+        let runtime = Runtime::new().unwrap();
+        let places = TestCluster::new(1).unwrap();
         let (raft, server) = runtime.block_on(async {
             let config = patient(places.config(NodeId(1)));
             let raft = if has_sqlite {
@@ -304,7 +305,8 @@ fn a_write_says_that_it_does_not_show_rows() {
 
 #[test]
 fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
-    let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(5).unwrap());
+    let runtime = Runtime::new().unwrap();
+    let places = TestCluster::new(5).unwrap();
     let start = async |id| -> Db { Db::start(patient(places.config(NodeId(id)))).await.unwrap() };
     let nodes = runtime.block_on(async {
         let dbs = futures_util::future::join_all((1..=5).map(start)).await;
@@ -323,7 +325,8 @@ fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
         }
         // Two of five nodes elect no leader, so node 1 stays behind.
         let serve = async |id| {
-            let (db, access) = (start(id).await, Access::new().allow_sql(true));
+            let db = start(id).await;
+            let access = Access::new().allow_sql(true);
             let http = HttpConfig::new("127.0.0.1:0").access(access);
             (
                 raft_http::serve(http, db.raft(), Api::new()).await.unwrap(),

@@ -125,10 +125,8 @@ async fn entries_show_their_age_their_sql_and_comparisons() {
 #[tokio::test]
 async fn an_outvoted_node_is_reported_and_gives_no_stale_backup() {
     let temp = tempfile::tempdir().unwrap();
-    let (config, dir) = (
-        config(temp.path(), "outvoted", 1, 1),
-        temp.path().join("outvoted/1"),
-    );
+    let config = config(temp.path(), "outvoted", 1, 1);
+    let dir = temp.path().join("outvoted/1");
     let db = Db::start(config.clone()).await.unwrap();
     db.execute(SCHEMA, []).await.unwrap();
     db.raft().shutdown().await.unwrap();

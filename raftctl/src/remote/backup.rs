@@ -90,7 +90,8 @@ async fn download(
     for (previous, node) in nodes.iter().zip(&nodes[1..]) {
         let Err(error) = &result else { break };
         show_progress("");
-        let (previous, next) = (previous.url(), node.url());
+        let previous = previous.url();
+        let next = node.url();
         eprintln!("warning: {previous} has given no backup, so trying {next}: {error:#}");
         // A damaged node gives a backup only if it knows that the earlier nodes are damaged too.
         tokio::time::sleep(REPORT_TIME).await;
@@ -130,7 +131,8 @@ async fn download_from(
         );
     }
     show_progress("Checking the backup");
-    let (file, path) = (partial.as_file().try_clone()?, partial.path().to_owned());
+    let file = partial.as_file().try_clone()?;
+    let path = partial.path().to_owned();
     let unusable = format!("the backup from {} cannot be used", node.url());
     let check = move || {
         file.sync_all().context("cannot sync the file")?;
@@ -147,7 +149,8 @@ async fn receive(mut download: Download, mut file: &File) -> anyhow::Result<()> 
     let total = total
         .map(|total| format!(" of {}", text::size(total)))
         .unwrap_or_default();
-    let (mut received, mut shown) = (0, Instant::now());
+    let mut received = 0;
+    let mut shown = Instant::now();
     loop {
         let chunk = timeout(MAX_SILENCE, download.chunk())
             .await

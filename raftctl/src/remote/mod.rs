@@ -254,7 +254,8 @@ fn print_answer(answer: &Value, out: &mut Out) -> anyhow::Result<()> {
 
 /// Sends a request to each node in turn, and continues if one fails. Returns the answers if all succeed.
 async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Result<Vec<Value>> {
-    let (mut answers, mut failures) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut failures = Vec::new();
     // Other failures are reported for each node.
     if nodes.len() > 1
         && let Err(failure) = Candidates::find(nodes).await
@@ -282,7 +283,8 @@ async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Re
             }
         }
     }
-    let (done, failures) = (answers.len(), failures.join(", "));
+    let done = answers.len();
+    let failures = failures.join(", ");
     anyhow::ensure!(
         done == nodes.len(),
         "done on {done} of {} nodes: repeat the command for {failures}",

@@ -210,7 +210,9 @@ async fn ask_all<T>(
     let request =
         async |place: usize| (place, ask(nodes[place].with_timeout(ANSWER_TIMEOUT)).await);
     let mut requests: FuturesUnordered<_> = (0..nodes.len()).map(request).collect();
-    let (mut answers, mut errors, mut deadline) = (Vec::new(), Vec::new(), None);
+    let mut answers = Vec::new();
+    let mut errors = Vec::new();
+    let mut deadline = None;
     while let Some((place, answer)) = match deadline {
         Some(deadline) => timeout_at(deadline, requests.next()).await.unwrap_or(None),
         None => requests.next().await,

@@ -19,7 +19,8 @@ pub(super) async fn run(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit>
     let began = Instant::now();
     loop {
         // This route needs only the permission `admin`.
-        let (mut reports, mut is_any_silent) = (Vec::new(), false);
+        let mut reports = Vec::new();
+        let mut is_any_silent = false;
         for node in nodes {
             match nodes::node_report(&node.with_timeout(nodes::ANSWER_TIMEOUT)).await {
                 Ok(report) => reports.push(report),
