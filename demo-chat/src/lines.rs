@@ -30,7 +30,8 @@ impl<R: BufRead> Lines<R> {
 
     /// Returns the next line, or `None` at the end of the input. The last line does not need a newline.
     pub(crate) fn next_line(&mut self) -> io::Result<Option<Line>> {
-        let (mut kept, mut len) = (Vec::new(), 0_usize);
+        let mut kept = Vec::new();
+        let mut len = 0_usize;
         loop {
             let available = match self.input.fill_buf() {
                 Ok(available) => available,

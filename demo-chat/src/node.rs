@@ -420,7 +420,8 @@ impl Node {
 
 /// Returns what the HTTP server offers: messages as JSON, the chat on the page, and in the demo its buttons.
 fn api(demo: Option<&Arc<Demo>>) -> Api {
-    let (api, css) = (Api::with_codec(MessageCodec), include_str!("chat.css"));
+    let api = Api::with_codec(MessageCodec);
+    let css = include_str!("chat.css");
     match demo {
         None => api.dashboard_panel(css, include_str!("chat.js")),
         Some(demo) => api

@@ -147,7 +147,8 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
                     Err(error) => talk.refuse(&format!("the line is not UTF-8: {error}")),
                     Ok(line) => match Entry::parse(crate::platform::trim_line(line)) {
                         Entry::Message(text) => {
-                            let (n, outcome) = (talk.begin(text), node.propose(&talk.name, text));
+                            let n = talk.begin(text);
+                            let outcome = node.propose(&talk.name, text);
                             outcomes.push(async move { (n, outcome.await) });
                         }
                         Entry::Quit => quitting = Some(Instant::now() + QUIT_PATIENCE),
@@ -393,7 +394,8 @@ mod tests {
         };
         talk.settle((3, Ok(Ok(committed)).into()));
         talk.settle((1, Ok(Err(ProposeError::Busy)).into()));
-        let (cause, id) = (UnknownCause::TimedOut, None);
+        let cause = UnknownCause::TimedOut;
+        let id = None;
         talk.settle((4, Ok(Err(ProposeError::Unknown { cause, id })).into()));
         talk.settle((5, Err(MailboxError::Closed).into()));
         assert!(!talk.is_settled(9));

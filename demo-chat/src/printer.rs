@@ -68,7 +68,8 @@ impl<W: Write + Unpin + 'static> Handler<Compacted> for Printer<W> {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, compacted: Compacted, _: &mut Self::Context) -> Self::Result {
-        let (gaps, gap) = (self.gaps.clone(), Gap::from(compacted));
+        let gaps = self.gaps.clone();
+        let gap = Gap::from(compacted);
         Box::pin(async move {
             // The send fails only if the program is exiting.
             let _ = gaps.send(gap).await;

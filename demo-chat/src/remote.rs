@@ -83,7 +83,8 @@ impl Remote {
         messages: Recipient<DeliveredBatch>,
         gaps: Recipient<Compacted>,
     ) {
-        let (client, changes) = (self.client.clone(), self.changes.0.clone());
+        let client = self.client.clone();
+        let changes = self.changes.0.clone();
         actix::spawn(async move {
             if let Some(error) = receive(&client, &messages, &gaps, &changes).await {
                 let _ = changes.send(Err(error)).await;
@@ -161,9 +162,13 @@ async fn receive(
     changes: &mpsc::Sender<Change>,
 ) -> Option<ClientError> {
     let read_after = |after: &str| client.events(after).ready_chunks(MAX_BATCH_MESSAGES);
-    let (mut events, mut last, mut is_connected) = (read_after(START), 0, None);
+    let mut events = read_after(START);
+    let mut last = 0;
+    let mut is_connected = None;
     loop {
-        let (mut batch, mut change, mut end) = (Vec::new(), None, None);
+        let mut batch = Vec::new();
+        let mut change = None;
+        let mut end = None;
         for event in events.next().await? {
             match event {
                 Ok(LogEvent::Command(entry)) => {

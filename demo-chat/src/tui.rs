@@ -133,7 +133,8 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
     let mut wishes = FuturesUnordered::new();
     let mut hangup = pin!(platform::hangup());
     let mut lost_terminal = None;
-    let (mut is_stale, mut next_frame) = (true, Instant::now());
+    let mut is_stale = true;
+    let mut next_frame = Instant::now();
     loop {
         tokio::select! {
             event = node.next() => match event {

@@ -67,7 +67,8 @@ impl Wish {
         let change = match self {
             Self::Members => {
                 let members = raft.send(GetMembers).await.map_err(gone)??;
-                let (json, text) = (members::json(&members), members::text(&members));
+                let json = members::json(&members);
+                let text = members::text(&members);
                 return Ok(Said::Members { json, text });
             }
             Self::Leave => {

@@ -269,7 +269,8 @@ impl App {
             Entry::Message(text) if text.trim().is_empty() => {}
             Entry::Message(text) => {
                 self.numbers += 1;
-                let (number, text) = (self.numbers, text.to_owned());
+                let number = self.numbers;
+                let text = text.to_owned();
                 self.own.push(Own {
                     number,
                     text: text.clone(),

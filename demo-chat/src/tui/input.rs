@@ -184,7 +184,8 @@ impl Input {
     /// priority, and text after it fills the remaining space.
     pub(crate) fn window(&self, columns: usize) -> (String, usize) {
         let columns = columns.max(1);
-        let (mut shown, mut cursor) = (Vec::new(), 0);
+        let mut shown = Vec::new();
+        let mut cursor = 0;
         for grapheme in self.text[..self.cursor]
             .graphemes(true)
             .rev()

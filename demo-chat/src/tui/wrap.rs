@@ -30,7 +30,8 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.to_owned();
     }
-    let (mut out, mut used) = (String::new(), 0);
+    let mut out = String::new();
+    let mut used = 0;
     for grapheme in text.graphemes(true) {
         used += grapheme.width();
         if used + 1 > columns {
@@ -54,7 +55,8 @@ pub(crate) fn wrap(text: &str, columns: usize) -> Vec<String> {
 }
 
 fn wrap_paragraph(text: &str, columns: usize, rows: &mut Vec<String>) {
-    let (mut row, mut row_width) = (String::new(), 0);
+    let mut row = String::new();
+    let mut row_width = 0;
     // The byte offset of the last word in the row, and the width of the row before that word.
     let mut word = None;
     for grapheme in text.graphemes(true) {
