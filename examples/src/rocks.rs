@@ -118,7 +118,8 @@ impl Transaction<'_> {
         if let Some(native) = self.native.get() {
             return native.get(key);
         }
-        let (key, writes) = (key.as_ref(), self.command_writes.borrow());
+        let key = key.as_ref();
+        let writes = self.command_writes.borrow();
         let written = writes.get(key).or_else(|| self.earlier_writes.get(key));
         written.cloned().map_or_else(|| self.db.get(key), Ok)
     }
@@ -537,7 +538,8 @@ fn verify(folder: &Path, options: &Options) -> Result<(), rocksdb::Error> {
 fn write_files(folder: &Path, to: &mut dyn Write) -> io::Result<()> {
     // The list comes first, so that a folder that is deleted meanwhile causes an error instead of a shorter snapshot.
     for entry in fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()? {
-        let (name, mut file) = (entry.file_name(), File::open(entry.path())?);
+        let name = entry.file_name();
+        let mut file = File::open(entry.path())?;
         let size = file.metadata()?.len();
         to.write_all(&[u8::try_from(name.len()).map_err(io::Error::other)?])?;
         to.write_all(name.as_encoded_bytes())?;

@@ -24,10 +24,8 @@ struct Node {
 
 impl Node {
     fn start(folder: &Path, addresses: &[String], number: usize) -> Self {
-        let (output, archive) = (
-            Capture::in_memory().unwrap(),
-            folder.join(format!("archive{number}")),
-        );
+        let output = Capture::in_memory().unwrap();
+        let archive = folder.join(format!("archive{number}"));
         let mut board = patient_command(env!("CARGO_BIN_EXE_board"));
         board
             .args(["--author", "ann", "--at", &addresses[number]])

@@ -336,7 +336,8 @@ fn a_node_without_a_majority_answers_only_stale_reads() {
     let others = [("=false", 503), ("=0", 503), ("=False", 503)];
     std::thread::scope(|scope| {
         for (value, status) in stale.into_iter().chain(others) {
-            let (node, path) = (&second, format!("/kv/a?stale{value}"));
+            let node = &second;
+            let path = format!("/kv/a?stale{value}");
             scope.spawn(move || assert_eq!(node.request("GET", &path, "").0, status, "{path}"));
         }
     });

@@ -175,7 +175,8 @@ mod slow {
     #[test]
     #[ignore = "slow"]
     fn an_interrupted_extraction_leaves_no_files() {
-        let (folder, output) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let output = tempfile::tempdir().unwrap();
         let node = Node::start(command(ORDERS), folder.path());
         // These commands make the extraction slow.
         (0..10).for_each(|_| node.write(&format!("SELECT max(i) FROM {}", numbers(200_000))));

@@ -304,7 +304,8 @@ fn options_for_other_folders_and_prefixes_are_ignored() {
         type Response = ();
 
         fn options() -> rocksdb::Options {
-            let (mut options, elsewhere) = (rocksdb::Options::default(), "/dev/null/elsewhere");
+            let mut options = rocksdb::Options::default();
+            let elsewhere = "/dev/null/elsewhere";
             options.set_prefix_extractor(rocksdb::SliceTransform::create_fixed_prefix(1));
             options.set_memtable_prefix_bloom_ratio(0.1);
             options.set_comparator("own", Box::new(<[u8]>::cmp));

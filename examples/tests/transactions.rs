@@ -36,7 +36,8 @@ impl Application for Steps {
 }
 
 fn expect(stored: &mut Option<Vec<u8>>, steps: &str) -> Option<Vec<Option<Vec<u8>>>> {
-    let (mut value, mut seen) = (stored.clone(), Vec::new());
+    let mut value = stored.clone();
+    let mut seen = Vec::new();
     for step in steps.chars() {
         match step {
             'a' => value.get_or_insert_default().push(1),

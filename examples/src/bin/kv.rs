@@ -106,7 +106,8 @@ fn respond(index: LogIndex, value: Option<Value>) -> Response {
 }
 
 async fn list_members(raft: State<Raft>) -> Answer<String> {
-    let (members, mut text) = (raft.members().await.map_err(repeatable)?, String::new());
+    let members = raft.members().await.map_err(repeatable)?;
+    let mut text = String::new();
     for member in &members.members {
         let role = match member.role {
             _ if member.id == members.leader => "leader",
@@ -199,7 +200,8 @@ fn check_replication(seeds: u64) {
     fastrand::seed(1);
 
     let command = |rng: &mut raft_actor::testing::Rng| {
-        let (key, value) = (rng.u8(..3).to_string(), "x".repeat(rng.usize(..3)));
+        let key = rng.u8(..3).to_string();
+        let value = "x".repeat(rng.usize(..3));
         match rng.bool() {
             true => Command::Put { key, value },
             false => Command::Delete { key },

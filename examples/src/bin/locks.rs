@@ -120,7 +120,8 @@ async fn run(raft: &Raft, line: &str) -> Result<String> {
             (name, Action::Acquire { seconds }, "acquired")
         }
         ["renew", name, token, seconds] => {
-            let (token, seconds) = (token.parse()?, seconds.parse()?);
+            let token = token.parse()?;
+            let seconds = seconds.parse()?;
             (name, Action::Renew { token, seconds }, "renewed")
         }
         ["release", name, token] => {
@@ -308,7 +309,8 @@ mod tests {
     async fn a_lease_ends_whether_the_leader_is_killed_or_not() -> Result<()> {
         let mut cluster = start_cluster(3).await?;
         for kills in [false, true] {
-            let (leader, start) = (cluster.leader().await?, Instant::now());
+            let leader = cluster.leader().await?;
+            let start = Instant::now();
             acquire(&cluster.node(leader), LEASE_SECONDS).await?;
             if kills {
                 cluster.kill(leader).await?;

@@ -81,7 +81,8 @@ fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
         TryLockError::WouldBlock => OpenError::Locked { dir: dir.into() },
         TryLockError::Error(error) => StorageError::io("lock", dir)(error).into(),
     })?;
-    let (mut files, mut entries) = (BTreeMap::new(), BTreeMap::new());
+    let mut files = BTreeMap::new();
+    let mut entries = BTreeMap::new();
     let stored = load(dir, &mut files, &mut entries).map_err(StorageError::io("read", dir))?;
     let mut state = StoreState::load(dir, stored.as_deref())?;
     state.start(node)?;

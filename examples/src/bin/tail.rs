@@ -65,7 +65,8 @@ impl Worker {
                 }
                 _ => continue,
             };
-            let (term, index) = (at.term.0, at.index.0);
+            let term = at.term.0;
+            let index = at.index.0;
             let text = String::from_utf8_lossy(&order);
             if (term, index) <= self.last_mailed {
                 println!("skipped {text}, which was already mailed");

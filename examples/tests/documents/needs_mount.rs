@@ -95,10 +95,8 @@ const FIRST_STATE: [&str; 2] = ["--first-state=first", "--store=segments"];
 #[test]
 #[ignore = "needs root on Linux, to mount"]
 fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
-    let (folder, port) = (
-        tempfile::tempdir().unwrap(),
-        test_support::free_ports(1).unwrap()[0],
-    );
+    let folder = tempfile::tempdir().unwrap();
+    let port = test_support::free_ports(1).unwrap()[0];
     write_first_database(folder.path());
     let node = Node::start_on_own_disk(folder.path(), port, "lead", "true", &FIRST_STATE);
     assert_eq!(node.put("sky", "blue", None)["response"], 1);
@@ -128,10 +126,8 @@ fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
 #[test]
 #[ignore = "needs root on Linux, to mount"]
 fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
-    let (folder, ports) = (
-        tempfile::tempdir().unwrap(),
-        test_support::free_ports(2).unwrap(),
-    );
+    let folder = tempfile::tempdir().unwrap();
+    let ports = test_support::free_ports(2).unwrap();
     write_first_database(folder.path());
     let leader = Node::start_on_own_disk(folder.path(), ports[0], "lead", "true", &FIRST_STATE);
     assert_eq!(leader.put("sky", "blue", None)["response"], 1);
@@ -176,10 +172,8 @@ fn wait_for_reserve(node: &Node, port: u16, mib: u64) {
 #[test]
 #[ignore = "needs root on Linux, to mount"]
 fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
-    let (folder, port) = (
-        tempfile::tempdir().unwrap(),
-        test_support::free_ports(1).unwrap()[0],
-    );
+    let folder = tempfile::tempdir().unwrap();
+    let port = test_support::free_ports(1).unwrap()[0];
     write_first_database(folder.path());
     let mut kv = on_own_disk(
         env!("CARGO_BIN_EXE_kv"),
@@ -206,10 +200,8 @@ fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
 #[test]
 #[ignore = "needs root on Linux, to mount"]
 fn the_reserve_gives_way_to_a_snapshot_and_returns() {
-    let (folder, ports) = (
-        tempfile::tempdir().unwrap(),
-        test_support::free_ports(2).unwrap(),
-    );
+    let folder = tempfile::tempdir().unwrap();
+    let ports = test_support::free_ports(2).unwrap();
     write_first_database(folder.path());
     let flags = [
         FIRST_STATE[0],
