@@ -49,7 +49,10 @@ impl Machine {
 
 impl std::fmt::Display for Machine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (cpu, cores, date, fsync_us) = (&self.cpu, self.cores, &self.date, self.fsync_us);
+        let cpu = &self.cpu;
+        let cores = self.cores;
+        let date = &self.date;
+        let fsync_us = self.fsync_us;
         let commit = self.commit.as_deref().unwrap_or("unknown");
         let profile = if self.release {
             ""
@@ -121,7 +124,8 @@ fn format_date(time: SystemTime) -> String {
         .duration_since(UNIX_EPOCH)
         .map_or(0, |d| d.as_secs() / 86_400)
         + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let day_of_era = days % 146_097;
     let year_of_era =
         (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);

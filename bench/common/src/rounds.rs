@@ -156,7 +156,8 @@ impl Rounds {
 
     /// Adds a trial without saving it, for tests.
     pub fn insert_trial(&mut self, round: usize, group: &str, rows: Vec<Row>) -> &mut Trial {
-        let (index, group) = (self.trials.len(), group.to_owned());
+        let index = self.trials.len();
+        let group = group.to_owned();
         self.trials.push(Trial {
             round,
             group,

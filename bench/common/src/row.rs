@@ -216,7 +216,8 @@ impl fmt::Display for Row {
             None => self.clients.to_string(),
             Some(rate) => format!("{rate}/s"),
         };
-        let (payload, answered) = (self.payload, self.commits_per_s);
+        let payload = self.payload;
+        let answered = self.commits_per_s;
         write!(
             f,
             "{clients:>10} {payload:>8} {answered:>9} {median:>11.3} {p90:>8.2} {p99:>8.2} {p999:>8.2} {max:>8.2} \

@@ -99,7 +99,8 @@ impl Database {
             db.prepare_cached(SQL_GET)?
                 .query_row([key], |row| row.get::<_, String>(0))
         };
-        let (mut responses, written) = (Responses::new()?, WrittenValues::default());
+        let mut responses = Responses::new()?;
+        let written = WrittenValues::default();
         let mut start = Instant::now();
         while start < window.end {
             let (key, value) = puts.next();

@@ -33,7 +33,8 @@ impl Child {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let log = folder.join(format!("{name}.log"));
         let process = Process::logging_to(&log, name, command)?;
-        let (stdin, output) = (process.stdin()?, process.stdout()?);
+        let stdin = process.stdin()?;
+        let output = process.stdout()?;
         let (sender, responses) = mpsc::channel();
         thread::spawn(move || {
             // A line that is not a response is treated as the end of the output.

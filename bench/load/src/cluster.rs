@@ -218,7 +218,8 @@ impl Cluster {
                 ]
             })
         };
-        let (learner, voters) = (&addresses[0], &addresses[1..]);
+        let learner = &addresses[0];
+        let voters = &addresses[1..];
         let peers: Vec<_> = (1..)
             .zip(voters)
             .map(|(id, at)| format!("{id}={at}"))
@@ -256,7 +257,8 @@ impl Cluster {
         own_arguments: Vec<String>,
         authority: Option<&Authority>,
     ) -> Result<()> {
-        let (setup, folder) = (&self.setup, self.folder.path());
+        let setup = &self.setup;
+        let folder = self.folder.path();
         let mut arguments = vec![
             "node".to_owned(),
             format!("--data={}", folder.join(name).display()),
@@ -326,7 +328,8 @@ impl Cluster {
         let commits = measured.commits.max(1) as f64;
         let mut row = start.build_row(&end, at, workload, measured);
         for (index, cost) in row.processes.iter_mut().enumerate() {
-            let (before, after) = (counts_at_start[index], counts_at_end[index]);
+            let before = counts_at_start[index];
+            let after = counts_at_end[index];
             cost.process = self.children[index].name.clone();
             cost.leads = states[index].iter().any(|state| state.is_leader);
             cost.clients = index == child;

@@ -31,7 +31,8 @@ pub(crate) fn run() -> Result<()> {
 }
 
 async fn measure(commands: u32) -> Result<[Vec<Duration>; 2]> {
-    let (folder, options) = (tempfile::tempdir()?, Options::new().initial_schema(SCHEMA));
+    let folder = tempfile::tempdir()?;
+    let options = Options::new().initial_schema(SCHEMA);
     let data = folder.path().join("data");
     let config = Config::at("memory/console:1").lead().data_dir(&data);
     let db: Db = Db::start_with(config, options.clone()).await?;
@@ -45,7 +46,8 @@ async fn measure(commands: u32) -> Result<[Vec<Duration>; 2]> {
     let server = raft_http::serve(http, db.raft(), Api::new()).await?;
     let client = Client::new([server.url()])?;
     let query = Json::new(&serde_json::json!({ "sql": "SELECT * FROM items" }))?;
-    let (mut extractions, mut queries) = (Vec::new(), Vec::new());
+    let mut extractions = Vec::new();
+    let mut queries = Vec::new();
     for round in 0..ROUNDS {
         let began = Instant::now();
         Extraction::new(&data).write(

@@ -59,7 +59,8 @@ pub(crate) fn run() -> Result<()> {
                 .zip(&without)
                 .map(|(with, without)| with / without),
         );
-        let (rate, ratio) = (summarize(without, 0), summarize(ratios, 2));
+        let rate = summarize(without, 0);
+        let ratio = summarize(ratios, 2);
         println!(
             "{in_flight} in flight: {rate} commands/s, and {ratio} times as many with a cursor"
         );

@@ -269,7 +269,8 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                 load,
                 data,
             } => {
-                let (raft, commands) = (handle().await?, Commands::new(load, data));
+                let raft = handle().await?;
+                let commands = Commands::new(load, data);
                 let window = MeasurementWindow::after_warm_up(load);
                 let clients = actix_rt::task::spawn_blocking(move || {
                     clients::run_with_db(raft, load, &commands, window, clients.has_slow_commands)

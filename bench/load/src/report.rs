@@ -40,7 +40,9 @@ impl Report {
     /// Returns the report's heading, which describes the cluster and the machine.
     pub(crate) fn heading(&self) -> String {
         let setup = &self.setup;
-        let (nodes, store, subscribers) = (setup.nodes, setup.store, setup.subscribers);
+        let nodes = setup.nodes;
+        let store = setup.store;
+        let subscribers = setup.subscribers;
         let cluster = if setup.memory {
             let threads = match setup.apart {
                 None => &format!(
@@ -144,7 +146,8 @@ impl Report {
     pub(crate) fn metrics(&self) -> Measurements {
         let mut figures = Measurements::new("bench");
         for row in &self.rows {
-            let (n, m) = (self.metric_suffix(row), &row.measured);
+            let n = self.metric_suffix(row);
+            let m = &row.measured;
             let rate = row.commits_per_s as f64;
             figures.add_without_limit(&format!("commits_per_s_{n}"), rate, "1/s");
             figures.add_without_limit(&format!("median_us_{n}"), m.median_us as f64, "us");

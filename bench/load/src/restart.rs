@@ -28,7 +28,8 @@ pub(crate) fn run() -> Result<bool> {
             let began = Instant::now();
             let db = block_on(Db::start(config.clone()))?;
             block_on(db.execute("DELETE FROM items WHERE id < 0", []))?;
-            let (took, status) = (began.elapsed(), block_on(db.raft().status())?);
+            let took = began.elapsed();
+            let status = block_on(db.raft().status())?;
             let entries = status.last.index.0 - status.log_start.0;
             println!(
                 "{store}: {took:.2?} until the first write, with {entries} entries in the log"

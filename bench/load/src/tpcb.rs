@@ -94,7 +94,8 @@ pub(crate) fn api() -> Api {
 
 /// Warms the log stores up, and creates the rows. Payments are too small for the warm-up of the other states.
 pub(crate) async fn fill(db: &Db<Bank>, accounts: u64) -> Result<()> {
-    let (clients, bytes) = (32, 16 << 10);
+    let clients = 32;
+    let bytes = 16 << 10;
     let texts = Puts::new(1, bytes as usize, false);
     let without_effect = "DELETE FROM pgbench_history WHERE filler = ?1";
     for _ in 0..WARM_UP_BYTES / (clients * bytes) {

@@ -99,9 +99,11 @@ impl LocalCluster {
     /// # Errors
     /// A command was not committed, or not delivered in time.
     pub fn propose_batches(&mut self, batches: usize, size: usize) -> Result<()> {
-        let (leader, commands) = (&self.leader, &self.commands);
+        let leader = &self.leader;
+        let commands = &self.commands;
         self.proposed_count += (batches * size) as u64;
-        let (goal, delivered) = (self.proposed_count, &mut self.delivery_counts);
+        let goal = self.proposed_count;
+        let delivered = &mut self.delivery_counts;
         self.system.block_on(async move {
             for _ in 0..batches {
                 let batch =

@@ -87,7 +87,8 @@ impl<S: Store> StoreClient<S> {
     async fn fill(&self, keys: usize, batch_size: usize) -> Result<()> {
         let mut tasks = JoinSet::new();
         for client in 0..FILLING_CLIENTS {
-            let (mut store, puts) = (self.store.clone(), self.puts.clone());
+            let mut store = self.store.clone();
+            let puts = self.puts.clone();
             tasks.spawn(async move {
                 for first in (client * batch_size..keys).step_by(FILLING_CLIENTS * batch_size) {
                     let batch =

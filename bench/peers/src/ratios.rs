@@ -31,7 +31,8 @@ pub(crate) struct Ratio {
 pub(crate) fn compute_ratios(rounds: &Rounds, plan: &RunPlan) -> Vec<Ratio> {
     let mut ratios = Vec::new();
     for comparison in COMPARISONS {
-        let (ours, peer) = (comparison.ours, comparison.peer);
+        let ours = comparison.ours;
+        let peer = comparison.peer;
         if [ours, peer]
             .iter()
             .any(|subject| rounds.find_trial(0, &subject.name()).is_none())

@@ -50,7 +50,8 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn new(machine: Machine, plan: &RunPlan, rounds: &Rounds) -> Self {
-        let (mut systems, mut lines) = (Vec::<SystemInfo>::new(), Vec::new());
+        let mut systems = Vec::<SystemInfo>::new();
+        let mut lines = Vec::new();
         for subject in plan.subjects() {
             let name = subject.name();
             let line = Series::new(&name, rounds.rows(|group| group == name));
@@ -87,7 +88,8 @@ impl Report {
             let name = format!("{}.{}_{}", ratio.ours, ratio.peer, ratio.clients);
             let rounded =
                 |ratio: Option<f64>| ratio.map_or(f64::NAN, |it| (it * 1e3).round() / 1e3);
-            let (rate, pause) = (rounded(ratio.median), rounded(ratio.pause));
+            let rate = rounded(ratio.median);
+            let pause = rounded(ratio.pause);
             match ratio.target {
                 Some(target) => figures.add_target_only(&name, rate, "ratio", target, true),
                 None => figures.add_without_limit(&name, rate, "ratio"),
@@ -118,7 +120,8 @@ impl Report {
 
     /// Writes the report to the results folder and prints it. Returns whether there were no failures.
     pub(crate) fn write(&self, rounds: &Rounds) -> Result<bool> {
-        let (text, figures) = (self.render_markdown(), self.metrics(rounds));
+        let text = self.render_markdown();
+        let figures = self.metrics(rounds);
         let target = target_folder()?;
         write_measurements("peers.txt", figures.text(), &target)?;
         write_measurements("peers.md", &text, &target)?;
@@ -148,8 +151,13 @@ impl Report {
     }
 
     fn render_markdown(&self) -> String {
-        let (payload, rounds, machine) = (self.payload, self.rounds, &self.machine);
-        let (keys, large_keys, store, secs) = (self.keys, self.large_keys, self.store, self.secs);
+        let payload = self.payload;
+        let rounds = self.rounds;
+        let machine = &self.machine;
+        let keys = self.keys;
+        let large_keys = self.large_keys;
+        let store = self.store;
+        let secs = self.secs;
         let scale = self.scale;
         let plural = if rounds == 1 { "" } else { "s" };
         let mut text = format!(
@@ -159,7 +167,8 @@ impl Report {
              raft-actor's log store is {store}.\nMachine: {machine}\n"
         );
         if let Some((median, max)) = self.foreign {
-            let (median, max) = (median * 100.0, max * 100.0);
+            let median = median * 100.0;
+            let max = max * 100.0;
             text += &format!(
                 "Other processes used {median:.0} % of the CPU (median), {max:.0} % at most.\n"
             );

@@ -147,7 +147,8 @@ fn check_response(response: &[u8], count: usize, mut last_index: u64) -> Result<
     let Some(end) = response.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
         return Ok(None);
     };
-    let (head, body) = (str::from_utf8(&response[..end])?, &response[end + 4..]);
+    let head = str::from_utf8(&response[..end])?;
+    let body = &response[end + 4..];
     let length = head
         .lines()
         .find_map(|line| line.strip_prefix("content-length: "));

@@ -87,7 +87,8 @@ async fn call(
             return;
         }
         let outcome = send(&client, operation, &commands).await;
-        let (now, failed) = (Instant::now(), outcome.is_err());
+        let now = Instant::now();
+        let failed = outcome.is_err();
         let outcome = outcome.map(|()| 1).map_err(|error| error.to_string());
         {
             let mut responses = responses.lock().unwrap_or_else(PoisonError::into_inner);

@@ -17,7 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs one comparison after another during the measurement of `workload`. This runs in a node's process.
 pub(crate) async fn compare_during(raft: Addr<RaftActor>, workload: Workload) -> Result<Response> {
-    let (end, mut seconds) = (Instant::now() + workload.duration(), Vec::new());
+    let end = Instant::now() + workload.duration();
+    let mut seconds = Vec::new();
     tokio::time::sleep(Duration::from_millis(workload.warm_up_ms)).await;
     while Instant::now() < end {
         let began = Instant::now();

@@ -104,7 +104,8 @@ impl Cluster {
         let states = self.wait_until_applied()?;
         let (leader, _) = self.find_node(ClientLocation::Leader, &states)?;
         let (follower, _) = self.find_node(ClientLocation::Follower, &states)?;
-        let (data, stopped_at) = (self.setup.dataset(), states[follower][0].applied);
+        let data = self.setup.dataset();
+        let stopped_at = states[follower][0].applied;
         self.children[follower].kill()?;
         let deadline = Instant::now() + TIMEOUT;
         // The leadership can move, so it is not enough that the leader compacts its log.

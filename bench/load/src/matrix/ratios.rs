@@ -86,10 +86,8 @@ impl MetricsBuilder<'_> {
         let [segments, rocksdb] = [StoreKind::Segments, StoreKind::RocksDb]
             .map(|store| group_name(THREE_NODES_GROUP, store));
         let compare = |spec, value| self.ratio((&segments, spec), (&rocksdb, spec), value);
-        let (small, large) = (
-            compare(AT_LEADER(1024), GET_THROUGHPUT),
-            compare(WorkloadSpec::large_proposals(), GET_THROUGHPUT),
-        );
+        let small = compare(AT_LEADER(1024), GET_THROUGHPUT);
+        let large = compare(WorkloadSpec::large_proposals(), GET_THROUGHPUT);
         let cpu = compare(AT_LEADER(1024), |row| row.cpu_us_per_commit);
         self.add("segments_over_rocksdb_1024", small, "ratio");
         self.add("segments_over_rocksdb_16_kib_64", large, "ratio");
@@ -139,8 +137,10 @@ impl MetricsBuilder<'_> {
 
     fn add_state_metrics(&mut self) {
         for state in STATES {
-            let (name, busy) = (state.name().replace('-', "_"), AT_LEADER(1024));
-            let (small, large) = (small_group(state), large_group(state));
+            let name = state.name().replace('-', "_");
+            let busy = AT_LEADER(1024);
+            let small = small_group(state);
+            let large = large_group(state);
             let ratio = self.ratio((&small, busy), (THREE_NODES_GROUP, busy), GET_THROUGHPUT);
             self.add(&format!("small_{name}_over_plain_log"), ratio, "ratio");
             let ratio = self.ratio((&large, busy), (&small, busy), GET_THROUGHPUT);

@@ -55,7 +55,8 @@ impl System for Etcd {
         let members = (0..NODES).map(|node| format!("n{node}={}", url(NODES + node)));
         let cluster = Vec::from_iter(members).join(",");
         let server = |node| {
-            let (client, peer) = (url(node), url(NODES + node));
+            let client = url(node);
+            let peer = url(NODES + node);
             let mut command = command("etcd");
             command
                 .arg("--data-dir")
@@ -147,7 +148,8 @@ impl MergingClient {
             while let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await {
                 // Let the clients that have just received a response add their next calls.
                 tokio::task::yield_now().await;
-                let (sender, mut calls) = (sender.clone(), Vec::new());
+                let sender = sender.clone();
+                let mut calls = Vec::new();
                 if queue.recv_many(&mut calls, size).await == 0 {
                     return;
                 }

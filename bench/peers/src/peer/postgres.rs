@@ -161,7 +161,8 @@ fn measure(job: &Job) -> Result<Row> {
 }
 
 fn run_pgbench(job: &Job) -> Result<Row> {
-    let (clients, primary) = (job.load.clients, job.ports[0]);
+    let clients = job.load.clients;
+    let primary = job.ports[0];
     let logs = job.folder.join(format!("transactions-{clients}"));
     fs::create_dir(&logs)?;
     let threads = std::thread::available_parallelism()?.get().min(clients);
@@ -327,7 +328,8 @@ mod tests {
 
     #[test]
     fn only_transactions_that_end_in_the_window_count() {
-        let (start, length) = (Instant::now(), Duration::from_secs(1));
+        let start = Instant::now();
+        let length = Duration::from_secs(1);
         let window = MeasurementWindow {
             start,
             end: start + length,

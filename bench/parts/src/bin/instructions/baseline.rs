@@ -95,11 +95,9 @@ pub(crate) fn save_baseline(file: &Path, toolchain: &str, costs: &[ComponentCost
         .iter()
         .filter(|cost| cost.component != NODE_WITH_SERVER)
     {
-        let (part, instructions, allocations) = (
-            cost.component,
-            cost.instructions_per_commit,
-            cost.allocations_per_commit,
-        );
+        let part = cost.component;
+        let instructions = cost.instructions_per_commit;
+        let allocations = cost.allocations_per_commit;
         let _ = writeln!(
             text,
             "[parts.{part}]\ninstructions = {instructions:.1}\nallocations = {allocations:.3}\n"
@@ -124,7 +122,8 @@ pub(crate) fn compare_with_baseline(
         println!("              counted with {toolchain}: using a wider tolerance");
     }
     let mut lines = String::new();
-    let (mut missed, mut improved) = (false, false);
+    let mut missed = false;
+    let mut improved = false;
     for cost in costs {
         let part = cost.component;
         let tolerance = tolerance_for(part, other_toolchain);
