@@ -53,10 +53,8 @@ fn measure_catchup(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<(
         report.record_skip(&format!("the interrupted snapshot: {why:#}"));
         return Ok(());
     }
-    let (margin, rate) = (
-        RETAINED_ENTRIES.to_string(),
-        rate.map(|rate| rate.to_string()),
-    );
+    let margin = RETAINED_ENTRIES.to_string();
+    let rate = rate.map(|rate| rate.to_string());
     let mut args = vec!["--margin", &margin];
     args.extend(report.stable_leader_args());
     if let Some(rate) = &rate {
@@ -258,7 +256,8 @@ fn measure_transfer(
 
 /// Prints the throughput and the latencies since `started`, and returns the p99 latency.
 fn print_latencies(report: &Report, when: &str, stats: LoadStats, started: Instant) -> Duration {
-    let (seconds, count) = (started.elapsed().as_secs_f64(), stats.committed.len());
+    let seconds = started.elapsed().as_secs_f64();
+    let count = stats.committed.len();
     report.print_progress(&format!(
         "{when}: {seconds:.1} s, {:.0} commits/s, median {:.1?}, p99 {:.1?}, worst {:.1?}",
         count as f64 / seconds,

@@ -173,8 +173,10 @@ impl FailoverTimes {
 
 impl std::fmt::Display for FailoverTimes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (least, median) = (self.quantile_ms(0), self.median_ms());
-        let (late, worst) = (self.quantile_ms(900), self.max_ms());
+        let least = self.quantile_ms(0);
+        let median = self.median_ms();
+        let late = self.quantile_ms(900);
+        let worst = self.max_ms();
         let rounds = self.sorted_times.len();
         write!(
             f,

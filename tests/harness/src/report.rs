@@ -123,7 +123,8 @@ impl Report {
         parts: &[P],
         run: impl Fn(&P, &mut Self, Random) -> Result<()>,
     ) -> Result<()> {
-        let (title, dir) = (self.title.clone(), self.dir.clone());
+        let title = self.title.clone();
+        let dir = self.dir.clone();
         for part in parts {
             let name = part.to_possible_value().context("a part has a name")?;
             let name = name.get_name();
@@ -204,7 +205,8 @@ impl Report {
         self.add_fault_count(kind, 1);
         let kept = evidence.and_then(|dir| self.preserve_folder(dir));
         let kept = kept.unwrap_or_else(|| self.dir());
-        let (seed, kept) = (self.seed, kept.display());
+        let seed = self.seed;
+        let kept = kept.display();
         self.print_progress(&format!("FAULT {kind}, seed {seed}: {what}; kept: {kept}"));
     }
 

@@ -110,7 +110,8 @@ fn a_backup_of_a_running_node_holds_what_was_acknowledged() {
         .unwrap();
     let data = cluster.node_args_mut(leader).unwrap().data_folder.clone();
     let to = cluster.folder.join("copy");
-    let (data, to) = (data.to_str().unwrap(), to.to_str().unwrap());
+    let data = data.to_str().unwrap();
+    let to = to.to_str().unwrap();
     let (code, output) = run_raftctl(&["log", "status", data]);
     assert_eq!(code, Some(0), "{output}");
     let pid = cluster.node(leader).unwrap().pid();

@@ -118,12 +118,10 @@ impl std::fmt::Display for PropertyResult {
 /// the same in every run.
 #[must_use]
 pub fn check_scenario(scenario: Scenario) -> Report {
-    let (model_name, name, is_quick_run, begin) = (
-        scenario.model_name,
-        scenario.name,
-        scenario.is_quick_run,
-        Instant::now(),
-    );
+    let model_name = scenario.model_name;
+    let name = scenario.name;
+    let is_quick_run = scenario.is_quick_run;
+    let begin = Instant::now();
     let cluster = match Cluster::new(scenario) {
         Ok(cluster) => cluster,
         Err(violation) => return setup_failure(model_name, name, violation),
@@ -157,7 +155,8 @@ pub fn check_scenario(scenario: Scenario) -> Report {
             .last_state()
             .violation()
             .map(|violation| violation.detail.clone());
-        let (invariant_name, detail) = (verdict.name, detail.unwrap_or_default());
+        let invariant_name = verdict.name;
+        let detail = detail.unwrap_or_default();
         Counterexample {
             invariant_name,
             detail,
@@ -221,11 +220,13 @@ fn format_counterexample(path: &[(State, Option<Action>)]) -> Vec<String> {
 /// # Errors
 /// Fails if a thread panics, or if the file with the measurements cannot be written.
 pub fn check_scenarios(scenarios: Vec<Scenario>, threads: usize) -> Result<bool> {
-    let (begin, count) = (Instant::now(), scenarios.len());
+    let begin = Instant::now();
+    let count = scenarios.len();
     let queue = Arc::new(Mutex::new(scenarios.into_iter()));
     let (done, reports) = mpsc::channel();
     for _ in 0..threads.max(1) {
-        let (queue, done) = (Arc::clone(&queue), done.clone());
+        let queue = Arc::clone(&queue);
+        let done = done.clone();
         let next = std::iter::from_fn(move || lock(&queue).next());
         thread::spawn(move || {
             next.map(check_scenario)
@@ -237,7 +238,8 @@ pub fn check_scenarios(scenarios: Vec<Scenario>, threads: usize) -> Result<bool>
     for report in reports {
         report.print();
         if let Some(violation) = &report.violation {
-            let (model, property) = (report.model_name, violation.invariant_name);
+            let model = report.model_name;
+            let property = violation.invariant_name;
             println!("VIOLATION model={model} property={property}");
             return Ok(false);
         }
@@ -246,7 +248,8 @@ pub fn check_scenarios(scenarios: Vec<Scenario>, threads: usize) -> Result<bool>
     ensure!(all.len() == count, "the model checker panicked");
     let passed = figures::report_measurements(&all, begin.elapsed())?;
     for report in &all {
-        let (model, scene) = (report.model_name, report.scenario_name);
+        let model = report.model_name;
+        let scene = report.scenario_name;
         for property in report.properties.iter().filter(|property| !property.passed) {
             println!(
                 "MISSED model={model} scene={scene} property={}",

@@ -146,7 +146,8 @@ impl Cluster {
                 return (packet.receiver(), NodeInput::Receive(packet.clone()));
             }
             Action::LoseSnapshot(packet) => {
-                let (to, peer) = (packet.sender(), packet.receiver());
+                let to = packet.sender();
+                let peer = packet.receiver();
                 let sent = PacketBody::SnapshotResult {
                     to,
                     peer,
@@ -250,10 +251,8 @@ impl Cluster {
         let result = match &outcome.violation {
             Some(violation) => Err(violation.clone()),
             None => {
-                let (before, skip_durability_check) = (
-                    &state.nodes[at],
-                    self.scenario.options.skips_durability_check,
-                );
+                let before = &state.nodes[at];
+                let skip_durability_check = self.scenario.options.skips_durability_check;
                 next.history
                     .record_step(before, &next.nodes, at, &outcome, skip_durability_check)
             }
@@ -342,7 +341,8 @@ impl Model for Cluster {
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for node in &self.nodes {
-            let (view, disk) = (&node.view, &node.disk);
+            let view = &node.view;
+            let disk = &node.disk;
             write!(f, "node {}: {} of term {}", node.id(), view.role, view.term)?;
             write!(
                 f,

@@ -24,7 +24,8 @@ pub(crate) fn check_message_is_durable(
     else {
         return Ok(());
     };
-    let (disk, term) = (&node.disk, message.term());
+    let disk = &node.disk;
+    let term = message.term();
     let hard_state = disk.hard_state;
     let claims = |holds, what: &str| {
         ensure(holds, Invariant::DurableBeforeSent, || {
@@ -76,14 +77,16 @@ fn logs_equal_through(a: &Log, b: &Log, index: LogIndex) -> bool {
 pub(crate) fn check_log_matching(nodes: &[Arc<Node>], at: usize) -> Result<(), Violation> {
     let own = &nodes[at].view.log;
     for (_, other) in nodes.iter().enumerate().filter(|(i, _)| *i != at) {
-        let (log, mut common) = (&other.view.log, false);
+        let log = &other.view.log;
+        let mut common = false;
         for entry in own.entries.iter().rev() {
             let Some(theirs) = log.get(entry.id.index) else {
                 continue;
             };
             common |= theirs.id == entry.id;
             ensure(!common || theirs == entry, Invariant::LogMatching, || {
-                let (a, b) = (nodes[at].id(), other.id());
+                let a = nodes[at].id();
+                let b = other.id();
                 format!(
                     "nodes {a} and {b} share an entry after the differing entries {entry:?} and {theirs:?}"
                 )

@@ -88,7 +88,8 @@ impl Disk {
 
     /// Returns the state from which the node restarts. The state machine is restored from the snapshot.
     pub(crate) fn recover(&self) -> Recovered {
-        let (snapshot, applied) = (self.snapshot.clone(), self.snapshot_last_id().index);
+        let snapshot = self.snapshot.clone();
+        let applied = self.snapshot_last_id().index;
         self.log
             .recover(self.hard_state, snapshot, applied, usize::MAX)
     }

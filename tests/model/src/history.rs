@@ -115,7 +115,8 @@ impl History {
             // The leader may have stepped down because it committed a configuration without itself.
             self.record_commits(nodes, node, before.view.term, &mut events)?;
         }
-        let (id, commit) = (node.id(), node.view.commit);
+        let id = node.id();
+        let commit = node.view.commit;
         ensure(
             commit <= self.last_index(),
             Invariant::CommittedIsDurable,
@@ -214,7 +215,8 @@ impl History {
         node: &Node,
         events: &mut Events,
     ) -> Result<(), Violation> {
-        let (id, term) = (node.id(), node.view.term);
+        let id = node.id();
+        let term = node.view.term;
         match self.leaders.binary_search_by_key(&term, |(term, _)| *term) {
             Ok(at) => {
                 let other = self.leaders[at].1;
@@ -252,7 +254,8 @@ impl History {
                 let node = nodes.iter().find(|node| node.id() == *id);
                 node.is_some_and(|node| node.disk.log.covers(entry))
             };
-            let (c, id) = (&view.configuration, leader.id());
+            let c = &view.configuration;
+            let id = leader.id();
             let halves =
                 holds_for_majority(&c.voters, has) && holds_for_majority(&c.voters_outgoing, has);
             ensure(halves, Invariant::CommittedIsDurable, || {
@@ -289,7 +292,9 @@ impl History {
 
     /// Checks that a leader has all entries that were committed in earlier terms.
     fn check_leader_completeness(&self, leader: &Node) -> Result<(), Violation> {
-        let (id, term, log) = (leader.id(), leader.view.term, &leader.view.log);
+        let id = leader.id();
+        let term = leader.view.term;
+        let log = &leader.view.log;
         let older = self
             .committed_entries
             .iter()

@@ -329,7 +329,8 @@ fn snapshot_scenarios(quick: bool) -> Vec<Scenario> {
 /// Scenarios in which members are added, promoted and removed.
 fn membership_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
-    let (add, remove) = (MemberChange::AddVoter, MemberChange::Remove);
+    let add = MemberChange::AddVoter;
+    let remove = MemberChange::Remove;
     let simple = Scenario {
         node_count: 4,
         setup_actions: elect_node_1_actions(),

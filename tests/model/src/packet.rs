@@ -133,7 +133,8 @@ impl fmt::Debug for Packet {
                 write!(f, "{from}->{to} {}", sim::format_message(message))
             }
             PacketBody::Snapshot { from, to, message } => {
-                let (last, term) = (message.snapshot.last, message.term);
+                let last = message.snapshot.last;
+                let term = message.term;
                 write!(
                     f,
                     "{from}->{to} InstallSnapshot t{term} through {last}, with its file"

@@ -173,7 +173,9 @@ impl Scenario {
     }
 
     fn add_storage_actions(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
-        let (id, pending, left) = (node.id(), node.disk.pending_writes.len(), &state.budget);
+        let id = node.id();
+        let pending = node.disk.pending_writes.len();
+        let left = &state.budget;
         if pending > 0 {
             actions.push(Action::Sync(id, pending));
         }
@@ -194,7 +196,9 @@ impl Scenario {
     }
 
     fn add_timer_actions(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
-        let (id, left, leads) = (node.id(), &state.budget, node.view.role == Role::Leader);
+        let id = node.id();
+        let left = &state.budget;
+        let leads = node.view.role == Role::Leader;
         let elects = node.view.term < Term(self.max_term) && self.candidates.contains(&id.0);
         if left.campaigns_left > 0 && elects && !leads {
             actions.push(Action::Campaign(id));
@@ -205,7 +209,9 @@ impl Scenario {
     }
 
     fn add_request_actions(&self, state: &State, node: &Node, actions: &mut Vec<Action>) {
-        let (id, left, leads) = (node.id(), &state.budget, node.view.role == Role::Leader);
+        let id = node.id();
+        let left = &state.budget;
+        let leads = node.view.role == Role::Leader;
         if left.reads_left > 0 && self.reading_nodes.contains(&id.0) {
             actions.push(Action::Read(id));
         }

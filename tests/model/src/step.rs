@@ -65,7 +65,8 @@ impl StepRunner<'_> {
                 Ok(())
             }
             PacketBody::Snapshot { from, message, .. } => {
-                let (from, message) = (*from, message.clone());
+                let from = *from;
+                let message = message.clone();
                 self.step_core(Input::SnapshotReceived { from, message })
             }
             PacketBody::SnapshotResult { peer, arrived, .. } => {
@@ -97,7 +98,8 @@ impl StepRunner<'_> {
     }
 
     fn crash(&mut self, keep: usize) -> Result<(), Violation> {
-        let (events, pending) = (&mut self.out.events, &self.node.disk.pending_writes);
+        let events = &mut self.out.events;
+        let pending = &self.node.disk.pending_writes;
         for (at, persist) in pending.iter().enumerate() {
             let kept = at < keep;
             events.add_if(kept, Event::KeptWrite);
@@ -110,7 +112,8 @@ impl StepRunner<'_> {
             events.add_if(installs && kept, Event::InstallKept);
             events.add_if(installs && !kept, Event::InstallLost);
         }
-        let (mut disk, mut config) = (self.node.disk.clone(), self.node.config.clone());
+        let mut disk = self.node.disk.clone();
+        let mut config = self.node.config.clone();
         disk.crash(keep);
         config.start += 1;
         self.node = Node::start(config, disk)?;
@@ -204,7 +207,9 @@ impl StepRunner<'_> {
     }
 
     fn restore_snapshot(&mut self, meta: SnapshotMeta) -> Result<(), Violation> {
-        let (id, applied, last) = (self.node.id(), self.node.applied_index, meta.last.index);
+        let id = self.node.id();
+        let applied = self.node.applied_index;
+        let last = meta.last.index;
         ensure(last > applied, Invariant::DurableBeforeApplied, || {
             format!("node {id} has applied {applied} and is restored to {last}")
         })?;
@@ -260,7 +265,9 @@ impl StepRunner<'_> {
 
     /// Records the events that follow from comparing the node before and after the step.
     pub(crate) fn record_events(&mut self, before: &Node) {
-        let (was, is, events) = (&before.view, &self.node.view, &mut self.out.events);
+        let was = &before.view;
+        let is = &self.node.view;
+        let events = &mut self.out.events;
         let crashed = before.config.start != self.node.config.start;
         if crashed {
             return;

@@ -42,7 +42,8 @@ impl World {
     pub(crate) fn run_backlog(&mut self, at: usize, id: NodeId) {
         use Variant::{Demoted, Faster, Nothing, Restarts, Slower, TakesOver};
         let variants = [Nothing, Slower, Faster, Restarts, TakesOver, Demoted];
-        let (variant, term) = (self.random.pick(&variants), self.highest_leader_term);
+        let variant = self.random.pick(&variants);
+        let term = self.highest_leader_term;
         trace!(self, "the variant is {variant:?}");
         for host in &self.hosts {
             host.apply_delay.set_per_command(APPLY_MS);
@@ -99,7 +100,8 @@ impl World {
             let (command, message) = self.command(Duration::ZERO);
             self.propose(at, command, (message.timeout(timeout), timeout), |_, _| {});
         }
-        let (delay, other) = (self.random.between(1, 1_000), self.random_host());
+        let delay = self.random.between(1, 1_000);
+        let other = self.random_host();
         self.after(delay, move |world| match world.hosts[other].node_id {
             Some(id) if world.leader == Some(at) => world.request_transfer(at, id),
             _ => world.end_leader(),
@@ -203,10 +205,8 @@ impl World {
 
     /// Lets the task of every leader begin with a read of 4 s.
     pub(crate) fn run_slow_leader_tasks(&mut self) {
-        let (until, before) = (
-            self.queue.now() + Duration::from_secs(9),
-            self.past_leaders.len(),
-        );
+        let until = self.queue.now() + Duration::from_secs(9);
+        let before = self.past_leaders.len();
         let mut last_term = None;
         self.every_ms(50, move |world| {
             let term = world.leader_node().and_then(Node::leader_task_term);

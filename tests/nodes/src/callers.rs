@@ -82,7 +82,8 @@ impl World {
 
     /// Reports a violation if this node should have answered a request by now.
     pub(crate) fn check_answer_deadlines(&mut self, at: usize) {
-        let (host, now) = (&self.hosts[at], self.queue.now());
+        let host = &self.hosts[at];
+        let now = self.queue.now();
         let is_late = |request: &&PendingRequest| {
             request.deadline.max(host.deadlines_suspended_until) + ANSWER_GRACE_PERIOD < now
         };
@@ -111,7 +112,8 @@ impl World {
 
     /// Lets a random node propose commands in quick succession, without waiting for their outcomes.
     pub(crate) fn start_stream(&mut self) {
-        let (at, mut due) = (self.random_host(), self.queue.now());
+        let at = self.random_host();
+        let mut due = self.queue.now();
         let max_pause_micros = self.random.pick(&[500, 2_000, 20_000]);
         for _ in 0..STREAM_LEN {
             due += Duration::from_micros(self.random.below(max_pause_micros));
@@ -155,7 +157,8 @@ impl World {
     fn propose_batch(&mut self, at: usize, count: usize) {
         let (commands, messages): (Vec<_>, Vec<_>) =
             (0..count).map(|_| self.command(Duration::ZERO)).unzip();
-        let (history, sender) = (self.history.clone(), (at, self.hosts[at].process_id));
+        let history = self.history.clone();
+        let sender = (at, self.hosts[at].process_id);
         let submitted = commands.clone();
         let request = |node: &mut Node, now| {
             for command in submitted {
@@ -212,7 +215,8 @@ impl World {
         command: CommandId,
         message: Propose,
     ) -> impl FnOnce(&mut Node, Duration) -> Receiver<ProposeResult> + use<> {
-        let (history, sender) = (self.history.clone(), (at, self.hosts[at].process_id));
+        let history = self.history.clone();
+        let sender = (at, self.hosts[at].process_id);
         move |node, now| {
             history.lock().order.record_submission(sender, command);
             node.propose(now, message)
@@ -227,7 +231,8 @@ impl World {
         (message, timeout): (Propose, Duration),
         then: impl FnOnce(&mut Self, Result<(), ProposeError>) + 'static,
     ) {
-        let (leader, request) = (self.leader, self.submission(at, command, message));
+        let leader = self.leader;
+        let request = self.submission(at, command, message);
         let check = move |world: &mut Self, result: ProposeResult| {
             world.check_outcome(at, command, &result);
             if result.is_ok() && leader.is_some() {

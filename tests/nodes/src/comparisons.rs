@@ -125,7 +125,8 @@ impl World {
 
     /// Whether the planted difference explains that a host is outvoted.
     pub(crate) fn may_be_outvoted(&self, at: usize) -> bool {
-        let (host, comparisons) = (&self.hosts[at], &self.comparisons);
+        let host = &self.hosts[at];
+        let comparisons = &self.comparisons;
         host.edit.was_wrong()
             || comparisons.is_difference_planted
                 && (comparisons.is_edit_shared
@@ -142,7 +143,8 @@ impl World {
 
     /// Checks `state-kept`.
     pub(crate) fn watch_state(&mut self, at: usize) {
-        let (host, planted_at) = (&mut self.hosts[at], self.comparisons.planted_at);
+        let host = &mut self.hosts[at];
+        let planted_at = self.comparisons.planted_at;
         let (Some(node), watched) = (&mut host.node, &mut host.watched_state) else {
             return;
         };
@@ -193,7 +195,8 @@ impl World {
         self.watch_state(at);
         let host = &self.hosts[at];
         let Some(node) = &host.node else { return };
-        let (warning, last) = (node.difference(), node.last_comparison());
+        let warning = node.difference();
+        let last = node.last_comparison();
         let differs =
             last.is_some_and(|it| matches!(it.verdict, Verdict::Tie | Verdict::MinorityDiffers));
         if !self.comparisons.is_difference_planted && (differs || warning.is_some()) {
@@ -271,7 +274,8 @@ impl World {
         self.propose(first, command, (message, TIMEOUT), |_, _| {});
         if edited == 1 && self.random.permille(500) {
             // This node returns after the log was compacted, and may receive the edited state.
-            let (away, until) = (hosts[1], self.queue.now() + Duration::from_secs(1));
+            let away = hosts[1];
+            let until = self.queue.now() + Duration::from_secs(1);
             self.hosts[away].down_until = until;
             self.after(100, move |world| world.crash(away));
             self.every_ms(8, move |world| {
@@ -286,7 +290,8 @@ impl World {
     /// Acts as the operator and disturbs the rebuilds, until all nodes have the correct state with `count` commands or
     /// more.
     fn await_repair(&mut self, edited: usize, count: u64) {
-        let (began, load) = (self.queue.now(), self.random.pick(&[0, 300]));
+        let began = self.queue.now();
+        let load = self.random.pick(&[0, 300]);
         let mut faults = self.random.below(5);
         let mut operator_at = began + Duration::from_millis(self.random.between(100, 2_000));
         self.every_ms(50, move |world| {

@@ -75,7 +75,8 @@ impl World {
         else {
             return;
         };
-        let (from, to) = (connection.from, connection.accepting_host);
+        let from = connection.from;
+        let to = connection.accepting_host;
         let starts = connection.accepting_end.hello.starts;
         if connection.is_closed() {
             self.break_connection(link_id, true);
@@ -95,11 +96,13 @@ impl World {
     }
 
     pub(crate) fn send_snapshot(&mut self, at: usize, transfer: Transfer) {
-        let (host, peer) = (&self.hosts[at], transfer.to);
+        let host = &self.hosts[at];
+        let peer = transfer.to;
         let Some((from, starts)) = host.node.as_ref().map(|node| (node.id(), node.starts())) else {
             return;
         };
-        let (process_id, to) = (host.process_id, self.host_of(peer));
+        let process_id = host.process_id;
+        let to = self.host_of(peer);
         let throttled = to.map_or(Duration::ZERO, |to| self.hosts[to].snapshots_blocked_until);
         let due = self.queue.now() + Duration::from_micros(self.random.between(1_000, 200_000));
         self.run_at(due.max(throttled), move |world| {
@@ -147,7 +150,8 @@ impl World {
         let (Some(node), None) = (&self.hosts[at].node, &link.connection) else {
             return false;
         };
-        let (from, addresses) = (node.id(), node.local().addresses(peer));
+        let from = node.id();
+        let addresses = node.local().addresses(peer);
         let to = addresses.get(link.dial_attempt_count % addresses.len().max(1));
         let to = to.map(|address| find_host(address));
         if self.is_paused(at) || to.is_some_and(|to| self.is_paused(to)) {

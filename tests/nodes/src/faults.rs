@@ -18,7 +18,8 @@ impl World {
     }
 
     pub(crate) fn inject_fault(&mut self) {
-        let (at, now) = (self.pick_fault_target(), self.queue.now());
+        let at = self.pick_fault_target();
+        let now = self.queue.now();
         match self.random.below(21) {
             0 | 1 => self.crash(at),
             2 => {
@@ -40,7 +41,8 @@ impl World {
             3 | 4 => {
                 let link_ids = self.links_of(at);
                 if !link_ids.is_empty() {
-                    let (link_id, reset) = (self.random.pick(&link_ids), self.random.permille(500));
+                    let link_id = self.random.pick(&link_ids);
+                    let reset = self.random.permille(500);
                     trace!(
                         self,
                         "the connection from n{} to node {} breaks", link_id.0, link_id.1

@@ -37,7 +37,8 @@ impl World {
             let count = self.random.below(max as u64 + 1) as usize;
             others[..count.min(others.len())].to_vec()
         };
-        let (preferred, slow) = (choose(2), choose(max_slow));
+        let preferred = choose(2);
+        let slow = choose(max_slow);
         let mut failing = choose(others.len() + 1);
         failing.retain(|at| self.hosts[*at].on_disk.is_some());
         trace!(
@@ -50,7 +51,8 @@ impl World {
         if !preferred.is_empty() {
             self.change(leader, change, Event::Prioritised, |_| true);
         }
-        let (now, all_fail) = (self.queue.now(), failing == others);
+        let now = self.queue.now();
+        let all_fail = failing == others;
         let after = |ms| now + Duration::from_millis(ms);
         let until = after(if all_fail { LONG_TRIAL_MS } else { TRIAL_MS });
         self.hosts[follower].down_until = after(OFFLINE_MS);
@@ -79,7 +81,8 @@ impl World {
             }
         });
 
-        let (before, commit) = (self.past_leaders.len(), self.commit);
+        let before = self.past_leaders.len();
+        let commit = self.commit;
         self.run_at(until, move |world| {
             let changes = world.past_leaders.len() - before;
             let Some(leader) = world.leader else {
@@ -175,10 +178,8 @@ impl World {
     /// Gives up to three of the first `hosts` wrong clocks, which may agree with each other. Returns the hosts whose
     /// clocks differ from those of a majority.
     fn set_wrong_clocks(&mut self, hosts: &[usize]) -> Vec<usize> {
-        let (count, now_ms) = (
-            self.random.pick(&[0, 0, 1, 1, 2, 3]),
-            self.queue.now().as_millis() as i64,
-        );
+        let count = self.random.pick(&[0, 0, 1, 1, 2, 3]);
+        let now_ms = self.queue.now().as_millis() as i64;
         let mut errors_ms = vec![0; hosts.len()];
         for (at, error_ms) in hosts.iter().zip(&mut errors_ms).take(count) {
             *error_ms = self.random.pick(&[-6_000, 60_000, 132 * 60_000]);

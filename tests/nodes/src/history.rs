@@ -148,7 +148,8 @@ impl History {
 
     /// Checks and records the next command of a state machine that has applied `count` commands.
     pub(crate) fn record_applied(&mut self, count: u64, applied: AppliedCommand) {
-        let (command, index) = (applied.command, applied.context.index);
+        let command = applied.command;
+        let index = applied.context.index;
         if applied.deadlines.is_due(applied.context.log_time_ms) {
             self.record_violation(format!("timer-first: the timer is due at {applied:?}"));
         }

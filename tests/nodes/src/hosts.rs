@@ -184,7 +184,8 @@ impl World {
         if let Some(bug) = self.bug {
             node.break_with(bug);
         }
-        let (process_id, id) = (host.process_id, node.id());
+        let process_id = host.process_id;
+        let id = node.id();
         host.node = Some(node);
         trace!(self, "n{at} starts as node {id}");
         let tick_count = self.random.below(5);
@@ -354,12 +355,15 @@ impl World {
 
     /// Records a node's state, carries out its outputs and schedules its work. Runs after every call to the node.
     fn after_call(&mut self, at: usize) {
-        let (host, now) = (&mut self.hosts[at], self.queue.now());
+        let host = &mut self.hosts[at];
+        let now = self.queue.now();
         let Some(node) = host.node.as_mut() else {
             return;
         };
-        let (id, outputs) = (node.id(), node.outputs());
-        let (role, failure) = (node.role(), node.failure());
+        let id = node.id();
+        let outputs = node.outputs();
+        let role = node.role();
+        let failure = node.failure();
         if let Some((commit, members)) = node.committed().filter(|(at, _)| *at > self.commit) {
             self.commit = commit;
             if self.members != *members {
@@ -470,7 +474,8 @@ impl World {
                 Work::Gathered => micros(node.gathers_for()),
             };
             host.is_work_scheduled[work as usize] = true;
-            let (delay, process_id) = (Duration::from_micros(delay), host.process_id);
+            let delay = Duration::from_micros(delay);
+            let process_id = host.process_id;
             self.queue.schedule_after(
                 delay,
                 SimEvent::RunWork {

@@ -60,11 +60,14 @@ impl World {
             return;
         };
         let (question, addresses) = starting.question();
-        let (count, answers) = (addresses.len(), Rc::new(RefCell::new(Vec::new())));
+        let count = addresses.len();
+        let answers = Rc::new(RefCell::new(Vec::new()));
         let process_id = self.hosts[at].process_id;
         for address in addresses {
-            let (question, answers) = (question.clone(), Rc::clone(&answers));
-            let (to, delay) = (find_host(&address), self.random_delay_ms());
+            let question = question.clone();
+            let answers = Rc::clone(&answers);
+            let to = find_host(&address);
+            let delay = self.random_delay_ms();
             let on_answer = move |world: &mut Self, answer| {
                 if world.hosts[at].process_id != process_id {
                     return;

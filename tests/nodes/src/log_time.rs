@@ -52,7 +52,8 @@ impl LogTimeChecker {
         (term, log_time): (u64, i64),
         (proposed, applied): (i64, i64),
     ) -> Result<(), String> {
-        let (min_offset, max_offset) = (log_time - applied, log_time - proposed);
+        let min_offset = log_time - applied;
+        let max_offset = log_time - proposed;
         if std::mem::replace(&mut self.term, term) != term {
             self.term_floor_ms = self.last_time_ms;
             let allowed = self

@@ -35,7 +35,8 @@ impl World {
     }
 
     pub(crate) fn retry_join(&mut self, at: usize) {
-        let (pause, to) = (self.random.between(10, 200), self.random_host());
+        let pause = self.random.between(10, 200);
+        let to = self.random_host();
         self.after_in_process(at, pause, move |world| match world.starts_from_list {
             true => world.ask_listed_nodes(at),
             false => world.send_join_request(at, to),
@@ -54,7 +55,8 @@ impl World {
                 world.repeat_join_request(at, to, repeats - 1)
             });
         }
-        let (process_id, folder) = (self.hosts[at].process_id, self.hosts[at].disk_incarnation());
+        let process_id = self.hosts[at].process_id;
+        let folder = self.hosts[at].disk_incarnation();
         let knows = |members: &Configuration| members.folders().values().any(|it| *it == folder);
         let leader = self.hosts[to]
             .node
@@ -122,7 +124,8 @@ impl World {
         }
         let inquire = |node: &mut Node, now| node.inquire(now, remote, request);
         let mut answer = is_reached.then(|| self.with_node(to, inquire)).flatten();
-        let (mut then, until) = (Some(then), self.queue.now() + Duration::from_secs(4));
+        let mut then = Some(then);
+        let until = self.queue.now() + Duration::from_secs(4);
         self.every_ms(1, move |world| {
             let answer = match answer.as_mut().map(|answer| answer.try_recv()) {
                 Some(Err(tokio::sync::oneshot::error::TryRecvError::Empty))
@@ -142,7 +145,8 @@ impl World {
 
     /// Simulates the leader's check that a joining node is reachable at its address.
     pub(crate) fn check_reachable(&mut self, at: usize, reach: Reach) {
-        let (process_id, to) = (self.hosts[at].process_id, find_host(reach.address()));
+        let process_id = self.hosts[at].process_id;
+        let to = find_host(reach.address());
         let delay = self.random.between(1, 50);
         self.after(delay, move |world| {
             let folder =

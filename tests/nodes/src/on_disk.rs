@@ -31,7 +31,8 @@ impl World {
     /// Prepares the database for a new process. A host without a database may get one, and then migrates its state from
     /// memory.
     pub(crate) fn prepare_database(&mut self, at: usize) {
-        let (host, random) = (&mut self.hosts[at], &mut self.database_random);
+        let host = &mut self.hosts[at];
+        let random = &mut self.database_random;
         if host.on_disk.is_none() && random.permille(self.database_permille) {
             host.on_disk = Some(DiskState {
                 database: SharedDatabase::new(self.history.clone(), random.next_u64()),

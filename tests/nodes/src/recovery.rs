@@ -78,7 +78,8 @@ impl World {
             });
         }
         // The leader must promote joining learners by itself, except for a single spare.
-        let (voters, joining) = (&self.members.voters, &self.members.joining);
+        let voters = &self.members.voters;
+        let joining = &self.members.joining;
         let is_spare = joining.len() == 1 && voters.len() % 2 == 1;
         let mut change = ChangeMembership::new();
         for id in self.members.members() {
@@ -115,7 +116,9 @@ impl World {
         let host = &self.hosts[at];
         let node = host.node.as_ref().filter(|_| self.is_up(at));
         let node = node.ok_or(format!("n{at} does not run"))?;
-        let (status, versions, now) = (node.status(), node.versions(), self.queue.now());
+        let status = node.status();
+        let versions = node.versions();
+        let now = self.queue.now();
         let missing = if let Some(why) = node.health().why {
             format!("is not ready: {why}")
         } else if !self.members.voters.contains(&status.id) || status.configuration != self.members

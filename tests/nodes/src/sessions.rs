@@ -27,7 +27,8 @@ struct ClientCommand {
 impl World {
     /// Opens a session for a client. Once the time `callers_stop_at` has passed, stops the client instead.
     pub(crate) fn open_session(&mut self) {
-        let (at, last_used_at) = (self.random_host(), self.queue.now());
+        let at = self.random_host();
+        let last_used_at = self.queue.now();
         if last_used_at >= self.callers_stop_at {
             self.active_client_count -= 1;
             return;
@@ -72,8 +73,11 @@ impl World {
     }
 
     fn send_attempt(&mut self, attempt: ClientCommand) {
-        let (at, now, again) = (self.random_host(), self.queue.now(), attempt.clone());
-        let (id, command) = (attempt.id, attempt.command);
+        let at = self.random_host();
+        let now = self.queue.now();
+        let again = attempt.clone();
+        let id = attempt.id;
+        let command = attempt.command;
         let was_applied = self.history.lock().position_of(command).is_some();
         let kind = match attempt.is_first_attempt {
             true => 0,

@@ -148,7 +148,8 @@ impl Subscriber {
 impl World {
     /// Polls the subscribers of a node, and checks what they receive.
     pub(crate) fn poll_subscribers(&mut self, at: usize) {
-        let (host, now) = (&mut self.hosts[at], self.queue.now());
+        let host = &mut self.hosts[at];
+        let now = self.queue.now();
         let Some(node) = host
             .node
             .as_mut()

@@ -89,7 +89,8 @@ impl SystemClocks {
         let spans = spans.map_or(&correct[..], Vec::as_slice);
         let ends = spans.iter().skip(1).map(|it| it.since_ms).chain([applied]);
         let readings = spans.iter().zip(ends).filter_map(|(span, end)| {
-            let (from, to) = (span.since_ms.max(proposed), end.min(applied));
+            let from = span.since_ms.max(proposed);
+            let to = end.min(applied);
             (from <= to).then(|| (span.read(from), span.read(to)))
         });
         // A clock can also have been ahead for an entry that is no command, so the standstill is not compared with the

@@ -115,7 +115,8 @@ impl Deadlines {
 
     pub(crate) fn to_numbers(self) -> [u64; 8] {
         let [a, b, c, d] = self.times_ms;
-        let (ignored, count) = (self.ignored_calls, self.call_count);
+        let ignored = self.ignored_calls;
+        let count = self.call_count;
         [
             a,
             b,

@@ -85,10 +85,8 @@ impl World {
     }
 
     fn begin_trial(&mut self) {
-        let (trial, mut faulty) = (
-            self.random.pick(&PERSISTENT_FAULTS),
-            self.pick_fault_target(),
-        );
+        let trial = self.random.pick(&PERSISTENT_FAULTS);
+        let mut faulty = self.pick_fault_target();
         // Without a new version, a rollback is no fault for most commands.
         let trial = if !self.raises_version && trial == Event::TrialOutdated {
             Event::TrialBlocked
@@ -104,10 +102,8 @@ impl World {
         trace!(self, "=== n{faulty}: {}", trial.description());
         self.counts.add(trial);
         self.history.lock().log_time.begin_single_fault_phase();
-        let (id, mut lasts) = (
-            self.hosts[faulty].node_id.unwrap_or_default(),
-            PERSISTENT_FAULT_MS,
-        );
+        let id = self.hosts[faulty].node_id.unwrap_or_default();
+        let mut lasts = PERSISTENT_FAULT_MS;
         match trial {
             Event::TrialBlocked => self.hosts[faulty]
                 .apply_delay
@@ -132,7 +128,8 @@ impl World {
             _ => return self.run_idle_cluster(faulty),
         }
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
-            let (delay, how) = (self.random.between(3_500, 5_000), self.random.below(4));
+            let delay = self.random.between(3_500, 5_000);
+            let how = self.random.below(4);
             self.after(delay, move |world| {
                 world.provoke_leader_change(faulty, id, how)
             });
@@ -220,8 +217,10 @@ impl World {
     /// Watches the faulty node up to time `until`. While the node lags behind in applying entries, it must not be
     /// ready, healthy or preferred in an election, and must not lead for long.
     fn watch_faulty_node(&mut self, faulty: usize, id: NodeId, until: Duration) {
-        let (mut commits, mut term) = (VecDeque::new(), self.highest_leader_term);
-        let (mut was_stale, mut leads_since) = (false, None);
+        let mut commits = VecDeque::new();
+        let mut term = self.highest_leader_term;
+        let mut was_stale = false;
+        let mut leads_since = None;
         self.every_ms(50, move |world| {
             let now = world.queue.now();
             commits.push_back((now, world.commit));
@@ -354,7 +353,8 @@ impl World {
 
     /// Proposes a command that is slow to apply on every node, and more commands that queue up behind it.
     fn propose_slow_command(&mut self, at: usize) {
-        let (term, apply_ms) = (self.highest_leader_term, self.random.between(2_500, 6_000));
+        let term = self.highest_leader_term;
+        let apply_ms = self.random.between(2_500, 6_000);
         let timeout = Duration::from_millis(apply_ms) + PROPOSAL_TIMEOUT;
         let (command, message) = self.command(Duration::from_millis(apply_ms));
         self.propose(at, command, (message.timeout(timeout), timeout), |_, _| {});
@@ -376,7 +376,8 @@ impl World {
 
     /// Sets a deadline, which may stay in the past for a while, and then leaves the cluster idle. The leader may end.
     fn run_idle_timer(&mut self, at: usize) {
-        let (delay_ms, ignored_calls) = (self.random.below(2_000), self.random.pick(&[0, 0, 3]));
+        let delay_ms = self.random.below(2_000);
+        let ignored_calls = self.random.pick(&[0, 0, 3]);
         let change = DeadlineChange {
             slot: 0,
             delay_ms: Some(delay_ms as u16),

@@ -50,10 +50,8 @@ impl Hosts {
         run_ip(&["addr", "add", &own, "dev", &bridge])?;
         run_ip(&["link", "set", &bridge, "up"])?;
         for host in 1..=count {
-            let (name, near) = (
-                namespace_name(host),
-                format!("{NETWORK_NAME_PREFIX}{pid}v{host}"),
-            );
+            let name = namespace_name(host);
+            let near = format!("{NETWORK_NAME_PREFIX}{pid}v{host}");
             let address = format!("{}/24", hosts.address(host));
             run_ip(&["netns", "add", &name])?;
             let far = ["peer", "name", "eth0", "netns", &name];

@@ -18,7 +18,8 @@ pub(crate) fn check_message_is_durable(
     to: NodeId,
     message: &DurableMessage,
 ) -> Check {
-    let (term, durable) = (message.term(), disk.hard_state);
+    let term = message.term();
+    let durable = disk.hard_state;
     ensure!(
         term <= durable.term,
         "claimed-before-durable",

@@ -83,10 +83,8 @@ impl World {
 
     fn start_operation(&mut self, c: usize) {
         let reads = self.random.permille(self.params.read_permille);
-        let (key, delta) = (
-            self.random.below(KEY_COUNT as u64),
-            self.random.between(1, 9),
-        );
+        let key = self.random.below(KEY_COUNT as u64);
+        let delta = self.random.between(1, 9);
         let client = &mut self.clients[c];
         client.send_count = 0;
         client.operation = Some(match reads {
@@ -190,7 +188,9 @@ impl World {
         for _ in 0..count {
             let padding = self.random_padding_bytes();
             let key = self.random.below(KEY_COUNT as u64) as u8;
-            let (session, sequence, delta) = (SESSION_COUNT as u8, 0, 1);
+            let session = SESSION_COUNT as u8;
+            let sequence = 0;
+            let delta = 1;
             let command = Command {
                 session,
                 sequence,
@@ -236,7 +236,8 @@ impl World {
             .pending_writes
             .extract_if(.., |proposal| proposal.index == index);
         for proposal in due.collect::<Vec<_>>() {
-            let (client, attempt) = (proposal.client_index, proposal.attempt_id);
+            let client = proposal.client_index;
+            let attempt = proposal.attempt_id;
             if proposal.term != entry.id.term {
                 self.count(Event::WriteLost);
                 self.retry_soon(client, attempt, None);
@@ -312,7 +313,8 @@ impl World {
     }
 
     fn take_pending_read(&mut self, n: usize, read: ReadId) -> Result<PendingRead, Violation> {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_mut().unwrap());
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_mut().unwrap();
         match process
             .reads
             .iter()
@@ -334,7 +336,8 @@ impl World {
     ) -> Check {
         for read in &ready.reads {
             let request = self.take_pending_read(n, *read)?;
-            let (read_index, lease_expiry_tick) = (ready.index, ready.lease_until_ticks);
+            let read_index = ready.index;
+            let lease_expiry_tick = ready.lease_until_ticks;
             let process = self.nodes[n].process.as_mut().unwrap();
             process.ready_reads.push(ReadyRead {
                 request,
@@ -368,11 +371,11 @@ impl World {
     /// Answers a read from the current state, unless its lease has expired on the node's clock.
     pub(crate) fn answer_read(&mut self, n: usize, ready: ReadyRead) -> Check {
         let node = &self.nodes[n];
-        let (clock, process) = (
-            node.clock_ticks_at(self.now),
-            node.process.as_ref().unwrap(),
-        );
-        let (id, applied, reading) = (node.id, process.machine.applied_index, ready.request);
+        let clock = node.clock_ticks_at(self.now);
+        let process = node.process.as_ref().unwrap();
+        let id = node.id;
+        let applied = process.machine.applied_index;
+        let reading = ready.request;
         if ready.lease_expiry_tick.is_some_and(|until| clock >= until) {
             self.count(Event::LeaseExpired);
             self.retry_soon(reading.client_index, reading.attempt_id, None);

@@ -154,7 +154,8 @@ impl World {
         if !matches!(info.origin, Origin::Bulk | Origin::Write { .. }) {
             return Ok(());
         }
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
         let before = process
             .shadow
             .bytes_in_term(process.raft.term(), info.before.commit, first);

@@ -91,13 +91,12 @@ impl World {
 
     fn end_process(&mut self, n: usize) -> Check {
         let node = &self.nodes[n];
-        let (id, process) = (node.id, node.process.as_ref().unwrap());
+        let id = node.id;
+        let process = node.process.as_ref().unwrap();
         self.trace_line(format_args!("n{id} CRASHES"));
         let joint = process.raft.configuration().is_joint();
-        let (leads, installs) = (
-            process.raft.role() == Role::Leader,
-            process.pending_install.is_some(),
-        );
+        let leads = process.raft.role() == Role::Leader;
+        let installs = process.pending_install.is_some();
         let pending = node.disk.pending_writes().len();
         let keep = self.random.below(pending as u64 + 1) as usize;
         let tear = keep < pending && self.random.permille(400);
@@ -174,7 +173,8 @@ impl World {
         if other == n {
             return;
         }
-        let (one, two) = (self.nodes[n].id, self.nodes[other].id);
+        let one = self.nodes[n].id;
+        let two = self.nodes[other].id;
         self.network.link(one, two).reset_count += 1;
         self.network.link(two, one).reset_count += 1;
         self.count(Event::LinkReset);
@@ -201,7 +201,8 @@ impl World {
             return Ok(());
         }
         if self.random.per_100k(self.params.link_cut_rate) {
-            let (one, two) = (self.random.pick(&ids), self.random.pick(&ids));
+            let one = self.random.pick(&ids);
+            let two = self.random.pick(&ids);
             if one != two {
                 self.count(Event::OneWayCut);
                 self.network.cut_link(one, two);

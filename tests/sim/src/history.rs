@@ -349,7 +349,8 @@ impl History {
             "{id}, committed in term {committed_in}, follows {}, but {last} is committed there",
             known.previous_id
         );
-        let (entry_hash, entry) = (known.entry_hash, known.entry.clone());
+        let entry_hash = known.entry_hash;
+        let entry = known.entry.clone();
         self.apply_to_reference_machine(&entry, entry_hash)?;
         self.committed_entries.push(CommittedEntry {
             id,
@@ -407,7 +408,8 @@ impl History {
             "quorums-meet",
             "entry {id} changes the configuration from {old} to {new}"
         );
-        let (before, after) = (old.highest_id(), new.highest_id());
+        let before = old.highest_id();
+        let after = new.highest_id();
         ensure!(
             after >= before,
             "ids-grow",

@@ -17,12 +17,14 @@ fn config(ids: &[u64]) -> Configuration {
 }
 
 fn noop_entry(term: u64, index: u64) -> Entry {
-    let (term, index) = (Term(term), LogIndex(index));
+    let term = Term(term);
+    let index = LogIndex(index);
     Entry::new(term, index, EntryKind::Noop, Bytes::new())
 }
 
 fn configuration_entry(term: u64, index: u64, ids: &[u64]) -> Entry {
-    let (term, index) = (Term(term), LogIndex(index));
+    let term = Term(term);
+    let index = LogIndex(index);
     Entry::new(term, index, EntryKind::Configuration, config(ids).encode())
 }
 
@@ -235,10 +237,8 @@ fn a_snapshot_of_uncommitted_entries_is_detected() {
         configuration: config(ids).into(),
     };
     let check = |meta| violated_invariant(fixture.history.check_snapshot(NodeId(2), &meta));
-    let (committed, other) = (
-        LogId::new(Term(1), LogIndex(1)),
-        LogId::new(Term(2), LogIndex(1)),
-    );
+    let committed = LogId::new(Term(1), LogIndex(1));
+    let other = LogId::new(Term(2), LogIndex(1));
     assert_eq!(check(snapshot(committed, &[1, 2, 3])), "nothing");
     assert_eq!(check(snapshot(other, &[1, 2, 3])), "snapshot-is-committed");
     assert_eq!(

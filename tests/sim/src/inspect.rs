@@ -28,7 +28,8 @@ use crate::violation::{Check, ensure, fail};
 impl World {
     pub(crate) fn check_node(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
         let node = &self.nodes[n];
-        let (id, process) = (node.id, node.process.as_ref().unwrap());
+        let id = node.id;
+        let process = node.process.as_ref().unwrap();
         if let Err(violation) = process.raft.invariants() {
             fail!("core-invariants", "node {id}: {violation}");
         }
@@ -57,8 +58,10 @@ impl World {
     }
 
     fn check_index_order(&self, n: usize, info: &StepInfo) -> Check {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
-        let (old, new) = (info.before, CoreState::from_raft(&process.raft));
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
+        let old = info.before;
+        let new = CoreState::from_raft(&process.raft);
         ensure!(
             new.term >= old.term
                 && new.commit >= old.commit
@@ -85,8 +88,10 @@ impl World {
     }
 
     fn check_log_matches_writes(&self, n: usize) -> Check {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
-        let (raft, shadow) = (&process.raft, &process.shadow);
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
+        let raft = &process.raft;
+        let shadow = &process.shadow;
         ensure!(
             raft.last() == shadow.last() && raft.log_start() == shadow.last_compacted(),
             "log-as-written",
@@ -130,7 +135,8 @@ impl World {
     }
 
     fn check_pre_vote(&self, n: usize, info: &StepInfo, wrote: bool) -> Check {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
         let same = process.raft.term() == info.before.term && !wrote;
         let requested = matches!(info.kind, InputKind::PreVote { .. })
             || info.kind == InputKind::PreVoteGranted && info.before.role != Role::PreCandidate;
@@ -155,8 +161,10 @@ impl World {
 
     fn check_remembers_leader(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
         let node = &mut self.nodes[n];
-        let (id, process) = (node.id, node.process.as_mut().unwrap());
-        let (before, leader) = (info.before, process.raft.leader());
+        let id = node.id;
+        let process = node.process.as_mut().unwrap();
+        let before = info.before;
+        let leader = process.raft.leader();
         let same_term = process.raft.term() == before.term;
         if info.is_from_leader()
             && leader.is_some()
@@ -204,8 +212,10 @@ impl World {
     }
 
     fn check_leader(&mut self, n: usize, info: &StepInfo) -> Check {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
-        let (term, commit) = (process.raft.term(), process.raft.commit());
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
+        let term = process.raft.term();
+        let commit = process.raft.commit();
         self.history.check_changes(term, commit)?;
         for peer in &process.raft.status().peers {
             let most = match peer.state {
@@ -234,8 +244,10 @@ impl World {
     }
 
     fn check_match(&self, n: usize, peer: raft_core::NodeId, matched: LogIndex) -> Check {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
-        let (term, disk) = (process.raft.term(), &self.nodes[peer.0 as usize - 1].disk);
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
+        let term = process.raft.term();
+        let disk = &self.nodes[peer.0 as usize - 1].disk;
         let peer_term = disk.hard_state.term;
         ensure!(
             peer_term >= term,
@@ -256,7 +268,8 @@ impl World {
     }
 
     fn check_isolated_leader(&self, n: usize) -> Check {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
         let max_ticks = 2 * u64::from(self.params.election_tick_range.0) + 1;
         if process.ticks < process.leader_since_tick + max_ticks {
             return Ok(());
@@ -279,7 +292,8 @@ impl World {
     }
 
     fn check_stalled_leader_disk(&self, n: usize) -> Check {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
         let max_ticks = u64::from(self.params.election_tick_range.0) + 1;
         let oldest = process.unconfirmed_writes.front().filter(|(_, since)| {
             process.last_confirmed_tick.max(*since) + max_ticks < process.ticks
@@ -294,7 +308,8 @@ impl World {
     }
 
     fn check_request_timeouts(&self, n: usize) -> Check {
-        let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
+        let id = self.nodes[n].id;
+        let process = self.nodes[n].process.as_ref().unwrap();
         let longest = u64::from(self.params.election_tick_range.1);
         let late = |requested: &&crate::node::PendingRead| {
             requested.start_tick + 2 * longest + 2 < process.ticks

@@ -58,7 +58,8 @@ impl Log {
         if from <= self.start.index {
             return Err(ReadFailure::Compacted);
         }
-        let (mut bytes, mut index) = (0, from);
+        let mut bytes = 0;
+        let mut index = from;
         let mut entries = Vec::new();
         while index <= through
             && bytes < max_bytes.max(1)

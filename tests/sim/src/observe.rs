@@ -55,7 +55,8 @@ impl World {
         let node = &self.nodes[n];
         let limits = &self.params.limits;
         let bound = 24 + crate::simulation::MAX_NODES * 2 * (limits.max_inflight_messages + 4);
-        let (id, count) = (node.id, effects.len());
+        let id = node.id;
+        let count = effects.len();
         ensure!(
             count <= bound,
             "bounded-work",
@@ -84,8 +85,10 @@ impl World {
 
     fn observe_election(&mut self, n: usize, info: &StepInfo) -> Check {
         let node = &self.nodes[n];
-        let (id, process) = (node.id, node.process.as_ref().unwrap());
-        let (role, term) = (process.raft.role(), process.raft.term());
+        let id = node.id;
+        let process = node.process.as_ref().unwrap();
+        let role = process.raft.role();
+        let term = process.raft.term();
         let before = info.before;
         if role == before.role && term == before.term {
             return Ok(());
@@ -111,7 +114,8 @@ impl World {
 
     fn observe_write(&mut self, n: usize, info: &StepInfo, persist: &Persist) -> Check {
         let node = &mut self.nodes[n];
-        let (id, process) = (node.id, node.process.as_mut().unwrap());
+        let id = node.id;
+        let process = node.process.as_mut().unwrap();
         let in_order = persist.write.0 == process.last_write.0 + 1;
         ensure!(
             in_order,
@@ -124,7 +128,8 @@ impl World {
         process
             .unconfirmed_writes
             .push_back((persist.write, process.ticks));
-        let (term, commit) = (process.raft.term(), process.raft.commit());
+        let term = process.raft.term();
+        let commit = process.raft.commit();
         let leads = self.history.is_leader_of(id, term)
             && (process.raft.role() == Role::Leader || info.before.role == Role::Leader);
         if let Some(write) = &persist.snapshot {
@@ -222,8 +227,10 @@ impl World {
     /// entries that a leader has already committed.
     fn observe_commit(&mut self, n: usize, info: &StepInfo) -> Check {
         let node = &self.nodes[n];
-        let (id, process) = (node.id, node.process.as_ref().unwrap());
-        let (term, commit) = (process.raft.term(), process.raft.commit());
+        let id = node.id;
+        let process = node.process.as_ref().unwrap();
+        let term = process.raft.term();
+        let commit = process.raft.commit();
         if commit <= info.before.commit {
             return Ok(());
         }
@@ -253,7 +260,8 @@ impl World {
 
     fn check_delivered_entries(&self, n: usize, after: LogIndex, commit: &Commit) -> Check {
         let node = &self.nodes[n];
-        let (id, through) = (node.id, commit.through);
+        let id = node.id;
+        let through = commit.through;
         ensure!(
             through > after,
             "handed-out",

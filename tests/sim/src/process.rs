@@ -45,7 +45,8 @@ impl World {
             raft.term()
         );
         node.process = Some(Process::new(raft, self.now, shadow, machine));
-        let (id, start) = (node.id, node.config.start);
+        let id = node.id;
+        let start = node.config.start;
         self.schedule_tick(n);
         self.trace_line(format_args!("n{id} STARTS, run {start}"));
         self.count_event_if(torn, Event::TornRecord);
@@ -56,7 +57,8 @@ impl World {
     /// Restores the state machine from its own disk or from the snapshot, whichever is newer. Also returns whether a
     /// state machine with its own disk is behind the log.
     fn restore_machine(&mut self, n: usize) -> Result<(Machine, bool), Violation> {
-        let (id, node) = (self.nodes[n].id, &self.nodes[n]);
+        let id = self.nodes[n].id;
+        let node = &self.nodes[n];
         let of_snapshot = match &node.disk.snapshot {
             None => Machine::default(),
             Some(meta) => match node.snapshot_file(meta) {
@@ -92,7 +94,8 @@ impl World {
     fn schedule_tick(&mut self, n: usize) {
         let node = &self.nodes[n];
         let tick_number = node.process.as_ref().map_or(0, |process| process.clock) + 1;
-        let (start_count, at) = (node.config.start, node.time_of_tick(tick_number));
+        let start_count = node.config.start;
+        let at = node.time_of_tick(tick_number);
         let node = n;
         self.queue.push(
             at,
@@ -186,7 +189,8 @@ impl World {
     /// Notifies a node of a broken connection. The peer is reported as gone if reconnecting is refused, either because
     /// the peer's process is down or because a firewall rejects the connection (`refused`).
     pub(crate) fn on_disconnect(&mut self, n: usize, peer: NodeId, refused: bool) -> Check {
-        let (id, other) = (self.nodes[n].id, peer.0 as usize - 1);
+        let id = self.nodes[n].id;
+        let other = peer.0 as usize - 1;
         let reachable = !self.network.is_cut(id, peer) && !self.network.is_cut(peer, id);
         let is_up = self.nodes[other].is_up();
         let leads = |process: &Process| process.raft.leader() == Some(peer);
@@ -359,7 +363,8 @@ impl World {
         let node = &mut self.nodes[n];
         let process = node.process.as_mut().unwrap();
         let fits = process.machine.applied_index.next() == entry.id.index;
-        let (id, applied) = (node.id, process.machine.applied_index);
+        let id = node.id;
+        let applied = process.machine.applied_index;
         ensure!(
             fits,
             "applied-in-order",
@@ -383,7 +388,8 @@ impl World {
     fn restore_snapshot(&mut self, n: usize, meta: &raft_core::SnapshotMeta) -> Check {
         let node = &mut self.nodes[n];
         let Some(file) = node.snapshot_file(meta).cloned() else {
-            let (id, last) = (node.id, meta.last);
+            let id = node.id;
+            let last = meta.last;
             fail!(
                 "snapshot-file",
                 "node {id} has no file of {last} to restore"

@@ -48,10 +48,8 @@ impl SeedRunner {
     /// Runs the seeds, and returns their results.
     #[must_use]
     pub fn run(&self) -> Report {
-        let (seeds, report) = (
-            Mutex::new(self.seeds.clone()),
-            Mutex::new(Report::default()),
-        );
+        let seeds = Mutex::new(self.seeds.clone());
+        let report = Mutex::new(Report::default());
         let next_seed = || {
             let is_stopped = self.stops_at_first_violation && !lock(&report).violations.is_empty();
             lock(&seeds).next().filter(|_| !is_stopped)

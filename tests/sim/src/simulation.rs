@@ -152,7 +152,8 @@ impl World {
         node: usize,
         call: impl FnOnce(&mut Self) -> Check + 'static,
     ) {
-        let (start_count, call) = (self.nodes[node].config.start, Box::new(call));
+        let start_count = self.nodes[node].config.start;
+        let call = Box::new(call);
         self.queue.push(
             at,
             SimEvent::Call {
@@ -265,7 +266,8 @@ impl World {
 
     /// Delivers a message, unless its connection was reset or its receiver is down.
     fn deliver_message(&mut self, frame: Frame) -> Check {
-        let (from, to) = (frame.envelope.from, frame.envelope.to);
+        let from = frame.envelope.from;
+        let to = frame.envelope.to;
         let node = to.0 as usize - 1;
         let link = self.network.link(from, to);
         if link.reset_count != frame.link_reset_count || !self.nodes[node].is_up() {

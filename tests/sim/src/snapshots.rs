@@ -111,10 +111,8 @@ impl World {
     }
 
     pub(crate) fn on_snapshot_arrived(&mut self, transfer: Box<SnapshotTransfer>) -> Check {
-        let (from, to) = (
-            self.nodes[transfer.sender_index].id,
-            self.nodes[transfer.to].id,
-        );
+        let from = self.nodes[transfer.sender_index].id;
+        let to = self.nodes[transfer.to].id;
         let violation = self.network.is_cut(from, to)
             || self.in_fault_phase && self.random.permille(self.params.snapshot_loss_permille)
             || !self.is_same_process(transfer.to, transfer.receiver_start_count)
@@ -163,7 +161,8 @@ impl World {
     }
 
     pub(crate) fn report_snapshot_result(&mut self, transfer: &SnapshotTransfer, arrived: bool) {
-        let (node, start_count) = (transfer.sender_index, transfer.sender_start_count);
+        let node = transfer.sender_index;
+        let start_count = transfer.sender_start_count;
         let to = self.nodes[transfer.to].id;
         let at = self.now
             + self.random.between(

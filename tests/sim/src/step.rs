@@ -190,9 +190,11 @@ impl World {
     /// Counts the events that this step caused.
     fn count_step_events(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) {
         let process = self.nodes[n].process.as_ref().unwrap();
-        let (role, ticks, leader_gone_tick) =
-            (process.raft.role(), process.ticks, process.leader_exit_tick);
-        let (term, leader) = (process.raft.term(), process.raft.leader());
+        let role = process.raft.role();
+        let ticks = process.ticks;
+        let leader_gone_tick = process.leader_exit_tick;
+        let term = process.raft.term();
+        let leader = process.raft.leader();
         let CoreState {
             role: old_role,
             term: old_term,

@@ -141,7 +141,8 @@ fn format_write(persist: &Persist) -> String {
         } else {
             ""
         };
-        let (last, start) = (write.snapshot.last, write.log_start);
+        let last = write.snapshot.last;
+        let start = write.log_start;
         parts.push(format!("snapshot of {last}, log after {start}{replaces}"));
     }
     if let Some(from) = persist.truncate_from {

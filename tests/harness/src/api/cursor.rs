@@ -33,10 +33,8 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
     let args = ["--every-entries", "300", "--margin", "50"];
     let replicas = create_replicas(report, "nodes", &args)?;
     replicas.start_all()?;
-    let (reference, killed) = (
-        event_file_path(&replicas, REFERENCE_NODE),
-        event_file_path(&replicas, KILLED_NODE),
-    );
+    let reference = event_file_path(&replicas, REFERENCE_NODE);
+    let killed = event_file_path(&replicas, KILLED_NODE);
     subscribe(&replicas, REFERENCE_NODE, reference.clone())?;
     subscribe(&replicas, KILLED_NODE, killed.clone())?;
     let mut workload = Workload::new(6, Duration::from_millis(1));
@@ -296,7 +294,8 @@ mod test {
     fn gaps_duplicates_and_wrong_events_are_detected() {
         let [a, b, c, d, e] = [2, 3, 5, 6, 8].map(command_event);
         let life = Event::Started;
-        let (right, wrong) = (snapshot_event(5, 3), snapshot_event(5, 2));
+        let right = snapshot_event(5, 3);
+        let wrong = snapshot_event(5, 2);
         let uncommitted = command_event(4);
         assert_eq!(violations(&[&life, &a, &b, &c, &d, &e]), (0, 0, 0));
         // A command may be delivered again in a new subscription, but not twice within the same subscription.

@@ -23,7 +23,10 @@ const MAX_DETECTION_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
     let rounds = report.full_or_quick(10, 2);
-    let (mut slowest, mut detected, mut served, mut continued) = (Duration::ZERO, 0, 0, 0);
+    let mut slowest = Duration::ZERO;
+    let mut detected = 0;
+    let mut served = 0;
+    let mut continued = 0;
     for round in 0..rounds {
         let replicas = create_replicas(report, &format!("{round}"), &["--log"])?;
         let leader = replicas.start_all()?;

@@ -50,7 +50,8 @@ pub(crate) fn test_exactly_once(report: &mut Report, mut random: Random) -> Resu
     figures.add_at_least("once_attempts_repeated", totals.retries, "count", faults);
 
     // Duplicates occur by chance, so there must be enough increments that some are in flight at each fault.
-    let (increments, faults) = (SESSIONLESS_INCREMENTS, faults.div_ceil(3));
+    let increments = SESSIONLESS_INCREMENTS;
+    let faults = faults.div_ceil(3);
     let mut loose = run_clients(report, increments, faults, false, &mut random)?;
     for _ in 0..MAX_EXTRA_ROUNDS {
         if loose.final_counter_value > increments {
@@ -87,8 +88,13 @@ fn run_clients(
     let opened: Vec<_> = (0..CLIENT_COUNT)
         .map(|_| Session::open(&replicas.clients(), TIMEOUT))
         .collect::<Result<_>>()?;
-    let (taken, allowed, attempts) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-    let (replicas, taken, allowed, attempts) = (&replicas, &taken, &allowed, &attempts);
+    let taken = AtomicU64::new(0);
+    let allowed = AtomicU64::new(0);
+    let attempts = AtomicU64::new(0);
+    let replicas = &replicas;
+    let taken = &taken;
+    let allowed = &allowed;
+    let attempts = &attempts;
     thread::scope(|scope| -> Result<()> {
         let mut workers = Vec::new();
         for session in &opened {

@@ -36,7 +36,8 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
     let program = block("```rust", "7000 + n")?.replace(PORT[0], PORT[1]);
 
     let folder = env::temp_dir().join(format!("raft-actor-first-{}", std::process::id()));
-    let (tools, project) = (folder.join("bin"), folder.join("hello"));
+    let tools = folder.join("bin");
+    let project = folder.join("hello");
     create_empty_folder(&folder)?;
     link_tools_without_cpp(&tools)?;
     let typed = |script: &str, folder: &Path| {

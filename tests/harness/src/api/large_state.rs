@@ -29,7 +29,8 @@ pub(crate) fn test_large_state(report: &mut Report) -> Result<()> {
     let chunks = report.full_or_quick(256, 64);
     let replicas = create_replicas(report, "nodes", &["--margin", "100"])?;
     let leader = replicas.start_all()?;
-    let (offline, witness) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let offline = leader % 3 + 1;
+    let witness = (leader + 1) % 3 + 1;
     let fill = Command::Fill { chunks, seed: 9 };
     propose(
         &replicas.client(leader),
@@ -103,7 +104,8 @@ fn measure_memory_peaks(
         })
     };
     pass(0)?;
-    let (started, pid) = (Instant::now(), replicas.replica(leader).pid()?);
+    let started = Instant::now();
+    let pid = replicas.replica(leader).pid()?;
     memory::reset_peak_memory(pid)?;
     take_snapshot(replicas, leader)?;
     note(
@@ -112,7 +114,8 @@ fn measure_memory_peaks(
         started,
     );
 
-    let (started, pid) = (Instant::now(), replicas.replica(leader).pid()?);
+    let started = Instant::now();
+    let pid = replicas.replica(leader).pid()?;
     memory::reset_peak_memory(pid)?;
     let file = replicas.folder.join("sink");
     let ask = Request::Subscribe {
@@ -151,7 +154,8 @@ fn measure_memory_peaks(
     let from = applied(leader)?;
     pass(from)?;
     take_snapshot(replicas, leader)?;
-    let (started, pid) = (Instant::now(), replicas.replica(leader).pid()?);
+    let started = Instant::now();
+    let pid = replicas.replica(leader).pid()?;
     memory::reset_peak_memory(pid)?;
     replicas.start_node(offline)?;
     wait_caught_up(replicas, offline, from + LAG_ENTRIES)?;

@@ -32,7 +32,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(crate) fn test_linearizability(report: &mut Report, mut random: Random) -> Result<()> {
     let fault_count = report.full_or_quick(24, 3);
-    let (mut operations, mut violations, mut undecided) = (0, 0, 0);
+    let mut operations = 0;
+    let mut violations = 0;
+    let mut undecided = 0;
     for (name, node_args) in [
         ("readindex", &[][..]),
         ("lease", &["--lease-drift-ms", "50"]),
@@ -219,7 +221,8 @@ impl Client<'_> {
     fn run_until_stopped(mut self) {
         // Remember the last register and value that this client saw. A compare-and-swap uses that value as its expected
         // value.
-        let (mut seen_key, mut seen) = (0, INITIAL_VALUE);
+        let mut seen_key = 0;
+        let mut seen = INITIAL_VALUE;
         while !self.shared.should_stop.load(Ordering::Relaxed) {
             let epoch = self.shared.register_generation.load(Ordering::Relaxed);
             let key = epoch * REGISTER_COUNT + self.random.below(REGISTER_COUNT);

@@ -38,7 +38,9 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
     let changes = [Transfer, Sigterm, Sigkill].into_iter().cycle();
     let changes: Vec<_> = changes.take(count).collect();
     let demo_chat = programs::demo_chat_path()?;
-    let (mut reorderings, mut acks, mut in_flight) = (0, 0, Vec::new());
+    let mut reorderings = 0;
+    let mut acks = 0;
+    let mut in_flight = Vec::new();
     for (number, changes) in changes.chunks(CHANGES_PER_CLUSTER).enumerate() {
         let folder = report.dir().join(number.to_string());
         let mut cluster = Cluster::new(&demo_chat, &folder, &free_ports(3)?)?;

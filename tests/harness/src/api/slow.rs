@@ -41,8 +41,11 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
     let drive = |which: usize| propose_for_time_slice(&clusters[which], leaders[which]);
     // Warm up, so that one-time allocations do not count.
     alternate_clusters(phase / 4, |which| drop(drive(which)));
-    let (mut with, mut without) = (LoadStats::default(), LoadStats::default());
-    let (mut most_kib, mut lost, mut withheld) = (0, 0, 0);
+    let mut with = LoadStats::default();
+    let mut without = LoadStats::default();
+    let mut most_kib = 0;
+    let mut lost = 0;
+    let mut withheld = 0;
     let max_stalls = report.full_or_quick(2 * MAX_LATENCY_COMPARISONS, 1);
     // Other activity on the machine may slow down just one cluster. If the limit is exceeded, take more samples.
     for slow in [0, 1].into_iter().cycle().take(max_stalls) {
@@ -52,7 +55,8 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
         {
             break;
         }
-        let (replicas, leader) = (&clusters[slow], leaders[slow]);
+        let replicas = &clusters[slow];
+        let leader = leaders[slow];
         let link = replicas.client(leader);
         let pid = replicas.replica(leader).pid()?;
         let cursor = || "slow".to_owned();
@@ -107,7 +111,8 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
     if lost > 0 {
         report.record_fault(&format!("{lost} commands were lost or out of order"));
     }
-    let (slow, fast) = (with.median_micros(), without.median_micros());
+    let slow = with.median_micros();
+    let fast = without.median_micros();
     report.print_progress(&format!(
         "median {slow} us ({} commits) with the stalled subscriber, {fast} us ({}) without",
         with.committed.len(),

@@ -265,10 +265,8 @@ mod tests {
             found.reorderings,
             [r#""c" from n1 is at 2, its predecessor at 3"#]
         );
-        let (first, restarted) = (
-            transcript(&sent[..2], &[]),
-            transcript(&sent[2..], &history),
-        );
+        let first = transcript(&sent[..2], &[]);
+        let restarted = transcript(&sent[2..], &history);
         assert!(audit(vec![first, restarted]).reorderings.is_empty());
     }
 

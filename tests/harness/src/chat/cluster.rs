@@ -207,7 +207,8 @@ impl Cluster {
             let delivered = |node: &Arc<Node>| node.output.lock().deliveries.len();
             self.running_nodes.values().map(delivered).collect()
         };
-        let (mut last, mut same_since) = (counts(), Instant::now());
+        let mut last = counts();
+        let mut same_since = Instant::now();
         let converged = wait_for(timeout, || {
             let now = counts();
             if now != last {

@@ -176,7 +176,8 @@ impl Node {
     ) -> Result<T> {
         let started = Instant::now();
         self.output.wait(timeout, poll).with_context(|| {
-            let (name, seconds) = (self.process.name(), started.elapsed().as_secs_f64());
+            let name = self.process.name();
+            let seconds = started.elapsed().as_secs_f64();
             let is_closed = self.output.lock().is_closed();
             let exited = if is_closed {
                 "; the process has exited"
@@ -226,7 +227,8 @@ impl Node {
     /// process, because an earlier result would match too.
     pub fn run_command(&self, command: &str, timeout: Duration) -> Result<String> {
         self.send_command(command);
-        let (done, failed) = (format!("done {command}: "), format!("failed {command}: "));
+        let done = format!("done {command}: ");
+        let failed = format!("failed {command}: ");
         let is_result = |line: &&String| line.starts_with(&done) || line.starts_with(&failed);
         self.wait(timeout, &format!("the result of {command}"), |printed| {
             printed.log_lines.iter().find(is_result).cloned()

@@ -45,7 +45,8 @@ pub(crate) fn run_order_test(messages: u64, options: RunOptions) -> Result<bool>
 
 fn test_order(report: &mut Report, messages: u64) -> Result<()> {
     let demo_chat = programs::demo_chat_path()?;
-    let (mut sent, mut acks) = (0, 0);
+    let mut sent = 0;
+    let mut acks = 0;
     for (name, victims, title) in [
         ("calm", Targets::None, "no node is killed"),
         ("leader", Targets::Leader, "the leader is killed midway"),
@@ -87,7 +88,8 @@ fn run_scenario(cluster: &mut Cluster, messages: u64, victims: Targets) -> Resul
         Targets::Leader => vec![leader],
         Targets::All => cluster.ids(),
     };
-    let (each, send_limits) = (messages.div_ceil(3), Some(send_limits(messages)));
+    let each = messages.div_ceil(3);
+    let send_limits = Some(send_limits(messages));
     let mut load = LoadedCluster::start_with_limits(cluster, Random::new(0), each, send_limits)?;
     if !killed.is_empty() {
         let is_time = || (load.sent_count() >= messages * 2 / 5).then_some(());

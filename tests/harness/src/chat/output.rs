@@ -233,7 +233,8 @@ impl SharedOutput {
         mut log: File,
     ) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let output = Arc::new(Self::default());
-        let (first, second) = (Arc::clone(&output), Arc::clone(&output));
+        let first = Arc::clone(&output);
+        let second = Arc::clone(&output);
         let readers = vec![
             thread::spawn(move || first.read_lines(stdout, ParsedOutput::parse_stdout)),
             thread::spawn(move || {

@@ -83,13 +83,15 @@ impl<'a> LoadedCluster<'a> {
 
     /// Starts a thread that sends messages to the current process of node `id`.
     fn start_sending(&mut self, id: u64) -> Result<()> {
-        let (node, count) = (self.cluster.node(id)?, self.messages_per_node);
+        let node = self.cluster.node(id)?;
+        let count = self.messages_per_node;
         let last_number = Arc::clone(self.last_message_numbers.entry(id).or_default());
         let send_limits = self.send_limits.unwrap_or_else(|| SendLimits {
             max_in_flight: 1 + self.random.below(300) as usize,
             max_per_second: [50, 200, 1000][self.random.below(3) as usize],
         });
-        let (started, mut sent) = (Instant::now(), 0_usize);
+        let started = Instant::now();
+        let mut sent = 0_usize;
         self.sender_threads
             .entry(id)
             .or_default()

@@ -50,12 +50,14 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let seed = random.next_u64();
     let mut complete = new.clone();
     complete.run_writer(seed, &WRITER_ARGS)?;
-    let (calls, reused) = (complete.disk.call_count(), complete.disk.reused_log_count());
+    let calls = complete.disk.call_count();
+    let reused = complete.disk.reused_log_count();
     report.print_progress(&format!(
         "the run makes {calls} calls, and reuses {reused} log files"
     ));
 
-    let (mut cuts, mut right) = (0_u64, 0);
+    let mut cuts = 0_u64;
+    let mut right = 0;
     for call in random.sample_evenly(calls, max_calls) {
         let mut crashed = new.clone();
         crashed.disk.power_off_after_calls(call);
@@ -83,7 +85,8 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         .metrics
         .add_exactly("calls_cut", right, "count", cuts.max(1));
 
-    let (mut failed, mut right) = (0_u64, 0);
+    let mut failed = 0_u64;
+    let mut right = 0;
     let store = store.with_segment_bytes(64 << 10);
     let new = SimulatedFolder { store, ..new };
     let mut complete = new.clone();

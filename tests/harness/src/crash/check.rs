@@ -74,7 +74,8 @@ fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
     let mut configurations = Vec::new();
     while next <= recovered.last.index {
         for found in reader.read(next, recovered.last.index, BYTES_PER_READ)? {
-            let (term, index) = (found.id.term.0, found.id.index.0);
+            let term = found.id.term.0;
+            let index = found.id.index.0;
             if found.id.index != next {
                 return Ok(OpenResult::Wrong(format!(
                     "entry {index} instead of {next}"
@@ -157,7 +158,8 @@ pub fn run_and_parse_json<T: DeserializeOwned>(command: Command) -> Result<Resul
         Ok(ended) => ended,
         Err(error) => return Ok(Err(format!("{error:#}"))),
     };
-    let (status, errors) = (ended.status, ended.stderr);
+    let status = ended.status;
+    let errors = ended.stderr;
     if !status.success() || errors.contains("panicked") {
         return Ok(Err(format!("{status}: {}", errors.trim())));
     }

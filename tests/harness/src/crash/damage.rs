@@ -79,7 +79,8 @@ pub(crate) fn test_file_damage(
         };
         stopped.push(prepare(report, &mut random, store, name, runs)?);
     }
-    let (mut whole, mut refused) = (0, 0);
+    let mut whole = 0;
+    let mut refused = 0;
     for round in 1..=rounds {
         let at = random.below(stopped.len() as u64 * 8);
         // The last folder is the largest, so it is chosen less often.
@@ -122,7 +123,8 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
     }
     let segments = store.log_files(&stopped.dir)?;
     let dir = report.dir().join("damaged");
-    let (mut tried, mut right) = (0, 0);
+    let mut tried = 0;
+    let mut right = 0;
     for original in &segments {
         let file = dir.join(original.strip_prefix(&stopped.dir)?);
         let bytes = fs::read(original)?;

@@ -460,7 +460,8 @@ impl Disk {
                 JournalRecord::Resize => {}
             }
         }
-        let (mut dirty, mut lost) = (0, 0);
+        let mut dirty = 0;
+        let mut lost = 0;
         let mut reached = vec![ROOT_INODE];
         let mut inodes = BTreeMap::<u64, Inode>::new();
         while let Some(number) = reached.pop() {

@@ -68,7 +68,8 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     }
     // A `--quick` run fails only a few of the system calls, beginning with those that the node makes at startup.
     let each = report.round_count(MAX_FAILING_CALL_NUMBER, 5);
-    let (mut failed, mut stalled) = (0, 0);
+    let mut failed = 0;
+    let mut stalled = 0;
     let mut slowest_exit_ms = 0;
     let kinds = if store.has_segments() {
         SEGMENT_FAULTS
@@ -256,7 +257,8 @@ impl Node {
         let in_flight = usize::from(!injected.is_entry_write() || is_first);
         let after = ended.acks.iter().filter(|(_, at)| *at > injected.start_us);
         let after: Vec<_> = after.skip(in_flight).collect();
-        let (count, first) = (after.len(), &after[..after.len().min(3)]);
+        let count = after.len();
+        let first = &after[..after.len().min(3)];
         let message = format!("{what}: {count} acknowledged, the first ones {first:?}");
         right &= self.check(report, count == 0, "acks_after_failure", &message);
         // A node's first `fsync` is on the parent of its data folder, so the error message may name the parent.

@@ -25,7 +25,8 @@ pub(crate) fn test_full_disks(report: &mut Report, mut random: Random, store: St
         report.record_skip(&format!("needs {missing}"));
         return Ok(());
     }
-    let (mut right, mut while_full) = (0, 0);
+    let mut right = 0;
+    let mut while_full = 0;
     for round in 1..=rounds {
         let (is_right, opened) = test_one_full_disk(report, &mut random, store, round)?;
         right += u64::from(is_right);

@@ -19,7 +19,9 @@ const RUNS_PER_FOLDER: u64 = 10;
 
 pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> Result<()> {
     let rounds = report.round_count(200, 15);
-    let (mut opened, mut acks, mut within_writes) = (0, 0, 0);
+    let mut opened = 0;
+    let mut acks = 0;
+    let mut within_writes = 0;
     let mut expected = Expected::default();
     let mut dir = report.dir();
     for round in 1..=rounds {

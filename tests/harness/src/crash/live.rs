@@ -21,7 +21,8 @@ pub(crate) fn test_live_backups(
     store: Store,
 ) -> Result<()> {
     let rounds = report.round_count(200, if store.has_segments() { 10 } else { 2 });
-    let (dir, copy) = (report.dir().join("node"), report.dir().join("backup"));
+    let dir = report.dir().join("node");
+    let copy = report.dir().join("backup");
     let mut right = 0;
     for first in (0..rounds).step_by(ROUNDS_PER_WRITER as usize) {
         create_empty_folder(&dir)?;

@@ -138,7 +138,8 @@ pub fn read_stored_commands(store: Store, dir: &Path) -> Result<Vec<Command>, St
     let opened = store
         .open(dir, Some(NodeId(1)))
         .map_err(|error| error.to_string())?;
-    let (reader, last) = (opened.store.reader(), opened.recovered.last.index);
+    let reader = opened.store.reader();
+    let last = opened.recovered.last.index;
     let mut found = Vec::new();
     let mut next = LogIndex(1);
     while next <= last {

@@ -34,7 +34,8 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     // the last write is missing.
     fs::rename(&mark, stopped.join("mark"))?;
 
-    let (mut failed, mut right) = (0, 0);
+    let mut failed = 0;
+    let mut right = 0;
     for call in ["read", "pread64", "getdents64"] {
         // Opens a fresh copy of the folder while call number `call_number` fails. Returns the result and the trace.
         let start = |call_number: u64| -> Result<(OpenResult, String)> {

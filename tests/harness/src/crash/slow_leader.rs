@@ -27,7 +27,8 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         return Ok(());
     }
     let args = format!("--store {} {FREQUENT_SNAPSHOTS}", store.kind);
-    let (folder, args) = (report.dir().join("nodes"), Vec::from_iter(args.split(' ')));
+    let folder = report.dir().join("nodes");
+    let args = Vec::from_iter(args.split(' '));
     let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
     let nodes = replicas.ids().map(|id| replicas.replica(id));
     let nodes: Result<Vec<_>> = nodes.map(MountedReplica::mount).collect();

@@ -44,7 +44,9 @@ pub(crate) fn test_torn_writes(
     store: Store,
 ) -> Result<()> {
     let rounds = report.round_count(200, 40);
-    let (mut right, mut refused, mut round) = (0, 0, 0);
+    let mut right = 0;
+    let mut refused = 0;
+    let mut round = 0;
     while round < rounds {
         let killed = prepare(report, &mut random, store, round)?;
         for _ in 0..TORN_WRITES_PER_FOLDER.min(rounds - round) {
@@ -87,7 +89,8 @@ fn test_lost_sectors(report: &mut Report, random: &mut Random, store: Store) -> 
         prepare_sector_test_folder(report, random, store, report.full_or_quick(2600, 700))?;
     let range = &killed.last_record.range;
     let sectors = range.start / SECTOR_BYTES..range.end.div_ceil(SECTOR_BYTES);
-    let (mut tried, mut right) = (0, 0);
+    let mut tried = 0;
+    let mut right = 0;
     for lost in 1..1_u32 << sectors.len() {
         for (is_marked_durable, is_reused) in [(false, lost % 2 == 1), (true, lost % 2 == 0)] {
             // Fill lost sectors with old data only for the segment store. RocksDB would accept a copy of a record from
@@ -99,7 +102,8 @@ fn test_lost_sectors(report: &mut Report, random: &mut Random, store: Store) -> 
                     if lost >> (sector - sectors.start) & 1 == 0 {
                         continue;
                     }
-                    let (start, end) = (sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES);
+                    let start = sector * SECTOR_BYTES;
+                    let end = (sector + 1) * SECTOR_BYTES;
                     for at in range.start.max(start)..range.end.min(end) {
                         bytes[at] = if is_reused {
                             bytes[at - range.start]
@@ -136,7 +140,8 @@ fn prepare_sector_test_folder(
         let dir = report.dir().join(format!("sectors-{attempt}"));
         let steps = ["--steps=8", "--batch=12", "--snapshot-every=0", &overwrite];
         let killed = run_and_kill_writer(store, dir, Expected::default(), random, &steps)?;
-        let (start, end) = (killed.last_record.range.start, killed.last_record.range.end);
+        let start = killed.last_record.range.start;
+        let end = killed.last_record.range.end;
         // Each further sector doubles the time of the test, and a writer's record can be much longer than requested.
         let is_short = end - start <= report.full_or_quick(12, 6) * SECTOR_BYTES;
         if is_short && start % SECTOR_BYTES < SECTOR_BYTES - 16 && end % SECTOR_BYTES > 16 {

@@ -77,7 +77,8 @@ impl<'r> PowerLossTest<'r> {
 
     fn run_rounds(&mut self, rounds: u64) -> Result<u64> {
         let mount_point = self.report.dir().join("mnt");
-        let (mut opened, mut reused) = (0, 0);
+        let mut opened = 0;
+        let mut reused = 0;
         let mut is_intact = false;
         for round in 1..=rounds {
             if !is_intact || round % RUNS_PER_FOLDER == 1 {

@@ -139,7 +139,8 @@ fn find_data_loss(
 fn describe_differences(found: &StoreContents, wanted: &StoreContents) -> String {
     let mut all = Vec::new();
     let mut differ = |name: &str, found: &dyn fmt::Debug, wanted: &dyn fmt::Debug| {
-        let (found, wanted) = (format!("{found:?}"), format!("{wanted:?}"));
+        let found = format!("{found:?}");
+        let wanted = format!("{wanted:?}");
         if found != wanted {
             all.push(format!("{name} is {found} instead of {wanted}"));
         }

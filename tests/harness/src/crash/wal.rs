@@ -13,7 +13,9 @@ const RECYCLABLE_HEADER_BYTES: usize = 11;
 
 /// The byte range of the last complete record of log file `number`.
 pub(super) fn last_record_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
-    let (mut at, mut begun, mut last) = (0, None, None);
+    let mut at = 0;
+    let mut begun = None;
+    let mut last = None;
     loop {
         let left = BLOCK_LEN - at % BLOCK_LEN;
         if left < HEADER_BYTES {

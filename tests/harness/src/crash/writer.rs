@@ -220,7 +220,8 @@ impl<'w> StoreWriter<'w> {
     /// Occasionally chooses a metadata update or a snapshot.
     fn choose_metadata_or_snapshot(&mut self) -> Option<Step> {
         let state = &self.contents;
-        let (start, last) = (state.start.1, state.last_index());
+        let start = state.start.1;
+        let last = state.last_index();
         let covered = state.snapshot.map_or(0, |(_, index)| index).max(start);
         let dice = self.random.below(200);
         let is_first = state.members.is_none();
@@ -284,7 +285,8 @@ impl<'w> StoreWriter<'w> {
     }
 
     fn write_batch(&mut self, steps: &[Step]) -> Result<(), StorageError> {
-        let (mut batch, mut state) = (Batch::new(), self.contents.clone());
+        let mut batch = Batch::new();
+        let mut state = self.contents.clone();
         for step in steps {
             state = state.after_applying(step);
             if let Step::Write {

@@ -28,7 +28,8 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub(super) fn run(report: &mut Report) -> Result<()> {
     let args = ["--store", "segments", "--margin", "0"];
     let replicas = Replicas::new(&report.dir().join("nodes"), &args)?;
-    let (unchecked, checked) = (replicas.add(&["--lead"])?, replicas.add(&["--lead"])?);
+    let unchecked = replicas.add(&["--lead"])?;
+    let checked = replicas.add(&["--lead"])?;
     let note = Command::Note("x".repeat(COMMAND_BYTES));
     for (slot, more) in [
         (&unchecked, &["--check-bytes-per-second", "0"][..]),
@@ -46,7 +47,8 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     })?;
 
     let difference = || anyhow::Ok(cpu_seconds(&checked)? - cpu_seconds(&unchecked)?);
-    let (started, before) = (Instant::now(), difference()?);
+    let started = Instant::now();
+    let before = difference()?;
     thread::sleep(MEASURED_TIME);
     let percent = 100.0 * (difference()? - before) / started.elapsed().as_secs_f64();
     let [bytes] = read_metrics(&checked, CHECKED_BYTES)?;

@@ -31,10 +31,12 @@ impl Region {
     pub(super) fn flip_bit(&self, random: &mut Random) -> Result<String> {
         let offset = self.bytes.start as u64 + random.below(self.bytes.len() as u64);
         let file = File::options().read(true).write(true).open(&self.file)?;
-        let (mut byte, bit) = ([0], random.below(8));
+        let mut byte = [0];
+        let bit = random.below(8);
         file.read_exact_at(&mut byte, offset)?;
         file.write_all_at(&[byte[0] ^ (1 << bit)], offset)?;
-        let (name, bytes) = (self.file.file_name().unwrap_or_default(), &self.bytes);
+        let name = self.file.file_name().unwrap_or_default();
+        let bytes = &self.bytes;
         Ok(format!(
             "bit {bit} of byte {offset} in {bytes:?} of {}",
             name.display()
@@ -54,7 +56,8 @@ pub(super) struct Frame {
 /// Lists the first frame of each segment, which has the node's records. Also lists the first frame whose entries follow
 /// `log_start`, and all later frames.
 pub(super) fn needed_frames(data_dir: &Path, log_start: u64) -> Result<Vec<Frame>> {
-    let (mut frames, mut is_needed) = (Vec::new(), false);
+    let mut frames = Vec::new();
+    let mut is_needed = false;
     for file in list_files(&data_dir.join("db"))? {
         let name = file.file_name().and_then(|name| name.to_str());
         let Some(number) = name.and_then(|name| name.strip_suffix(".segment")?.parse().ok()) else {

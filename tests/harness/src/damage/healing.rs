@@ -78,7 +78,9 @@ pub(super) fn run(report: &mut Report, mut random: Random, setup: &Setup) -> Res
     let min_flips = report.full_or_quick(setup.flips.0, setup.flips.1);
     let min_healed = min_flips * 2 / 3;
     let mut flips = 0;
-    let (mut healed, mut replacements, mut restarts) = (0, 0, 0);
+    let mut healed = 0;
+    let mut replacements = 0;
+    let mut restarts = 0;
     let stats = with_exactly_once_load(&replicas, &mut random, |timeline, random| {
         let numbers = 1..=min_flips + MAX_EXTRA_ROUNDS;
         for (number, round) in numbers.zip(ROUNDS.into_iter().cycle()) {
@@ -125,7 +127,8 @@ pub(super) fn run(report: &mut Report, mut random: Random, setup: &Setup) -> Res
         .max_by_key(|(_, gap)| *gap);
     let (phase, pause) = longest.context("there is no phase")?;
     report.print_progress(&format!("the longest pause began in {phase}"));
-    let (figures, name) = (&mut report.metrics, |what| format!("{}_{what}", setup.name));
+    let figures = &mut report.metrics;
+    let name = |what| format!("{}_{what}", setup.name);
     figures.add_without_limit(&name("flips"), flips, "count");
     figures.add_at_least(&name("healed"), healed, "count", min_healed);
     figures.add_without_limit(&name("compacted"), flips - healed, "count");

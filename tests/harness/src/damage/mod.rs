@@ -58,7 +58,8 @@ fn read_metrics<const N: usize>(slot: &Slot, names: [&str; N]) -> Result<[u64; N
     if let Some(failure) = slot.status()?.failure {
         bail!("{slot} failed: {failure}\n{}", slot.log_tail());
     }
-    let (metrics, mut values) = (slot.link.metrics()?, [0; N]);
+    let metrics = slot.link.metrics()?;
+    let mut values = [0; N];
     for (value, name) in values.iter_mut().zip(names) {
         let found = metrics.get(name);
         *value = *found.with_context(|| format!("{slot} has no metric {name}"))?;

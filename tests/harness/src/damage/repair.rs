@@ -16,10 +16,12 @@ use crate::report::Report;
 const ENTRIES_PER_ROUND: u64 = 300;
 
 pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
-    let (folder, args) = (report.dir().join("nodes"), ["--log", "--store", "segments"]);
+    let folder = report.dir().join("nodes");
+    let args = ["--log", "--store", "segments"];
     let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
     replicas.start_all()?;
-    let (slots, rounds) = (replicas.running(), report.full_or_quick(5, 1));
+    let slots = replicas.running();
+    let rounds = report.full_or_quick(5, 1);
     let wait_for_entries = || {
         let index = replicas.wait_leader()?.status()?.commit + ENTRIES_PER_ROUND;
         for slot in &slots {

@@ -89,7 +89,8 @@ fn edit_and_find(
     edit: Edit,
     random: &mut Random,
 ) -> Result<Vec<Arc<Slot>>> {
-    let (leader, follower) = (replicas.wait_leader()?, replicas.find_follower()?);
+    let leader = replicas.wait_leader()?;
+    let follower = replicas.find_follower()?;
     let victim = Arc::clone(if edit == Edit::Follower {
         &follower
     } else {
@@ -215,7 +216,9 @@ fn raftctl(replicas: &Replicas, args: &str, code: i32, text: &str) -> Result<Str
         raftctl.args(["--node", url.context("a node has no URL")?]);
     }
     let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
-    let (status, output, errors) = (ended.status, ended.stdout, ended.stderr);
+    let status = ended.status;
+    let output = ended.stdout;
+    let errors = ended.stderr;
     ensure!(
         status.code() == Some(code) && output.contains(text),
         "raftctl {args}: expected code {code} and {text:?}, but got {status}:\n{output}{errors}"

@@ -60,7 +60,8 @@ impl<'a> Migrations<'a> {
     /// Proposes a new migration at `slot` from the returned thread. Returns when that node pauses in the migration, or
     /// when the call has ended.
     pub(super) fn begin_next(&mut self, slot: &Slot) -> Result<JoinHandle<()>> {
-        let (number, ms) = (self.scripts.len(), PAUSE.as_millis());
+        let number = self.scripts.len();
+        let ms = PAUSE.as_millis();
         self.scripts.push(format!(
             "INSERT INTO runs VALUES ({number});
             DELETE FROM noise;
@@ -70,10 +71,8 @@ impl<'a> Migrations<'a> {
             ALTER TABLE events ADD COLUMN added_{number};
             INSERT INTO events (name) VALUES ('migration {number}');"
         ));
-        let (link, migrate) = (
-            Arc::clone(&slot.link),
-            Request::Migrate(self.scripts.clone()),
-        );
+        let link = Arc::clone(&slot.link);
+        let migrate = Request::Migrate(self.scripts.clone());
         // The fault makes the outcome unknown, so `finish` repeats the call.
         let caller = thread::spawn(move || drop(link.call(migrate, WAIT_TIMEOUT)));
         self.replicas

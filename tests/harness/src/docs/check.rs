@@ -245,7 +245,8 @@ struct DocumentShells<'a> {
 
 impl DocumentShells<'_> {
     fn run_step(&mut self, step: &DocumentStep) -> Result<()> {
-        let (ports, has_project) = (self.ports, self.has_project);
+        let ports = self.ports;
+        let has_project = self.has_project;
         let all = |texts: &[String]| -> Vec<String> {
             texts.iter().map(|text| ports.replace_ports(text)).collect()
         };

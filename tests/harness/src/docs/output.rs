@@ -8,7 +8,8 @@ const CLUSTER_ID_DIGITS: usize = 8;
 
 /// Whether `printed` contains the lines of `expected`.
 pub(super) fn contains_lines(printed: &str, expected: &str) -> bool {
-    let (printed, expected) = (normalize(printed), normalize(expected));
+    let printed = normalize(printed);
+    let expected = normalize(expected);
     let mut rest = printed.as_slice();
     let parts = expected.split(|line| line == "…");
     parts.filter(|part| !part.is_empty()).all(|part| {

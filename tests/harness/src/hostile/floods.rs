@@ -38,7 +38,8 @@ const COMMITS_DURING_FLOOD: usize = 100;
 pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> Result<()> {
     let counter = refusal_metric("connection", "slow");
     let before = sum_metric(replicas, &counter)?;
-    let (times, nodes) = (100, replicas.ids().count());
+    let times = 100;
+    let nodes = replicas.ids().count();
     assert!(times / nodes <= MAX_SLOW_CONNECTIONS_PER_NODE);
     let mut open = Vec::new();
     for number in 0..times {
@@ -48,7 +49,9 @@ pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> 
         open.push((stream, Instant::now()));
     }
     let hello = encode(0, kind::HELLO, 4_000, &[0xc0; 60]);
-    let (mut close_times, mut next, mut written) = (Vec::new(), Instant::now(), 0);
+    let mut close_times = Vec::new();
+    let mut next = Instant::now();
+    let mut written = 0;
     while !open.is_empty() && written < hello.len() {
         if Instant::now() >= next {
             next += Duration::from_secs(1);

@@ -209,8 +209,12 @@ impl Handshake {
     pub fn decode(body: &[u8]) -> Result<Self> {
         let fields: HandshakeFields = rmp_serde::from_slice(body).context("an introduction")?;
         let (min, max, cluster, from, to, incarnation, start_count, run_id, known, ..) = fields;
-        let (term, last_term, last_index) = (fields.9, fields.10, fields.11);
-        let (members, address, extra) = (fields.12, fields.13, fields.14);
+        let term = fields.9;
+        let last_term = fields.10;
+        let last_index = fields.11;
+        let members = fields.12;
+        let address = fields.13;
+        let extra = fields.14;
         Ok(Self {
             version_range: (min, max),
             cluster_id: cluster.context("no cluster id")?.into_vec(),
@@ -256,7 +260,8 @@ pub fn send(stream: &mut TcpStream, bytes: &[u8]) {
 /// Reads until the node closes the connection, and returns the received bytes.
 pub fn read_to_eof(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let started = Instant::now();
-    let (mut received, mut buffer) = (Vec::new(), vec![0; 16 << 10]);
+    let mut received = Vec::new();
+    let mut buffer = vec![0; 16 << 10];
     loop {
         match stream.read(&mut buffer) {
             Ok(0) => break,

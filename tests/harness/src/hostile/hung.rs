@@ -80,7 +80,8 @@ fn act_as_hung_peer(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> 
     listener.set_nonblocking(true)?;
     // Keep all connections open, so that only the leader ever closes one.
     let mut open: Vec<TcpStream> = Vec::new();
-    let (mut outgoing, mut dialled) = (None, 0);
+    let mut outgoing = None;
+    let mut dialled = 0;
     while !stop.load(Ordering::Relaxed) {
         if let Ok((stream, _)) = listener.accept()
             && let Some((from, stream)) = accept_handshake(impostor, stream)

@@ -107,7 +107,8 @@ fn workload(report: &Report) -> Workload {
 /// Runs all cases. Returns how many inputs were refused for the expected reason, and how many were sent.
 fn run_cases(report: &mut Report, impostor: &Impostor<'_>) -> Result<(u64, u64)> {
     let name = format!("raft_peer_messages_total{{peer=\"{IMPERSONATED_ID}\"}}");
-    let (mut refused, mut sent) = (0, 0);
+    let mut refused = 0;
+    let mut sent = 0;
     let before = sum_metric(impostor.replicas, &name)?;
     let times = report.full_or_quick(REPEATS, QUICK_SENDS_PER_CASE);
     for case in strangers::NON_MEMBER_CASES

@@ -136,7 +136,8 @@ enum Input {
 pub(super) fn run_tls_attacks(report: &mut Report) -> Result<()> {
     let ca = CertAuthority::new()?;
     let dir = report.dir().join("tls");
-    let (certs, cluster) = (dir.join("certs"), dir.join("cluster"));
+    let certs = dir.join("certs");
+    let cluster = dir.join("cluster");
     ca.write_pem_files(&certs)?;
     let certs = certs.display().to_string();
     let args = [&["--tls", &certs], report.stable_leader_args()].concat();

@@ -125,7 +125,8 @@ pub(crate) fn run_client(args: ClientArgs) -> Result<bool> {
     // A kill can interrupt a write.
     let saved = &saved[..saved.rfind('\n').map_or(0, |end| end + 1)];
     journal.set_len(saved.len() as u64)?;
-    let (role, mut ports) = (args.role, args.ports.clone());
+    let role = args.role;
+    let mut ports = args.ports.clone();
     let mut client = Client {
         args,
         journal,
@@ -165,7 +166,8 @@ pub(crate) fn run_client(args: ClientArgs) -> Result<bool> {
 
 /// Returns the status and the JSON of a response. No request of these clients deserves a 4xx.
 fn read_answer(response: Response) -> Result<(u16, Value)> {
-    let (status, answer) = (response.status, response.json()?);
+    let status = response.status;
+    let answer = response.json()?;
     match status {
         200 | 503 | 504 => Ok((status, answer)),
         _ => Err(anyhow::anyhow!("{answer}").context(Fatal)),
@@ -204,7 +206,8 @@ impl Client {
     }
 
     fn propose(&mut self, port: u16) -> Result<()> {
-        let (sequence, command) = (self.sequence, self.next_command().to_string());
+        let sequence = self.sequence;
+        let command = self.next_command().to_string();
         let response = match (self.args.role, &self.session) {
             (Role::Writer, None) => {
                 let session = text_of(&call(port, "POST /v1/sessions", "")?["session"])?;

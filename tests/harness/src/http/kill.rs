@@ -79,10 +79,8 @@ impl Client {
         client
             .arg(&self.journal_path)
             .args(cluster.ports().iter().map(u16::to_string));
-        let (log, name) = (
-            self.journal_path.with_extension("log"),
-            format!("the client {:?}", self.role),
-        );
+        let log = self.journal_path.with_extension("log");
+        let name = format!("the client {:?}", self.role);
         self.process = Some(Process::logging_to(&log, &name, client)?);
         Ok(())
     }
@@ -147,7 +145,9 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
     run_with_compaction(report, &mut random)?;
     let rounds = report.round_count(1000, 24);
     let clusters = rounds.div_ceil(MAX_ROUNDS_PER_CLUSTER).max(2);
-    let (mut done, mut acks, mut without_effect) = (0, 0, 0);
+    let mut done = 0;
+    let mut acks = 0;
+    let mut without_effect = 0;
     for (number, program) in (1..=clusters).zip([Program::Chat, Program::Kv].into_iter().cycle()) {
         let folder = report.dir().join(format!("cluster{number}"));
         let mut cluster =
@@ -308,7 +308,8 @@ fn kill_and_restart(
 
 /// Returns the commands of a node's log up to the index `last`.
 fn read_log(port: u16, last: u64) -> Result<Vec<(u64, String)>> {
-    let (mut log, mut after) = (Vec::<(u64, String)>::new(), "start".to_owned());
+    let mut log = Vec::<(u64, String)>::new();
+    let mut after = "start".to_owned();
     eventually("the whole log", || {
         let page = call(port, &format!("GET /v1/log?after={after}&limit=1000"), "")?;
         for entry in page["entries"].as_array().into_iter().flatten() {
@@ -344,7 +345,8 @@ fn audit(report: &mut Report, cluster: &Cluster, clients: &mut [Client]) -> Resu
         "the logs of the nodes differ"
     );
 
-    let (mut indexes, mut faults) = (HashMap::<&str, Vec<u64>>::new(), Vec::new());
+    let mut indexes = HashMap::<&str, Vec<u64>>::new();
+    let mut faults = Vec::new();
     for (index, text) in log {
         indexes.entry(text).or_default().push(*index);
     }

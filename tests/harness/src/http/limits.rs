@@ -103,13 +103,12 @@ fn stall_readers_and_requests(
     positions: &[u64],
 ) -> Result<()> {
     let node = &cluster.nodes[cluster.leader()?];
-    let (pid, term, files) = (
-        node.process()?.pid(),
-        node.number("term")?,
-        open_files(node)?,
-    );
+    let pid = node.process()?.pid();
+    let term = node.number("term")?;
+    let files = open_files(node)?;
     reset_peak_memory(pid)?;
-    let (before, started) = (read_usage(pid)?, Instant::now());
+    let before = read_usage(pid)?;
+    let started = Instant::now();
 
     let half_sent = |bytes: &[u8]| {
         let mut stream = connect(node.port)?;
@@ -145,10 +144,8 @@ fn stall_readers_and_requests(
         &cluster.program.command("ann", "hello").to_string(),
     )?;
     let commit_time = proposed.elapsed();
-    let (served, connections) = (
-        readers.iter().filter(|reader| is_served(reader)).count(),
-        open_files(node)? - files,
-    );
+    let served = readers.iter().filter(|reader| is_served(reader)).count();
+    let connections = open_files(node)? - files;
     for stream in &mut headers {
         stream
             .read_to_end(&mut Vec::new())
@@ -289,7 +286,8 @@ fn query_large_value(report: &mut Report, name: &str, line: &str, body: &str) ->
     let node = &cluster.nodes[0];
     let pid = node.process()?.pid();
     reset_peak_memory(pid)?;
-    let (before, started) = (read_usage(pid)?, Instant::now());
+    let before = read_usage(pid)?;
+    let started = Instant::now();
 
     let streams = (0..report.full_or_quick(1200, 400))
         .map(|_| connect(node.port))
@@ -304,7 +302,8 @@ fn query_large_value(report: &mut Report, name: &str, line: &str, body: &str) ->
     thread::sleep(Duration::from_secs(1));
     let is_answered = |stream| {
         let response = receive_head(stream, line)?;
-        let (status, bytes) = (response.status, usize::try_from(response.discard()?)?);
+        let status = response.status;
+        let bytes = usize::try_from(response.discard()?)?;
         let is_complete = status == 200 && bytes >= VALUE_BYTES;
         ensure!(
             is_complete || matches!(status, 503 | 504),

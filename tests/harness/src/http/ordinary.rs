@@ -190,7 +190,8 @@ fn clients_of(port: u16) -> Result<BTreeSet<String>> {
 
 fn reuse_connection_of_nginx(setup: &Setup) -> Result<()> {
     let cluster = setup.node(&[])?.start()?;
-    let (port, node) = (free_ports(1)?[0], cluster.nodes[0].port);
+    let port = free_ports(1)?[0];
+    let node = cluster.nodes[0].port;
     let config = format!(
         "upstream kv {{ server 127.0.0.1:{node}; keepalive 4; keepalive_timeout 600s; }}
         server {{
@@ -227,7 +228,8 @@ fn leave_node_after_503(setup: &Setup) -> Result<()> {
         .push("--propose-timeout=500ms".to_owned());
     let mut pair = pair.start()?;
     pair.nodes[1].kill()?;
-    let (port, cut_off) = (free_ports(1)?[0], pair.nodes[0].port);
+    let port = free_ports(1)?[0];
+    let cut_off = pair.nodes[0].port;
     eventually("the node to have no leader", || {
         let node = call(cut_off, "GET /v1/node", "")?;
         ensure!(node["leader"].is_null(), "{node}");
@@ -257,7 +259,8 @@ fn connect_with_tls_1_2(setup: &Setup) -> Result<()> {
         &format!("--http-cert={folder}/node-1.pem"),
         &format!("--http-key={folder}/node-1.key"),
     ])?;
-    let (ports, node) = (free_ports(2)?, cluster.nodes[0].port);
+    let ports = free_ports(2)?;
+    let node = cluster.nodes[0].port;
     let server = |port, version| {
         format!(
             "server {{
@@ -276,8 +279,10 @@ fn connect_with_tls_1_2(setup: &Setup) -> Result<()> {
 }
 
 fn call_from_other_origins(setup: &Setup) -> Result<()> {
-    let (writer, reader) = ("writer-Jd8sP3nVx6QbR1", "reader-Tz5mC9hWk2LfY7");
-    let (tokens, origin) = (setup.folder.join("tokens"), free_ports(1)?[0]);
+    let writer = "writer-Jd8sP3nVx6QbR1";
+    let reader = "reader-Tz5mC9hWk2LfY7";
+    let tokens = setup.folder.join("tokens");
+    let origin = free_ports(1)?[0];
     fs::write(&tokens, format!("read,write {writer}\nread {reader}\n"))?;
     let cluster = setup.node(&[
         &format!("--http-tokens={}", tokens.display()),

@@ -67,11 +67,9 @@ fn raftctl(node: &Node, arguments: &[&str]) -> Result<Command> {
 /// Waits for nothing but `/readyz` before it stops the next node.
 fn restart_one_by_one(report: &mut Report, cluster: &mut Cluster) -> Result<()> {
     let commits = Arc::new(Mutex::new(vec![Instant::now()]));
-    let (mut ports, times, mut writer) = (
-        cluster.ports(),
-        Arc::clone(&commits),
-        WorkerThreads::default(),
-    );
+    let mut ports = cluster.ports();
+    let times = Arc::clone(&commits);
+    let mut writer = WorkerThreads::default();
     let command = cluster.program.command("restart", "").to_string();
     writer.spawn_loop(move || {
         if call(ports[0], "POST /v1/commands", &command).is_ok() {
@@ -140,7 +138,8 @@ fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
 
 /// The backup is larger than the buffers of a connection.
 fn interrupt_backup(folder: &Path, node: &mut Node) -> Result<()> {
-    let (path, mut curl) = (folder.join("backup"), command("curl"));
+    let path = folder.join("backup");
+    let mut curl = command("curl");
     curl.args([
         "--silent",
         "--show-error",
@@ -172,7 +171,8 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
     let cluster = Cluster::new(Program::Chat, &report.dir().join("frozen"), 3, &[])?.start()?;
     let leader = cluster.leader()?;
     let asked = &cluster.nodes[(leader + 1) % 3];
-    let (mut slowest_report, mut slowest_raftctl) = (Duration::ZERO, Duration::ZERO);
+    let mut slowest_report = Duration::ZERO;
+    let mut slowest_raftctl = Duration::ZERO;
     let mut wait_for_members = |what, is_expected: &dyn Fn(usize, &Value) -> bool| {
         eventually(what, || {
             let started = Instant::now();
@@ -266,13 +266,12 @@ fn start_slowly(report: &mut Report, tokens_flag: &str) -> Result<()> {
 fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
     let cluster = Cluster::new(Program::Kv, &report.dir().join("traced"), 1, &[tokens_flag])?;
     let cluster = cluster.wrapped_in(["env", "RUST_LOG=trace"]).start()?;
-    let (node, mut printed) = (&cluster.nodes[0], String::new());
+    let node = &cluster.nodes[0];
+    let mut printed = String::new();
     let description: Value = serde_json::from_str(&get(node.port, "/v1/openapi.json")?)?;
     let [right, wrong] = [TOKEN, WRONG_TOKEN].map(|token| format!("Authorization: Bearer {token}"));
-    let (no_scheme, query) = (
-        format!("Authorization: {TOKEN}"),
-        format!("?access_token={TOKEN}&token={TOKEN}"),
-    );
+    let no_scheme = format!("Authorization: {TOKEN}");
+    let query = format!("?access_token={TOKEN}&token={TOKEN}");
     for (path, methods) in description["paths"].as_object().context("no paths")? {
         for (method, operation) in methods.as_object().context("no methods")? {
             let line = format!("{} {}", method.to_uppercase(), path.replace("{id}", "0"));

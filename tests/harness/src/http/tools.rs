@@ -72,7 +72,8 @@ pub(super) fn start_proxy(
     config: &str,
     port: u16,
 ) -> Result<Process> {
-    let (config_path, mut proxy) = (folder.join("proxy.conf"), command(program));
+    let config_path = folder.join("proxy.conf");
+    let mut proxy = command(program);
     fs::write(&config_path, config)?;
     proxy.args(arguments).arg(config_path).current_dir(folder);
     let proxy = Process::logging_to(&folder.join("proxy.log"), "the proxy", proxy)?;
@@ -104,8 +105,10 @@ pub(super) fn start_nginx(
 }
 
 fn stream_through_nginx(report: &mut Report, cluster: &mut Cluster, nginx: &Path) -> Result<()> {
-    let (ports, node) = (free_ports(2)?, cluster.nodes[0].port);
-    let (plain, impatient) = (ports[0], ports[1]);
+    let ports = free_ports(2)?;
+    let node = cluster.nodes[0].port;
+    let plain = ports[0];
+    let impatient = ports[1];
     let config = format!(
         "server {{ listen 127.0.0.1:{plain}; location / {{ proxy_pass http://127.0.0.1:{node}; }} }}
         server {{
@@ -136,7 +139,8 @@ fn stream_through_nginx(report: &mut Report, cluster: &mut Cluster, nginx: &Path
     add_duration(report, "nginx_command", started.elapsed(), 200);
 
     if !report.is_quick {
-        let (mut stream, started) = (subscribe(impatient, "now")?, Instant::now());
+        let mut stream = subscribe(impatient, "now")?;
+        let started = Instant::now();
         while started.elapsed() < Duration::from_secs(60) {
             let event = stream.next_event().context("an idle stream")?;
             ensure!(event.name == "progress", "an idle stream has {event:?}");
@@ -212,7 +216,8 @@ fn resume_with_eventsource(
         source.addEventListener('progress', () => console.error('subscribed'));
         source.addEventListener('command', (event) => console.log(event.data));
         source.addEventListener('error', (event) => console.error(event.message));";
-    let (output, mut node) = (Capture::in_memory()?, command("node"));
+    let output = Capture::in_memory()?;
+    let mut node = command("node");
     let url = format!(
         "http://127.0.0.1:{}/v1/log?after=now",
         cluster.nodes[0].port
@@ -282,14 +287,16 @@ fn compare_with_schemathesis(
     let node = &cluster.nodes[0];
     node.wait_for("/readyz")?;
     // New commands end the requests that wait for the log.
-    let (port, mut writer) = (node.port, WorkerThreads::default());
+    let port = node.port;
+    let mut writer = WorkerThreads::default();
     let tick = cluster.program.command("tick", "").to_string();
     writer.spawn_loop(move || {
         thread::sleep(Duration::from_millis(50));
         let _ = call(port, "POST /v1/commands", &tick);
         true
     });
-    let (examples, mut cases) = (report.full_or_quick("50", "5"), 0);
+    let examples = report.full_or_quick("50", "5");
+    let mut cases = 0;
     for filter in ["--exclude-path-regex", "--include-path-regex"] {
         node.wait_for("/readyz")
             .context("the cluster is unusable before all routes were tested")?;

@@ -300,7 +300,8 @@ fn the_checker_agrees_with_brute_force() {
     let mut impossible = 0;
     for number in 0..count {
         let mut random = Random::new(seed ^ (number << 20));
-        let (operations, clients) = (1 + random.below(7), 2 + random.below(3));
+        let operations = 1 + random.below(7);
+        let clients = 2 + random.below(3);
         let mut history = generate_history(&mut random, operations, clients, 5);
         let is_mutated = number % 3 != 0;
         for _ in 0..if is_mutated { 1 + random.below(3) } else { 0 } {

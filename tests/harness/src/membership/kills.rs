@@ -72,10 +72,8 @@ pub(crate) fn test_kills_at_each_step(report: &mut Report) -> Result<()> {
         "count",
         0,
     );
-    let (worst, most) = (
-        stats.longest_response_gap().as_millis(),
-        MAX_GAP.as_millis(),
-    );
+    let worst = stats.longest_response_gap().as_millis();
+    let most = MAX_GAP.as_millis();
     figures.add_at_most("kill_gap_worst_ms", worst, "ms", most);
     Ok(())
 }
@@ -154,7 +152,8 @@ impl KillTest<'_> {
     /// Waits until the node in `slot` has killed itself.
     fn wait_killed(&self, slot: &Slot) -> Result<()> {
         let status = slot.wait_exit()?;
-        let (killed, tail) = (status.signal() == Some(9), slot.log_tail());
+        let killed = status.signal() == Some(9);
+        let tail = slot.log_tail();
         ensure!(
             killed,
             "{slot} was not killed but exited with {status}: {tail}"

@@ -20,7 +20,9 @@ use crate::report::Report;
 pub(crate) const MAX_GAP: Duration = Duration::from_millis(5 * 500);
 
 pub(crate) fn test_life_cycles(report: &mut Report, runs: u64) -> Result<()> {
-    let (mut lost, mut twice, mut worst) = (0, 0, Duration::ZERO);
+    let mut lost = 0;
+    let mut twice = 0;
+    let mut worst = Duration::ZERO;
     for run in 0..runs {
         let seed = report.seed + run;
         let members = new_cluster(report, &format!("life{seed}"))?;

@@ -119,7 +119,8 @@ impl TestCluster<'_> {
     fn join_other_cluster(&self, other: &Replicas) -> Result<()> {
         let slot = self.replicas.find_follower()?;
         let theirs = other.running_addresses();
-        let (their_leader, ours) = (other.wait_leader()?, self.replicas.running_addresses());
+        let their_leader = other.wait_leader()?;
+        let ours = self.replicas.running_addresses();
         slot.kill()?;
         self.expect_refused(&slot, &["--join", &theirs], "belongs to cluster")?;
         self.replicas.start_and_wait(&slot)?;
@@ -210,7 +211,8 @@ impl TestCluster<'_> {
     }
 
     fn test_folder_in_use(&self) -> Result<()> {
-        let (slot, of) = (self.replicas.add(&[])?, self.replicas.find_follower()?);
+        let slot = self.replicas.add(&[])?;
+        let of = self.replicas.find_follower()?;
         std::os::unix::fs::symlink(&of.data_dir, &slot.data_dir).context("link a folder")?;
         let to = self.replicas.running_addresses();
         let refused = self.expect_refused(&slot, &["--join", &to], "another process");

@@ -131,7 +131,8 @@ fn restart_empty(
 /// Waits until the three nodes are voters and the only members, and each has committed a message. Returns their
 /// statuses. Fails if they ever report different cluster ids.
 fn wait_three_voters(load: &LoadedCluster<'_>) -> Result<Vec<Status>> {
-    let (nodes, mut statuses) = (load.cluster.running_nodes(), Vec::new());
+    let nodes = load.cluster.running_nodes();
+    let mut statuses = Vec::new();
     let mut poll = || -> Result<Option<()>> {
         let answers = nodes.iter().map(|node| node.status(WAIT_TIMEOUT));
         statuses = answers.collect::<Result<_>>()?;

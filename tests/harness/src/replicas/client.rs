@@ -147,7 +147,8 @@ fn connect(address: SocketAddr) -> Option<Connection> {
     let reader = BufReader::new(stream.try_clone().ok()?);
     let pending_replies = PendingReplies::default();
     let is_closed = Arc::new(AtomicBool::new(false));
-    let (answers, closed) = (Arc::clone(&pending_replies), Arc::clone(&is_closed));
+    let answers = Arc::clone(&pending_replies);
+    let closed = Arc::clone(&is_closed);
     thread::spawn(move || {
         for line in reader.lines() {
             let Ok(Ok(reply)) = line.map(|line| serde_json::from_str::<ReplyLine>(&line)) else {

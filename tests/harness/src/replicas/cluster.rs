@@ -86,7 +86,8 @@ impl Replicas {
                     _ => format!("{to}={address}"),
                 });
             }
-            let (listen, peers) = (slot.address.to_string(), peers.join(","));
+            let listen = slot.address.to_string();
+            let peers = peers.join(",");
             let line = [
                 "--id",
                 &id.to_string(),
@@ -312,7 +313,8 @@ impl Replicas {
 
     /// Asks the node in slot `via` to remove member `id` from the cluster.
     pub fn remove_member(&self, via: &Slot, id: u64) -> Result<()> {
-        let (remove, forced) = (vec![id], false);
+        let remove = vec![id];
+        let forced = false;
         self.retry_request(via, &Request::Change { remove, forced })
             .map(drop)
     }

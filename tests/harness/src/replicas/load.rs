@@ -133,7 +133,9 @@ impl BackgroundLoad {
         let mut clients = WorkerThreads::default();
         let links: Vec<_> = nodes.iter().map(|id| replicas.client(*id)).collect();
         for mut target in 0..workload.client_count {
-            let (links, workload, stats) = (links.clone(), workload.clone(), Arc::clone(&stats));
+            let links = links.clone();
+            let workload = workload.clone();
+            let stats = Arc::clone(&stats);
             clients.spawn_loop(move || {
                 let link = |target: usize| &*links[target % links.len()];
                 if propose_once([link(target), link(target + 1)], &workload, &stats) {
@@ -158,7 +160,8 @@ impl BackgroundLoad {
     ) -> Result<Instant> {
         for wait in [0, 10, 20] {
             for node in nodes {
-                let (link, stats) = (replicas.client(*node), Arc::clone(&self.stats));
+                let link = replicas.client(*node);
+                let stats = Arc::clone(&self.stats);
                 thread::spawn(move || {
                     thread::sleep(Duration::from_millis(wait));
                     propose_once([&link, &link], &Workload::new(1, Duration::ZERO), &stats);

@@ -99,7 +99,9 @@ impl ExactlyOnceStats {
 
 impl std::fmt::Display for ExactlyOnceStats {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (marks, lost, twice) = (self.proposed_count, self.lost_count, self.twice);
+        let marks = self.proposed_count;
+        let lost = self.lost_count;
+        let twice = self.twice;
         let describe = |(phase, gap): &(_, Duration)| format!("{phase} {} ms", gap.as_millis());
         let gaps = Vec::from_iter(self.longest_gap_per_phase.iter().map(describe)).join(", ");
         write!(
@@ -126,7 +128,8 @@ pub fn with_exactly_once_load(
     thread::scope(|scope| {
         let mut clients = Vec::new();
         for session in &sessions {
-            let (timeline, random) = (&timeline, Random::new(random.next_u64()));
+            let timeline = &timeline;
+            let random = Random::new(random.next_u64());
             clients.push(scope.spawn(move || run_client(replicas, timeline, session, random)));
         }
         // The clients must stop even if `work` panics, or the scope would never end.
@@ -138,7 +141,8 @@ pub fn with_exactly_once_load(
     })?;
     let proposed_count = timeline.next_number.load(Ordering::Relaxed);
     replicas.wait_all_applied(WAIT_TIMEOUT)?;
-    let (mut lost_count, mut twice) = (0, 0);
+    let mut lost_count = 0;
+    let mut twice = 0;
     let mut first: Option<ExactlyOnceCheck> = None;
     for slot in replicas.running() {
         let found = match slot.link.call(

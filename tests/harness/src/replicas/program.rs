@@ -384,7 +384,9 @@ async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Se
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
-        let (replica, replies, end) = (Rc::clone(&replica), replies.clone(), end.clone());
+        let replica = Rc::clone(&replica);
+        let replies = replies.clone();
+        let end = end.clone();
         actix::spawn(async move {
             let ends = matches!(ask, Request::Shutdown | Request::Leave);
             let result = replica.handle_request(ask).await;

@@ -163,7 +163,8 @@ impl Slot {
 
     /// Waits until the process exits, and checks its exit code and that the end of its log contains `text`.
     pub fn expect_exit(&self, code: i32, text: &str) -> Result<()> {
-        let (status, tail) = (self.wait_exit()?, self.log_tail());
+        let status = self.wait_exit()?;
+        let tail = self.log_tail();
         ensure!(
             status.code() == Some(code) && tail.contains(text),
             "{self} exited with {status}; expected code {code} and {text:?} in:\n{tail}"

@@ -196,7 +196,8 @@ impl Cluster<'_> {
             .zip(&self.ports)
             .map(|(id, port)| format!("{id}=127.0.0.1:{port}"))
             .collect();
-        let (id, output) = (n + 1, Capture::in_memory()?);
+        let id = n + 1;
+        let output = Capture::in_memory()?;
         bank.args([format!("--id={id}"), format!("--peers={}", peers.join(","))])
             .arg("--data")
             .arg(self.folder.join(format!("node{id}")))

@@ -15,7 +15,8 @@ use crate::replicas::cluster::WAIT_TIMEOUT;
 
 /// Replaces the folder `dir` with a copy that is converted to the store `to`.
 pub(super) fn convert_folder(run: &Setup, dir: &Path, to: StoreKind) -> Result<()> {
-    let (new, old) = (dir.with_extension("new"), dir.with_extension("old"));
+    let new = dir.with_extension("new");
+    let old = dir.with_extension("old");
     let mut raftctl = command(programs::programs_dir()?.join("raftctl"));
     raftctl.arg("convert").args([dir, &new]).arg("--yes");
     let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;

@@ -39,7 +39,8 @@ pub(super) fn test_rollback_after_switch(run: &Setup) -> Result<()> {
             members.wait_until("an upgraded leader that both others follow", || {
                 let leader = members.leader(None)?;
                 let at = slots.iter().position(|at| at.number == leader.number)?;
-                let (status, other) = (leader.link.status().ok()?, &slots[1 - at]);
+                let status = leader.link.status().ok()?;
+                let other = &slots[1 - at];
                 let follows = |slot: &Slot| {
                     let own = slot.link.status();
                     own.is_ok_and(|own| {

@@ -136,7 +136,8 @@ impl<'a> RecordedProposal<'a> {
 
     /// Repeats the proposal with the same id, and expects the same index and response.
     pub(super) fn retry_and_compare(&self, slot: &Slot) -> Result<()> {
-        let (command, first) = (&self.command, self.index_and_response);
+        let command = &self.command;
+        let first = self.index_and_response;
         let again = propose(
             &slot.link,
             command,

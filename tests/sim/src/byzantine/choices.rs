@@ -38,7 +38,8 @@ impl<'a> FuzzInput<'a> {
     fn number_near(&mut self, base: u64) -> Option<u64> {
         Some(match self.next_byte()? {
             byte @ 0..220 => {
-                let (up, distance) = (byte & 1 == 0, u64::from(byte >> 1 & 15));
+                let up = byte & 1 == 0;
+                let distance = u64::from(byte >> 1 & 15);
                 if up {
                     base.saturating_add(distance)
                 } else {

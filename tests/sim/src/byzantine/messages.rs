@@ -18,7 +18,8 @@ use crate::log::Log;
 pub(super) fn message(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Option<Message> {
     use DurableMessage as D;
     use OpenMessage as O;
-    let (what, term) = (choices.below(14)?, choices.term_near(raft.term())?);
+    let what = choices.below(14)?;
+    let term = choices.term_near(raft.term())?;
     Some(match what {
         0..3 => O::AppendEntries(generate_append_entries(term, raft, log, choices)?).into(),
         3 => O::Heartbeat(Heartbeat {
@@ -121,7 +122,8 @@ fn generate_append_entries(
 ) -> Option<AppendEntries> {
     let prev = generate_log_id(raft, log, choices)?;
     let commit = choices.index_near(raft.commit())?;
-    let (mut before, mut entries) = (prev, Vec::new());
+    let mut before = prev;
+    let mut entries = Vec::new();
     for _ in 0..choices.below(12)? {
         let what = choices.next_byte()?;
         let term = match what & 3 {

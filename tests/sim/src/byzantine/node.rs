@@ -111,7 +111,8 @@ impl Node {
             }
             17 => self.win_election()?,
             18..20 => {
-                let (count, len) = (choices.below(5)?, choices.next_byte()?);
+                let count = choices.below(5)?;
+                let len = choices.next_byte()?;
                 let command = Bytes::from(vec![len; usize::from(len) * 4]);
                 self.step(Input::Propose(vec![command; count.into()]));
             }
@@ -227,7 +228,8 @@ impl Node {
 
     /// Crashes and restarts the node. Up to three pending writes survive.
     fn restart(&mut self, choices: &mut FuzzInput<'_>) -> Option<()> {
-        let (writes, tail) = (choices.next_byte()?, choices.next_byte()?);
+        let writes = choices.next_byte()?;
+        let tail = choices.next_byte()?;
         let done = usize::from(writes % 4).min(self.pending_writes.len());
         for persist in self.pending_writes.drain(..done) {
             self.disk.write(&persist);
@@ -272,10 +274,8 @@ impl Node {
         );
         assert_eq!(status, written, "the core's state differs from its writes");
         let durable = self.raft.durable();
-        let (on_disk, known) = (
-            self.disk.log.id_at(durable),
-            self.written.log.id_at(durable),
-        );
+        let on_disk = self.disk.log.id_at(durable);
+        let known = self.written.log.id_at(durable);
         let replaced = on_disk.is_none() || known.is_none();
         assert!(replaced || on_disk == known, "{durable} is not durable");
         assert_eq!(self.raft.handed_out(), self.delivered_index);
@@ -393,8 +393,8 @@ fn generate_disk(choices: &mut FuzzInput<'_>) -> Option<DiskState> {
         let vote = choices.below(4)?;
         disk.hard_state.voted_for = (vote > 0).then_some(NodeId(vote.into()));
     }
-    let (covered, compaction_margin) =
-        (u64::from(choices.below(10)?), u64::from(choices.below(4)?));
+    let covered = u64::from(choices.below(10)?);
+    let compaction_margin = u64::from(choices.below(4)?);
     if let Some(last) = disk.log.id_at(LogIndex(covered)).filter(|_| covered > 0) {
         let configuration = Configuration::of([1, 2, 3].map(NodeId));
         let configuration = configuration.into();

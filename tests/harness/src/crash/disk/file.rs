@@ -133,7 +133,8 @@ impl File {
             let mut reaches = 0;
             for sector in (0..PAGE_BYTES / SECTOR_BYTES).filter(|sector| sectors >> sector & 1 == 1)
             {
-                let (from, to) = (sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES);
+                let from = sector * SECTOR_BYTES;
+                let to = (sector + 1) * SECTOR_BYTES;
                 let page = pages.entry(number).or_insert_with(zeroed_page);
                 Arc::make_mut(page)[from..to].copy_from_slice(&written[from..to]);
                 reaches = to;

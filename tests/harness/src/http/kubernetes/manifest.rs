@@ -65,7 +65,8 @@ fn number<T: TryFrom<i64>>(value: &Yaml, key: &str, default: i64) -> Result<T> {
 }
 
 fn probe(container: &Yaml, key: &str) -> Result<Probe> {
-    let (probe, request) = (&container[key], &container[key]["httpGet"]);
+    let probe = &container[key];
+    let request = &container[key]["httpGet"];
     let seconds = |key, default| number(probe, key, default).map(Duration::from_secs);
     Ok(Probe {
         path: text(request, "path").with_context(|| format!("`{key}.httpGet`"))?,

@@ -53,7 +53,8 @@ fn run_scenarios(set: &mut StatefulSet, report: &mut Report) -> Result<()> {
     let writes = Arc::new(Mutex::new(Writes::default()));
     let writers = start_writers(set, &writes);
     let mut members = wait_for_three_voters(set).context("the first start")?;
-    let (mut restart_pause, mut loss_pause) = (Duration::ZERO, Duration::ZERO);
+    let mut restart_pause = Duration::ZERO;
+    let mut loss_pause = Duration::ZERO;
     // CoreDNS is often set to cache names for 30 s. With 2 s, a name changes while the leader checks a joining node.
     for &seconds in report.full_or_quick(&[0, 2, 5, 30][..], &[2]) {
         set.name_delay = Duration::from_secs(seconds);
@@ -105,8 +106,10 @@ fn restart_one_by_one(set: &mut StatefulSet) -> Result<()> {
 
 /// Checks that two pods stay ready without the third. Then deletes them too, before any pod is created again.
 fn stop_leader_then_all(set: &mut StatefulSet, report: &mut Report) -> Result<()> {
-    let (leader, probe) = (leader(set)?, &set.manifest.readiness);
-    let (unready_before, line) = (set.unready_count, format!("GET {}", probe.path));
+    let leader = leader(set)?;
+    let probe = &set.manifest.readiness;
+    let unready_before = set.unready_count;
+    let line = format!("GET {}", probe.path);
     // The short form does not wait for the failure threshold, so the other pods must also pass a probe at the end.
     let end = Instant::now() + probe.period * report.full_or_quick(probe.failure_threshold + 2, 1);
     set.can_schedule = false;
@@ -139,7 +142,8 @@ fn stop_leader_then_all(set: &mut StatefulSet, report: &mut Report) -> Result<()
 /// Checks that the pod returns to the same cluster as a new member, and that the other members stay.
 fn replace_volume(set: &mut StatefulSet, lost: usize, members: &mut Members) -> Result<()> {
     set.lose(lost)?;
-    let (after, name) = (wait_for_three_voters(set)?, set.manifest.pod_name(lost));
+    let after = wait_for_three_voters(set)?;
+    let name = set.manifest.pod_name(lost);
     let is_expected = |(address, id): (&String, _)| {
         after
             .ids
@@ -244,7 +248,9 @@ struct Writes {
 fn start_writers(set: &StatefulSet, writes: &Arc<Mutex<Writes>>) -> WorkerThreads {
     let mut writers = WorkerThreads::default();
     for ordinal in 0..PODS {
-        let (endpoints, writes, mut errors) = (Arc::clone(&set.endpoints), Arc::clone(writes), 0);
+        let endpoints = Arc::clone(&set.endpoints);
+        let writes = Arc::clone(writes);
+        let mut errors = 0;
         writers.spawn_loop(move || {
             thread::sleep(Duration::from_millis(20));
             let Some(endpoint) = lock(&endpoints)[ordinal] else {

@@ -213,7 +213,8 @@ impl<'a> StatefulSet<'a> {
     }
 
     fn create(&mut self, ordinal: usize) -> Result<Pod> {
-        let (host, name) = (ordinal as u8 + 1, self.manifest.pod_name(ordinal));
+        let host = ordinal as u8 + 1;
+        let name = self.manifest.pod_name(ordinal);
         self.created_count += 1;
         let ip = self.hosts.address(10 + self.created_count);
         self.hosts.set_address(host, Some(ip))?;
