@@ -103,12 +103,14 @@ impl Config {
                 Ok(())
             }
         };
+
         if self.id.0 == 0 {
             return Err(ConfigError::NodeIdZero);
         }
         if let Some(error) = self.initial.validate() {
             return Err(ConfigError::Members(error));
         }
+
         if let Some(drift) = self.lease_drift_ticks
             && drift.saturating_add(1) >= self.election_timeout_ticks_min
         {
@@ -117,6 +119,7 @@ impl Config {
                 election_timeout: self.election_timeout_ticks_min,
             });
         }
+
         range("heartbeat_ticks", self.heartbeat_ticks.into(), 1)?;
         range(
             "election_timeout_ticks_min",
@@ -128,6 +131,7 @@ impl Config {
             self.election_timeout_ticks_max.into(),
             u64::from(self.election_timeout_ticks_min) + 1,
         )?;
+
         range("reads_max", self.reads_max as u64, 1)?;
         range("append_entries_max", self.append_entries_max as u64, 1)?;
         range("append_bytes_max", self.append_bytes_max as u64, 1)?;

@@ -214,6 +214,7 @@ mod tests {
         let node = NodeId::from(7);
         assert_eq!(node.to_string().parse(), Ok(node));
         assert!("".parse::<NodeId>().is_err() && "-1".parse::<NodeId>().is_err());
+
         let cluster = ClusterId(5);
         assert_eq!(cluster.to_string().parse(), Ok(cluster));
         assert!("node".parse::<Incarnation>().is_err());

@@ -42,10 +42,12 @@ fn majority_index(
             &mut many[..]
         }
     };
+
     for (index, id) in indexes.iter_mut().zip(voters) {
         *index = acknowledged(*id);
     }
     indexes.sort_unstable_by(|a, b| b.cmp(a));
+
     let at = majority(voters.len()) - 1;
     indexes.get(at).copied().unwrap_or(LogIndex::MAX)
 }
@@ -64,8 +66,8 @@ pub enum VoteResult {
 /// Returns the result of an election. Only the votes of voters count.
 #[must_use]
 pub fn vote_result(configuration: &Configuration, votes: &BTreeMap<NodeId, bool>) -> VoteResult {
-    let halves = [&configuration.voters, &configuration.voters_outgoing];
-    let [incoming, outgoing] = halves.map(|voters| majority_result(voters, votes));
+    let incoming = majority_result(&configuration.voters, votes);
+    let outgoing = majority_result(&configuration.voters_outgoing, votes);
     match (incoming, outgoing) {
         (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,
         (VoteResult::Won, VoteResult::Won) => VoteResult::Won,
@@ -77,12 +79,14 @@ fn majority_result(voters: &BTreeSet<NodeId>, votes: &BTreeMap<NodeId, bool>) ->
     if voters.is_empty() {
         return VoteResult::Won;
     }
+
     let said = |what| {
         voters
             .iter()
             .filter(|id| votes.get(id) == Some(&what))
             .count()
     };
+
     let needed = majority(voters.len());
     if said(true) >= needed {
         VoteResult::Won
@@ -133,6 +137,7 @@ mod tests {
                 LogIndex(expected)
             );
         }
+
         assert_eq!(
             committed_index(&config_with_voters(0), |_| LogIndex(9)),
             LogIndex::MAX
@@ -193,11 +198,11 @@ mod tests {
                 VoteResult::Lost,
             ),
         ] {
-            let votes = yes.iter().map(|id| (NodeId(*id), true));
-            let votes = votes
-                .chain(no.iter().map(|id| (NodeId(*id), false)))
-                .collect();
+            let granted = yes.iter().map(|id| (NodeId(*id), true));
+            let refused = no.iter().map(|id| (NodeId(*id), false));
+            let votes = granted.chain(refused).collect();
             let configuration = joint_config(&incoming, &outgoing);
+
             assert_eq!(
                 vote_result(&configuration, &votes),
                 expected,

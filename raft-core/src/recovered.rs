@@ -39,6 +39,7 @@ impl Recovered {
         } = self;
         let snapshot = self.snapshot.as_ref().map_or(LogId::ZERO, |s| s.last);
         let term = self.hard_state.term;
+
         if term > Term::MAX || last.index > LogIndex::LIMIT {
             return Err(format!(
                 "term {term} or last entry {last} is impossibly high"
@@ -54,6 +55,7 @@ impl Recovered {
                 return Err(format!("{id} is not a possible log position"));
             }
         }
+
         if log_start.index > snapshot.index {
             return Err(format!(
                 "the log starts after entry {log_start}, but the snapshot ends at entry {snapshot}"
@@ -70,12 +72,15 @@ impl Recovered {
                 self.applied
             ));
         }
-        if (tail.len() as u64) > last.index.0 - log_start.index.0.min(last.index.0) {
+
+        let log_len = last.index.0.saturating_sub(log_start.index.0);
+        if tail.len() as u64 > log_len {
             return Err(format!(
                 "found {} entries, which is too many for a log that ends at {last}",
                 tail.len()
             ));
         }
+
         let log = Log::new(*log_start, *last, self.terms.clone(), tail.clone());
         log.check()?;
         if !log.contains(snapshot) {
@@ -83,29 +88,28 @@ impl Recovered {
                 "the log does not contain entry {snapshot}, at which the snapshot ends"
             ));
         }
-        let indexes = log.tail_first().0..;
-        let misplaced = |(entry, index): &(&Entry, u64)| {
-            entry.id.index != LogIndex(*index) || !log.contains(entry.id)
-        };
-        if let Some((entry, index)) = tail.iter().zip(indexes).find(misplaced) {
-            return Err(format!(
-                "found entry {} where entry {index} should be",
-                entry.id
-            ));
+
+        for (entry, index) in tail.iter().zip(log.tail_first().0..) {
+            if entry.id.index != LogIndex(index) || !log.contains(entry.id) {
+                return Err(format!(
+                    "found entry {} where entry {index} should be",
+                    entry.id
+                ));
+            }
         }
+
         let positions: Vec<LogIndex> = self.configurations.iter().map(|(at, _)| *at).collect();
         let ordered = positions.windows(2).all(|two| two[0] < two[1]);
         let within = positions.last().is_none_or(|at| *at <= last.index);
-        let valid = |c: &Configuration| c.validate().is_none();
-        let known = self.configurations.iter().all(|(_, c)| valid(c));
-        if !ordered
-            || !within
-            || !known
-            || !self
-                .snapshot
-                .as_ref()
-                .is_none_or(|s| valid(&s.configuration))
-        {
+        let are_valid = self
+            .configurations
+            .iter()
+            .all(|(_, configuration)| configuration.validate().is_none());
+        let is_snapshot_valid = self
+            .snapshot
+            .as_ref()
+            .is_none_or(|snapshot| snapshot.configuration.validate().is_none());
+        if !ordered || !within || !are_valid || !is_snapshot_valid {
             return Err(format!(
                 "the configurations at {positions:?} are invalid or out of order"
             ));

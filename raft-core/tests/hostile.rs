@@ -42,9 +42,11 @@ fn a_second_leader_of_a_term_is_ignored() {
     let mut leader = Node::leader(config(3), 1, &[1]);
     let mut follower = Node::new(1, None, &[]);
     follower.receive_append(2, 1, LogId::ZERO, &[entry(1, 1)], 1);
+
     for node in [&mut leader, &mut follower] {
         let term = node.raft.term();
         let before = node.raft.status();
+
         let append = AppendEntries {
             term,
             prev: LogId::ZERO,
@@ -55,6 +57,7 @@ fn a_second_leader_of_a_term_is_ignored() {
             last: log_id(1, 50),
             configuration: Arc::new(Configuration::of([1, 2, 3].map(NodeId))),
         };
+
         let from = NodeId(3);
         let message = InstallSnapshot { term, snapshot };
         let all = [
@@ -63,6 +66,7 @@ fn a_second_leader_of_a_term_is_ignored() {
             node.receive_open(3, OpenMessage::TimeoutNow(TimeoutNow { term })),
             node.step(Input::SnapshotReceived { from, message }),
         ];
+
         for effects in all {
             assert_eq!(ignore_reason(&effects), InvalidMessage::AnotherLeads);
         }
@@ -80,18 +84,22 @@ fn terms_too_far_ahead_are_ignored() {
             term: Term(beyond),
             round: Round(0),
         };
-        let granted = false;
         let voted = DurableMessage::VoteResponse(VoteResponse {
             term: Term(beyond),
-            granted,
+            granted: false,
         });
         let messages: Vec<Message> = vec![
             OpenMessage::HeartbeatResponse(response).into(),
             voted.into(),
-            OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }).into(),
+            OpenMessage::PreVoteResponse(PreVoteResponse {
+                term,
+                granted: false,
+            })
+            .into(),
             request_vote(beyond, log_id(1, 1)).into(),
             heartbeat(beyond, 0).into(),
         ];
+
         for message in messages {
             let mut node = Node::leader(config(3), 1, &[1]);
             let before = node.raft.status();
@@ -102,6 +110,7 @@ fn terms_too_far_ahead_are_ignored() {
             assert_eq!(node.raft.status(), before);
         }
     }
+
     // A term up to `TERM_LEAP_MAX` ahead is accepted, so that a node that was offline for a long time can catch up.
     let mut node = Node::leader(config(3), 1, &[1]);
     let near = node.raft.term().0 + TERM_LEAP_MAX;
@@ -113,26 +122,21 @@ fn terms_too_far_ahead_are_ignored() {
 #[test]
 fn invalid_messages_change_nothing() {
     let append = |prev, entries: Vec<Entry>| {
-        let term = Term(9);
-        let commit = LogIndex(0);
-        let entries = entries.into();
         OpenMessage::AppendEntries(AppendEntries {
-            term,
+            term: Term(9),
             prev,
-            entries,
-            commit,
+            entries: entries.into(),
+            commit: LogIndex(0),
         })
     };
     let mut many = entry(3, 2);
     many.kind = EntryKind::Configuration;
     many.data = Configuration::of((1..=10_000).map(NodeId)).encode();
     let pre_vote = |last| {
-        let term = Term(9);
-        let transfer = false;
         OpenMessage::PreVote(PreVote {
-            term,
+            term: Term(9),
             last,
-            transfer,
+            transfer: false,
         })
     };
     let rejected = |prev, hint| {
@@ -141,6 +145,7 @@ fn invalid_messages_change_nothing() {
         let term = Term(9);
         DurableMessage::AppendResponse(AppendResponse { term, outcome })
     };
+
     let messages: Vec<(Message, InvalidMessage)> = vec![
         (
             append(log_id(1, 1), vec![entry(3, 2), entry(2, 3)]).into(),
@@ -183,23 +188,27 @@ fn invalid_messages_change_nothing() {
         (rejected(3, log_id(1, 4)).into(), InvalidMessage::Position),
         (rejected(3, log_id(0, 2)).into(), InvalidMessage::Position),
     ];
+
     for (message, reason) in messages {
         let mut node = Node::leader(config(3), 1, &[1]);
         let before = node.raft.status();
         assert_eq!(ignore_reason(&node.receive(2, message.clone())), reason);
         assert_eq!(node.raft.status(), before, "{message:?}");
     }
+
     // A response to a message that the leader never sent does not mark its sender as active, even in the leader's term.
     let mut node = Node::leader(config(3), 1, &[1]);
     let term = node.raft.term();
     let last = node.raft.last().index;
     let before = node.raft.status();
+
     let round = Round(1_000);
     let response = OpenMessage::HeartbeatResponse(HeartbeatResponse { term, round });
     assert_eq!(
         ignore_reason(&node.receive_open(2, response)),
         InvalidMessage::Round
     );
+
     let outcome = AppendOutcome::Accepted {
         matched: last.next(),
     };
@@ -235,6 +244,7 @@ fn impossibly_high_numbers_are_rejected() {
             heartbeat(0, 0).into(),
             request_vote(0, LogId::ZERO).into(),
         ];
+
         for message in messages {
             let mut node = Node::leader(config(3), 1, &[1]);
             let effects = node.receive(2, message.clone());
@@ -243,12 +253,14 @@ fn impossibly_high_numbers_are_rejected() {
             };
             assert_eq!(node.raft.role(), Role::Leader);
         }
+
         // Next, the node receives messages of the current term with impossible log positions.
         let mut node = Node::leader(config(3), 1, &[1]);
         node.acknowledge(2, number);
         node.receive_rejection(2, number, log_id(number, number));
         node.receive_rejection(2, 1, log_id(number, number));
         assert_eq!((node.raft.role(), node.commit_index()), (Role::Leader, 0));
+
         let mut node = Node::new(2, None, &[1]);
         node.receive_append(2, 2, log_id(1, number), &[entry(2, number)], number);
         node.receive_append(2, 2, log_id(1, 1), &[entry(2, number)], number);
@@ -326,6 +338,7 @@ fn an_invalid_or_unnecessary_snapshot_changes_nothing() {
             configuration: Arc::new(configuration.clone()),
         },
     };
+
     let far = u64::MAX;
     for message in [
         install(0, log_id(0, 0), &members),
@@ -346,6 +359,7 @@ fn an_invalid_or_unnecessary_snapshot_changes_nothing() {
         );
         assert_eq!(node.raft.term(), Term(2));
     }
+
     let mut node = Node::new(3, None, &[1, 3]);
     let from = NodeId(2);
     let message = install(3, log_id(3, 2), &members);
@@ -354,6 +368,7 @@ fn an_invalid_or_unnecessary_snapshot_changes_nothing() {
         (node.raft.last(), node.commit_index(), node.raft.snapshot()),
         (log_id(3, 2), 2, None)
     );
+
     // `SnapshotTaken` is ignored if the metadata does not come from this node, or covers entries that were not returned
     // as committed.
     for last in [log_id(3, 2), log_id(2, 1), log_id(9, 9)] {
@@ -416,6 +431,7 @@ fn unexpected_responses_and_requests_are_ignored() {
     let mut leader = Node::leader(config(3), 1, &[1]);
     let mut follower = Node::new(2, None, &[1]);
     follower.receive_open(2, heartbeat(2, 0));
+
     for node in [&mut leader, &mut follower] {
         let response = ReadIndexResponse { term, batch, index };
         assert_eq!(
@@ -423,8 +439,10 @@ fn unexpected_responses_and_requests_are_ignored() {
             []
         );
     }
+
     let question = OpenMessage::ReadIndex(ReadIndex { term, batch });
     assert_eq!(follower.receive_open(3, question), []);
+
     let far = Round(u64::MAX);
     let response = HeartbeatResponse { term, round: far };
     let effects = leader.receive_open(2, OpenMessage::HeartbeatResponse(response));
@@ -432,6 +450,7 @@ fn unexpected_responses_and_requests_are_ignored() {
         matches!(effects[..], [Effect::Ignored { .. }]),
         "{effects:?}"
     );
+
     for input in [
         Input::SnapshotSent {
             to: NodeId(9),

@@ -229,6 +229,7 @@ fn a_higher_term_in_any_message_deposes_the_leader() {
         })
         .into(),
     ];
+
     for message in messages {
         let mut node = Node::leader(config(3), 1, &[1]);
         node.receive(2, message.clone());
@@ -250,7 +251,8 @@ fn a_pre_vote_changes_neither_term_nor_vote() {
         (1..).find(|_| !raft.step(Input::Tick).is_empty()).unwrap()
     };
     (0..5).for_each(|_| assert_eq!(node.step(Input::Tick), []));
-    let (before, left): (_, u32) = (node.raft.status(), ticks_left(&node));
+    let before = node.raft.status();
+    let left: u32 = ticks_left(&node);
     let question = OpenMessage::PreVote(PreVote {
         term: Term(4),
         last: LogId::ZERO,
@@ -300,6 +302,7 @@ fn election_timeouts_are_random_within_their_range() {
 fn votes_count_once_for_each_voter_and_only_in_their_term() {
     let mut node = Node::with_config(config(5), &disk(1, None, &[]));
     node.step(Input::Campaign);
+
     let pre = |term, granted| {
         let term = Term(term);
         OpenMessage::PreVoteResponse(PreVoteResponse { term, granted })
@@ -311,10 +314,12 @@ fn votes_count_once_for_each_voter_and_only_in_their_term() {
     assert_eq!(node.raft.role(), Role::PreCandidate);
     node.receive_open(3, pre(2, true));
     assert_eq!(node.raft.role(), Role::Candidate);
+
     let yes = |term| {
-        let term = Term(term);
-        let granted = true;
-        DurableMessage::VoteResponse(VoteResponse { term, granted })
+        DurableMessage::VoteResponse(VoteResponse {
+            term: Term(term),
+            granted: true,
+        })
     };
     for _ in 0..3 {
         node.receive_durable(2, yes(2));
@@ -322,6 +327,7 @@ fn votes_count_once_for_each_voter_and_only_in_their_term() {
     }
     node.receive_open(3, pre(2, true));
     assert_eq!(node.raft.role(), Role::Candidate);
+
     // The candidate's own vote becomes durable. With node 2's vote it has two of five votes, and with node 3's a
     // majority.
     node.confirm_writes();
@@ -336,10 +342,12 @@ fn a_candidate_follows_the_leader_of_its_term() {
     let mut node = Node::new(1, None, &[]);
     node.step(Input::Campaign);
     let term = Term(2);
-    let granted = true;
     node.receive_open(
         2,
-        OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }),
+        OpenMessage::PreVoteResponse(PreVoteResponse {
+            term,
+            granted: true,
+        }),
     );
     assert_eq!(
         (node.raft.role(), node.raft.term()),
@@ -427,8 +435,10 @@ fn a_node_waits_for_its_disk_only_if_progress_depends_on_it() {
     candidate.step(Input::Campaign);
     assert!(!candidate.raft.awaits_disk(), "a pre-vote writes nothing");
     let term = Term(2);
-    let granted = true;
-    let granted = PreVoteResponse { term, granted };
+    let granted = PreVoteResponse {
+        term,
+        granted: true,
+    };
     candidate.receive_open(2, OpenMessage::PreVoteResponse(granted));
     assert!(candidate.raft.awaits_disk());
 }

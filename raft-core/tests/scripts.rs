@@ -14,11 +14,10 @@ fn script_paths() -> Vec<PathBuf> {
         return vec![path.into()];
     }
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    let paths = folder
+    let mut paths: Vec<_> = folder
         .read_dir()
         .unwrap()
-        .map(|found| found.unwrap().path());
-    let mut paths: Vec<_> = paths
+        .map(|found| found.unwrap().path())
         .filter(|path| path.extension().is_some_and(|e| e == "txt"))
         .collect();
     paths.sort();
@@ -35,7 +34,9 @@ fn scripts_have_the_recorded_output() {
         let expected =
             std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
         let actual = std::panic::catch_unwind(|| script::run_script(&expected));
-        if let (Ok(Ok(actual)), true) = (&actual, std::env::var_os("SCRIPT").is_some()) {
+        if let Ok(Ok(actual)) = &actual
+            && std::env::var_os("SCRIPT").is_some()
+        {
             print!("{actual}");
         }
         match actual {

@@ -21,36 +21,44 @@ impl Configurations {
         later: impl IntoIterator<Item = (LogIndex, Configuration)>,
     ) -> Self {
         let mut all = vec![(at, base)];
-        let later = later.into_iter().filter(|(index, _)| *index > at);
-        all.extend(later.map(|(index, configuration)| (index, Arc::new(configuration))));
+        for (index, configuration) in later {
+            if index > at {
+                all.push((index, Arc::new(configuration)));
+            }
+        }
         Self(all)
     }
 
     /// Returns the latest configuration in the log, which is in effect (paper §6).
     pub(crate) fn latest(&self) -> &Arc<Configuration> {
-        &self.0[self.0.len() - 1].1
+        let (_, configuration) = &self.0[self.0.len() - 1];
+        configuration
     }
 
     /// Returns the index of the latest configuration.
     pub(crate) fn latest_index(&self) -> LogIndex {
-        self.0[self.0.len() - 1].0
+        let (index, _) = self.0[self.0.len() - 1];
+        index
     }
 
     /// Returns the configuration that was in effect at `index`, if it is still known.
     pub(crate) fn at(&self, index: LogIndex) -> Option<&Arc<Configuration>> {
         let behind = self.0.partition_point(|(at, _)| *at <= index);
-        behind.checked_sub(1).map(|at| &self.0[at].1)
+        let (_, configuration) = &self.0[behind.checked_sub(1)?];
+        Some(configuration)
     }
 
     /// Returns the configurations that can be in effect if the log is truncated after `commit`. There is at least one.
     pub(crate) fn candidates(&self, commit: LogIndex) -> impl Iterator<Item = &Configuration> {
-        let possible = &self.0[self.latest_committed(commit)..];
-        possible.iter().map(|(_, configuration)| &**configuration)
+        self.0[self.latest_committed(commit)..]
+            .iter()
+            .map(|(_, configuration)| &**configuration)
     }
 
     /// Returns the latest configuration that is committed if the log is committed up to `commit`.
     pub(crate) fn committed(&self, commit: LogIndex) -> &Configuration {
-        &self.0[self.latest_committed(commit)].1
+        let (_, configuration) = &self.0[self.latest_committed(commit)];
+        configuration
     }
 
     /// Returns the list position of the latest committed configuration, given that the log is committed up to `index`.
@@ -58,7 +66,8 @@ impl Configurations {
     /// the previous one is committed.
     fn latest_committed(&self, index: LogIndex) -> usize {
         let behind = self.0.partition_point(|(at, _)| *at <= index);
-        behind.saturating_sub(1).max(self.0.len().saturating_sub(2))
+        let second_latest = self.0.len().saturating_sub(2);
+        behind.saturating_sub(1).max(second_latest)
     }
 
     /// Adds the configuration from a newly appended entry.
@@ -99,6 +108,7 @@ mod tests {
         let later = |from: u64| (from..=4).map(move |at| (LogIndex(at * 10), of(at)));
         let from =
             |at: u64| Configurations::new(LogIndex(at * 10), Arc::new(of(at)), later(at + 1));
+
         for (through, first) in [(9, 1), (19, 1), (20, 2), (39, 3), (99, 4)] {
             let mut configurations = from(1);
             configurations.compact(LogIndex(through));

@@ -61,11 +61,13 @@ impl Log {
         if index > self.last.index {
             return None;
         }
+
         if let Some(run) = self.terms.last()
             && run.index <= index
         {
             return Some(run.term);
         }
+
         let run = self.terms.partition_point(|first| first.index <= index);
         run.checked_sub(1).map(|run| self.terms[run].term)
     }
@@ -85,6 +87,7 @@ impl Log {
         let Some(run) = runs.checked_sub(1) else {
             return self.start;
         };
+
         let end = self
             .terms
             .get(runs)
@@ -108,6 +111,7 @@ impl Log {
     /// Removes the entry at `from` and all later ones.
     pub(crate) fn truncate(&mut self, from: LogIndex) {
         self.tail.truncate(from);
+
         let index = from.prev().min(self.last.index);
         let term = self.term_at(index).unwrap_or_default();
         self.terms
@@ -121,8 +125,10 @@ impl Log {
             return;
         };
         self.tail.forget(through);
+
         let behind = self.terms.partition_point(|first| first.index <= through);
         self.terms.drain(..behind.saturating_sub(1));
+
         let next = self
             .terms
             .get(1)
@@ -133,6 +139,7 @@ impl Log {
                 self.terms.remove(0);
             }
         }
+
         self.start = LogId::new(term, through);
     }
 
@@ -167,31 +174,32 @@ impl Log {
 
     /// Checks the invariants that the module documentation lists, and describes the first violation.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let runs = self
+        let is_increasing = self
             .terms
             .windows(2)
-            .all(|w| w[0].index < w[1].index && w[0].term < w[1].term);
-        if !runs
-            || self.terms.first().is_some_and(|first| {
-                first.index != self.start.index.next() || first.term < self.start.term
-            })
-        {
+            .all(|pair| pair[0].index < pair[1].index && pair[0].term < pair[1].term);
+        let follows_start = self.terms.first().is_none_or(|first| {
+            first.index == self.start.index.next() && first.term >= self.start.term
+        });
+        if !is_increasing || !follows_start {
             return Err(format!(
                 "the terms in the log are out of order: {:?}",
                 self.terms
             ));
         }
+
         let last_run = self.terms.last().copied().unwrap_or(self.start);
-        let empty = self.terms.is_empty();
+        let is_log_empty = self.start.index == self.last.index;
         if last_run.term != self.last.term
             || last_run.index > self.last.index
-            || empty != (self.start.index == self.last.index)
+            || self.terms.is_empty() != is_log_empty
         {
             return Err(format!(
                 "the last entry {} does not have the last term of the log",
                 self.last
             ));
         }
+
         if let Some((first, last)) = self.tail.ends() {
             for (entry, index) in [(first, self.tail_first()), (last, self.last.index)] {
                 let expected = self.term_at(index).map(|term| LogId::new(term, index));
@@ -253,18 +261,22 @@ mod tests {
                 let mut a = whole.clone();
                 let mut b = split_into_slices(&whole, lengths);
                 assert_eq!(a, b);
+
                 let bytes = |log: &Log| log.tail_bytes_between(LogIndex(at - 1), LogIndex(6));
                 assert_eq!(bytes(&a), bytes(&b));
                 let slice = |log: &Log| log.slice(LogIndex(at), LogIndex(7), 3, 70);
                 assert_eq!(slice(&a), slice(&b));
+
                 a.truncate(LogIndex(at + 1));
                 b.truncate(LogIndex(at + 1));
                 b.check().unwrap();
                 assert_eq!(a, b);
+
                 a.compact(LogIndex(at / 2));
                 b.compact(LogIndex(at / 2));
                 b.check().unwrap();
                 assert_eq!(a, b);
+
                 // The log tracks its memory use exactly, so a limit of exactly this size evicts no entry.
                 let first = b.tail_first();
                 let last = b.last().index;
@@ -313,6 +325,7 @@ mod tests {
         let mut log = log_with_terms(&[1, 1, 3, 3, 4]);
         log.shrink(0, LogIndex(4));
         assert_eq!(log.tail_first(), LogIndex(5));
+
         log.truncate(LogIndex(2));
         log.check().unwrap();
         assert_eq!((log.last(), log.tail_first()), (log_id(1, 1), LogIndex(2)));
@@ -323,20 +336,27 @@ mod tests {
         for through in 0..=5 {
             let mut log = log_with_terms(&[1, 1, 3, 3, 4]);
             let terms: Vec<_> = (0..=6).map(|i| log.term_at(LogIndex(i))).collect();
+
             log.compact(LogIndex(through));
             log.check().unwrap();
             assert_eq!(log.start().index, LogIndex(through));
             assert_eq!(log.tail_first(), LogIndex(through + 1));
             for i in 0..=6 {
-                let known = (i >= through).then_some(terms[i as usize]).flatten();
+                let known = if i >= through {
+                    terms[i as usize]
+                } else {
+                    None
+                };
                 assert_eq!(log.term_at(LogIndex(i)), known, "{i} behind {through}");
             }
+
             push_entry(&mut log, 4, 6);
             log.check().unwrap();
             log.truncate(LogIndex(through + 1));
             log.check().unwrap();
             assert_eq!(log.last(), log.start());
         }
+
         let mut log = log_with_terms(&[1, 1]);
         log.reset(log_id(7, 30));
         log.check().unwrap();
@@ -372,6 +392,7 @@ mod tests {
             log.shrink(bytes_max, LogIndex(5));
             assert_eq!(log.tail_first(), LogIndex(first));
         }
+
         log.shrink(0, LogIndex(4));
         assert_eq!(log.tail_first(), LogIndex(5));
     }

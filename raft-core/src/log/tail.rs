@@ -43,9 +43,10 @@ impl Run {
     /// Returns the entries from `from` to `through`.
     fn between(&self, from: LogIndex, through: LogIndex) -> &[Entry] {
         let entries = self.entries();
-        let start = from.0.saturating_sub(self.first().0) as usize;
-        let end = (through.0.saturating_add(1)).saturating_sub(self.first().0) as usize;
-        let end = end.min(entries.len());
+        let first = self.first().0;
+        let start = from.0.saturating_sub(first) as usize;
+        let requested_end = through.0.saturating_add(1).saturating_sub(first) as usize;
+        let end = requested_end.min(entries.len());
         &entries[start.min(end)..end]
     }
 }
@@ -93,6 +94,7 @@ impl Tail {
         while let Some(mut run) = self.runs.pop_back() {
             self.len -= run.entries().len();
             self.bytes -= run.bytes;
+
             if run.first() < from {
                 run.to = run.to.min(run.from + (from.0 - run.first().0) as usize);
                 run.bytes = bytes_of(run.entries());
@@ -109,6 +111,7 @@ impl Tail {
         while let Some(mut run) = self.runs.pop_front() {
             self.len -= run.entries().len();
             self.bytes -= run.bytes;
+
             if run.last() > through {
                 run.from += run.between(LogIndex::ZERO, through).len();
                 run.bytes = bytes_of(run.entries());
@@ -134,24 +137,28 @@ impl Tail {
 
     /// Returns the size in bytes of the entries from `from` to `through`.
     pub(super) fn bytes_between(&self, from: LogIndex, through: LogIndex) -> usize {
-        let run = |run: &Run| {
-            if from <= run.first() && run.last() <= through {
-                run.bytes
-            } else {
-                bytes_of(run.between(from, through))
-            }
-        };
         self.runs_from(from)
             .take_while(|run| run.first() <= through)
-            .map(run)
+            .map(|run| {
+                if from <= run.first() && run.last() <= through {
+                    run.bytes
+                } else {
+                    bytes_of(run.between(from, through))
+                }
+            })
             .sum()
     }
 
     /// Returns the runs of entries, starting with the run that contains index `from`.
     fn runs_from(&self, from: LogIndex) -> impl Iterator<Item = &Run> {
         // Almost always, this is one of the last runs, of tens of thousands.
-        let near = self.runs.iter().rev().take(4);
-        let behind = near.take_while(|run| run.last() >= from).count();
+        let behind = self
+            .runs
+            .iter()
+            .rev()
+            .take(4)
+            .take_while(|run| run.last() >= from)
+            .count();
         let before = match behind {
             4 => self.runs.partition_point(|run| run.last() < from),
             _ => self.runs.len() - behind,
@@ -178,6 +185,7 @@ impl Tail {
         {
             return Arc::clone(&run.allocation);
         }
+
         let mut bytes = 0;
         let mut entries = Vec::new();
         for entry in runs.flat_map(|run| run.between(from, through)) {
@@ -202,7 +210,9 @@ impl Eq for Tail {}
 impl Hash for Tail {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.len.hash(state);
-        self.iter().for_each(|entry| entry.hash(state));
+        for entry in self.iter() {
+            entry.hash(state);
+        }
     }
 }
 
@@ -236,8 +246,11 @@ mod tests {
             Entry::new(Term(1), index, EntryKind::Command, data)
         };
         let all: Vec<Entry> = (0..data.len()).map(entry).collect();
+
         let mut tail = Tail::default();
-        all.chunks(length).for_each(|run| tail.push(run.into(), 0));
+        for run in all.chunks(length) {
+            tail.push(run.into(), 0);
+        }
         tail
     }
 
@@ -254,6 +267,7 @@ mod tests {
             tail_from_bytes("abcx", 4),
             tail_from_bytes("abc", 1),
         ];
+
         for (other, equal) in tails.iter().zip([true, true, false, false]) {
             assert_eq!(tails[0] == *other, equal);
             assert_eq!(hash(&tails[0]) == hash(other), equal);

@@ -78,8 +78,8 @@ impl Writes {
 
     /// Returns the tick since which the disk has had pending writes without finishing any.
     pub(crate) fn stuck_since(&self) -> Option<u64> {
-        let oldest = self.unfinished.front();
-        oldest.map(|oldest| oldest.started_tick.max(self.last_finished_tick))
+        let oldest = self.unfinished.front()?;
+        Some(oldest.started_tick.max(self.last_finished_tick))
     }
 
     /// Returns whether `write` is durable. The write must already have been started.
@@ -122,6 +122,7 @@ mod tests {
         writes.begin(LogIndex(5), 0);
         let second = writes.begin(LogIndex(9), 0);
         assert_eq!(writes.durable(), LogIndex(3));
+
         assert!(writes.finish(second, 0));
         assert_eq!(writes.durable(), LogIndex(9));
         assert!(!writes.finish(second, 0));
@@ -135,17 +136,20 @@ mod tests {
         let first = writes.begin(LogIndex(5), 0);
         writes.truncate(LogIndex(4));
         let second = writes.begin(LogIndex(5), 0);
+
         writes.finish(first, 0);
         assert_eq!(writes.durable(), LogIndex(3));
         writes.finish(second, 0);
         assert_eq!(writes.durable(), LogIndex(5));
     }
+
     #[test]
     fn a_truncation_makes_no_entry_durable() {
         let mut writes = Writes::new(LogIndex(3));
         let write = writes.begin(LogIndex(5), 0);
         writes.truncate(LogIndex(9));
         assert_eq!(writes.durable(), LogIndex(3));
+
         writes.finish(write, 0);
         assert_eq!(writes.durable(), LogIndex(5));
     }
@@ -156,6 +160,7 @@ mod tests {
         let first = writes.begin(LogIndex(1), 5);
         let second = writes.begin(LogIndex(2), 5);
         assert_eq!(writes.stuck_since(), Some(5));
+
         writes.finish(first, 12);
         assert_eq!(writes.stuck_since(), Some(12));
         assert!(writes.is_finished(first) && !writes.is_finished(second));

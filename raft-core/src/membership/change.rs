@@ -100,19 +100,23 @@ pub fn apply(configuration: &Configuration, change: &Change) -> Result<Configura
         Change::Auto(steps) => {
             return match apply(configuration, &Change::Simple(steps.clone())) {
                 Err(ChangeError::TooManyVoters(_)) => {
-                    let steps = steps.clone();
-                    let auto_leave = true;
-                    apply(configuration, &Change::EnterJoint { steps, auto_leave })
+                    let enter_joint = Change::EnterJoint {
+                        steps: steps.clone(),
+                        auto_leave: true,
+                    };
+                    apply(configuration, &enter_joint)
                 }
                 simple => simple,
             };
         }
         Change::Simple(steps) => {
             next.apply_changes(steps)?;
-            let changed = configuration.voters.symmetric_difference(&next.voters);
-            match changed.count() {
-                0 | 1 => {}
-                more => return Err(ChangeError::TooManyVoters(more)),
+            let changed = configuration
+                .voters
+                .symmetric_difference(&next.voters)
+                .count();
+            if changed > 1 {
+                return Err(ChangeError::TooManyVoters(changed));
             }
         }
         Change::EnterJoint { steps, auto_leave } => {
@@ -124,6 +128,7 @@ pub fn apply(configuration: &Configuration, change: &Change) -> Result<Configura
             next.apply_changes(steps)?;
         }
     }
+
     next.record_removed(configuration);
     match next.validate() {
         Some(error) => Err(error),
@@ -139,11 +144,11 @@ impl Configuration {
             | MemberChange::Join(id)
             | MemberChange::Remove(id)
             | MemberChange::SetPriority(id, _)
-            | MemberChange::Describe(id, _)) = change;
-            let id = *id;
+            | MemberChange::Describe(id, _)) = *change;
             if id == NodeId(0) {
                 return Err(ChangeError::NodeIdZero);
             }
+
             match change {
                 MemberChange::AddVoter(_) => {
                     self.clear_roles(id);
@@ -176,6 +181,7 @@ impl Configuration {
                 MemberChange::Describe(_, member) => self.describe(id, member)?,
             }
         }
+
         if self.voters.is_empty() {
             return Err(ChangeError::NoVoters);
         }
@@ -187,6 +193,7 @@ impl Configuration {
         if known.is_some() && known != member.incarnation {
             return Err(ChangeError::OtherFolder(id));
         }
+
         if *member == Member::default() {
             self.about.remove(&id);
         } else {
@@ -216,6 +223,7 @@ impl Configuration {
         self.voters_outgoing.clear();
         self.learners.append(&mut self.learners_next);
         self.auto_leave = false;
+
         let members = self.members();
         self.priorities.retain(|id, _| members.contains(id));
     }

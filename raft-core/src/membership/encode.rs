@@ -52,17 +52,20 @@ impl Configuration {
         let mut bytes = BytesMut::new();
         bytes.put_u8(if more { MEMBERS } else { FORMAT_IDS });
         bytes.put_u8(u8::from(self.auto_leave));
+
         for ids in self.lists() {
             bytes.put_u16(ids.len() as u16);
             for id in ids {
                 bytes.put_u64(id.0);
             }
         }
+
         bytes.put_u16(self.priorities.len() as u16);
         for (id, priority) in &self.priorities {
             bytes.put_u64(id.0);
             bytes.put_u32(*priority);
         }
+
         if more {
             bytes.put_u64(self.last_id.0);
             bytes.put_u16(self.about.len() as u16);
@@ -94,6 +97,7 @@ impl Configuration {
             None | Some(&(FORMAT_IDS | MEMBERS)) => take(bytes).ok_or(DecodeError::Damaged)?,
             Some(other) => return Err(DecodeError::Format(*other)),
         };
+
         if decoded.validate().is_some() || decoded.encode() != bytes {
             return Err(DecodeError::Damaged);
         }
@@ -107,6 +111,7 @@ impl Member {
         if let Some(incarnation) = self.incarnation {
             bytes.put_u128(incarnation.0);
         }
+
         bytes.put_u16(self.address.len() as u16);
         bytes.put_slice(self.address.as_bytes());
         bytes.put_u8(self.tls_name.len() as u8);
@@ -118,10 +123,12 @@ impl Member {
             0 => None,
             _ => Some(Incarnation(bytes.try_get_u128().ok()?)),
         };
+
         let len = bytes.try_get_u16().ok()?.into();
         let address = take_text(bytes, len)?;
         let len = bytes.try_get_u8().ok()?.into();
         let tls_name = take_text(bytes, len)?;
+
         Some(Self {
             incarnation,
             address,
@@ -139,6 +146,7 @@ fn take(mut bytes: &[u8]) -> Option<Configuration> {
         auto_leave: bytes.try_get_u8().ok()? != 0,
         ..Configuration::default()
     };
+
     for list in [
         &mut taken.voters,
         &mut taken.voters_outgoing,
@@ -150,10 +158,12 @@ fn take(mut bytes: &[u8]) -> Option<Configuration> {
             list.insert(NodeId(bytes.try_get_u64().ok()?));
         }
     }
+
     for _ in 0..bytes.try_get_u16().ok()? {
         let id = NodeId(bytes.try_get_u64().ok()?);
         taken.priorities.insert(id, bytes.try_get_u32().ok()?);
     }
+
     if format == MEMBERS {
         taken.last_id = NodeId(bytes.try_get_u64().ok()?);
         for _ in 0..bytes.try_get_u16().ok()? {

@@ -47,8 +47,11 @@ impl Configuration {
             incarnation: Some(incarnation),
             ..Member::default()
         };
-        let about = folders.into_iter().map(|(id, folder)| (id, known(folder)));
-        let about: BTreeMap<_, _> = about.collect();
+        let about: BTreeMap<_, _> = folders
+            .into_iter()
+            .map(|(id, folder)| (id, known(folder)))
+            .collect();
+
         Self {
             voters: about.keys().copied().collect(),
             about,
@@ -59,9 +62,10 @@ impl Configuration {
     /// Returns the ids of the data folders, for all members whose data folder is known.
     #[must_use]
     pub fn folders(&self) -> BTreeMap<NodeId, Incarnation> {
-        let folders = self.about.iter();
-        let folders = folders.filter_map(|(id, member)| Some((*id, member.incarnation?)));
-        folders.collect()
+        self.about
+            .iter()
+            .filter_map(|(id, member)| Some((*id, member.incarnation?)))
+            .collect()
     }
 }
 
@@ -69,9 +73,15 @@ impl Configuration {
 /// ASCII. This does not check whether the address can be reached.
 #[must_use]
 pub fn is_address(address: &str) -> bool {
-    let port = |(host, port): (&str, &str)| !host.is_empty() && matches!(port.parse(), Ok(1_u16..));
-    let whole = address.rsplit_once(':').is_some_and(port);
-    address.is_empty() || whole && address.len() <= ADDRESS_LEN_MAX && is_printable(address)
+    if address.is_empty() {
+        return true;
+    }
+    let Some((host, port)) = address.rsplit_once(':') else {
+        return false;
+    };
+
+    let is_port_valid = port.parse::<u16>().is_ok_and(|port| port != 0);
+    !host.is_empty() && is_port_valid && address.len() <= ADDRESS_LEN_MAX && is_printable(address)
 }
 
 fn is_printable(text: &str) -> bool {

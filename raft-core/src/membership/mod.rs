@@ -108,8 +108,12 @@ impl Configuration {
     /// the old configuration.
     #[must_use]
     pub fn members(&self) -> BTreeSet<NodeId> {
-        let all = self.voters.iter().chain(&self.voters_outgoing);
-        all.chain(&self.learners).copied().collect()
+        self.voters
+            .iter()
+            .chain(&self.voters_outgoing)
+            .chain(&self.learners)
+            .copied()
+            .collect()
     }
 
     /// Returns the leadership priority of the node. The default is 0.
@@ -146,11 +150,12 @@ impl Configuration {
     fn record_removed(&mut self, before: &Self) {
         let members = self.members();
         self.about.retain(|id, _| members.contains(id));
-        let left = before
+
+        self.last_id = before
             .members()
             .into_iter()
-            .filter(|id| !members.contains(id));
-        self.last_id = left.fold(self.last_id, NodeId::max);
+            .filter(|id| !members.contains(id))
+            .fold(self.last_id, NodeId::max);
     }
 
     /// Returns the first problem that makes this configuration invalid, or `None` if it is valid. An empty
@@ -170,24 +175,33 @@ impl Configuration {
         if !self.is_joint() && (!self.learners_next.is_empty() || self.auto_leave) {
             return Some(ChangeError::NotJoint);
         }
-        let in_two_roles = self.learners.iter().find(|id| self.votes(**id));
-        let not_outgoing = self
-            .learners_next
-            .iter()
-            .find(|id| !self.voters_outgoing.contains(id) || self.voters.contains(id));
-        let learns = |id: &NodeId| self.learners.contains(id) || self.learners_next.contains(id);
-        let not_learners = self.joining.iter().filter(|id| !learns(id));
-        let named = self.priorities.keys().chain(self.about.keys());
-        let unknown = named.filter(|id| !members.contains(id));
-        let wrong = in_two_roles
-            .into_iter()
-            .chain(not_outgoing)
-            .chain(not_learners);
-        if let Some(id) = wrong.chain(unknown).next() {
-            return Some(ChangeError::NotAMember(*id));
+
+        for id in &self.learners {
+            if self.votes(*id) {
+                return Some(ChangeError::NotAMember(*id));
+            }
         }
-        let mut invalid = self.about.iter().filter(|(_, member)| !member.is_valid());
-        invalid.next().map(|(id, _)| ChangeError::BadAddress(*id))
+        for id in &self.learners_next {
+            if !self.voters_outgoing.contains(id) || self.voters.contains(id) {
+                return Some(ChangeError::NotAMember(*id));
+            }
+        }
+        for id in &self.joining {
+            if !self.learners.contains(id) && !self.learners_next.contains(id) {
+                return Some(ChangeError::NotAMember(*id));
+            }
+        }
+
+        for id in self.priorities.keys().chain(self.about.keys()) {
+            if !members.contains(id) {
+                return Some(ChangeError::NotAMember(*id));
+            }
+        }
+
+        self.about
+            .iter()
+            .find(|(_, member)| !member.is_valid())
+            .map(|(id, _)| ChangeError::BadAddress(*id))
     }
 }
 
@@ -199,10 +213,12 @@ impl fmt::Display for Configuration {
             let ids: Vec<String> = ids.iter().map(NodeId::to_string).collect();
             ids.join(" ")
         };
+
         write!(f, "voters {}", list(&self.voters))?;
         if self.is_joint() {
             write!(f, " and {}", list(&self.voters_outgoing))?;
         }
+
         for (name, ids) in [
             ("learners", &self.learners),
             ("learners next", &self.learners_next),
@@ -212,6 +228,7 @@ impl fmt::Display for Configuration {
                 write!(f, ", {name} {}", list(ids))?;
             }
         }
+
         for (id, priority) in &self.priorities {
             write!(f, ", priority of {id} {priority}")?;
         }

@@ -77,6 +77,7 @@ fn invalid_changes_are_rejected() {
     assert_eq!(simple(&[add_voter(0)]), Err(ChangeError::NodeIdZero));
     let stranger = MemberChange::SetPriority(NodeId(9), 1);
     assert_eq!(simple(&[stranger]), Err(ChangeError::NotAMember(NodeId(9))));
+
     assert_eq!(
         apply(&three_voters(), &Change::LeaveJoint),
         Err(ChangeError::NotJoint)
@@ -89,11 +90,13 @@ fn invalid_changes_are_rejected() {
     ] {
         assert_eq!(apply(&in_joint, &change), Err(ChangeError::AlreadyJoint));
     }
+
     let empty = Configuration::default();
     assert_eq!(
         apply(&empty, &enter_joint(&[add_voter(1)])),
         Err(ChangeError::NoVoters)
     );
+
     let many: Vec<MemberChange> = (4..=MEMBERS_MAX as u64 + 1).map(add_learner).collect();
     assert_eq!(
         simple(&many),
@@ -200,6 +203,7 @@ fn each_invariant_of_a_configuration_is_checked() {
     )
     .unwrap();
     assert_eq!((three_voters().validate(), joint.validate()), (None, None));
+
     let broken: [InvariantCase<'_>; 11] = [
         (
             &three_voters(),
@@ -257,6 +261,7 @@ fn each_invariant_of_a_configuration_is_checked() {
             ChangeError::BadAddress(NodeId(3)),
         ),
     ];
+
     for (good, breaking, error) in broken {
         let mut broken = good.clone();
         breaking(&mut broken);
@@ -286,6 +291,7 @@ fn only_encoded_configurations_can_be_decoded() {
         steps: steps.to_vec(),
         auto_leave: true,
     };
+
     for configuration in [
         Configuration::default(),
         three_voters(),
@@ -293,22 +299,26 @@ fn only_encoded_configurations_can_be_decoded() {
     ] {
         let bytes = configuration.encode();
         assert_eq!(Configuration::decode(&bytes), Ok(configuration));
+
         for end in 0..bytes.len() {
             assert_eq!(
                 Configuration::decode(&bytes[..end]),
                 Err(DecodeError::Damaged)
             );
         }
+
         let mut longer = bytes.to_vec();
         longer.push(0);
         assert_eq!(Configuration::decode(&longer), Err(DecodeError::Damaged));
         longer[0] = 3;
         assert_eq!(Configuration::decode(&longer), Err(DecodeError::Format(3)));
     }
+
     // An encoding with the same ids in a different order is rejected.
     let mut unordered = three_voters().encode().to_vec();
     unordered.swap(11, 19);
     assert_eq!(Configuration::decode(&unordered), Err(DecodeError::Damaged));
+
     // A configuration in which a learner is also a voter is rejected.
     let mut twofold = three_voters();
     twofold.learners = node_ids(&[3]);
@@ -322,6 +332,7 @@ fn only_encoded_configurations_can_be_decoded() {
 fn addresses_and_folders_are_stored_only_for_members() {
     let simple =
         |c: &Configuration, steps: &[MemberChange]| apply(c, &Change::Simple(steps.to_vec()));
+
     // A node's address and data folder are stored by the entry that adds the node. An outgoing voter keeps both until
     // it is no longer a member.
     let joined = [
@@ -330,6 +341,7 @@ fn addresses_and_folders_are_stored_only_for_members() {
     ];
     let four = simple(&three_voters(), &joined).unwrap();
     assert_eq!(four.about[&NodeId(4)], member_with_folder(44, "d:7004"));
+
     let voter = simple(&four, &[add_voter(4)]).unwrap();
     let replaced = [
         remove_member(4),
@@ -343,6 +355,7 @@ fn addresses_and_folders_are_stored_only_for_members() {
         left.about,
         BTreeMap::from([(NodeId(5), member_with_folder(55, "e:7005"))])
     );
+
     // A new `Describe` change replaces all data about the member, except for the data folder.
     let mut moved = member_with_folder(44, "f:7006");
     moved.tls_name = "four".to_owned();
@@ -354,6 +367,7 @@ fn addresses_and_folders_are_stored_only_for_members() {
     assert_eq!(moved.about[&NodeId(4)].address, "f:7006");
     let nowhere = simple(&moved, &[describe_member(4, member_with_folder(44, ""))]).unwrap();
     assert_eq!(nowhere.about[&NodeId(4)], member_with_folder(44, ""));
+
     // A member record without an address, a TLS name or a data folder is not stored.
     let at = Member {
         address: "a:7001".to_owned(),
@@ -362,6 +376,7 @@ fn addresses_and_folders_are_stored_only_for_members() {
     let known = simple(&three_voters(), &[describe_member(1, at)]).unwrap();
     let unknown = simple(&known, &[describe_member(1, Member::default())]);
     assert_eq!(unknown.unwrap(), three_voters());
+
     // If two changes conflict, the later one wins.
     assert_eq!(
         simple(
@@ -384,6 +399,7 @@ fn invalid_addresses_and_folder_changes_are_rejected() {
         let known = apply(&three_voters(), &Change::Simple(vec![one])).unwrap();
         apply(&known, &Change::Auto(steps.to_vec())).unwrap_err()
     };
+
     let stranger = ChangeError::NotAMember(NodeId(9));
     let one = NodeId(1);
     assert_eq!(
@@ -399,6 +415,7 @@ fn invalid_addresses_and_folder_changes_are_rejected() {
         refused(&[describe_member(0, member_with_folder(1, "a:1"))]),
         ChangeError::NodeIdZero
     );
+
     // The data folder of a member cannot change, not even if the member is removed and added again in the same change,
     // or in a joint configuration.
     let other = member_with_folder(12, "a:7001");
@@ -420,6 +437,7 @@ fn invalid_addresses_and_folder_changes_are_rejected() {
     ] {
         assert_eq!(refused(&steps), ChangeError::OtherFolder(one), "{steps:?}");
     }
+
     let long = "x".repeat(ADDRESS_LEN_MAX);
     assert!(is_address(&format!("{}:1", &long[2..])));
     let too_long = format!("{}:1", &long[1..]);
@@ -429,6 +447,7 @@ fn invalid_addresses_and_folder_changes_are_rejected() {
         let error = refused(&[describe_member(1, member_with_folder(11, bad))]);
         assert_eq!(error, ChangeError::BadAddress(one), "{bad:?}");
     }
+
     for bad in [&long[..TLS_NAME_LEN_MAX + 1], "a b", "ä"] {
         let mut member = member_with_folder(11, "a:7001");
         member.tls_name = bad.to_owned();
@@ -443,6 +462,7 @@ fn no_id_is_assigned_twice() {
         |c: &Configuration, steps: &[MemberChange]| apply(c, &Change::Simple(steps.to_vec()));
     let four = simple(&three_voters(), &[add_voter(4)]).unwrap();
     assert_eq!((four.highest_id(), four.next_id()), (NodeId(4), NodeId(5)));
+
     // The id of the removed node is not reused, although it is higher than the ids of all remaining members.
     let without = simple(&four, &[remove_member(4)]).unwrap();
     assert_eq!(without.next_id(), NodeId(5));
@@ -450,17 +470,20 @@ fn no_id_is_assigned_twice() {
     assert!(!without.has_departed(NodeId(3)));
     let two = simple(&without, &[remove_member(1)]).unwrap();
     assert!(two.has_departed(NodeId(1)) && two.next_id() == NodeId(5));
+
     // An outgoing voter does not count as removed until the joint configuration is left.
     let entered = apply(&four, &enter_joint(&[remove_member(4), remove_member(3)])).unwrap();
     assert!(!entered.has_departed(NodeId(4)));
     let left = apply(&entered, &Change::LeaveJoint).unwrap();
     assert!(left.has_departed(NodeId(4)) && left.next_id() == NodeId(5));
+
     // A node that was never a member does not count as removed, even if its removal was requested.
     let never = simple(&three_voters(), &[remove_member(9)]).unwrap();
     assert_eq!(
         (never.clone(), never.next_id()),
         (three_voters(), NodeId(4))
     );
+
     // Check the edge cases in which no id has been assigned yet, and in which all ids have been assigned.
     assert_eq!(Configuration::default().next_id(), NodeId(1));
     let all = Configuration::of([NodeId(u64::MAX)]);
@@ -479,6 +502,7 @@ fn a_configuration_reduced_for_recovery_reuses_no_id() {
     ];
     let steps = [&described[..], &joins, &[add_voter(4), remove_member(3)]].concat();
     let before = apply(&three_voters(), &enter_joint(&steps)).unwrap();
+
     let reduced = before.reduced_to([NodeId(1)]);
     assert_eq!(reduced.to_string(), "voters 1");
     assert_eq!(
@@ -493,6 +517,7 @@ fn a_configuration_reduced_for_recovery_reuses_no_id() {
             .all(|id| reduced.has_departed(*id))
     );
     assert_eq!(reduced.reduced_to([NodeId(1)]), reduced);
+
     // Reducing an empty configuration gives the same result as creating a configuration from the list of voters.
     let first = Configuration::default().reduced_to([1, 2, 3].map(NodeId));
     assert_eq!(first, three_voters());
@@ -525,6 +550,7 @@ fn ids_never_decrease_and_folders_never_change() {
         ]),
         Change::LeaveJoint,
     ];
+
     let mut now = BTreeSet::from([three_voters()]);
     for _ in 0..4 {
         let mut then = BTreeSet::new();
@@ -532,11 +558,13 @@ fn ids_never_decrease_and_folders_never_change() {
             let Ok(after) = apply(before, change) else {
                 continue;
             };
+
             let what = format!("{change:?} makes of {before:?} {after:?}");
             assert!(after.highest_id() >= before.highest_id(), "{what}");
             let left = |id: &NodeId| !after.contains(*id) && after.has_departed(*id);
             let gone = before.members().into_iter().find(|id| !after.contains(*id));
             assert!(gone.iter().all(left), "{what}");
+
             for (id, member) in &after.about {
                 let known = before.about.get(id).and_then(|member| member.incarnation);
                 assert!(known.is_none() || known == member.incarnation, "{what}");
@@ -544,11 +572,13 @@ fn ids_never_decrease_and_folders_never_change() {
             for id in before.about.keys().filter(|id| after.contains(**id)) {
                 assert!(after.about.contains_key(id), "{what}");
             }
+
             assert_eq!(Configuration::decode(&after.encode()), Ok(after.clone()));
             then.insert(after);
         }
         now = then;
     }
+
     assert!(now.len() > 100, "{} configurations", now.len());
 }
 
@@ -558,11 +588,13 @@ fn a_configuration_has_one_encoding() {
     assert_eq!(two.encode()[0], 1);
     two.last_id = NodeId(7);
     assert_eq!(two.encode()[0], 2);
+
     two.about
         .insert(NodeId(1), member_with_folder(11, "a:7001"));
     two.about.insert(NodeId(2), Member::default());
     let bytes = two.encode();
     assert_eq!(Configuration::decode(&bytes), Ok(two));
+
     // If any byte is changed, decoding either fails or returns another configuration with exactly that encoding.
     let mut taken = 0;
     for (at, value) in (0..bytes.len()).flat_map(|at| (0..=u8::MAX).map(move |v| (at, v))) {
@@ -574,11 +606,13 @@ fn a_configuration_has_one_encoding() {
         }
     }
     assert!(taken > bytes.len(), "{taken} were taken");
+
     // Encoding format 2 is rejected for a configuration that format 1 can express.
     let mut longer = three_voters().encode().to_vec();
     longer[0] = 2;
     longer.extend([0; 10]);
     assert_eq!(Configuration::decode(&longer), Err(DecodeError::Damaged));
+
     // A configuration that stores the address of a non-member is rejected.
     let mut stranger = three_voters();
     stranger
@@ -586,6 +620,7 @@ fn a_configuration_has_one_encoding() {
         .insert(NodeId(4), member_with_folder(44, "d:7004"));
     let stranger = Configuration::decode(&stranger.encode());
     assert_eq!(stranger, Err(DecodeError::Damaged));
+
     // This configuration records a removed member, but has no members left.
     let nobody = Configuration {
         last_id: NodeId(1),

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::{Raft, RoleState};
-use crate::membership::Configuration;
 use crate::quorum::{VoteResult, vote_result};
 use crate::{
     DurableMessage, HardState, LogIndex, NodeId, OpenMessage, PreVote, PreVoteResponse, Rejection,
@@ -21,24 +20,29 @@ impl Raft {
     /// Resets the election timer with a new random timeout (paper §5.2). The timeout is longer if another voter has a
     /// higher priority, so that the other voter campaigns first.
     pub(super) fn reset_election_timer(&mut self) {
-        let min = self.config.election_timeout_ticks_min;
-        let max = self.config.election_timeout_ticks_max;
         let configuration = self.configurations.latest();
         let own = configuration.priority(self.config.id);
         let behind = configuration
             .priorities
             .iter()
             .any(|(id, priority)| *priority > own && configuration.votes(*id));
-        self.election_elapsed = 0;
+
+        let min = self.config.election_timeout_ticks_min;
+        let max = self.config.election_timeout_ticks_max;
         let more = if behind { max - min } else { 0 };
+        self.election_elapsed = 0;
         self.election_timeout = self.rng.between(min, max).saturating_add(more);
     }
 
     /// Returns all other voters, in the order of their ids.
     pub(super) fn other_voters(&self) -> Vec<NodeId> {
         let configuration = self.configurations.latest();
-        let all = configuration.voters.union(&configuration.voters_outgoing);
-        all.copied().filter(|id| *id != self.config.id).collect()
+        configuration
+            .voters
+            .union(&configuration.voters_outgoing)
+            .copied()
+            .filter(|id| *id != self.config.id)
+            .collect()
     }
 
     /// Handles a tick on a node that is not the leader.
@@ -50,6 +54,7 @@ impl Raft {
             self.become_pre_candidate();
             return;
         }
+
         match self.early_pre_vote {
             Some(0 | 1) => self.campaign_early(),
             Some(ticks) => self.early_pre_vote = Some(ticks - 1),
@@ -59,14 +64,15 @@ impl Raft {
 
     /// Starts an election at the caller's request.
     pub(super) fn campaign(&mut self) {
-        let lease = self.config.lease_drift_ticks.is_some();
+        let uses_leases = self.config.lease_drift_ticks.is_some();
         if matches!(self.role, RoleState::Leader(_))
             || !self.can_campaign()
-            || lease && self.heard_leader_recently()
+            || (uses_leases && self.heard_leader_recently())
         {
-            let id = self.config.id;
-            return self.reject(Rejection::NoCandidate(id));
+            self.reject(Rejection::NoCandidate(self.config.id));
+            return;
         }
+
         self.reset_election_timer();
         self.become_pre_candidate();
     }
@@ -76,6 +82,7 @@ impl Raft {
     /// lists it as the only voter: since another node was the leader, that log may be outdated.
     pub(super) fn peer_gone(&mut self, peer: NodeId) {
         self.peer_unreachable(peer);
+
         let waits = self.config.lease_drift_ticks.is_some() || self.is_only_voter();
         if self.leader == Some(peer) && !waits {
             self.campaign_early();
@@ -94,11 +101,15 @@ impl Raft {
     /// to be committed. It may be the only node with that configuration, and all voters may lack some of its entries
     /// (thesis §4.2.2). Such a node asks the current voters, and does not count its own vote.
     fn can_campaign(&self) -> bool {
-        let votes = |configuration: &Configuration| configuration.votes(self.config.id);
+        let may_be_voter = self
+            .configurations
+            .candidates(self.commit)
+            .any(|configuration| configuration.votes(self.config.id));
+
         // A leader has to append entries. A log with such a high index comes from a faulty node, and entries after its
         // end could not be read.
         let room = self.term() < Term::MAX && self.log.last().index <= LogIndex::CAMPAIGN_LIMIT;
-        self.configurations.candidates(self.commit).any(votes) && !self.disk_is_stuck() && room
+        may_be_voter && !self.disk_is_stuck() && room
     }
 
     /// Asks all voters whether they would vote for this node. Neither the term nor the vote changes.
@@ -116,6 +127,7 @@ impl Raft {
             votes: BTreeMap::from([(self.config.id, true)]),
             transfer,
         };
+
         let message = PreVote {
             term: self.term().next(),
             last: self.log.last(),
@@ -124,6 +136,7 @@ impl Raft {
         for peer in self.other_voters() {
             self.send(peer, OpenMessage::PreVote(message.clone()));
         }
+
         self.count_votes();
     }
 
@@ -143,8 +156,10 @@ impl Raft {
         let RoleState::PreCandidate { transfer, .. } = self.role else {
             return;
         };
+
         let theirs = (m.transfer, m.last, Reverse(other));
-        if theirs > (transfer, self.log.last(), Reverse(self.config.id)) {
+        let ours = (transfer, self.log.last(), Reverse(self.config.id));
+        if theirs > ours {
             self.role = RoleState::Follower;
             // Another pre-vote would interfere with the election of the other node.
             self.early_pre_vote = None;
@@ -158,9 +173,11 @@ impl Raft {
             self.role = RoleState::Follower;
             return;
         }
+
         self.reset_election_timer();
         self.early_pre_vote = None;
         self.leader = None;
+
         self.hard_state = HardState {
             term: self.term().next(),
             voted_for: Some(self.config.id),
@@ -170,6 +187,7 @@ impl Raft {
             votes: BTreeMap::new(),
             own_vote: self.writes.next(),
         };
+
         let message = RequestVote {
             term: self.term(),
             last: self.log.last(),
@@ -194,6 +212,7 @@ impl Raft {
         if m.granted && m.term != self.term().next() {
             return; // A late response to an earlier pre-vote.
         }
+
         if let RoleState::PreCandidate { votes, .. } = &mut self.role {
             votes.insert(from, m.granted);
             self.count_votes();
@@ -215,6 +234,7 @@ impl Raft {
                     VoteResult::Won => self.become_candidate(*transfer),
                     VoteResult::Lost => {
                         self.role = RoleState::Follower;
+
                         // If the leader has requested this election, the node may have heard from it since. The
                         // election timeout counts from then on.
                         if self.leader.is_some() {

@@ -14,7 +14,7 @@ impl Raft {
     /// Returns whether this node is the leader, or has heard from its leader within the minimum election timeout.
     pub(super) fn has_leader(&self) -> bool {
         matches!(self.role, RoleState::Leader(_))
-            || self.leader.is_some() && self.heard_leader_recently()
+            || (self.leader.is_some() && self.heard_leader_recently())
     }
 
     /// Returns whether this node must not help to elect `candidate`. That is the case if the node is in contact with a
@@ -24,7 +24,9 @@ impl Raft {
         if self.leader == Some(candidate) {
             return false;
         }
-        self.has_leader() || self.config.lease_drift_ticks.is_some() && self.heard_leader_recently()
+
+        let uses_leases = self.config.lease_drift_ticks.is_some();
+        self.has_leader() || (uses_leases && self.heard_leader_recently())
     }
 
     /// Returns whether this node has heard from a leader of any term within the minimum election timeout. This is also
@@ -42,6 +44,7 @@ impl Raft {
             };
             self.output.hard_state_changed = true;
         }
+
         let led = matches!(self.role, RoleState::Leader(_));
         if led {
             self.end_leadership(StepDownReason::HigherTerm);
@@ -52,6 +55,7 @@ impl Raft {
         if leader.is_some() {
             self.early_pre_vote = None;
         }
+
         self.role = RoleState::Follower;
         self.leader = leader;
     }
@@ -75,20 +79,24 @@ impl Raft {
         if self.writes.is_full() {
             return Ok(());
         }
+
         let outcome = if m.prev.index < self.log.start().index {
             self.check_compacted(from, m)?;
-            let matched = self.commit;
-            AppendOutcome::Accepted { matched }
+            AppendOutcome::Accepted {
+                matched: self.commit,
+            }
         } else if self.log.contains(m.prev) {
             self.append_missing(from, m)?;
             let matched = m.last_index();
             self.commit = self.commit.max(m.commit.min(matched));
             AppendOutcome::Accepted { matched }
         } else {
-            let prev = m.prev.index;
-            let hint = self.log.last_at_most(prev, m.prev.term);
-            AppendOutcome::Rejected { prev, hint }
+            AppendOutcome::Rejected {
+                prev: m.prev.index,
+                hint: self.log.last_at_most(m.prev.index, m.prev.term),
+            }
         };
+
         self.answer_append(from, outcome);
         Ok(())
     }
@@ -97,33 +105,41 @@ impl Raft {
     /// leader must have the same entries. Returns a violation if the ids in the message show otherwise.
     fn check_compacted(&self, from: NodeId, m: &AppendEntries) -> Result<(), Violation> {
         let sent = m.entries.iter().map(|entry| entry.id);
-        let mut sent = [m.prev].into_iter().chain(sent);
-        match sent.find(|id| self.contradicts_committed(*id)) {
-            Some(id) => Err(self.committed_conflict(from, id.index)),
-            None => Ok(()),
+        for id in std::iter::once(m.prev).chain(sent) {
+            if self.contradicts_committed(id) {
+                return Err(self.committed_conflict(from, id.index));
+            }
         }
+        Ok(())
     }
 
     /// Appends the entries that this log lacks, and removes those that conflict with them.
     ///
     /// Matching entries stay as they are. Truncating and writing them again could lose acknowledged data.
     fn append_missing(&mut self, from: NodeId, m: &AppendEntries) -> Result<(), Violation> {
-        let mut entries = m.entries.iter();
-        let Some(new) = entries.position(|entry| !self.log.contains(entry.id)) else {
+        let Some(new) = m
+            .entries
+            .iter()
+            .position(|entry| !self.log.contains(entry.id))
+        else {
             return Ok(());
         };
         let first = m.entries[new].id.index;
         if first <= self.commit {
             return Err(self.committed_conflict(from, first));
         }
+
         let configurations = configurations_of(&m.entries[new..]);
         let mut changed = !configurations.is_empty();
         if first <= self.log.last().index {
             self.log.truncate(first);
             self.writes.truncate(first);
-            changed |= self.configurations.truncate(first);
+            if self.configurations.truncate(first) {
+                changed = true;
+            }
             self.output.truncate_from = Some(first);
         }
+
         self.log.push(Arc::clone(&m.entries), new);
         for (index, configuration) in configurations {
             self.configurations.push(index, configuration);
@@ -131,20 +147,22 @@ impl Raft {
         if changed {
             self.configuration_changed();
         }
-        self.output.append.push(match new {
-            0 => Arc::clone(&m.entries),
-            new => Arc::from(&m.entries[new..]),
-        });
+
+        let appended = if new == 0 {
+            Arc::clone(&m.entries)
+        } else {
+            Arc::from(&m.entries[new..])
+        };
+        self.output.append.push(appended);
         Ok(())
     }
 
     /// Returns the violation to report when a leader contradicts the committed entry at `index`. This can only happen
     /// if a disk has lost data.
     pub(super) fn committed_conflict(&self, leader: NodeId, index: LogIndex) -> Violation {
-        let term = self.term();
         Violation::CommittedConflict {
             leader,
-            term,
+            term: self.term(),
             index,
         }
     }
@@ -160,9 +178,11 @@ impl Raft {
     pub(super) fn heartbeat(&mut self, from: NodeId, m: &Heartbeat) {
         self.follow(from);
         self.commit = self.commit.max(m.commit);
-        let term = self.term();
-        let round = m.round;
-        let response = HeartbeatResponse { term, round };
+
+        let response = HeartbeatResponse {
+            term: self.term(),
+            round: m.round,
+        };
         self.send(from, OpenMessage::HeartbeatResponse(response));
     }
 
@@ -177,6 +197,7 @@ impl Raft {
         if granted {
             self.defer_to(from, m);
         }
+
         let term = if granted { m.term } else { self.term() };
         self.send(
             from,
@@ -188,19 +209,25 @@ impl Raft {
         if self.writes.is_full() {
             return;
         }
+
         let free = self.hard_state.voted_for.is_none_or(|to| to == from);
-        let granted = free && m.last >= self.log.last() && (m.transfer || !self.must_reject(from));
+        let is_up_to_date = m.last >= self.log.last();
+        let granted = free && is_up_to_date && (m.transfer || !self.must_reject(from));
         if granted {
             debug_assert!(!matches!(
                 self.role,
                 RoleState::Leader(_) | RoleState::Candidate { .. }
             ));
-            self.output.hard_state_changed |= self.hard_state.voted_for.is_none();
+
+            if self.hard_state.voted_for.is_none() {
+                self.output.hard_state_changed = true;
+            }
             self.hard_state.voted_for = Some(from);
             self.role = RoleState::Follower;
             self.early_pre_vote = None;
             self.reset_election_timer();
         }
+
         let response = VoteResponse {
             term: self.term(),
             granted,
@@ -211,14 +238,12 @@ impl Raft {
 
 /// Returns the configurations in `entries`, with their indexes. The entries must already have been validated.
 fn configurations_of(entries: &[Entry]) -> Vec<(LogIndex, Configuration)> {
-    let of_that_kind = |entry: &&Entry| entry.kind == EntryKind::Configuration;
-    let decode = |entry: &Entry| {
-        let configuration = Configuration::decode(&entry.data).ok()?;
-        Some((entry.id.index, configuration))
-    };
     entries
         .iter()
-        .filter(of_that_kind)
-        .filter_map(decode)
+        .filter(|entry| entry.kind == EntryKind::Configuration)
+        .filter_map(|entry| {
+            let configuration = Configuration::decode(&entry.data).ok()?;
+            Some((entry.id.index, configuration))
+        })
         .collect()
 }

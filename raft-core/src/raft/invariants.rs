@@ -13,9 +13,11 @@ impl Raft {
                 Err(Violation::Invariant(format!("{what}: {:?}", self.status())))
             }
         };
+
         let last = self.log.last().index;
         let durable = self.writes.durable();
         self.log.check().map_err(Violation::Invariant)?;
+
         let snapshot = self.snapshot.as_ref().map_or(LogId::ZERO, |s| s.last);
         check(
             self.log.start().index <= snapshot.index && snapshot.index <= self.commit,
@@ -29,11 +31,13 @@ impl Raft {
             self.handed_out >= snapshot.index || self.restoring.is_some(),
             "the snapshot was never passed on to be restored",
         )?;
+
         check(
             self.configurations.latest_index() <= last
                 && self.configurations.latest().validate().is_none(),
             "the configuration in effect does not come from the log",
         )?;
+
         check(
             self.handed_out <= self.commit,
             "passed on entries that are not committed",
@@ -50,14 +54,16 @@ impl Raft {
             self.log.last().term <= self.term(),
             "the last entry has a higher term than the node",
         )?;
+
         let leads = matches!(self.role, RoleState::Leader(_));
         check(
             leads == (self.leader == Some(self.config.id)),
             "the role of the node contradicts the leader that it knows",
         )?;
+
         let has_campaigned = leads || matches!(self.role, RoleState::Candidate { .. });
         check(
-            self.early_pre_vote.is_none() || self.leader.is_none() && !has_campaigned,
+            self.early_pre_vote.is_none() || (self.leader.is_none() && !has_campaigned),
             "an early election is pending although the node knows a leader or campaigns",
         )?;
         let own_vote = self.hard_state.voted_for == Some(self.config.id);
@@ -65,6 +71,7 @@ impl Raft {
             !has_campaigned || own_vote,
             "the node campaigns without having voted for itself",
         )?;
+
         for peer in self.peer_statuses() {
             check(
                 peer.matched < peer.next,

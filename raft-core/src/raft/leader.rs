@@ -58,16 +58,20 @@ impl Raft {
         let RoleState::Leader(state) = &self.role else {
             return Vec::new();
         };
-        let status = |(id, peer): (&NodeId, &PeerProgress)| PeerStatus {
-            id: *id,
-            state: peer.state,
-            matched: peer.matched,
-            next: peer.next,
-            inflight: peer.inflight(),
-            active: peer.active || peer.was_active,
-            rounds: peer.catch_up.rounds,
-        };
-        state.peers.iter().map(status).collect()
+
+        state
+            .peers
+            .iter()
+            .map(|(id, peer)| PeerStatus {
+                id: *id,
+                state: peer.state,
+                matched: peer.matched,
+                next: peer.next,
+                inflight: peer.inflight(),
+                active: peer.active || peer.was_active,
+                rounds: peer.catch_up.rounds,
+            })
+            .collect()
     }
 
     /// Becomes the leader, and appends an entry of the new term, which is necessary to commit earlier entries (paper
@@ -81,6 +85,7 @@ impl Raft {
             ..LeaderState::default()
         });
         self.leader = Some(self.config.id);
+
         match &self.config.birth {
             Some(birth) if self.log.last() == LogId::ZERO => {
                 let birth = birth.clone();
@@ -88,6 +93,7 @@ impl Raft {
             }
             _ => self.append(EntryKind::Noop, vec![Bytes::new()]),
         }
+
         self.update_peers();
         self.replicate();
     }
@@ -98,13 +104,20 @@ impl Raft {
         let RoleState::Leader(state) = role else {
             return;
         };
+
         let effects = &mut self.output.effects;
-        effects.extend(state.transfer.map(|t| Effect::TransferEnded { to: t.to }));
+        if let Some(Transfer { to, .. }) = state.transfer {
+            effects.push(Effect::TransferEnded { to });
+        }
+
         let reads = state.rounds.into_own_reads();
         if !reads.is_empty() {
-            let reason = Rejection::NotLeader { leader: None };
-            effects.push(Effect::ReadFailed { reads, reason });
+            effects.push(Effect::ReadFailed {
+                reads,
+                reason: Rejection::NotLeader { leader: None },
+            });
         }
+
         effects.push(Effect::SteppedDown(reason));
     }
 
@@ -113,15 +126,19 @@ impl Raft {
         let term = self.term();
         let mut index = self.log.last().index;
         let (entries_max, bytes_max) = self.message_limits(index.next());
+
         let mut bytes = 0;
-        let entries = data.into_iter().map(|data| {
-            index = index.next();
-            let entry = Entry::new(term, index, kind, data);
-            bytes += entry.size_bytes();
-            entry
-        });
-        let run: Arc<[Entry]> = entries.collect();
+        let run: Arc<[Entry]> = data
+            .into_iter()
+            .map(|data| {
+                index = index.next();
+                let entry = Entry::new(term, index, kind, data);
+                bytes += entry.size_bytes();
+                entry
+            })
+            .collect();
         self.log.push(Arc::clone(&run), 0);
+
         if let Some(state) = self.leader_state() {
             state.uncommitted_bytes += bytes;
             // Entries that fit into one message are sent as they are.
@@ -133,19 +150,23 @@ impl Raft {
     }
 
     pub(super) fn propose(&mut self, commands: Vec<Bytes>) {
-        let term = self.term();
-        let leader = self.leader;
-        let bytes_max = self.config.uncommitted_bytes_max;
-        let Some(state) = self.leader_state() else {
-            return self.reject(Rejection::NotLeader { leader });
+        let RoleState::Leader(state) = &self.role else {
+            self.reject(Rejection::NotLeader {
+                leader: self.leader,
+            });
+            return;
         };
         if let Some(Transfer { to, .. }) = state.transfer {
-            return self.reject(Rejection::Transferring { to });
+            self.reject(Rejection::Transferring { to });
+            return;
         }
-        if state.uncommitted_bytes >= bytes_max {
-            return self.reject(Rejection::Busy);
+        if state.uncommitted_bytes >= self.config.uncommitted_bytes_max {
+            self.reject(Rejection::Busy);
+            return;
         }
+
         let first = self.log.last().index.next();
+        let term = self.term();
         let count = commands.len();
         if count > 0 {
             self.append(EntryKind::Command, commands);
@@ -153,37 +174,43 @@ impl Raft {
         self.output
             .effects
             .push(Effect::Appended { first, term, count });
+
         self.replicate();
     }
 
     pub(super) fn tick_leader(&mut self) {
-        let heartbeat_ticks = self.config.heartbeat_ticks;
-        let quorum_ticks = self.config.election_timeout_ticks_min;
         if self.disk_is_stuck() {
             // Otherwise, the heartbeats would prevent the election of a node that can write.
-            return self.step_down(StepDownReason::StuckDisk);
+            self.step_down(StepDownReason::StuckDisk);
+            return;
         }
-        let Some(state) = self.leader_state() else {
+        let RoleState::Leader(state) = &mut self.role else {
             return;
         };
+
         for peer in state.peers.values_mut() {
             peer.catch_up.ticks = peer.catch_up.ticks.saturating_add(1);
         }
+
         state.quorum_elapsed += 1;
-        let check_quorum = state.quorum_elapsed >= quorum_ticks;
         state.heartbeat_elapsed += 1;
-        let heartbeat = state.heartbeat_elapsed >= heartbeat_ticks;
+        let check_quorum = state.quorum_elapsed >= self.config.election_timeout_ticks_min;
+        let heartbeat = state.heartbeat_elapsed >= self.config.heartbeat_ticks;
+
         if check_quorum {
             state.quorum_elapsed = 0;
             if !self.heard_from_a_quorum() {
                 // Without a majority, this leader cannot commit anything (check-quorum, thesis §6.2).
-                return self.step_down(StepDownReason::NoQuorum);
+                self.step_down(StepDownReason::NoQuorum);
+                return;
             }
             self.transfer_to_higher_priority();
         }
+
         self.tick_transfer();
         self.tick_removed_peers();
         self.tick_read_rounds();
+
         if heartbeat {
             if let Some(state) = self.leader_state() {
                 state.heartbeat_elapsed = 0;
@@ -194,32 +221,39 @@ impl Raft {
 
     /// Returns whether a majority has sent a message since the last call.
     fn heard_from_a_quorum(&mut self) -> bool {
-        let own = self.config.id;
         let Some(state) = self.leader_state() else {
             return false;
         };
-        let peers = state.peers.iter_mut();
-        let active = peers.filter_map(|(id, peer)| {
-            peer.was_active = std::mem::take(&mut peer.active);
-            peer.was_active.then_some((*id, true))
-        });
-        let heard = active.chain([(own, true)]).collect();
+
+        let mut heard = BTreeMap::new();
+        for (id, peer) in &mut state.peers {
+            peer.was_active = peer.active;
+            peer.active = false;
+            if peer.was_active {
+                heard.insert(*id, true);
+            }
+        }
+        heard.insert(self.config.id, true);
+
         vote_result(self.configurations.latest(), &heard) == VoteResult::Won
     }
 
     /// Commits the entries that a majority has on disk, if the last of them is of the current term (paper §5.4.2).
     pub(super) fn advance_commit(&mut self) {
         let index = self.committed_if(self.writes.durable());
-        if index > self.commit {
-            let first = !self.has_committed_in_its_term();
-            let committed_bytes = self.log.tail_bytes_between(self.commit, index);
-            self.commit = index;
-            if let Some(state) = self.leader_state() {
-                state.uncommitted_bytes -= committed_bytes;
-            }
-            if first {
-                self.start_read_round();
-            }
+        if index <= self.commit {
+            return;
+        }
+
+        let first = !self.has_committed_in_its_term();
+        let committed_bytes = self.log.tail_bytes_between(self.commit, index);
+        self.commit = index;
+        if let Some(state) = self.leader_state() {
+            state.uncommitted_bytes -= committed_bytes;
+        }
+
+        if first {
+            self.start_read_round();
         }
     }
 
@@ -229,16 +263,23 @@ impl Raft {
         let RoleState::Leader(state) = &self.role else {
             return self.commit;
         };
+
         let index = committed_index(self.configurations.latest(), |id| {
             if id == self.config.id {
                 own
             } else {
-                let peer = state.peers.get(&id);
-                peer.map_or(LogIndex::ZERO, |peer| peer.matched)
+                state
+                    .peers
+                    .get(&id)
+                    .map_or(LogIndex::ZERO, |peer| peer.matched)
             }
         });
-        let counts = index > self.commit && self.log.term_at(index) == Some(self.term());
-        if counts { index } else { self.commit }
+
+        if index > self.commit && self.log.term_at(index) == Some(self.term()) {
+            index
+        } else {
+            self.commit
+        }
     }
 
     /// Returns whether an entry of the current term is committed. Before that, a leader does not know how far the log

@@ -31,8 +31,11 @@ impl Raft {
     /// committed.
     #[must_use]
     pub fn participants(&self) -> BTreeSet<NodeId> {
-        let possible = self.configurations.candidates(self.commit);
-        let mut all: BTreeSet<NodeId> = possible.flat_map(Configuration::members).collect();
+        let mut all: BTreeSet<NodeId> = self
+            .configurations
+            .candidates(self.commit)
+            .flat_map(Configuration::members)
+            .collect();
         if let RoleState::Leader(state) = &self.role {
             all.extend(state.peers.keys());
         }
@@ -48,40 +51,48 @@ impl Raft {
     }
 
     pub(super) fn change_membership(&mut self, change: &Change) {
-        let leader = self.leader;
         if self.leader_state().is_none() {
-            return self.reject(Rejection::NotLeader { leader });
+            self.reject(Rejection::NotLeader {
+                leader: self.leader,
+            });
+            return;
         }
         if let Some(to) = self.transfer_target() {
-            return self.reject(Rejection::Transferring { to });
+            self.reject(Rejection::Transferring { to });
+            return;
         }
         if !self.has_committed_in_its_term() {
-            return self.reject(Rejection::NotReady);
+            self.reject(Rejection::NotReady);
+            return;
         }
         if self.change_is_under_way() {
-            return self.reject(Rejection::ChangeUnderWay);
+            self.reject(Rejection::ChangeUnderWay);
+            return;
         }
+
         let with_replacement = self.with_replacement(change);
-        match apply(
-            self.configurations.latest(),
-            with_replacement.as_ref().unwrap_or(change),
-        ) {
-            Ok(configuration) => {
-                let first = self.log.last().index.next();
-                let term = self.term();
-                let changes = configuration != **self.configurations.latest();
-                let count = usize::from(changes);
-                self.output
-                    .effects
-                    .push(Effect::Appended { first, term, count });
-                let requested = self.requested_promotions(change);
-                if changes {
-                    self.append_configuration(configuration);
-                }
-                self.promote_when_caught_up(&requested);
+        let full_change = with_replacement.as_ref().unwrap_or(change);
+        let configuration = match apply(self.configurations.latest(), full_change) {
+            Ok(configuration) => configuration,
+            Err(error) => {
+                self.reject(Rejection::Change(error));
+                return;
             }
-            Err(error) => self.reject(Rejection::Change(error)),
+        };
+
+        let changes = configuration != **self.configurations.latest();
+        let effect = Effect::Appended {
+            first: self.log.last().index.next(),
+            term: self.term(),
+            count: if changes { 1 } else { 0 },
+        };
+        self.output.effects.push(effect);
+
+        let requested = self.requested_promotions(change);
+        if changes {
+            self.append_configuration(configuration);
         }
+        self.promote_when_caught_up(&requested);
     }
 
     fn append_configuration(&mut self, configuration: Configuration) {
@@ -89,11 +100,13 @@ impl Raft {
         self.configurations
             .push(self.log.last().index, configuration);
         self.configuration_changed();
+
         self.update_peers();
         if let Some(state) = self.leader_state() {
             state.rounds.restart_lease();
         }
         self.replicate();
+
         // With another majority, more entries may be committed.
         self.advance_commit();
     }
@@ -107,23 +120,30 @@ impl Raft {
         let Some(state) = self.leader_state() else {
             return;
         };
+
         for id in members.iter().filter(|id| **id != own) {
-            let peer = state.peers.entry(*id);
-            let peer = peer.or_insert_with(|| PeerProgress::new(last));
+            let peer = state
+                .peers
+                .entry(*id)
+                .or_insert_with(|| PeerProgress::new(last));
             if peer.removed_at.is_some() {
                 // A node that was removed and added again may have an empty disk.
                 *peer = PeerProgress::new(last);
             }
+
             let joins = joining.contains(id);
             if joins && !peer.joining {
                 peer.start_catching_up(last);
             }
+            if !joins {
+                peer.promotion_requested = false;
+            }
             peer.joining = joins;
-            peer.promotion_requested &= joins;
         }
+
         for (id, peer) in &mut state.peers {
-            if !members.contains(id) {
-                peer.removed_at.get_or_insert(last);
+            if !members.contains(id) && peer.removed_at.is_none() {
+                peer.removed_at = Some(last);
             }
         }
     }
@@ -135,11 +155,15 @@ impl Raft {
         let Some(state) = self.leader_state() else {
             return;
         };
+
         state.peers.retain(|_, peer| {
             let Some(index) = peer.removed_at else {
                 return true;
             };
-            peer.removed_ticks += u32::from(commit >= index);
+            if commit >= index {
+                peer.removed_ticks += 1;
+            }
+
             let knows = peer.removed_round.is_some_and(|round| peer.round >= round);
             !knows && peer.removed_ticks < timeout
         });
@@ -156,12 +180,14 @@ impl Raft {
         if self.change_is_under_way() || self.transfer_target().is_some() {
             return;
         }
+
         let configuration = self.configurations.latest();
         let change = if configuration.is_joint() {
             configuration.auto_leave.then_some(Change::LeaveJoint)
         } else {
             self.promotion().map(Change::Auto)
         };
+
         if let Some(change) = change
             && let Ok(configuration) = apply(self.configurations.latest(), &change)
         {
@@ -178,9 +204,10 @@ impl Raft {
         {
             return;
         }
-        let term = self.term();
+
         if let Some(to) = self.most_advanced_voter() {
-            self.send(to, OpenMessage::TimeoutNow(TimeoutNow { term }));
+            let message = TimeoutNow { term: self.term() };
+            self.send(to, OpenMessage::TimeoutNow(message));
         }
         self.step_down(StepDownReason::Removed);
     }

@@ -112,6 +112,7 @@ impl Raft {
     pub fn new(config: Config, recovered: Recovered) -> Result<Self, ConfigError> {
         config.validate()?;
         recovered.validate().map_err(ConfigError::Recovered)?;
+
         let (at, base) = match &recovered.snapshot {
             Some(snapshot) => (snapshot.last.index, Arc::clone(&snapshot.configuration)),
             None => (LogIndex::ZERO, Arc::new(config.initial.clone())),
@@ -123,6 +124,7 @@ impl Raft {
             recovered.terms,
             recovered.tail,
         );
+
         let mut raft = Self {
             rng: Rng::new(config.seed),
             follower_reads: FollowerReads::new(config.start),
@@ -149,11 +151,12 @@ impl Raft {
             output: StepOutput::default(),
             halted: false,
         };
+
         raft.reset_election_timer();
         if raft.is_only_voter() && raft.log.last() != LogId::ZERO {
             let has_learners = !raft.configurations.latest().learners.is_empty();
-            let more = raft.config.alone_ticks;
-            let more = more.saturating_mul(if has_learners { 2 } else { 1 });
+            let factor = if has_learners { 2 } else { 1 };
+            let more = raft.config.alone_ticks.saturating_mul(factor);
             raft.election_timeout = raft.election_timeout.saturating_add(more);
         }
         Ok(raft)
@@ -166,16 +169,19 @@ impl Raft {
         if self.halted {
             return Vec::new();
         }
+
         let before = (self.role(), self.term(), self.leader);
         let mut outcome = self.handle(input);
         if outcome.is_ok() {
             self.continue_change();
             self.send_commit();
             self.step_down_if_removed();
+
             let now = (self.role(), self.term(), self.leader);
             if before != now {
                 self.fail_follower_reads();
             }
+
             self.combine_writes();
             self.return_committed();
             if before != now {
@@ -183,10 +189,12 @@ impl Raft {
                 let effect = Effect::RoleChanged { role, term, leader };
                 self.output.effects.push(effect);
             }
+
             if cfg!(debug_assertions) {
                 outcome = self.invariants();
             }
         }
+
         if let Err(violation) = outcome {
             self.halted = true;
             return vec![Effect::Halt(violation)];
@@ -221,12 +229,13 @@ impl Raft {
     fn tick(&mut self) {
         self.ticks += 1;
         self.clock = self.clock.saturating_add(1);
+
         if matches!(self.role, RoleState::Leader(_)) {
             self.tick_leader();
-            return;
+        } else {
+            self.tick_follower_reads();
+            self.tick_election();
         }
-        self.tick_follower_reads();
-        self.tick_election();
     }
 
     fn persisted(&mut self, through: WriteId) {
@@ -240,8 +249,9 @@ impl Raft {
     /// can neither vote nor be the leader.
     fn disk_is_stuck(&self) -> bool {
         let timeout = u64::from(self.config.election_timeout_ticks_min);
-        let since = self.writes.stuck_since();
-        since.is_some_and(|since| self.ticks - since >= timeout)
+        self.writes
+            .stuck_since()
+            .is_some_and(|since| self.ticks - since >= timeout)
     }
 
     fn send(&mut self, to: NodeId, message: OpenMessage) {
@@ -280,14 +290,19 @@ impl Raft {
         if nothing {
             return;
         }
+
         let append = match &mut output.append[..] {
             [one] => Arc::clone(one),
             runs => runs.iter().flat_map(|run| run.iter().cloned()).collect(),
         };
         output.append.clear();
+
+        let hard_state = output.hard_state_changed.then_some(self.hard_state);
+        output.hard_state_changed = false;
+
         let persist = Persist {
             write: self.writes.begin(self.log.last().index, self.ticks),
-            hard_state: std::mem::take(&mut output.hard_state_changed).then_some(self.hard_state),
+            hard_state,
             snapshot: output.snapshot.take(),
             truncate_from: output.truncate_from.take(),
             append,
@@ -298,19 +313,21 @@ impl Raft {
 
     /// Passes the entries that are committed and durable on this node to the caller, as an effect.
     fn return_committed(&mut self) {
-        if let Some((write, _)) = &self.restoring {
-            if !self.writes.is_finished(*write) {
-                return;
-            }
-            if let Some((_, snapshot)) = self.restoring.take() {
-                self.handed_out = snapshot.last.index;
-                self.output.effects.push(Effect::Restore(snapshot));
-            }
+        if let Some((write, _)) = &self.restoring
+            && !self.writes.is_finished(*write)
+        {
+            return;
         }
+        if let Some((_, snapshot)) = self.restoring.take() {
+            self.handed_out = snapshot.last.index;
+            self.output.effects.push(Effect::Restore(snapshot));
+        }
+
         let through = self.commit.min(self.writes.durable());
         if through <= self.handed_out {
             return;
         }
+
         let from = self.handed_out.next().max(self.log.tail_first());
         let entries = self.log.slice(from, through, usize::MAX, usize::MAX);
         self.handed_out = through;

@@ -151,9 +151,11 @@ impl PeerProgress {
             self.inflight.pop_front();
             self.inflight_bytes -= bytes;
         }
+
         let is_new = matched > self.matched;
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
+
         let found = match self.state {
             PeerState::Probe => self.next == self.matched.next(),
             PeerState::Replicate => false,
@@ -186,24 +188,27 @@ impl PeerProgress {
     /// the snapshot, and replication resumes after it with the next heartbeat response. If the transfer failed
     /// (`None`), replication resumes at the previous index, after a delay that grows with each consecutive failure.
     pub(super) fn record_snapshot_sent(&mut self, arrived: Option<LogIndex>) {
-        if self.state == PeerState::Snapshot {
-            self.probe(arrived.map_or(self.next, LogIndex::next));
-            self.paused = true;
-            match arrived {
-                Some(_) => self.failed_snapshots = 0,
-                None => {
-                    self.skipped_responses = (1 << self.failed_snapshots) - 1;
-                    self.failed_snapshots = (self.failed_snapshots + 1).min(DOUBLINGS_MAX);
-                }
-            }
+        if self.state != PeerState::Snapshot {
+            return;
+        }
+
+        self.probe(arrived.map_or(self.next, LogIndex::next));
+        self.paused = true;
+
+        if arrived.is_some() {
+            self.failed_snapshots = 0;
+        } else {
+            self.skipped_responses = (1 << self.failed_snapshots) - 1;
+            self.failed_snapshots = (self.failed_snapshots + 1).min(DOUBLINGS_MAX);
         }
     }
 
     /// Handles a heartbeat response by allowing another `AppendEntries`, because the previous one may have been lost.
     pub(super) fn resume(&mut self) {
-        match self.skipped_responses.checked_sub(1) {
-            Some(skipped_responses) => self.skipped_responses = skipped_responses,
-            None => self.paused = false,
+        if self.skipped_responses > 0 {
+            self.skipped_responses -= 1;
+        } else {
+            self.paused = false;
         }
     }
 
@@ -229,6 +234,7 @@ impl PeerProgress {
         if self.matched < self.catch_up.target || self.state != PeerState::Replicate {
             return;
         }
+
         self.catch_up.is_up_to_date = self.catch_up.ticks < ticks_max;
         self.catch_up.rounds = self.catch_up.rounds.saturating_add(1);
         self.catch_up.target = last;

@@ -48,17 +48,28 @@ impl Raft {
     /// Returns whether the node `id` is up to date (thesis §4.2.1), so that it could vote without delaying commits.
     #[must_use]
     pub fn has_caught_up(&self, id: NodeId) -> bool {
+        let RoleState::Leader(state) = &self.role else {
+            return false;
+        };
+
         let timeout = self.config.election_timeout_ticks_min;
-        matches!(&self.role, RoleState::Leader(state)
-            if state.peers.get(&id).is_some_and(|peer| peer.has_caught_up(timeout)))
+        state
+            .peers
+            .get(&id)
+            .is_some_and(|peer| peer.has_caught_up(timeout))
     }
 
     /// Returns whether a membership change has requested the promotion of the learner `id`. This leader promotes the
     /// learner as soon as it is up to date.
     #[must_use]
     pub fn is_promotion_pending(&self, id: NodeId) -> bool {
-        matches!(&self.role, RoleState::Leader(state)
-            if state.peers.get(&id).is_some_and(|peer| peer.promotion_requested))
+        let RoleState::Leader(state) = &self.role else {
+            return false;
+        };
+        state
+            .peers
+            .get(&id)
+            .is_some_and(|peer| peer.promotion_requested)
     }
 
     /// Returns the learners whose promotion `change` requests. Nodes that are not members yet are excluded, because
@@ -69,12 +80,15 @@ impl Raft {
         else {
             return Vec::new();
         };
+
         let learners = &self.configurations.latest().learners;
-        let requested = steps.iter().filter_map(|step| match step {
-            MemberChange::Join(id) => Some(*id).filter(|id| learners.contains(id)),
-            _ => None,
-        });
-        requested.collect()
+        steps
+            .iter()
+            .filter_map(|step| match step {
+                MemberChange::Join(id) if learners.contains(id) => Some(*id),
+                _ => None,
+            })
+            .collect()
     }
 
     /// If `change` removes or demotes a voter and leaves an even number of voters, returns an extended change that also
@@ -84,16 +98,21 @@ impl Raft {
         let Change::Auto(steps) = change else {
             return None;
         };
+
         let before = self.configurations.latest();
-        let next = apply(self.configurations.latest(), change).ok()?;
+        let next = apply(before, change).ok()?;
         if next.voters.len() >= before.voters.len() || !next.voters.len().is_multiple_of(2) {
             return None;
         }
-        let requested = self.requested_promotions(change).into_iter();
-        let mut spares = requested.chain(next.joining.iter().copied());
-        let is_ready = |id: &NodeId| next.joining.contains(id) && self.has_caught_up(*id);
+
+        let spare = self
+            .requested_promotions(change)
+            .into_iter()
+            .chain(next.joining.iter().copied())
+            .find(|id| next.joining.contains(id) && self.has_caught_up(*id))?;
+
         let mut steps = steps.clone();
-        steps.push(MemberChange::AddVoter(spares.find(is_ready)?));
+        steps.push(MemberChange::AddVoter(spare));
         Some(Change::Auto(steps))
     }
 
@@ -103,9 +122,9 @@ impl Raft {
         let last = self.log.last().index;
         for id in requested {
             // Another part of the same change may have given the node another role.
-            if let Some(peer) = self
-                .peer(*id)
-                .filter(|peer| peer.joining && !peer.promotion_requested)
+            if let Some(peer) = self.peer(*id)
+                && peer.joining
+                && !peer.promotion_requested
             {
                 peer.promotion_requested = true;
                 peer.start_catching_up(last);
@@ -120,15 +139,23 @@ impl Raft {
         };
         let configuration = self.configurations.latest();
         let timeout = self.config.election_timeout_ticks_min;
+
         let is_ready = |id: NodeId| match state.peers.get(&id) {
             Some(peer) => peer.has_caught_up(timeout),
             None => id == self.config.id && configuration.voters.contains(&id),
         };
         let failed = || {
-            let overdue = |id: &NodeId| Some((state.peers.get(id)?.catch_up.ticks, *id));
-            let (ticks, id) = configuration.voters.iter().filter_map(overdue).max()?;
+            let (ticks, id) = configuration
+                .voters
+                .iter()
+                .filter_map(|id| {
+                    let peer = state.peers.get(id)?;
+                    Some((peer.catch_up.ticks, *id))
+                })
+                .max()?;
             (ticks >= timeout.saturating_mul(FAILED_AFTER)).then_some(id)
         };
+
         configuration.next_promotion(is_ready, |id| self.is_promotion_pending(id), failed)
     }
 }
@@ -148,11 +175,13 @@ impl Configuration {
         if let Some(requested) = ready().find(|id| is_requested(*id)) {
             return Some(vec![MemberChange::AddVoter(requested)]);
         }
-        let mut ready = ready();
-        let first = ready.next()?;
+
+        let mut spares = ready();
+        let first = spares.next()?;
         if self.voters.len().is_multiple_of(2) {
             return Some(vec![MemberChange::AddVoter(first)]);
         }
+
         if let Some(failed) = failed() {
             return Some(vec![
                 MemberChange::AddVoter(first),
@@ -160,8 +189,14 @@ impl Configuration {
                 MemberChange::Join(failed),
             ]);
         }
-        let second = ready.next()?;
-        let are_all_ready = self.voters.iter().all(|id| is_ready(*id));
-        are_all_ready.then(|| [first, second].map(MemberChange::AddVoter).into())
+
+        let second = spares.next()?;
+        if !self.voters.iter().all(|id| is_ready(*id)) {
+            return None;
+        }
+        Some(vec![
+            MemberChange::AddVoter(first),
+            MemberChange::AddVoter(second),
+        ])
     }
 }

@@ -64,11 +64,13 @@ impl Raft {
         if self.writes.is_empty() {
             return false;
         }
+
         let decides = match &self.role {
             RoleState::Follower => false,
             RoleState::PreCandidate { .. } | RoleState::Candidate { .. } => true,
             RoleState::Leader(_) => self.committed_if(self.log.last().index) > self.commit,
         };
+
         // This includes a snapshot that is not installed yet, because everything in it is committed.
         decides || self.commit > self.writes.durable()
     }
@@ -101,8 +103,11 @@ impl Raft {
     #[must_use]
     pub fn is_only_voter(&self) -> bool {
         let configuration = self.configurations.latest();
-        let mut voters = configuration.voters.union(&configuration.voters_outgoing);
-        configuration.votes(self.config.id) && voters.all(|voter| *voter == self.config.id)
+        configuration.votes(self.config.id)
+            && configuration
+                .voters
+                .union(&configuration.voters_outgoing)
+                .all(|voter| *voter == self.config.id)
     }
 
     /// Returns the latest snapshot of this node. The snapshot may not be on disk yet.
@@ -120,10 +125,12 @@ impl Raft {
         if index > self.handed_out || index <= newest.index {
             return None;
         }
+
         let configuration = self.configurations.at(index)?;
         if configuration.voters.is_empty() {
             return None;
         }
+
         Some(SnapshotMeta {
             last: LogId::new(self.log.term_at(index)?, index),
             configuration: Arc::clone(configuration),

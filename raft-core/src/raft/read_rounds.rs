@@ -9,7 +9,6 @@
 use std::collections::VecDeque;
 
 use super::leader::as_index;
-use super::peer_progress::PeerProgress;
 use super::{Raft, RoleState};
 use crate::quorum::committed_index;
 use crate::{
@@ -74,11 +73,13 @@ impl HeartbeatRounds {
 }
 
 fn own_reads(origins: impl IntoIterator<Item = ReadOrigin>) -> Vec<ReadId> {
-    let own = |origin| match origin {
-        ReadOrigin::Own(read) => Some(read),
-        ReadOrigin::Follower(..) => None,
-    };
-    origins.into_iter().filter_map(own).collect()
+    origins
+        .into_iter()
+        .filter_map(|origin| match origin {
+            ReadOrigin::Own(read) => Some(read),
+            ReadOrigin::Follower(..) => None,
+        })
+        .collect()
 }
 
 impl Raft {
@@ -88,28 +89,35 @@ impl Raft {
             return;
         };
         if state.transfer.is_some() {
-            return self.send_read_index_response(from, m.batch, None);
+            self.send_read_index_response(from, m.batch, None);
+            return;
         }
         if !state.peers.contains_key(&from) {
             return;
         }
+
         if self.is_majority_with(from) {
             self.send_commit_to(from);
-            return self.send_read_index_response(from, m.batch, Some(self.commit));
+            self.send_read_index_response(from, m.batch, Some(self.commit));
+            return;
         }
+
         let Some(state) = self.leader_state() else {
             return;
         };
         let rounds = &mut state.rounds;
         let origin = ReadOrigin::Follower(from, m.batch);
-        let mut confirming = rounds.in_progress.iter().flat_map(|round| &round.origins);
-        if confirming.any(|other| *other == origin) {
+        if let Some(round) = &rounds.in_progress
+            && round.origins.contains(&origin)
+        {
             return;
         }
+
         // A node has only one request at a time. If an earlier one is still waiting, it is either the same or outdated.
-        let others =
-            |other: &ReadOrigin| !matches!(other, ReadOrigin::Follower(id, _) if *id == from);
-        rounds.waiting.retain(others);
+        rounds.waiting.retain(|other| match other {
+            ReadOrigin::Own(_) => true,
+            ReadOrigin::Follower(id, _) => *id != from,
+        });
         self.wait_for_round(origin);
     }
 
@@ -117,34 +125,50 @@ impl Raft {
     /// round. The follower sent the request after the reads arrived, and had not entered a higher term. The request
     /// therefore proves as much as a heartbeat response.
     fn is_majority_with(&self, from: NodeId) -> bool {
-        let both = |id| LogIndex(u64::from(id == self.config.id || id == from));
-        self.has_committed_in_its_term()
-            && committed_index(self.configurations.latest(), both) > LogIndex(0)
+        if !self.has_committed_in_its_term() {
+            return false;
+        }
+
+        // The two nodes are a majority if their acknowledgements alone would commit an entry.
+        let acknowledged = |id| {
+            if id == self.config.id || id == from {
+                LogIndex(1)
+            } else {
+                LogIndex::ZERO
+            }
+        };
+        committed_index(self.configurations.latest(), acknowledged) > LogIndex::ZERO
     }
 
     fn send_read_index_response(&mut self, to: NodeId, batch: ReadBatch, index: Option<LogIndex>) {
-        let term = self.term();
-        let response = ReadIndexResponse { term, batch, index };
+        let response = ReadIndexResponse {
+            term: self.term(),
+            batch,
+            index,
+        };
         self.send(to, OpenMessage::ReadIndexResponse(response));
     }
 
     pub(super) fn wait_for_round(&mut self, origin: ReadOrigin) {
-        let reads_max = self.config.reads_max;
-        let ticks = self.ticks;
-        let Some(state) = self.leader_state() else {
+        let RoleState::Leader(state) = &mut self.role else {
             return;
         };
+
         let rounds = &mut state.rounds;
-        let confirming = rounds.in_progress.as_ref();
-        let confirming = confirming.map_or(0, |round| round.origins.len());
-        if rounds.waiting.len() + confirming >= reads_max {
-            return match origin {
+        let confirming = rounds
+            .in_progress
+            .as_ref()
+            .map_or(0, |round| round.origins.len());
+        if rounds.waiting.len() + confirming >= self.config.reads_max {
+            match origin {
                 ReadOrigin::Own(read) => self.fail_reads(vec![read], Rejection::Busy),
                 ReadOrigin::Follower(to, batch) => self.send_read_index_response(to, batch, None),
-            };
+            }
+            return;
         }
+
         if rounds.waiting.is_empty() {
-            rounds.waiting_since = ticks;
+            rounds.waiting_since = self.ticks;
         }
         rounds.waiting.push(origin);
         self.start_read_round();
@@ -156,6 +180,7 @@ impl Raft {
         if !self.has_committed_in_its_term() {
             return;
         }
+
         let index = self.commit;
         let Some(state) = self.leader_state() else {
             return;
@@ -164,6 +189,7 @@ impl Raft {
         if rounds.in_progress.is_some() || rounds.waiting.is_empty() {
             return;
         }
+
         rounds.in_progress = Some(ReadRound {
             number: Round(rounds.last.0 + 1),
             index,
@@ -189,6 +215,7 @@ impl Raft {
         let Some(state) = self.leader_state() else {
             return Round(0);
         };
+
         let rounds = &mut state.rounds;
         rounds.last.0 += 1;
         if leases && !rounds.lease_given_up {
@@ -206,50 +233,50 @@ impl Raft {
     /// Determines which heartbeat rounds a majority has answered, and answers the reads that have waited for those
     /// rounds.
     pub(super) fn confirm_rounds(&mut self) {
-        let own_id = self.config.id;
         let RoleState::Leader(state) = &mut self.role else {
             return;
         };
+
         let rounds = &mut state.rounds;
         let peers = &state.peers;
         let answered = committed_index(self.configurations.latest(), |id| {
-            let round_of = |peer: &PeerProgress| as_index(peer.round);
-            if id == own_id {
+            if id == self.config.id {
                 as_index(rounds.last)
             } else {
-                peers.get(&id).map_or(LogIndex::ZERO, round_of)
+                peers
+                    .get(&id)
+                    .map_or(LogIndex::ZERO, |peer| as_index(peer.round))
             }
         });
         let answered = Round(answered.0);
+
         while let Some((round, clock)) = rounds.unanswered.front().copied()
             && round <= answered
         {
             rounds.unanswered.pop_front();
             rounds.lease_from = Some(clock);
         }
-        if rounds
-            .in_progress
-            .as_ref()
-            .is_none_or(|round| round.number > answered)
-        {
+
+        let confirmed = rounds.in_progress.take_if(|round| round.number <= answered);
+        let Some(round) = confirmed else {
             return;
-        }
-        if let Some(round) = rounds.in_progress.take() {
-            let index = Some(round.index);
-            for origin in &round.origins {
-                if let ReadOrigin::Follower(to, batch) = *origin {
-                    self.send_read_index_response(to, batch, index);
-                }
-            }
-            let reads = own_reads(round.origins);
-            if !reads.is_empty() {
-                self.output.effects.push(Effect::ReadReady(ReadReady {
-                    reads,
-                    index: round.index,
-                    lease_until_ticks: None,
-                }));
+        };
+
+        for origin in &round.origins {
+            if let ReadOrigin::Follower(to, batch) = *origin {
+                self.send_read_index_response(to, batch, Some(round.index));
             }
         }
+
+        let reads = own_reads(round.origins);
+        if !reads.is_empty() {
+            self.output.effects.push(Effect::ReadReady(ReadReady {
+                reads,
+                index: round.index,
+                lease_until_ticks: None,
+            }));
+        }
+
         self.start_read_round();
     }
 
@@ -260,13 +287,16 @@ impl Raft {
         let Some(state) = self.leader_state() else {
             return;
         };
+
         let rounds = &mut state.rounds;
-        let is_late = |round: &mut ReadRound| ticks - round.since >= timeout;
-        let late = rounds.in_progress.take_if(is_late);
-        let mut late = late.map(|round| round.origins).unwrap_or_default();
+        let late_round = rounds
+            .in_progress
+            .take_if(|round| ticks - round.since >= timeout);
+        let mut late = late_round.map(|round| round.origins).unwrap_or_default();
         if !rounds.waiting.is_empty() && ticks - rounds.waiting_since >= timeout {
             late.append(&mut rounds.waiting);
         }
+
         if !late.is_empty() {
             self.fail_reads(own_reads(late), Rejection::ReadTimedOut);
             self.start_read_round();
@@ -278,10 +308,12 @@ impl Raft {
         let Some(state) = self.leader_state() else {
             return;
         };
+
         let rounds = &mut state.rounds;
         let confirming = rounds.in_progress.take();
         let mut origins = confirming.map(|round| round.origins).unwrap_or_default();
         origins.append(&mut rounds.waiting);
+
         for origin in &origins {
             if let ReadOrigin::Follower(to, batch) = *origin {
                 self.send_read_index_response(to, batch, None);
@@ -299,14 +331,13 @@ impl Raft {
         if state.rounds.lease_given_up || !self.has_committed_in_its_term() {
             return None;
         }
+
         // A node that answers between two of its ticks has promised up to one tick less than the timeout.
         let lease = self
             .config
             .election_timeout_ticks_min
             .saturating_sub(drift + 1);
-        state
-            .rounds
-            .lease_from
-            .map(|from| from.saturating_add(u64::from(lease)))
+        let from = state.rounds.lease_from?;
+        Some(from.saturating_add(u64::from(lease)))
     }
 }

@@ -52,32 +52,41 @@ impl FollowerReads {
 impl Raft {
     /// Handles a read that was requested on this node.
     pub(super) fn request_read(&mut self, read: ReadId) {
-        let leader = self.leader;
-        let reads_max = self.config.reads_max;
-        let lease = self.lease_until().filter(|until| self.clock < *until);
         if let Some(to) = self.transfer_target() {
-            return self.fail_reads(vec![read], Rejection::Transferring { to });
+            self.fail_reads(vec![read], Rejection::Transferring { to });
+            return;
         }
-        if let Some(until) = lease {
-            return self.output.effects.push(Effect::ReadReady(ReadReady {
+
+        if let Some(until) = self.lease_until()
+            && self.clock < until
+        {
+            self.output.effects.push(Effect::ReadReady(ReadReady {
                 reads: vec![read],
                 index: self.commit,
                 lease_until_ticks: Some(until),
             }));
+            return;
         }
+
         if self.leader_state().is_some() {
-            return self.wait_for_round(ReadOrigin::Own(read));
+            self.wait_for_round(ReadOrigin::Own(read));
+            return;
         }
-        if leader.is_none() {
-            return self.fail_reads(vec![read], Rejection::NotLeader { leader });
+        if self.leader.is_none() {
+            self.fail_reads(vec![read], Rejection::NotLeader { leader: None });
+            return;
         }
-        if self.follower_reads.sent.len() + self.follower_reads.waiting.len() >= reads_max {
-            return self.fail_reads(vec![read], Rejection::Busy);
+
+        let reads = &mut self.follower_reads;
+        if reads.sent.len() + reads.waiting.len() >= self.config.reads_max {
+            self.fail_reads(vec![read], Rejection::Busy);
+            return;
         }
-        if self.follower_reads.waiting.is_empty() {
-            self.follower_reads.waiting_since = self.ticks;
+
+        if reads.waiting.is_empty() {
+            reads.waiting_since = self.ticks;
         }
-        self.follower_reads.waiting.push(read);
+        reads.waiting.push(read);
         self.send_read_batch();
     }
 
@@ -94,6 +103,7 @@ impl Raft {
         if !reads.sent.is_empty() || reads.waiting.is_empty() {
             return;
         }
+
         reads.sent = std::mem::take(&mut reads.waiting);
         reads.sent_since = reads.waiting_since;
         reads.last.number += 1;
@@ -102,31 +112,35 @@ impl Raft {
 
     fn send_read_index(&mut self) {
         self.follower_reads.resend_in = self.config.heartbeat_ticks;
-        let term = self.term();
-        let batch = self.follower_reads.last;
+
         if let Some(leader) = self.leader {
-            self.send(leader, OpenMessage::ReadIndex(ReadIndex { term, batch }));
+            let request = ReadIndex {
+                term: self.term(),
+                batch: self.follower_reads.last,
+            };
+            self.send(leader, OpenMessage::ReadIndex(request));
         }
     }
 
     /// Resends an unanswered request after a while, because the request or its response may have been lost. Also fails
     /// reads that have waited too long.
     pub(super) fn tick_follower_reads(&mut self) {
-        if self.follower_reads.sent.is_empty() {
+        let reads = &mut self.follower_reads;
+        if reads.sent.is_empty() {
             return;
         }
-        self.follower_reads.resend_in = self.follower_reads.resend_in.saturating_sub(1);
-        let ticks = self.ticks;
+
+        reads.resend_in = reads.resend_in.saturating_sub(1);
+
         let timeout = u64::from(self.config.election_timeout_ticks_max);
-        let reads = &mut self.follower_reads;
-        if ticks - reads.sent_since >= timeout {
+        if self.ticks - reads.sent_since >= timeout {
             let mut late = std::mem::take(&mut reads.sent);
-            if ticks - reads.waiting_since >= timeout {
+            if self.ticks - reads.waiting_since >= timeout {
                 late.append(&mut reads.waiting);
             }
             self.fail_reads(late, Rejection::ReadTimedOut);
             self.send_read_batch();
-        } else if self.follower_reads.resend_in == 0 {
+        } else if reads.resend_in == 0 {
             self.send_read_index();
         }
     }
@@ -146,6 +160,7 @@ impl Raft {
         {
             return; // A late or repeated response.
         }
+
         let reads = std::mem::take(&mut self.follower_reads.sent);
         match m.index {
             Some(index) => self.output.effects.push(Effect::ReadReady(ReadReady {

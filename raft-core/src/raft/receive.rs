@@ -13,10 +13,12 @@ impl Raft {
             self.ignore(envelope.from, reason);
             return Ok(());
         }
+
         let Envelope { from, message, .. } = envelope;
         if !self.apply_term_rule(from, &message) {
             return Ok(());
         }
+
         match message {
             Message::Open(OpenMessage::AppendEntries(m)) => return self.append_entries(from, &m),
             Message::Open(OpenMessage::Heartbeat(m)) => self.heartbeat(from, &m),
@@ -45,12 +47,14 @@ impl Raft {
             // A node that hears from a leader does not help to depose it (thesis §4.2.3).
             return false;
         }
+
         if term > self.term() {
             // A leader has to step down even if its disk is stuck. Other nodes ignore the message, because they cannot
             // store the new term.
             if self.writes.is_full() && !matches!(self.role, RoleState::Leader(_)) {
                 return false;
             }
+
             match message {
                 // No node has entered the term of a pre-vote yet (thesis §9.6).
                 Message::Open(OpenMessage::PreVote(_))
@@ -69,16 +73,13 @@ impl Raft {
 
     /// Answers a request of an older term, so that its sender learns the current one. Responses need no answer.
     fn answer_old_term(&mut self, from: NodeId, message: &Message) {
-        let term = self.term();
         match message {
             Message::Open(OpenMessage::PreVote(_)) => {
-                self.send(
-                    from,
-                    OpenMessage::PreVoteResponse(PreVoteResponse {
-                        term,
-                        granted: false,
-                    }),
-                );
+                let response = PreVoteResponse {
+                    term: self.term(),
+                    granted: false,
+                };
+                self.send(from, OpenMessage::PreVoteResponse(response));
             }
             Message::Open(
                 OpenMessage::AppendEntries(_)
@@ -93,11 +94,10 @@ impl Raft {
 
     /// Sends the current term to a node that has an older one.
     pub(super) fn send_term(&mut self, to: NodeId) {
-        let term = self.term();
-        let round = Round(0);
-        self.send(
-            to,
-            OpenMessage::HeartbeatResponse(HeartbeatResponse { term, round }),
-        );
+        let response = HeartbeatResponse {
+            term: self.term(),
+            round: Round(0),
+        };
+        self.send(to, OpenMessage::HeartbeatResponse(response));
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::leader::LeaderState;
 use super::peer_progress::PeerProgress;
 use super::{Raft, RoleState};
 use crate::{
@@ -20,6 +19,7 @@ impl Raft {
         let Some(state) = self.leader_state() else {
             return;
         };
+
         let mut heartbeats = Vec::with_capacity(state.peers.len());
         for (id, peer) in &mut state.peers {
             let commit = commit.min(peer.matched);
@@ -27,6 +27,7 @@ impl Raft {
             if peer.removed_at.is_some_and(|index| commit >= index) {
                 peer.removed_round.get_or_insert(round);
             }
+
             let heartbeat = Heartbeat {
                 term,
                 commit,
@@ -34,6 +35,7 @@ impl Raft {
             };
             heartbeats.push((*id, heartbeat));
         }
+
         for (to, heartbeat) in heartbeats {
             self.send(to, OpenMessage::Heartbeat(heartbeat));
         }
@@ -48,31 +50,39 @@ impl Raft {
         let Some(peer) = self.peer(from) else {
             return;
         };
+
         peer.active = true;
         if m.round.0 == 0 {
             return; // The response to another message. It only reports the term.
         }
+
         let was_paused = peer.state == PeerState::Probe && peer.paused;
         peer.resume();
         peer.finish_round(last, timeout);
+
         // Reads start rounds of their own, but checking once per heartbeat interval is enough.
         let (before, since) = peer.matched_before;
         let due = ticks - since >= heartbeat_ticks;
         if due {
             peer.matched_before = (peer.matched, ticks);
         }
+
         // While the next entries are read from disk, there is nothing to acknowledge.
-        let stuck = due && peer.matched == before && peer.reading.is_none();
+        let made_no_progress = due && peer.matched == before && peer.reading.is_none();
+        let is_stuck =
+            peer.state == PeerState::Replicate && peer.matched < last && made_no_progress;
+
         let is_new = m.round > peer.round;
         peer.round = peer.round.max(m.round);
-        let is_stuck = peer.state == PeerState::Replicate && peer.matched < last && stuck;
+
         let next = peer.next;
         let probes_again = was_paused && !peer.paused;
-        if is_stuck || probes_again && !self.is_cheap_to_repeat(next) {
+        if is_stuck || (probes_again && !self.is_cheap_to_repeat(next)) {
             // The entries may be lost, or only delayed by a slow link or disk. The response to an empty message shows
             // whether they must be sent again.
             self.check_match(from, next);
         }
+
         self.replicate_to(from);
         if is_new {
             self.confirm_rounds();
@@ -81,10 +91,14 @@ impl Raft {
 
     /// Returns whether the entries from `next` on are small enough to resend with each heartbeat without congestion.
     fn is_cheap_to_repeat(&self, next: LogIndex) -> bool {
-        let last = self.log.last().index;
-        next >= self.log.tail_first()
-            && self.log.tail_bytes_between(next.prev(), last)
-                <= self.config.append_bytes_idle_max / 32
+        if next < self.log.tail_first() {
+            return false;
+        }
+
+        let bytes = self
+            .log
+            .tail_bytes_between(next.prev(), self.log.last().index);
+        bytes <= self.config.append_bytes_idle_max / 32
     }
 
     /// Sends an empty AppendEntries to find out whether the follower has all entries before `next`.
@@ -104,6 +118,7 @@ impl Raft {
             return;
         };
         peer.active = true;
+
         match m.outcome {
             AppendOutcome::Accepted { matched } => {
                 let is_new = peer.record_accepted(matched, start);
@@ -122,6 +137,7 @@ impl Raft {
                 if late || prev <= peer.matched {
                     return;
                 }
+
                 let common = if hint.index < start {
                     hint.index.next() // The follower needs a snapshot.
                 } else {
@@ -133,6 +149,7 @@ impl Raft {
                 }
             }
         }
+
         self.replicate_to(from);
     }
 
@@ -147,15 +164,17 @@ impl Raft {
     /// Discards the acknowledgements of a peer that has lost the acknowledged entries.
     pub(super) fn peer_forgot(&mut self, id: NodeId) {
         let last = self.log.last().index;
-        if let Some(peer) = self.peer(id) {
-            let removed_at = peer.removed_at;
-            let joining = peer.joining;
-            let requested = peer.promotion_requested;
-            *peer = PeerProgress::new(last);
-            (peer.removed_at, peer.joining, peer.promotion_requested) =
-                (removed_at, joining, requested);
-            self.replicate_to(id);
-        }
+        let Some(peer) = self.peer(id) else {
+            return;
+        };
+
+        let mut fresh = PeerProgress::new(last);
+        fresh.removed_at = peer.removed_at;
+        fresh.joining = peer.joining;
+        fresh.promotion_requested = peer.promotion_requested;
+        *peer = fresh;
+
+        self.replicate_to(id);
     }
 
     /// Sends the commit index to the followers that have not received it during the current call to `step`.
@@ -173,6 +192,7 @@ impl Raft {
         if !is_all {
             return;
         }
+
         let mut messages = Vec::new();
         for (id, peer) in &mut state.peers {
             let commit = commit.min(peer.matched);
@@ -181,6 +201,7 @@ impl Raft {
                 messages.push((*id, CommitAdvanced { term, commit }));
             }
         }
+
         for (to, message) in messages {
             self.send(to, OpenMessage::CommitAdvanced(message));
         }
@@ -192,6 +213,7 @@ impl Raft {
         let term = self.term();
         let commit = self.commit;
         let Some(peer) = self.peer(id) else { return };
+
         let commit = commit.min(peer.matched);
         if commit > peer.commit_sent {
             peer.commit_sent = commit;
@@ -204,6 +226,7 @@ impl Raft {
         let Some(state) = self.leader_state() else {
             return;
         };
+
         // Followers take turns, one message at a time, so that those that lack the same entries receive the same slice,
         // and the same encoded frame.
         let mut behind: Vec<NodeId> = state.peers.keys().copied().collect();
@@ -225,12 +248,14 @@ impl Raft {
         let tail_first = self.log.tail_first();
         let start = self.log.start().index;
         let request = RequestId(self.last_read_request.0 + 1);
+
         let Some(peer) = self.peer(to) else {
             return false;
         };
         if peer.reading.is_some() || !peer.has_room(inflight_max, inflight_bytes_max) {
             return false;
         }
+
         let next = peer.next;
         if next > last && peer.state == PeerState::Replicate {
             return false;
@@ -239,12 +264,14 @@ impl Raft {
             self.send_snapshot(to);
             return false;
         }
+
         if next < tail_first {
             peer.reading = Some((request, next));
             self.last_read_request = request;
             self.read(request, next, tail_first.prev());
             return false;
         }
+
         let entries = self.slice(next);
         self.send_append(to, next, entries);
         true
@@ -264,28 +291,29 @@ impl Raft {
     /// Asks the caller to read the entries for one `AppendEntries` from disk.
     fn read(&mut self, request: RequestId, from: LogIndex, through: LogIndex) {
         let (entries_max, bytes_max) = self.message_limits(from);
-        let entries_max = entries_max as u64;
+        let limit = LogIndex(from.0.saturating_add(entries_max as u64 - 1));
         self.output.effects.push(Effect::Read {
             request,
             from,
-            through: through.min(LogIndex(from.0.saturating_add(entries_max - 1))),
+            through: through.min(limit),
             bytes_max,
         });
     }
 
     /// Returns the entries for one `AppendEntries` that starts at index `next`.
     fn slice(&mut self, next: LogIndex) -> Arc<[Entry]> {
-        if let RoleState::Leader(LeaderState {
-            slice: Some(slice), ..
-        }) = &self.role
+        if let RoleState::Leader(state) = &self.role
+            && let Some(slice) = &state.slice
             && slice.first().is_some_and(|entry| entry.id.index == next)
         {
             return Arc::clone(slice);
         }
+
         let last = self.log.last().index;
         if next > last {
             return Arc::from([]);
         }
+
         let (entries_max, bytes_max) = self.message_limits(next);
         let slice = self.log.slice(next, last, entries_max, bytes_max);
         if let Some(state) = self.leader_state() {
@@ -297,26 +325,24 @@ impl Raft {
     /// Sends `entries`, which start at `next`. If they are empty, the response shows whether the follower has all
     /// entries before `next`.
     fn send_append(&mut self, to: NodeId, next: LogIndex, entries: Arc<[Entry]>) {
-        let term = self.term();
-        let commit = self.commit;
-        let prev = LogId::new(
-            self.log.term_at(next.prev()).unwrap_or_default(),
-            next.prev(),
-        );
+        let prev_term = self.log.term_at(next.prev()).unwrap_or_default();
         let message = AppendEntries {
-            term,
-            prev,
+            term: self.term(),
+            prev: LogId::new(prev_term, next.prev()),
             entries,
-            commit,
+            commit: self.commit,
         };
+
         let bytes = message.entries.iter().map(Entry::size_bytes).sum();
         if let Some(peer) = self.peer(to) {
             // In `Probe`, nothing more is sent before the response, so empty messages count, too.
             if peer.state == PeerState::Probe || !message.entries.is_empty() {
                 peer.record_sent(message.last_index(), bytes);
             }
-            peer.commit_sent = peer.commit_sent.max(commit.min(message.last_index()));
+            let commit = message.commit.min(message.last_index());
+            peer.commit_sent = peer.commit_sent.max(commit);
         }
+
         self.send(to, OpenMessage::AppendEntries(message));
     }
 
@@ -327,14 +353,17 @@ impl Raft {
     ) -> Result<(), Violation> {
         let start = self.log.start().index;
         let waiting = self.leader_state().and_then(|state| {
-            let mut peers = state.peers.iter_mut();
-            peers.find(|(_, peer)| peer.reading.is_some_and(|(id, _)| id == request))
+            state
+                .peers
+                .iter_mut()
+                .find(|(_, peer)| peer.reading.is_some_and(|(id, _)| id == request))
         });
         let Some((&to, peer)) = waiting else {
             // This node no longer leads, or looks for the last common entry elsewhere. The requested entries may be
             // gone.
             return Ok(());
         };
+
         let from = peer.reading.take().map(|(_, from)| from);
         let next = peer.next;
         if from != Some(next) || next.prev() < start {
@@ -343,13 +372,19 @@ impl Raft {
             self.replicate_to(to);
             return Ok(());
         }
-        let is_in_snapshot = (self.snapshot.as_ref()).is_some_and(|it| next <= it.last.index);
+
+        let is_in_snapshot = self
+            .snapshot
+            .as_ref()
+            .is_some_and(|snapshot| next <= snapshot.last.index);
         if is_in_snapshot && result == Err(ReadFailure::Compacted) {
             self.send_snapshot(to);
             return Ok(());
         }
+
         let mut entries = result.map_err(|failure| Violation::Log(failure.to_string()))?;
         entries.truncate(self.config.append_entries_max);
+
         let mut expected = next;
         for entry in &entries {
             if entry.id.index != expected || !self.log.contains(entry.id) {
@@ -366,6 +401,7 @@ impl Raft {
                 "the log on disk has no entry {next}"
             )));
         }
+
         self.send_append(to, next, Arc::from(entries));
         self.replicate_to(to);
         Ok(())

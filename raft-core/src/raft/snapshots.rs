@@ -29,9 +29,11 @@ impl Raft {
         if self.snapshot_at(last.index).as_ref() != Some(&snapshot) {
             return;
         }
+
         let start = self.compaction_limit(last.index);
         self.log.compact(start.max(self.log.start().index));
         self.configurations.compact(last.index);
+
         self.snapshot = Some(snapshot.clone());
         self.output.snapshot = Some(Box::new(SnapshotWrite {
             snapshot,
@@ -52,15 +54,17 @@ impl Raft {
         let RoleState::Leader(state) = &self.role else {
             return margin;
         };
-        let heard = state
+
+        state
             .peers
             .iter()
-            .filter(|(_, peer)| peer.was_active || peer.active);
-        let needed = heard.map(|(id, peer)| {
-            let sending = self.snapshot_transfers.get(id).copied().unwrap_or_default();
-            peer.matched.max(sending)
-        });
-        needed.filter(|at| *at >= held).fold(margin, LogIndex::min)
+            .filter(|(_, peer)| peer.was_active || peer.active)
+            .map(|(id, peer)| {
+                let sending = self.snapshot_transfers.get(id).copied().unwrap_or_default();
+                peer.matched.max(sending)
+            })
+            .filter(|needed| *needed >= held)
+            .fold(margin, LogIndex::min)
     }
 
     /// Sends a follower the snapshot, unless a transfer to it is in progress.
@@ -69,13 +73,13 @@ impl Raft {
         let Some(snapshot) = self.snapshot.clone() else {
             return;
         };
-        let last = snapshot.last.index;
         let Some(peer) = self.peer(to) else {
             return;
         };
         peer.wait_for_snapshot();
+
         if let Entry::Vacant(sending) = self.snapshot_transfers.entry(to) {
-            sending.insert(last);
+            sending.insert(snapshot.last.index);
             let message = InstallSnapshot { term, snapshot };
             let effect = Effect::SendSnapshot { to, message };
             self.output.effects.push(effect);
@@ -100,6 +104,7 @@ impl Raft {
             self.ignore(from, reason);
             return Ok(());
         }
+
         if m.term > self.term() {
             self.become_follower(m.term, None);
         } else if m.term < self.term() {
@@ -107,6 +112,7 @@ impl Raft {
             return Ok(());
         }
         self.follow(from);
+
         let last = m.snapshot.last;
         if self.contradicts_committed(last) {
             return Err(self.committed_conflict(from, last.index));
@@ -114,6 +120,7 @@ impl Raft {
         if self.writes.is_full() {
             return Ok(());
         }
+
         if last.index <= self.commit || self.log.contains(last) {
             // There is nothing to install: this log contains everything that the snapshot covers, and it is committed.
             self.commit = self.commit.max(last.index);
@@ -121,6 +128,7 @@ impl Raft {
             self.answer_append(from, AppendOutcome::Accepted { matched });
             return Ok(());
         }
+
         self.install(m.snapshot.clone());
         let matched = last.index;
         self.answer_append(from, AppendOutcome::Accepted { matched });
@@ -133,8 +141,12 @@ impl Raft {
     #[must_use]
     pub fn contradicts_committed(&self, last: LogId) -> bool {
         if last.index > self.commit {
-            return self.log.term_at(self.commit) > Some(last.term);
+            return self
+                .log
+                .term_at(self.commit)
+                .is_some_and(|term| term > last.term);
         }
+
         match self.log.term_at(last.index) {
             Some(term) => term != last.term,
             None => last.term > self.log.start().term,
@@ -147,14 +159,17 @@ impl Raft {
             last,
             configuration,
         } = snapshot.clone();
+
         // Earlier writes must not confirm entries after the commit index, because these belonged to the old log.
         self.writes.truncate(self.commit.next());
         self.log.reset(last);
+
         let changed = *self.configurations.latest() != configuration;
         self.configurations.reset(last.index, configuration);
         if changed {
             self.configuration_changed();
         }
+
         self.commit = last.index;
         self.snapshot = Some(snapshot.clone());
         self.restoring = Some((self.writes.next(), snapshot.clone()));
@@ -175,12 +190,14 @@ impl InstallSnapshot {
             last,
             configuration,
         } = &self.snapshot;
-        let term = Term(1)..=Term::MAX;
-        term.contains(&self.term)
-            && term.contains(&last.term)
-            && last.term <= self.term
-            && last.index > LogId::ZERO.index
-            && last.index <= LogIndex::LIMIT
+
+        let terms = Term(1)..=Term::MAX;
+        let are_terms_valid =
+            terms.contains(&self.term) && terms.contains(&last.term) && last.term <= self.term;
+        let is_index_valid = last.index > LogIndex::ZERO && last.index <= LogIndex::LIMIT;
+
+        are_terms_valid
+            && is_index_valid
             && **configuration != Configuration::default()
             && configuration.validate().is_none()
     }

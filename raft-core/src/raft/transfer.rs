@@ -45,30 +45,35 @@ impl Raft {
     }
 
     pub(super) fn transfer_leadership(&mut self, to: Option<NodeId>) {
-        let leader = self.leader;
         if !matches!(self.role, RoleState::Leader(_)) {
-            return self.reject(Rejection::NotLeader { leader });
+            self.reject(Rejection::NotLeader {
+                leader: self.leader,
+            });
+            return;
         }
         if let Some(to) = self.transfer_target() {
-            return self.reject(Rejection::Transferring { to });
+            self.reject(Rejection::Transferring { to });
+            return;
         }
         if !self.has_committed_in_its_term() {
-            return self.reject(Rejection::NotReady);
+            self.reject(Rejection::NotReady);
+            return;
         }
         if self.change_is_under_way() {
-            return self.reject(Rejection::ChangeUnderWay);
+            self.reject(Rejection::ChangeUnderWay);
+            return;
         }
-        match to.or_else(|| self.best_transfer_target()) {
-            Some(to)
-                if to != self.config.id && self.configurations.latest().voters.contains(&to) =>
-            {
-                self.start_transfer(to);
-            }
-            other => {
-                let id = other.unwrap_or(self.config.id);
-                self.reject(Rejection::NoCandidate(id));
-            }
+
+        let Some(to) = to.or_else(|| self.best_transfer_target()) else {
+            self.reject(Rejection::NoCandidate(self.config.id));
+            return;
+        };
+        if to == self.config.id || !self.configurations.latest().voters.contains(&to) {
+            self.reject(Rejection::NoCandidate(to));
+            return;
         }
+
+        self.start_transfer(to);
     }
 
     /// Returns the voter that can be elected most easily: the one with the longest log, then the one with the highest
@@ -77,17 +82,18 @@ impl Raft {
         let RoleState::Leader(state) = &self.role else {
             return None;
         };
+
         let configuration = self.configurations.latest();
-        let voters = state
+        state
             .peers
             .iter()
-            .filter(|(id, _)| configuration.voters.contains(id));
-        let best = voters.max_by_key(|(id, peer)| {
-            let active = peer.was_active || peer.active;
-            let first = std::cmp::Reverse(**id);
-            (peer.matched, active, configuration.priority(**id), first)
-        });
-        best.map(|(id, _)| *id)
+            .filter(|(id, _)| configuration.voters.contains(id))
+            .max_by_key(|(id, peer)| {
+                let active = peer.was_active || peer.active;
+                let first = std::cmp::Reverse(**id);
+                (peer.matched, active, configuration.priority(**id), first)
+            })
+            .map(|(id, _)| *id)
     }
 
     /// Returns the best target for a fast transfer. Prefers voters that are replicating and were recently active, then
@@ -96,19 +102,20 @@ impl Raft {
         let RoleState::Leader(state) = &self.role else {
             return None;
         };
+
         let configuration = self.configurations.latest();
-        let voters = state
+        state
             .peers
             .iter()
-            .filter(|(id, _)| configuration.voters.contains(id));
-        let replicating = voters.filter(|(_, peer)| {
-            peer.state == PeerState::Replicate && (peer.was_active || peer.active)
-        });
-        let best = replicating.max_by_key(|(id, peer)| {
-            let first = std::cmp::Reverse(**id);
-            (configuration.priority(**id), peer.matched, first)
-        });
-        best.map(|(id, _)| *id)
+            .filter(|(id, _)| configuration.voters.contains(id))
+            .filter(|(_, peer)| {
+                peer.state == PeerState::Replicate && (peer.was_active || peer.active)
+            })
+            .max_by_key(|(id, peer)| {
+                let first = std::cmp::Reverse(**id);
+                (configuration.priority(**id), peer.matched, first)
+            })
+            .map(|(id, _)| *id)
     }
 
     fn start_transfer(&mut self, to: NodeId) {
@@ -119,6 +126,7 @@ impl Raft {
                 resend_in: None,
             });
         }
+
         self.fail_waiting_reads(Rejection::Transferring { to });
         self.send_timeout_now_if_ready(to);
         self.replicate_to(to);
@@ -135,10 +143,16 @@ impl Raft {
         let Some(transfer) = &mut state.transfer else {
             return;
         };
-        let matched = state.peers.get(&to).map(|peer| peer.matched);
-        if transfer.to != to || matched != Some(last) || transfer.resend_in.is_some_and(|t| t > 0) {
+
+        let has_whole_log = state
+            .peers
+            .get(&to)
+            .is_some_and(|peer| peer.matched == last);
+        let was_sent_recently = transfer.resend_in.is_some_and(|ticks| ticks > 0);
+        if transfer.to != to || !has_whole_log || was_sent_recently {
             return;
         }
+
         transfer.resend_in = Some(repeat);
         state.rounds.give_up_lease();
         self.send(to, OpenMessage::TimeoutNow(TimeoutNow { term }));
@@ -153,6 +167,7 @@ impl Raft {
         let Some(transfer) = &mut state.transfer else {
             return;
         };
+
         let to = transfer.to;
         transfer.elapsed += 1;
         if transfer.elapsed >= timeout {
@@ -160,6 +175,7 @@ impl Raft {
             self.output.effects.push(Effect::TransferEnded { to });
             return;
         }
+
         if let Some(ticks) = &mut transfer.resend_in {
             *ticks = ticks.saturating_sub(1);
         }
@@ -169,21 +185,20 @@ impl Raft {
     /// Starts a transfer to a voter with a higher priority, if that voter was recently active and is nearly up to date.
     /// This runs at each quorum check.
     pub(super) fn transfer_to_higher_priority(&mut self) {
-        let last = self.log.last().index;
         let configuration = self.configurations.latest();
         let own = configuration.priority(self.config.id);
-        if configuration
+        let has_highest_priority = configuration
             .priorities
             .values()
-            .all(|priority| *priority <= own)
-            || self.transfer_target().is_some()
-            || self.change_is_under_way()
-        {
+            .all(|priority| *priority <= own);
+        if has_highest_priority || self.transfer_target().is_some() || self.change_is_under_way() {
             return;
         }
+
         let RoleState::Leader(state) = &self.role else {
             return;
         };
+        let last = self.log.last().index;
         let better = state.peers.iter().filter(|(id, peer)| {
             configuration.voters.contains(id)
                 && configuration.priority(**id) > own
@@ -192,20 +207,20 @@ impl Raft {
                 && peer.was_active
                 && last.0 - peer.matched.0 <= self.config.append_entries_max as u64
         });
-        let best = better.max_by_key(|(id, _)| configuration.priority(**id));
-        let Some(to) = best.map(|(id, _)| *id) else {
+        let Some((&to, _)) = better.max_by_key(|(id, _)| configuration.priority(**id)) else {
             return;
         };
+
         let Some(state) = self.leader_state() else {
             return;
         };
-        match state.transfer_wait.checked_sub(1) {
-            Some(wait) => state.transfer_wait = wait,
-            None => {
-                state.transfer_wait = TRANSFER_WAIT << state.transfers.min(DOUBLINGS_MAX);
-                state.transfers += 1;
-                self.start_transfer(to);
-            }
+        if state.transfer_wait > 0 {
+            state.transfer_wait -= 1;
+            return;
         }
+
+        state.transfer_wait = TRANSFER_WAIT << state.transfers.min(DOUBLINGS_MAX);
+        state.transfers += 1;
+        self.start_transfer(to);
     }
 }

@@ -82,12 +82,14 @@ impl Raft {
     /// The reason why the message is invalid.
     pub fn validate(&self, envelope: &Envelope) -> Result<(), InvalidMessage> {
         let Envelope { from, to, message } = envelope;
+
         // The sender does not have to be a known member. It can be a new leader, or a candidate with a configuration
         // that this node has not received yet (paper §6).
         if *to != self.config.id || from == to || *from == NodeId(0) {
             return Err(InvalidMessage::Misdirected);
         }
         self.check_term(message)?;
+
         let term = message.term();
         let last = self.log.last().index;
         match message {
@@ -126,6 +128,7 @@ impl Raft {
             },
             _ => {}
         }
+
         if is_from_leader(message) && term == self.term() {
             self.check_leader(*from)?;
         }
@@ -144,6 +147,7 @@ impl Raft {
         if !m.is_valid() {
             return Err(InvalidMessage::Snapshot);
         }
+
         self.check_term_limit(m.term)?;
         if m.term == self.term() {
             self.check_leader(from)?;
@@ -159,6 +163,7 @@ impl Raft {
                 ..
             }))
         );
+
         match message.term() {
             // A node that has not entered any term yet can reject a pre-vote.
             Term(0) if !refused => Err(InvalidMessage::TermZero),
@@ -202,8 +207,9 @@ fn is_from_leader(message: &Message) -> bool {
 
 /// Checks that `id` could occur in a log whose terms are at most `term`.
 fn check_position(id: LogId, term: Term) -> Result<(), InvalidMessage> {
-    let whole = (id.term == Term(0)) == (id.index == LogIndex::ZERO);
-    if !whole || id.index > LogIndex::LIMIT || id.term > term {
+    let has_term = id.term != Term(0);
+    let has_index = id.index != LogIndex::ZERO;
+    if has_term != has_index || id.index > LogIndex::LIMIT || id.term > term {
         return Err(InvalidMessage::Position);
     }
     Ok(())
@@ -223,18 +229,21 @@ fn check_candidate(term: Term, last: LogId) -> Result<(), InvalidMessage> {
 /// message, and that all configurations among them are valid.
 fn check_entries(m: &AppendEntries) -> Result<(), InvalidMessage> {
     check_position(m.prev, m.term)?;
+
     let mut before = m.prev;
     for entry in m.entries.iter() {
         let follows = entry.id.index == before.index.next();
         if !follows || entry.id.term < before.term.max(Term(1)) {
             return Err(InvalidMessage::Run);
         }
+
         let is_configuration = entry.kind == EntryKind::Configuration;
         if is_configuration && Configuration::decode(&entry.data).is_err() {
             return Err(InvalidMessage::Configuration);
         }
         before = entry.id;
     }
+
     if before.term > m.term || before.index > LogIndex::LIMIT {
         return Err(InvalidMessage::Run);
     }

@@ -17,11 +17,10 @@ use crate::support::node::{
 
 fn pre_vote(term: u64, last: LogId) -> OpenMessage {
     let term = Term(term);
-    let transfer = false;
     OpenMessage::PreVote(PreVote {
         term,
         last,
-        transfer,
+        transfer: false,
     })
 }
 
@@ -68,8 +67,10 @@ fn an_earlier_write_does_not_confirm_a_candidates_own_vote() {
     grant_pre_vote(&mut node, 3);
     node.step(Input::Persisted { through });
     let term = Term(2);
-    let granted = true;
-    let granted = DurableMessage::VoteResponse(VoteResponse { term, granted });
+    let granted = DurableMessage::VoteResponse(VoteResponse {
+        term,
+        granted: true,
+    });
     node.receive_durable(3, granted);
     assert_eq!(node.raft.role(), Role::Candidate);
     node.confirm_writes();
@@ -136,8 +137,10 @@ fn the_election_timeout_after_a_failed_transfer_counts_from_the_leaders_last_mes
         node.receive_open(2, heartbeat(1, 0));
         advance_ticks(&mut node, 9 - heard);
         for from in [2, 3] {
-            let granted = false;
-            let refused = PreVoteResponse { term, granted };
+            let refused = PreVoteResponse {
+                term,
+                granted: false,
+            };
             node.receive_open(from, OpenMessage::PreVoteResponse(refused));
         }
         assert_eq!(node.raft.role(), Role::Follower);
@@ -320,10 +323,11 @@ fn a_follower_whose_process_has_ended_is_probed() {
     node.step(Input::Propose(vec!["a".into()]));
     node.step(Input::PeerGone(NodeId(2)));
     let effects = tick_leader(&mut node, 2, &[2]);
-    let again = sent_to(&effects, 2);
-    let again = again.iter().find_map(|message| match message {
-        OpenMessage::AppendEntries(m) => Some((m.prev, m.entries.len())),
-        _ => None,
-    });
+    let again = sent_to(&effects, 2)
+        .iter()
+        .find_map(|message| match message {
+            OpenMessage::AppendEntries(m) => Some((m.prev, m.entries.len())),
+            _ => None,
+        });
     assert_eq!(again, Some((log_id(2, 2), 1)));
 }

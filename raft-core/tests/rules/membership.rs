@@ -37,8 +37,10 @@ fn a_follower_rejects_membership_changes() {
         MemberChange::AddVoter(NodeId(4)),
         MemberChange::Remove(NodeId(3)),
     ];
-    let auto_leave = true;
-    let enter = Change::EnterJoint { steps, auto_leave };
+    let enter = Change::EnterJoint {
+        steps,
+        auto_leave: true,
+    };
     let joint = apply(&Configuration::of(ids([1, 2, 3])), &enter).unwrap();
     let kind = EntryKind::Configuration;
     let joint = Entry::new(Term(1), LogIndex(1), kind, joint.encode());
@@ -179,6 +181,7 @@ fn a_learner_replaces_a_removed_voter_in_the_same_change() {
             let last = node.raft.last().index.0;
             node.acknowledge(9, last);
         }
+
         let effects = node.step(Input::ChangeMembership(auto_change(&steps)));
         let next = effects.iter().find_map(|effect| match effect {
             Effect::ConfigurationChanged(next) => Some(next.voters.clone()),
@@ -209,8 +212,12 @@ fn voters_after_ticks(node: &mut Node, count: u32, followers: &[u64]) -> Vec<u64
         }
         node.confirm_writes();
     }
-    let voters = node.raft.configuration().voters.iter();
-    voters.map(|id| id.0).collect()
+    node.raft
+        .configuration()
+        .voters
+        .iter()
+        .map(|id| id.0)
+        .collect()
 }
 
 /// If both new nodes were simply added, there would be seven voters, and nodes 1 to 3 would no longer be a majority.

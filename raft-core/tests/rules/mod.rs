@@ -65,8 +65,10 @@ fn tick_leader(node: &mut Node, count: u32, followers: &[u64]) -> Vec<Effect> {
 
 fn grant_pre_vote(node: &mut Node, from: u64) -> Vec<Effect> {
     let term = node.raft.term().next();
-    let granted = true;
-    let response = PreVoteResponse { term, granted };
+    let response = PreVoteResponse {
+        term,
+        granted: true,
+    };
     node.receive_open(from, OpenMessage::PreVoteResponse(response))
 }
 

@@ -28,19 +28,19 @@ fn requested_batch(effects: &[Effect], leader: u64) -> Option<ReadBatch> {
 
 fn receive_read_index(node: &mut Node, from: u64, number: u64) -> Vec<Effect> {
     let term = node.raft.term();
-    let start = 1;
-    let batch = ReadBatch { start, number };
+    let batch = ReadBatch { start: 1, number };
     node.receive_open(from, OpenMessage::ReadIndex(ReadIndex { term, batch }))
 }
 
 /// Returns the batch number and the read index of each ReadIndex response to node `to`.
 fn read_index_responses(effects: &[Effect], to: u64) -> Vec<(u64, Option<LogIndex>)> {
-    let messages = sent_to(effects, to).into_iter();
-    let answers = messages.filter_map(|message| match message {
-        OpenMessage::ReadIndexResponse(answer) => Some((answer.batch.number, answer.index)),
-        _ => None,
-    });
-    answers.collect()
+    sent_to(effects, to)
+        .into_iter()
+        .filter_map(|message| match message {
+            OpenMessage::ReadIndexResponse(answer) => Some((answer.batch.number, answer.index)),
+            _ => None,
+        })
+        .collect()
 }
 
 /// Returns the reads that failed, with the reasons.
@@ -230,10 +230,12 @@ fn leader_with_leases() -> Node {
     grant_pre_vote(&mut node, 2);
     node.confirm_writes();
     let term = node.raft.term();
-    let granted = true;
     node.receive_durable(
         2,
-        DurableMessage::VoteResponse(VoteResponse { term, granted }),
+        DurableMessage::VoteResponse(VoteResponse {
+            term,
+            granted: true,
+        }),
     );
     assert_eq!(node.raft.role(), Role::Leader);
     node

@@ -39,6 +39,7 @@ fn each_setting_has_a_minimum() {
         (|c| c.inflight_bytes_max = 0, "inflight_bytes_max", 1),
         (|c| c.uncommitted_bytes_max = 0, "uncommitted_bytes_max", 1),
     ];
+
     for (set, name, least) in least {
         let mut config = config(3);
         set(&mut config);
@@ -81,6 +82,7 @@ fn an_inconsistent_recovered_log_is_rejected() {
             configuration,
         })
     };
+
     // The valid log has entries 3 to 6 and a snapshot that ends at index 4. The last three entries are in memory.
     let mut good = disk(3, None, &[1, 1, 1, 2, 2, 3]).recover(3);
     good.log_start = log_id(1, 2);
@@ -88,8 +90,10 @@ fn an_inconsistent_recovered_log_is_rejected() {
     good.snapshot = snapshot(log_id(2, 4), &configuration);
     good.configurations = vec![(LogIndex(5), configuration.clone())];
     good.applied = LogIndex(6);
+
     let start = |recovered: &Recovered| Raft::new(config(3), recovered.clone());
     assert!(start(&good).is_ok());
+
     let mut twofold = configuration.clone();
     twofold.learners.insert(NodeId(3));
     type CorruptionCase = (&'static str, Box<dyn Fn(&mut Recovered)>);
@@ -130,14 +134,22 @@ fn an_inconsistent_recovered_log_is_rejected() {
         ),
         // These cases clear the in-memory entries, which would otherwise reveal the same problem through another check.
         ("a last run of another term", {
-            Box::new(|r| (r.terms, r.tail) = (vec![log_id(1, 3), log_id(2, 4)], vec![]))
+            Box::new(|r| {
+                r.terms = vec![log_id(1, 3), log_id(2, 4)];
+                r.tail = vec![];
+            })
         }),
         ("a last run behind the last entry", {
-            Box::new(|r| (r.terms[2].index, r.tail) = (LogIndex(7), vec![]))
+            Box::new(|r| {
+                r.terms[2].index = LogIndex(7);
+                r.tail = vec![];
+            })
         }),
         ("entries, and no run of them", {
             Box::new(|r| {
-                (r.log_start, r.terms, r.tail) = (log_id(3, 5), vec![], vec![]);
+                r.log_start = log_id(3, 5);
+                r.terms = vec![];
+                r.tail = vec![];
                 r.snapshot.as_mut().unwrap().last = log_id(3, 5);
             })
         }),
@@ -161,6 +173,7 @@ fn an_inconsistent_recovered_log_is_rejected() {
             Box::new(move |r| r.snapshot = snapshot(log_id(2, 4), &twofold))
         }),
     ];
+
     for (what, breaking) in broken {
         let mut recovered = good.clone();
         breaking(&mut recovered);
@@ -174,7 +187,8 @@ fn a_recovered_log_can_have_any_valid_length() {
     for (last, starts) in [(LogIndex::LIMIT.0, true), (LogIndex::LIMIT.0 + 1, false)] {
         let mut recovered = disk(1, None, &[]).recover(0);
         let last = log_id(1, last);
-        (recovered.log_start, recovered.last) = (last, last);
+        recovered.log_start = last;
+        recovered.last = last;
         let configuration = Arc::new(Configuration::of([NodeId(1)]));
         recovered.snapshot = Some(SnapshotMeta {
             last,
@@ -227,6 +241,7 @@ fn a_follower_ignores_impossible_log_positions() {
         let commit = LogIndex(commit);
         OpenMessage::CommitAdvanced(CommitAdvanced { term, commit })
     };
+
     for (message, reason) in [
         (append(log_id(1, 1), &[entry(1, 2), entry(1, 3)]), None),
         (
@@ -261,6 +276,7 @@ fn a_follower_ignores_impossible_log_positions() {
             "{message:?}"
         );
     }
+
     let vote = |index| validation_error(&node, 2, 1, request_vote(2, log_id(1, index)));
     assert_eq!(
         (vote(limit), vote(limit + 1)),

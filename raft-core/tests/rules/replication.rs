@@ -22,12 +22,13 @@ fn heartbeat_commit(effects: &[Effect], to: u64) -> Option<u64> {
 
 /// Returns the position and the length of each AppendEntries to `to`.
 fn appends_sent_to(effects: &[Effect], to: u64) -> Vec<(LogId, usize)> {
-    let messages = sent_to(effects, to).into_iter();
-    let appends = messages.filter_map(|message| match message {
-        OpenMessage::AppendEntries(m) => Some((m.prev, m.entries.len())),
-        _ => None,
-    });
-    appends.collect()
+    sent_to(effects, to)
+        .into_iter()
+        .filter_map(|message| match message {
+            OpenMessage::AppendEntries(m) => Some((m.prev, m.entries.len())),
+            _ => None,
+        })
+        .collect()
 }
 
 fn propose(node: &mut Node) -> Vec<Effect> {
@@ -157,11 +158,13 @@ fn the_cluster_identity_entry_is_only_appended_to_an_empty_log() {
         config.birth = Some(Bytes::from_static(b"born"));
         let mut node = Node::leader(config, 1, log);
         let effects = tick_leader(&mut node, 2, &[2]);
-        let first = sent_to(&effects, 2).into_iter().find_map(|m| match m {
-            OpenMessage::AppendEntries(m) => m.entries.first().cloned(),
-            _ => None,
-        });
-        let first = first.unwrap();
+        let first = sent_to(&effects, 2)
+            .into_iter()
+            .find_map(|m| match m {
+                OpenMessage::AppendEntries(m) => m.entries.first().cloned(),
+                _ => None,
+            })
+            .unwrap();
         assert_eq!(first.kind, kind);
         assert_eq!(first.data.is_empty(), kind == EntryKind::Noop);
     }
@@ -172,8 +175,11 @@ fn an_empty_proposal_needs_no_write() {
     let mut node = Node::leader(config(3), 1, &[1]);
     let first = LogIndex(3);
     let term = Term(2);
-    let count = 0;
-    let answer = Effect::Appended { first, term, count };
+    let answer = Effect::Appended {
+        first,
+        term,
+        count: 0,
+    };
     assert_eq!(node.step(Input::Propose(vec![])), [answer]);
 }
 
@@ -187,11 +193,13 @@ fn only_entries_in_memory_are_returned() {
         let last_write = WriteId(0);
         let mut node = Node { raft, last_write };
         let effects = node.receive_open(2, heartbeat(1, committed));
-        let handed = effects.iter().find_map(|effect| match effect {
-            Effect::Commit(commit) => Some(commit),
-            _ => None,
-        });
-        let handed = handed.unwrap();
+        let handed = effects
+            .iter()
+            .find_map(|effect| match effect {
+                Effect::Commit(commit) => Some(commit),
+                _ => None,
+            })
+            .unwrap();
         assert_eq!(handed.through, index(committed));
         assert_eq!(handed.entries.first().map(|e| e.id.index.0), from);
     }

@@ -160,8 +160,7 @@ fn a_failed_snapshot_is_repeated_after_longer_and_longer_waits() {
     let mut waited = Vec::new();
     for _ in 0..10 {
         let to = NodeId(2);
-        let arrived = false;
-        node.step(Input::SnapshotSent { to, arrived });
+        node.step(Input::SnapshotSent { to, arrived: false });
         let heartbeats = (1..).find(|_| {
             let effects = advance_ticks(&mut node, 2);
             answer_heartbeat(&mut node, 3, &effects);
@@ -206,7 +205,8 @@ fn the_snapshot_replaces_an_unreadable_entry_that_it_covers() {
         (4, &failed, false),
     ] {
         let mut config = config(3);
-        (config.tail_bytes_max, config.compaction_margin_entries) = (0, 10);
+        config.tail_bytes_max = 0;
+        config.compaction_margin_entries = 10;
         let mut node = Node::leader(config, 1, &[1, 1, 1, 1]);
         commit_log(&mut node, &[3]);
         let snapshot = node.raft.snapshot_at(index(last)).unwrap();
@@ -230,6 +230,7 @@ fn entries_that_were_compacted_during_a_read_are_not_sent() {
     config.tail_bytes_max = 0;
     let mut node = Node::leader(config, 1, &[1, 1, 1, 1]);
     commit_log(&mut node, &[3]);
+
     let asked = node.receive_rejection(2, 4, log_id(1, 1));
     let [
         Effect::Read {
@@ -243,9 +244,11 @@ fn entries_that_were_compacted_during_a_read_are_not_sent() {
         panic!("{asked:?}");
     };
     assert_eq!((from, through), (index(2), index(5)));
+
     take_snapshot(&mut node, 2);
     let result = disk.read(from, through, usize::MAX);
     let effects = node.step(Input::EntriesRead { request, result });
+
     assert!(sends_snapshot(&effects), "{effects:?}");
     let sent = super::sent_to(&effects, 2);
     let append = |message: &OpenMessage| matches!(message, OpenMessage::AppendEntries(_));

@@ -147,9 +147,13 @@ impl Cluster {
         let node = self.node(id);
         node.raft = None;
         node.reads.clear();
-        let lost: Vec<_> = node.disk.pending().iter().skip(keep).collect();
-        let lost = lost.iter().map(|p| format!("{id} forgets #{}", p.write));
-        let lost: Vec<_> = lost.collect();
+        let lost: Vec<_> = node
+            .disk
+            .pending()
+            .iter()
+            .skip(keep)
+            .map(|p| format!("{id} forgets #{}", p.write))
+            .collect();
         node.disk.crash(keep);
         self.output_lines.extend(lost);
     }
@@ -157,8 +161,10 @@ impl Cluster {
     /// Passes `input` to a node, and carries out the effects.
     pub(crate) fn step(&mut self, id: NodeId, input: Input) {
         let Some(raft) = &mut self.node(id).raft else {
-            return self.output_lines.push(format!("{id} is down"));
+            self.output_lines.push(format!("{id} is down"));
+            return;
         };
+
         let effects = raft.step(input);
         for effect in effects {
             self.output_lines.extend(text::format_effect(id, &effect));
@@ -380,10 +386,12 @@ impl Cluster {
     pub(crate) fn show_log(&mut self, id: NodeId) {
         let disk = &self.node(id).disk;
         let mut lines = vec![format!("{id} has {}", text::format_entries(&disk.log))];
-        let snapshot = disk.snapshot.iter();
-        lines.extend(snapshot.map(|meta| format!("  snapshot {}", text::format_snapshot(meta))));
-        let pending = disk.pending().iter();
-        lines.extend(pending.map(|p| format!("  pending: {}", text::format_write(p))));
+        if let Some(meta) = &disk.snapshot {
+            lines.push(format!("  snapshot {}", text::format_snapshot(meta)));
+        }
+        for write in disk.pending() {
+            lines.push(format!("  pending: {}", text::format_write(write)));
+        }
         self.output_lines.extend(lines);
     }
 }

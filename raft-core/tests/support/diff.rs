@@ -3,7 +3,9 @@
 /// Returns the lines of `expected` that are missing with `-`, those of `actual` that are new with `+`, and two lines of
 /// context around each of them.
 pub(crate) fn diff(expected: &str, actual: &str) -> String {
-    let (a, b): (Vec<_>, Vec<_>) = (expected.lines().collect(), actual.lines().collect());
+    let a: Vec<_> = expected.lines().collect();
+    let b: Vec<_> = actual.lines().collect();
+
     // This table holds, for each pair of positions, the length of the longest common subsequence of the remaining
     // lines.
     let mut common = vec![vec![0_u32; b.len() + 1]; a.len() + 1];
@@ -16,13 +18,15 @@ pub(crate) fn diff(expected: &str, actual: &str) -> String {
             };
         }
     }
+
     let mut i = 0;
     let mut j = 0;
     let mut lines = Vec::new();
     while i < a.len() || j < b.len() {
         if i < a.len() && j < b.len() && a[i] == b[j] {
             lines.push((' ', a[i]));
-            (i, j) = (i + 1, j + 1);
+            i += 1;
+            j += 1;
         } else if j == b.len() || i < a.len() && common[i + 1][j] >= common[i][j + 1] {
             lines.push(('-', a[i]));
             i += 1;
@@ -31,13 +35,16 @@ pub(crate) fn diff(expected: &str, actual: &str) -> String {
             j += 1;
         }
     }
+
     let near = |at: usize| {
         lines[at.saturating_sub(2)..(at + 3).min(lines.len())]
             .iter()
             .any(|(sign, _)| *sign != ' ')
     };
-    let shown = lines.iter().enumerate().filter(|(at, _)| near(*at));
-    shown
+    lines
+        .iter()
+        .enumerate()
+        .filter(|(at, _)| near(*at))
         .map(|(_, (sign, line))| format!("{sign} {line}\n"))
         .collect()
 }

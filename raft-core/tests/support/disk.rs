@@ -76,11 +76,11 @@ impl Disk {
         let configurations = self
             .log
             .iter()
-            .filter(|e| e.kind == EntryKind::Configuration);
-        let configurations = configurations.map(|entry| {
-            let configuration = Configuration::decode(&entry.data).expect("a configuration");
-            (entry.id.index, configuration)
-        });
+            .filter(|e| e.kind == EntryKind::Configuration)
+            .map(|entry| {
+                let configuration = Configuration::decode(&entry.data).expect("a configuration");
+                (entry.id.index, configuration)
+            });
         Recovered {
             hard_state: self.hard_state,
             snapshot: self.snapshot.clone(),

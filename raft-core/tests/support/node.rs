@@ -67,18 +67,22 @@ impl Node {
         let term = Term(term + 1);
         node.step(Input::Campaign);
         for peer in 2..=voters {
-            let granted = true;
             node.receive_open(
                 peer,
-                OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }),
+                OpenMessage::PreVoteResponse(PreVoteResponse {
+                    term,
+                    granted: true,
+                }),
             );
         }
         node.confirm_writes();
         for peer in 2..=voters {
-            let granted = true;
             node.receive_durable(
                 peer,
-                DurableMessage::VoteResponse(VoteResponse { term, granted }),
+                DurableMessage::VoteResponse(VoteResponse {
+                    term,
+                    granted: true,
+                }),
             );
         }
         assert_eq!(node.raft.role(), Role::Leader);
@@ -194,11 +198,10 @@ pub(crate) fn vote_granted(effects: &[Effect]) -> Option<bool> {
 
 pub(crate) fn request_vote(term: u64, last: LogId) -> DurableMessage {
     let term = Term(term);
-    let transfer = false;
     DurableMessage::RequestVote(RequestVote {
         term,
         last,
-        transfer,
+        transfer: false,
     })
 }
 

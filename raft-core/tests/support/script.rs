@@ -13,6 +13,7 @@ use super::cluster::{Cluster, LinkFilter};
 pub(crate) fn run_script(script: &str) -> Result<String, String> {
     let mut cluster = Cluster::default();
     let mut text = String::new();
+
     for (line, number) in script.lines().zip(1..) {
         if line.is_empty() || line.starts_with('#') {
             text += &format!("{line}\n");
@@ -21,11 +22,15 @@ pub(crate) fn run_script(script: &str) -> Result<String, String> {
         let Some(command) = line.strip_prefix('>') else {
             continue; // Output, which is generated again.
         };
+
         text += &format!("{line}\n");
-        let quiet = command.trim().strip_prefix('(');
-        let quiet = quiet.and_then(|c| c.strip_suffix(')'));
+        let quiet = command
+            .trim()
+            .strip_prefix('(')
+            .and_then(|c| c.strip_suffix(')'));
         run_command(&mut cluster, quiet.unwrap_or(command))
             .map_err(|error| format!("line {number}, {line:?}: {error}"))?;
+
         let lines = cluster.take_lines();
         if quiet.is_some() {
             continue;
@@ -37,12 +42,14 @@ pub(crate) fn run_script(script: &str) -> Result<String, String> {
             text += &format!("{line}\n");
         }
     }
+
     Ok(text)
 }
 
 fn run_command(cluster: &mut Cluster, command: &str) -> Result<(), String> {
     let words: Vec<&str> = command.split_whitespace().collect();
     let mut words = Words(&words);
+
     match words.next("a command")? {
         "nodes" => {
             let n = words.next_number("how many nodes")?;
@@ -199,6 +206,7 @@ fn run_command(cluster: &mut Cluster, command: &str) -> Result<(), String> {
         }
         other => return Err(format!("there is no command {other:?}")),
     }
+
     words.expect_end()
 }
 
@@ -306,6 +314,7 @@ fn parse_config(id: NodeId, initial: Configuration, settings: &[&str]) -> Result
     config.election_timeout_ticks_max = 20;
     config.compaction_margin_entries = 0;
     config.compaction_hold_entries_max = 0;
+
     for word in settings {
         let (name, value) = parse_setting(word)?;
         let value = parse_number(value)?;
@@ -323,6 +332,7 @@ fn parse_config(id: NodeId, initial: Configuration, settings: &[&str]) -> Result
             _ => return Err(format!("there is no setting {name:?}")),
         }
     }
+
     Ok(config)
 }
 
@@ -352,6 +362,7 @@ fn parse_member_change(word: &str) -> Result<MemberChange, String> {
     if let Some(word) = word.strip_prefix('-') {
         return Ok(MemberChange::Remove(id(word)?));
     }
+
     match word.split_once('=') {
         Some(("learner", word)) => Ok(MemberChange::AddLearner(id(word)?)),
         Some(("join", word)) => Ok(MemberChange::Join(id(word)?)),
@@ -368,10 +379,14 @@ fn parse_member_change(word: &str) -> Result<MemberChange, String> {
             let mut parts = said.split(',');
             let about = id(parts.next().unwrap_or_default())?;
             let address = parts.next().unwrap_or_default().to_owned();
-            let folder = parts.next().filter(|word| !word.is_empty());
-            let folder = folder.map(parse_number).transpose()?;
+            let folder = parts
+                .next()
+                .filter(|word| !word.is_empty())
+                .map(parse_number)
+                .transpose()?;
             let incarnation = folder.map(|number| Incarnation(number.into()));
             let tls_name = parts.next().unwrap_or_default().to_owned();
+
             let member = Member {
                 incarnation,
                 address,

@@ -173,6 +173,7 @@ pub(crate) fn format_write(persist: &Persist) -> String {
     if parts.is_empty() {
         parts.push("nothing".into());
     }
+
     format!("writes #{}: {}", persist.write, parts.join("; "))
 }
 
@@ -180,8 +181,7 @@ pub(crate) fn format_write(persist: &Persist) -> String {
 pub(crate) fn format_effect(node: NodeId, effect: &Effect) -> Vec<String> {
     vec![match effect {
         Effect::Persist(persist) => {
-            let withheld = persist.then.peek().iter();
-            let withheld = withheld.map(|(to, message)| {
+            let withheld = persist.then.peek().iter().map(|(to, message)| {
                 format!(
                     "  withholds {node}->{to} {}",
                     format_durable_message(message)
@@ -206,8 +206,7 @@ pub(crate) fn format_effect(node: NodeId, effect: &Effect) -> Vec<String> {
         }
         Effect::Restore(meta) => format!("{node} restores the snapshot {}", format_snapshot(meta)),
         Effect::ReadReady(ready) => {
-            let lease = ready.lease_until_ticks;
-            let lease = lease.map_or(String::new(), |until| {
+            let lease = ready.lease_until_ticks.map_or(String::new(), |until| {
                 format!(", by its lease until {until}")
             });
             format!(
@@ -261,6 +260,7 @@ pub(crate) fn format_members(raft: &Raft) -> Vec<String> {
             ids.join(" ")
         }
     };
+
     let latest = raft.configuration();
     let committed = raft.committed_configuration();
     let mut lines = vec![format!(
@@ -269,23 +269,31 @@ pub(crate) fn format_members(raft: &Raft) -> Vec<String> {
         list(&mut raft.participants().into_iter()),
         latest.next_id()
     )];
+
     for (id, member) in &latest.about {
-        let folder = member.incarnation.map(|i| format!(", folder {}", i.0));
-        let name = Some(&member.tls_name).filter(|name| !name.is_empty());
-        let name = name.map(|name| format!(", named {name}"));
-        let folder = folder.unwrap_or_default();
-        let name = name.unwrap_or_default();
+        let folder = member
+            .incarnation
+            .map(|incarnation| format!(", folder {}", incarnation.0))
+            .unwrap_or_default();
+        let name = if member.tls_name.is_empty() {
+            String::new()
+        } else {
+            format!(", named {}", member.tls_name)
+        };
         lines.push(format!("  {id} is at {}{folder}{name}", member.address));
     }
+
     if raft.change_is_under_way() {
         let next = committed.next_id();
         lines.push(format!("  committed is {committed}; next id {next}"));
     }
+
     let all = (1..=committed.highest_id().0).map(NodeId);
     let departed: Vec<_> = all.filter(|id| committed.has_departed(*id)).collect();
     if !departed.is_empty() {
         lines.push(format!("  departed: {}", list(&mut departed.into_iter())));
     }
+
     lines
 }
 
@@ -304,6 +312,7 @@ pub(crate) fn format_status(status: &Status) -> Vec<String> {
         status.commit,
         status.handed_out
     );
+
     let mut more = Vec::new();
     if status.snapshot != LogId::ZERO {
         let snapshot = status.snapshot;
@@ -318,6 +327,7 @@ pub(crate) fn format_status(status: &Status) -> Vec<String> {
     more.extend(status.transfer.map(|to| format!("  hands over to {to}")));
     let lease = status.lease_until_ticks;
     more.extend(lease.map(|until| format!("  lease until tick {until}")));
+
     let peers = status.peers.iter().map(|peer| {
         let joining = status.configuration.joining.contains(&peer.id);
         let rounds = joining.then(|| format!(", rounds {}", peer.rounds));
@@ -331,5 +341,6 @@ pub(crate) fn format_status(status: &Status) -> Vec<String> {
             rounds.unwrap_or_default()
         )
     });
+
     std::iter::once(first).chain(more).chain(peers).collect()
 }
