@@ -37,6 +37,7 @@ impl Batch {
             log_start,
             replaces_log,
         } = write;
+
         if replaces_log {
             self.appended_slices.clear();
             self.truncate_from = None;
@@ -75,6 +76,7 @@ impl Batch {
             }
             return;
         }
+
         for (entries, count) in &mut self.appended_slices {
             *count = entries[..*count].partition_point(|entry| entry.id.index < from);
         }
@@ -195,12 +197,14 @@ mod tests {
             log_start: LogId::new(Term(1), LogIndex(index)),
             replaces_log,
         };
+
         let mut batch = Batch::new();
         batch.push(None, Some(LogIndex(4)), entries(1, 4..=7));
         batch.push_snapshot(snapshot(20, true));
         batch.push(None, None, entries(1, 21..=23));
         batch.push(None, Some(LogIndex(21)), entries(2, 21..=22));
         batch.push_snapshot(snapshot(21, false));
+
         assert_eq!(entry_ids(&batch), [(2, 21), (2, 22)]);
         assert_eq!(batch.truncate_from(), None, "there is nothing to cut");
         assert_eq!(batch.replaced(), Some(LogId::new(Term(1), LogIndex(20))));
@@ -216,6 +220,7 @@ mod tests {
         };
         let mut batch = Batch::new();
         assert!(batch.is_empty());
+
         batch.push(Some(vote(3, Some(1))), None, [].into());
         batch.push(None, None, [].into());
         batch.push(Some(vote(4, None)), None, [].into());

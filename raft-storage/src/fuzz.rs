@@ -69,11 +69,13 @@ pub fn segments(data: &[u8]) {
     let mut written = Vec::new();
     let mut log = Vec::<(u64, u64)>::new();
     let mut shortened = None;
+
     for &[step, a, b, c] in data.as_chunks().0.iter().take(200) {
         let next = log.last().map_or(1, |(first, count)| first + count);
         let segment = files.len() as u64;
         let place = usize::from(u16::from_be_bytes([a, b]));
         let file = files.last_mut().expect("there is always one");
+
         match step % 9 {
             0 => {
                 let data = Bytes::from(vec![c; usize::from(b)]);
@@ -93,17 +95,16 @@ pub fn segments(data: &[u8]) {
                 let number = claim.frame_number + 1;
                 file.extend_from_slice(frame::encode(&mut change, 7, number, at));
                 change.clear();
-                (claim, written) = (
-                    FrameId {
-                        segment,
-                        frame_number: number,
-                    },
-                    log.clone(),
-                );
+                claim = FrameId {
+                    segment,
+                    frame_number: number,
+                };
+                written = log.clone();
             }
             5 if !file.is_empty() => files.push(Vec::new()),
             6 if place < file.len() && c != 0 => {
-                (file[place], is_intact) = (file[place] ^ c, false)
+                file[place] ^= c;
+                is_intact = false;
             }
             7 => shortened = Some((segment as usize - 1, place)),
             // Write arbitrary bytes as the items of a frame with valid checksums.
@@ -114,22 +115,26 @@ pub fn segments(data: &[u8]) {
                 bytes.resize(SECTOR_BYTES, 0);
                 frame::write_header(&mut bytes, 7, claim.frame_number + 1, at);
                 file.extend(bytes);
-                (claim.frame_number, is_intact) = (claim.frame_number + 1, false);
+                claim.frame_number += 1;
+                is_intact = false;
                 written.clear();
                 break;
             }
             _ => {}
         }
     }
+
     if let Some((file, len)) = shortened {
         files[file].truncate(len);
         is_intact = false;
     }
+
     let mut replay = ReplayState::default();
     for (segment, file) in (1..).zip(&files) {
         replay.read_segment(segment, file);
     }
     replay.finish(claim, LogIndex::ZERO);
+
     let mut found = Vec::new();
     for extent in replay.index.iter_from(LogIndex::ZERO) {
         let range = extent.bytes.start as usize..extent.bytes.end as usize;
@@ -137,6 +142,7 @@ pub fn segments(data: &[u8]) {
             found.push(run.map(|(run, _)| (run.first.index.0, run.count.into())));
         }
     }
+
     assert!(
         replay.damage.is_empty() || !is_intact,
         "{:?}",
@@ -159,6 +165,7 @@ fn fuzz_entries(bytes: &[u8], fix_checksums: bool) {
         return;
     };
     assert_eq!(run::first_index_from_key(&key), Some(header.first.index));
+
     let read = |from: LogIndex| {
         let mut entries = Vec::new();
         let read = run::decode(header, &value, from, |entry| {
@@ -171,17 +178,21 @@ fn fuzz_entries(bytes: &[u8], fix_checksums: bool) {
     let Ok(entries) = read(first) else {
         return;
     };
+
     assert_eq!(entries.len(), header.count as usize);
     let last = entries.last().map(|entry| entry.id.index);
     assert_eq!(last, Some(header.last_index()));
     let rest: Vec<Entry> = entries[entries.len() / 2..].to_vec();
     assert_eq!(read(rest[0].id.index), Ok(rest));
+
     let of_that_kind = |entry: &&Entry| entry.kind == EntryKind::Configuration;
-    let expected = entries.iter().filter(of_that_kind);
-    let expected: Vec<_> = expected
+    let expected: Vec<_> = entries
+        .iter()
+        .filter(of_that_kind)
         .map(|entry| (entry.id.index, &entry.data[..]))
         .collect();
     assert_eq!(configurations, Ok(expected));
+
     let mut again = Vec::new();
     let run: Vec<&Entry> = entries.iter().collect();
     run::encode(header.term_before, &run, &mut again);
@@ -202,6 +213,7 @@ fn fuzz_record(flags: u8, bytes: &[u8], fix_checksums: bool) {
     };
     let key = records::key(name);
     let value = with_checksum(&key, bytes, fix_checksums);
+
     let fine = records::check_record(&key, &value).is_ok();
     let read = match name {
         "identity" => round_trips::<FolderOwner>(&key, &value),
@@ -215,6 +227,7 @@ fn fuzz_record(flags: u8, bytes: &[u8], fix_checksums: bool) {
         cursor => cursor.starts_with(CURSOR_PREFIX) && round_trips::<LogIndex>(&key, &value),
     };
     assert_eq!(fine, read);
+
     // Also use the input as a key, because keys are decoded too, and can contain any bytes.
     let _ = records::check_record(bytes, &value);
     let _ = run::first_index_from_key(bytes);
@@ -236,8 +249,10 @@ fn fuzz_mark_file(bytes: &[u8], fix_checksums: bool) {
     let mut body = bytes.to_vec();
     body.resize(mark::COPY_LEN - mark::MAGIC.len(), 0);
     let value = with_checksum(mark::MAGIC, &body, fix_checksums);
-    let slot = [mark::MAGIC, &value].concat();
-    let slot = slot.try_into().expect("as long as a slot");
+    let slot = [mark::MAGIC, &value]
+        .concat()
+        .try_into()
+        .expect("as long as a slot");
     if let Ok((sequence, record)) = mark::decode(&slot) {
         let again = mark::encode(sequence, &record).try_into();
         let again = mark::decode(&again.expect("as long as a slot"));
@@ -252,12 +267,14 @@ fn fuzz_snapshot(bytes: &[u8], fix_checksums: bool) {
     if fix_checksums {
         fix_snapshot_checksums(&mut file);
     }
+
     let info = |source: &SnapshotReader| source.info().clone();
     let Some(source) = open_from_bytes(&file) else {
         return;
     };
     let info = info(&source);
     assert!(info.bytes <= file.len() as u64, "bytes that are not there");
+
     let mut state = 0;
     for number in 0..info.chunks() {
         match source.read_chunk(number) {
@@ -268,6 +285,7 @@ fn fuzz_snapshot(bytes: &[u8], fix_checksums: bool) {
     assert_eq!(state, info.bytes);
     assert!(source.read_chunk(info.chunks()).is_err());
     assert!(source.read_chunk(u64::MAX).is_err());
+
     // Encoding the header and the trailer again gives the same bytes.
     let header = format::encode_header(&info);
     let read = format::read_header(&header[12..]).map(|read| (read.meta, read.cluster, read.id));
@@ -292,6 +310,7 @@ fn fix_snapshot_checksums(file: &mut [u8]) {
     start[..8].copy_from_slice(format::MAGIC);
     let header_len = usize::from(u16::from_be_bytes([start[10], start[11]]));
     start[8..10].fill(0);
+
     let Some((header, rest)) = rest.split_at_mut_checked(header_len) else {
         return;
     };
@@ -299,6 +318,7 @@ fn fix_snapshot_checksums(file: &mut [u8]) {
         return;
     }
     checksummed::write_checksum(format::MAGIC, header);
+
     let Ok(info) = format::read_header(header) else {
         return;
     };
@@ -308,6 +328,7 @@ fn fix_snapshot_checksums(file: &mut [u8]) {
     trailer[..4].fill(0xff);
     let sum = format::chunk_checksum(info.id, u64::MAX, &trailer[8..]);
     trailer[4..8].copy_from_slice(&sum.to_be_bytes());
+
     if let Some((header, data)) = chunk.split_first_chunk_mut::<CHUNK_HEADER_LEN>() {
         *header = format::chunk_header(info.id, 0, data);
     }
@@ -338,6 +359,7 @@ fn fuzz_manifest(flags: u8, bytes: &[u8], fix_checksums: bool) {
     if fix_checksums {
         fix_manifest_checksums(&mut list);
     }
+
     let scanned = |list: &[u8]| scan(list).expect("memory can be read");
     let ScanResult {
         valid_len: end,
@@ -345,6 +367,7 @@ fn fuzz_manifest(flags: u8, bytes: &[u8], fix_checksums: bool) {
     } = scanned(&list);
     let len = list.len() as u64;
     assert!(end <= len && invalid_at.is_none_or(|invalid_at| (end..len).contains(&invalid_at)));
+
     // After the MANIFEST is truncated at its last complete record, it must contain no invalid data.
     let invalid_at = None;
     assert_eq!(

@@ -65,6 +65,7 @@ fn arbitrary_write() -> impl Strategy<Value = RandomWrite> {
             .prop_map(|(last, start)| SnapshotOperation::Taken { last, log_start: start }),
         1 => any::<Index>().prop_map(|at| SnapshotOperation::Installed { last_covered: at }),
     ];
+
     (
         prop::bool::weighted(0.2),
         any::<bool>(),
@@ -140,6 +141,7 @@ impl StoreModel {
             let len = (range.end - range.start) as usize;
             (len > 0).then(|| range.start + index.index(len) as u64)
         };
+
         let after = self.last().index.0 + 1;
         let (last, log_start) = match snapshot {
             SnapshotOperation::Taken {
@@ -159,6 +161,7 @@ impl StoreModel {
                 (last, last)
             }
         };
+
         let replaces_log = matches!(snapshot, SnapshotOperation::Installed { .. });
         if replaces_log {
             self.log.clear();
@@ -167,6 +170,7 @@ impl StoreModel {
             self.log.drain(..gone as usize);
         }
         self.log_start = log_start;
+
         let meta = SnapshotMeta {
             last,
             configuration: configuration_at(last.index.0).into(),
@@ -191,11 +195,13 @@ impl StoreModel {
             self.hard_state.voted_for = Some(NODE);
         }
         let changed = (self.hard_state != before).then_some(self.hard_state);
+
         let write = push.snapshot.as_ref().and_then(|s| self.apply_snapshot(s));
         let needed = write.as_ref().map(|write| write.snapshot.clone());
         if let Some(write) = write {
             batch.push_snapshot(write);
         }
+
         let truncate_at = push.truncate_at.map(|truncate_at| {
             let may_go = self.last().index.0 - self.snapshot_index() + 3;
             self.snapshot_index() + 1 + truncate_at.index(may_go as usize) as u64
@@ -204,6 +210,7 @@ impl StoreModel {
             let kept = from - self.log_start.index.0 - 1;
             self.log.truncate(kept as usize);
         }
+
         let append: Arc<[Entry]> = push
             .entry_lengths
             .iter()
@@ -236,8 +243,10 @@ impl StoreModel {
         let mut terms = self.log.iter().map(|entry| entry.id).collect::<Vec<_>>();
         terms.dedup_by_key(|id| id.term);
         assert_eq!(recovered.terms, terms);
-        let configurations = self.log.iter().map(|entry| (entry.kind, entry.id.index));
-        let configurations = configurations
+        let configurations = self
+            .log
+            .iter()
+            .map(|entry| (entry.kind, entry.id.index))
             .filter(|(kind, _)| *kind == EntryKind::Configuration)
             .map(|(_, index)| (index, configuration_at(index.0)));
         assert_eq!(recovered.configurations, configurations.collect::<Vec<_>>());
@@ -286,6 +295,7 @@ fn check_against_model(disks: &[Disk], ops: &[StoreOperation]) {
     for opened in &opened {
         model.check_opened(opened);
     }
+
     for op in ops {
         match op {
             StoreOperation::Write(pushes) => {
@@ -300,6 +310,7 @@ fn check_against_model(disks: &[Disk], ops: &[StoreOperation]) {
                         sink.finish().unwrap();
                     }
                 }
+
                 for opened in &mut opened {
                     opened.store.write(&batch).unwrap();
                 }
@@ -314,6 +325,7 @@ fn check_against_model(disks: &[Disk], ops: &[StoreOperation]) {
                     Some(position) => model.cursors.insert(name.clone(), position),
                     None => model.cursors.remove(&name),
                 };
+
                 let record = MetadataUpdate {
                     cursors: [(name, position)].into(),
                     ..MetadataUpdate::default()
@@ -340,10 +352,13 @@ fn check_against_model(disks: &[Disk], ops: &[StoreOperation]) {
                 }
             }
             StoreOperation::Reopen { closes_cleanly } => {
-                for opened in opened.iter_mut().filter(|_| *closes_cleanly) {
-                    opened.store.close().unwrap();
+                if *closes_cleanly {
+                    for opened in &mut opened {
+                        opened.store.close().unwrap();
+                    }
                 }
                 drop(opened);
+
                 opened = open();
                 model.start_count += 1;
                 for opened in &opened {
@@ -358,6 +373,7 @@ fn check_against_model(disks: &[Disk], ops: &[StoreOperation]) {
             }
         }
     }
+
     drop(opened);
     model.start_count += 1;
     for opened in open() {

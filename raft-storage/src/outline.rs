@@ -59,6 +59,7 @@ impl LogSummary {
         if index < self.start.index || index > self.last.index {
             return None;
         }
+
         let after = self
             .term_starts
             .partition_point(|first| first.index <= index);
@@ -100,14 +101,19 @@ impl LogSummary {
             .term_starts
             .partition_point(|first| first.index <= start.index);
         if let Some(of_start) = after.checked_sub(1) {
-            let next = self.term_starts.get(after).map(|next| next.index);
+            let next_term_start = match self.term_starts.get(after) {
+                Some(next) => next.index,
+                None => self.last.index.next(),
+            };
+
             self.term_starts.drain(..of_start);
-            if next.unwrap_or(self.last.index.next()) == start.index.next() {
+            if next_term_start == start.index.next() {
                 self.term_starts.remove(0);
             } else {
                 self.term_starts[0].index = start.index.next();
             }
         }
+
         self.start = start;
     }
 
@@ -119,14 +125,14 @@ impl LogSummary {
         batch: &Batch,
     ) -> Result<Self, InvalidWrite> {
         if let Some(to) = batch.hard_state() {
-            let back = to.term < stored.term
-                || to.term == stored.term
-                    && stored.voted_for.is_some()
-                    && to.voted_for != stored.voted_for;
-            if back {
+            let changes_vote = to.term == stored.term
+                && stored.voted_for.is_some()
+                && to.voted_for != stored.voted_for;
+            if to.term < stored.term || changes_vote {
                 return Err(InvalidWrite::HardStateBack { from: stored, to });
             }
         }
+
         let mut outline = match batch.replaced() {
             Some(start) => Self::new(start, start),
             None => self.clone(),
@@ -138,23 +144,28 @@ impl LogSummary {
             }
             outline.truncate(from);
         }
+
         for entry in batch.entries() {
             let last = outline.last;
             let follows = entry.id.index == last.index.next()
                 && entry.id.term >= last.term
                 && entry.id.term > Term(0);
             if !follows {
-                let found = entry.id;
-                return Err(InvalidWrite::Gap { found, last });
+                return Err(InvalidWrite::Gap {
+                    found: entry.id,
+                    last,
+                });
             }
             outline.append(entry.id, entry.id.index);
         }
+
         if let Some((snapshot, log_start)) = batch.snapshot() {
             let last = snapshot.last;
             if last.index <= self.snapshot_last.index {
                 let stored = self.snapshot_last;
                 return Err(InvalidWrite::SnapshotBack { last, stored });
             }
+
             for named in [log_start, last] {
                 let held = outline.id_at(named.index) == Some(named);
                 if !held || named.index > last.index {
@@ -165,9 +176,11 @@ impl LogSummary {
                     });
                 }
             }
+
             outline.compact(log_start);
             outline.snapshot_last = last;
         }
+
         Ok(outline)
     }
 }
@@ -227,6 +240,7 @@ mod tests {
             assert_eq!(outline.last(), log_id(3, 9));
             outline.term_starts().to_vec()
         };
+
         assert_eq!(compacted(log_id(1, 2)), [log_id(1, 3), log_id(3, 5)]);
         assert_eq!(compacted(log_id(1, 4)), [log_id(3, 5)]);
         assert_eq!(compacted(log_id(3, 5)), [log_id(3, 6)]);

@@ -70,12 +70,16 @@ pub fn sync_folder(dir: &Path) -> io::Result<()> {
 
 /// Makes the content of the file at `path` durable. Tests use the path to check which files an operation syncs.
 pub(crate) fn sync_data(file: &File, path: &Path) -> io::Result<()> {
-    file.sync_data().map(|()| record_sync(path))
+    file.sync_data()?;
+    record_sync(path);
+    Ok(())
 }
 
 /// Like [`sync_data`], but includes all metadata.
 pub(crate) fn sync_all(file: &File, path: &Path) -> io::Result<()> {
-    file.sync_all().map(|()| record_sync(path))
+    file.sync_all()?;
+    record_sync(path);
+    Ok(())
 }
 
 #[cfg(not(test))]
@@ -83,11 +87,12 @@ fn record_sync(_path: &Path) {}
 
 /// Returns whether the error means that the file system does not support the call.
 pub(crate) fn is_unsupported(error: &io::Error) -> bool {
-    let code = error.raw_os_error();
-    matches!(
-        error.kind(),
-        ErrorKind::InvalidInput | ErrorKind::Unsupported
-    ) || code.is_some_and(|code| UNSUPPORTED_CODES.contains(&code))
+    match error.kind() {
+        ErrorKind::InvalidInput | ErrorKind::Unsupported => true,
+        _ => error
+            .raw_os_error()
+            .is_some_and(|code| UNSUPPORTED_CODES.contains(&code)),
+    }
 }
 
 /// Returns whether the syncs of this build's RocksDB reach the medium.
@@ -102,6 +107,7 @@ pub(crate) fn rocksdb_syncs_fully() -> bool {
     if crate::test_stores::LACKS_FULL_SYNC.get() {
         return false;
     }
+
     let [underscores, dashes] = match (std::env::consts::OS, std::env::consts::ARCH) {
         ("macos", "aarch64") => [
             option_env!("CXXFLAGS_aarch64_apple_darwin"),
@@ -120,8 +126,9 @@ pub(crate) fn rocksdb_syncs_fully() -> bool {
 /// Decides [`rocksdb_syncs_fully`]. `variables` contain the compiler's flags, of which a later one overrides an earlier
 /// one.
 fn syncs_fully(is_apple: bool, variables: &[Option<&str>]) -> bool {
-    let flags = variables.iter().flatten();
-    let last = flags
+    let last = variables
+        .iter()
+        .flatten()
         .flat_map(|flags| flags.split_whitespace())
         .filter_map(|flag| flag.split('=').next()?.strip_suffix("HAVE_FULLFSYNC"))
         .next_back();
@@ -145,15 +152,18 @@ pub(crate) fn lock_owner(lock: &File) -> Option<u32> {
     let major = rustix::fs::major(device);
     let minor = rustix::fs::minor(device);
     let file = format!("{major:02x}:{minor:02x}:{inode}");
+
     let list = std::fs::read_to_string("/proc/locks").ok()?;
     // A line looks like this: `1: FLOCK  ADVISORY  WRITE 4711 08:01:123456 0 EOF`
-    let mut held = list.lines().filter_map(|line| {
+    list.lines().find_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
         let ours = fields.next()? == "FLOCK" && fields.nth(1)? == "WRITE";
         let process = fields.next()?;
-        (ours && fields.next()? == file).then(|| process.parse().ok())?
-    });
-    held.next()
+        if !ours || fields.next()? != file {
+            return None;
+        }
+        process.parse().ok()
+    })
 }
 
 /// Creates a file that has no name. On Linux, it is in memory.
@@ -165,7 +175,9 @@ pub(crate) fn anonymous_file() -> io::Result<File> {
     let file = {
         let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let path = std::env::temp_dir().join(format!("raft-fuzz-{id}"));
-        File::create_new(&path).and_then(|file| remove_file(&path).map(|()| file))?
+        let file = File::create_new(&path)?;
+        remove_file(&path)?;
+        file
     };
     Ok(file)
 }
@@ -234,9 +246,14 @@ mod system {
         /// Returns whether `path` leads to this file.
         pub(crate) fn is_at(&self, path: &Path) -> io::Result<bool> {
             let id = |found: Metadata| (found.dev(), found.ino());
-            let compare = || Ok(id(fs::metadata(path)?) == id(self.0.metadata()?));
+            let compare =
+                || -> io::Result<bool> { Ok(id(fs::metadata(path)?) == id(self.0.metadata()?)) };
+
             // Compare twice, because the inode number can change between the two calls.
-            compare().and_then(|is_same| if is_same { Ok(true) } else { compare() })
+            if compare()? {
+                return Ok(true);
+            }
+            compare()
         }
     }
 
@@ -328,15 +345,17 @@ mod system {
 
     impl io::Read for FileAt<'_> {
         fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-            let read = self.0.seek_read(bytes, self.1);
-            read.inspect(|&count| self.1 += count as u64)
+            let count = self.0.seek_read(bytes, self.1)?;
+            self.1 += count as u64;
+            Ok(count)
         }
     }
 
     impl io::Write for FileAt<'_> {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let written = self.0.seek_write(bytes, self.1);
-            written.inspect(|&count| self.1 += count as u64)
+            let count = self.0.seek_write(bytes, self.1)?;
+            self.1 += count as u64;
+            Ok(count)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -369,8 +388,9 @@ mod system {
     pub(crate) fn open_folder(dir: &Path) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
-        let opened = options.open(dir);
-        opened.or_else(|_| options.access_mode(FILE_APPEND_DATA).open(dir))
+        options
+            .open(dir)
+            .or_else(|_| options.access_mode(FILE_APPEND_DATA).open(dir))
     }
 
     /// Identifies a file or folder by the numbers of its volume and its file.
@@ -397,6 +417,7 @@ mod system {
             }
             file => file?,
         };
+
         let found = winapi_util::file::information(file)?;
         Ok((found.volume_serial_number(), found.file_index()))
     }
@@ -425,6 +446,7 @@ mod system {
         let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let renamed = path.as_ref().with_file_name(format!("{id:016x}.{DELETED}"));
         rename(path, &renamed)?;
+
         // This includes the files that earlier calls could not delete, because of a crash or a virus scanner.
         for file in fs::read_dir(renamed.with_file_name("."))?.flatten() {
             if file.path().extension() == Some(DELETED.as_ref()) {
@@ -440,6 +462,7 @@ mod system {
             // Removing a link or a mount point would put the folder on another disk.
             return Err(ErrorKind::NotADirectory.into());
         }
+
         match retry(|| fs::remove_dir(to)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => rename(from, to),

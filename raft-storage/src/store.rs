@@ -118,16 +118,21 @@ impl MetadataUpdate {
         cluster: Option<ClusterId>,
     ) -> Result<(), InvalidWrite> {
         check_id_not_zero(self.node)?;
-        if let (Some(is), Some(asked)) = (node, self.node)
+        if let Some(is) = node
+            && let Some(asked) = self.node
             && is != asked
         {
             return Err(InvalidWrite::OtherNode { is, asked });
         }
+
         if self.cluster.is_some() && cluster.is_some() && self.cluster != cluster {
             return Err(InvalidWrite::OtherCluster);
         }
-        let wrong = self.known.as_ref().and_then(Configuration::validate);
-        wrong.map_or(Ok(()), |error| Err(error.into()))
+
+        match self.known.as_ref().and_then(Configuration::validate) {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
     }
 
     /// Returns the cursors that result from applying this update to the `stored` cursors.
@@ -145,12 +150,15 @@ impl MetadataUpdate {
                 None => cursors.remove(name),
             };
         }
+
         let readers = cursors
             .keys()
-            .filter(|name| !name.starts_with(crate::notes::PREFIX));
-        if readers.count() > Self::MAX_CURSORS {
-            let max = Self::MAX_CURSORS;
-            return Err(InvalidWrite::TooManyCursors { max });
+            .filter(|name| !name.starts_with(crate::notes::PREFIX))
+            .count();
+        if readers > Self::MAX_CURSORS {
+            return Err(InvalidWrite::TooManyCursors {
+                max: Self::MAX_CURSORS,
+            });
         }
         Ok(cursors)
     }
@@ -185,8 +193,10 @@ impl Identity {
 
 /// Returns whether the `known` members show that `node` was removed.
 pub(crate) fn was_removed(node: Option<NodeId>, known: Option<&Configuration>) -> bool {
-    node.zip(known)
-        .is_some_and(|(node, known)| known.has_departed(node))
+    match (node, known) {
+        (Some(node), Some(known)) => known.has_departed(node),
+        _ => false,
+    }
 }
 
 /// Rejects the node id 0, which is stored to mean "no node".

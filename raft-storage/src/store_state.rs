@@ -57,13 +57,16 @@ impl StoreState {
             path: path.as_ref().to_owned(),
             ..Self::default()
         };
-        match stored.map(|bytes| records::decode(RECORD.as_bytes(), bytes)) {
-            None => Ok(empty),
-            Some(Ok(state)) => Ok(Self {
+        let Some(bytes) = stored else {
+            return Ok(empty);
+        };
+
+        match records::decode(RECORD.as_bytes(), bytes) {
+            Ok(state) => Ok(Self {
                 path: empty.path,
                 ..state
             }),
-            Some(Err(damage)) => Err(empty.damaged(StoredItem::Record(RECORD), damage)),
+            Err(damage) => Err(empty.damaged(StoredItem::Record(RECORD), damage)),
         }
     }
 
@@ -82,6 +85,7 @@ impl StoreState {
     pub fn start(&mut self, node: Option<NodeId>) -> Result<(), OpenError> {
         check_id_not_zero(node).map_err(StorageError::Refused)?;
         check_store_owner(&self.path, self.owner, node)?;
+
         let dir = self.path.clone();
         for (index, data) in &self.configurations {
             if let Err(error) = Configuration::decode(data) {
@@ -89,6 +93,7 @@ impl StoreState {
                 return Err(OpenError::Damaged { dir, cause });
             }
         }
+
         if self.incarnation.is_none() {
             self.incarnation = Some(random_incarnation()?);
         }
@@ -99,7 +104,12 @@ impl StoreState {
 
     /// Combines `store` with the state that a node needs to start. Call this after [`start`](Self::start).
     pub fn opened(&self, store: impl LogStore) -> OpenedStore {
-        let decode = |(index, data): &(_, Bytes)| Some((*index, Configuration::decode(data).ok()?));
+        let configurations = self
+            .configurations
+            .iter()
+            .filter_map(|(index, data)| Some((*index, Configuration::decode(data).ok()?)))
+            .collect();
+
         OpenedStore {
             store: Box::new(store),
             recovered: Recovered {
@@ -108,7 +118,7 @@ impl StoreState {
                 log_start: self.outline.start(),
                 last: self.outline.last(),
                 terms: self.outline.term_starts().to_vec(),
-                configurations: self.configurations.iter().filter_map(decode).collect(),
+                configurations,
                 ..Recovered::default()
             },
             identity: Identity {
@@ -128,21 +138,26 @@ impl StoreState {
     /// # Errors
     /// [`Refused`](StorageError::Refused) if the batch contradicts the log, the term or the vote.
     pub fn write(&mut self, batch: &Batch) -> Result<(), StorageError> {
-        let after = self.outline.after_batch(self.hard_state, batch);
-        self.outline = after.map_err(StorageError::Refused)?;
+        self.outline = self
+            .outline
+            .after_batch(self.hard_state, batch)
+            .map_err(StorageError::Refused)?;
         self.hard_state = batch.hard_state().unwrap_or(self.hard_state);
+
         if batch.replaced().is_some() {
             self.configurations.clear();
         }
         if let Some(from) = batch.truncate_from() {
             self.configurations.retain(|(index, _)| *index < from);
         }
+
         for entry in batch.entries() {
             if entry.kind == EntryKind::Configuration {
                 let data = Bytes::copy_from_slice(&entry.data);
                 self.configurations.push((entry.id.index, data));
             }
         }
+
         if let Some((meta, start)) = batch.snapshot() {
             self.configurations.retain(|(at, _)| *at > start.index);
             self.snapshot = Some(meta.clone());
@@ -161,11 +176,18 @@ impl StoreState {
             && self.cluster.is_none()
             && self.hard_state == HardState::default()
             && self.outline == LogSummary::default();
-        let checked = update.check_allowed(self.owner.filter(|_| !is_unused), self.cluster);
-        let cursors = checked.and_then(|()| update.updated_cursors(&self.cursors));
-        self.cursors = cursors.map_err(StorageError::Refused)?;
+        let bound = if is_unused { None } else { self.owner };
+        update
+            .check_allowed(bound, self.cluster)
+            .map_err(StorageError::Refused)?;
+
+        self.cursors = update
+            .updated_cursors(&self.cursors)
+            .map_err(StorageError::Refused)?;
         self.owner = update.node.or(self.owner);
-        self.known_members = update.known.clone().or(self.known_members.take());
+        if let Some(known) = &update.known {
+            self.known_members = Some(known.clone());
+        }
         self.cluster = self.cluster.or(update.cluster);
         Ok(())
     }
@@ -191,13 +213,15 @@ impl StoreState {
         } else if from > last {
             return Err(StorageError::Missing { index: from, last });
         }
+
         let mut entries = Vec::new();
         let mut bytes = 0;
         for index in (from.0..=through.min(last).0).map(LogIndex) {
-            let entry = stored.next().transpose()?;
-            let entry = entry.filter(|entry| entry.id.index == index);
-            let entry =
-                entry.ok_or_else(|| self.damaged(StoredItem::Entry(index), Damage::Absent))?;
+            let entry = match stored.next().transpose()? {
+                Some(entry) if entry.id.index == index => entry,
+                _ => return Err(self.damaged(StoredItem::Entry(index), Damage::Absent)),
+            };
+
             bytes += entry.size_bytes();
             entries.push(entry);
             if bytes >= bytes_max {
@@ -234,7 +258,6 @@ impl StoreState {
     }
 }
 
-/// Appends a list to `out`: its length, followed by its items. An `Option` is encoded as a list of at most one item.
 impl StoredField for StoreState {
     fn write(&self, out: &mut Vec<u8>) {
         self.identity_record().write(out);
@@ -247,11 +270,13 @@ impl StoredField for StoreState {
             meta.last.write(out);
             put_bytes(out, &meta.configuration.encode());
         });
+
         self.outline.start().write(out);
         put_list(out, self.outline.term_starts().iter(), |out, id| {
             id.write(out)
         });
         out.put_u64(self.outline.last().index.0);
+
         put_list(out, self.configurations.iter(), |out, (index, data)| {
             out.put_u64(index.0);
             put_bytes(out, data);
@@ -274,6 +299,7 @@ impl StoredField for StoreState {
                 configuration: Arc::new(members(input)?),
             })
         })?;
+
         let covered = snapshot.last().map(|meta| meta.last).unwrap_or_default();
         let mut outline = LogSummary::new(read(input)?, covered);
         let terms = read_list(input, read)?;
@@ -281,11 +307,13 @@ impl StoredField for StoreState {
         for first in terms {
             outline.append(first, last);
         }
+
         let configurations = read_list(input, |input| Ok((read(input)?, read_bytes(input)?)))?;
         let cursors = read_list(input, |input| {
             let name = String::from_utf8_lossy(&read_bytes(input)?).into_owned();
             Ok((name, read(input)?))
         })?;
+
         Ok(Self {
             path: PathBuf::new(),
             owner: owner.node,
@@ -302,13 +330,16 @@ impl StoredField for StoreState {
     }
 }
 
+/// Appends a list to `out`: its length, followed by its items. An `Option` is encoded as a list of at most one item.
 fn put_list<T>(
     out: &mut Vec<u8>,
     items: impl ExactSizeIterator<Item = T>,
     put: impl Fn(&mut Vec<u8>, T),
 ) {
     out.put_u64(items.len() as u64);
-    items.for_each(|item| put(out, item));
+    for item in items {
+        put(out, item);
+    }
 }
 
 fn read_list<T>(
@@ -335,6 +366,7 @@ mod tests {
         let mut state = StoreState::load("here", None).unwrap();
         state.incarnation = Some(Incarnation(7));
         state.start(Some(NodeId(2))).unwrap();
+
         let members = Configuration::of([NodeId(1), NodeId(2)]);
         let update = MetadataUpdate {
             node: None,
@@ -343,12 +375,19 @@ mod tests {
             cursors: [("mail".to_owned(), Some(LogIndex(3)))].into(),
         };
         state.record(&update).unwrap();
+
         let mut batch = batch_of(1, 1..=5);
-        let kind = EntryKind::Configuration;
-        let entry = Entry::new(Term(2), LogIndex(6), kind, members.encode());
-        let term = Term(2);
-        let voted_for = Some(NodeId(1));
-        batch.push(Some(HardState { term, voted_for }), None, [entry].into());
+        let entry = Entry::new(
+            Term(2),
+            LogIndex(6),
+            EntryKind::Configuration,
+            members.encode(),
+        );
+        let hard_state = HardState {
+            term: Term(2),
+            voted_for: Some(NodeId(1)),
+        };
+        batch.push(Some(hard_state), None, [entry].into());
         batch.push_snapshot(SnapshotWrite {
             snapshot: SnapshotMeta {
                 last: LogId::new(Term(1), LogIndex(4)),
@@ -373,6 +412,7 @@ mod tests {
             0xebf1_627b,
             "users have stored these bytes"
         );
+
         bytes[20] ^= 1;
         let error = StoreState::load("here", Some(&bytes)).unwrap_err();
         let expected = "here: the record \"state\" does not match its checksum";

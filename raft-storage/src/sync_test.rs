@@ -47,8 +47,10 @@ fn content(path: &Path) -> Vec<u8> {
         return fs::read(path).unwrap();
     }
     let files = fs::read_dir(path).unwrap();
-    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-    let mut names: Vec<_> = names.filter(|name| !name.ends_with(".spare")).collect();
+    let mut names: Vec<_> = files
+        .map(|file| file.unwrap().file_name().into_string().unwrap())
+        .filter(|name| !name.ends_with(".spare"))
+        .collect();
     names.sort();
     names.join("/").into()
 }
@@ -56,8 +58,9 @@ fn content(path: &Path) -> Vec<u8> {
 /// Returns the name of a file without leading zeros and generated suffixes.
 fn short_name(path: &Path) -> &str {
     let name = path.file_name().unwrap().to_str().unwrap();
-    let stems = [".part", ".unfinished-copy", "MANIFEST"].into_iter();
-    let end = stems.filter_map(|stem| Some(name.find(stem)? + stem.len()));
+    let end = [".part", ".unfinished-copy", "MANIFEST"]
+        .into_iter()
+        .filter_map(|stem| Some(name.find(stem)? + stem.len()));
     name[..end.min().unwrap_or(name.len())].trim_start_matches('0')
 }
 
@@ -70,7 +73,8 @@ fn assert_syncs<T>(root: &Path, expected: &str, operation: impl FnOnce() -> T) -
     let name = |(path, _): &'_ Synced| if path == root { "." } else { short_name(path) }.to_owned();
     let names: Vec<_> = syncs.iter().map(name).collect();
     assert_eq!(names.join(" "), expected);
-    for (path, synced) in BTreeMap::from_iter(syncs) {
+    let last_syncs: BTreeMap<_, _> = syncs.into_iter().collect();
+    for (path, synced) in last_syncs {
         let is_durable = !path.exists() || content(&path) == synced;
         assert!(is_durable, "{path:?} was changed after its sync");
     }

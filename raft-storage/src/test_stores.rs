@@ -23,12 +23,14 @@ thread_local! {
 pub(crate) fn each_store_kind() -> impl Iterator<Item = StoreKind> {
     // The default limit of macOS is too low for tests that run in parallel.
     crate::platform::raise_files_limit();
-    let stores = [StoreKind::Segments, StoreKind::RocksDb].into_iter();
-    let stores = stores.filter(|store| store.check_usable(Path::new(""), OpenMode::Create).is_ok());
-    stores.inspect(|store| {
-        eprintln!("store: {store}");
-        STORE.set(*store);
-    })
+
+    [StoreKind::Segments, StoreKind::RocksDb]
+        .into_iter()
+        .filter(|store| store.check_usable(Path::new(""), OpenMode::Create).is_ok())
+        .inspect(|store| {
+            eprintln!("store: {store}");
+            STORE.set(*store);
+        })
 }
 
 pub(crate) fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
@@ -41,8 +43,11 @@ pub(crate) fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, Open
 /// Edits the database of a closed folder directly, bypassing the store's checks and the mark file.
 pub(crate) fn edit_database(dir: &Path, edit: impl FnOnce(&dyn Database, &mut Change)) {
     let mark = Mark::read(dir).unwrap().unwrap();
-    let db = database::open(dir, &mark, OpenMode::WriteExisting).unwrap();
-    let db = db.into_writable().unwrap();
+    let db = database::open(dir, &mark, OpenMode::WriteExisting)
+        .unwrap()
+        .into_writable()
+        .unwrap();
+
     let mut change = Change::new();
     edit(&*db, &mut change);
     db.write(&mut change).unwrap();

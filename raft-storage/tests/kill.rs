@@ -41,6 +41,7 @@ fn write_until_killed(dir: &Path) {
     let mut term = opened.recovered.hard_state.term.0;
     let mut last = opened.recovered.last.index.0;
     let mut out = std::io::stdout();
+
     for step in (opened.identity.starts << 32).. {
         let mut batch = Batch::new();
         let mut cut = None;
@@ -58,12 +59,14 @@ fn write_until_killed(dir: &Path) {
             last = from - 1;
             writeln!(out, "cut {last}").unwrap();
         }
+
         let count = 1 + pseudo_random(step + 2) % 150;
         let entries: Arc<[Entry]> = (last + 1..=last + count)
             .map(|index| entry(term, index))
             .collect();
         batch.push(None, None, entries);
         opened.store.write(&batch).unwrap();
+
         last += count;
         writeln!(out, "ack {last} {term}").unwrap();
     }
@@ -96,7 +99,8 @@ fn kill_and_check(kills: u64) {
                 let words = line.split_whitespace().collect::<Vec<_>>();
                 match words[..] {
                     [.., "ack", index, of] => {
-                        (ack, term) = (index.parse::<u64>().ok(), of.parse::<u64>().ok());
+                        ack = index.parse::<u64>().ok();
+                        term = of.parse::<u64>().ok();
                         count += 1;
                         let _ = wrote.send(());
                     }

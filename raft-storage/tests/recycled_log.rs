@@ -54,10 +54,12 @@ fn append_entries(store: &mut dyn LogStore, last: u64, count: u64) -> u64 {
 
 /// Returns the current write-ahead log file, which is the one with the highest number.
 fn current_wal_file(dir: &Path) -> PathBuf {
-    let files = fs::read_dir(dir.join("db")).unwrap();
-    let files = files.map(|file| file.unwrap().path());
-    let logs = files.filter(|path| path.extension().is_some_and(|e| e == "log"));
-    logs.max().unwrap()
+    fs::read_dir(dir.join("db"))
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
+        .max()
+        .unwrap()
 }
 
 /// Returns the power failures to simulate. Each one is the set of pages that keep their old content.

@@ -53,9 +53,11 @@ impl Actor for LogReads {
     type Context = Context<Self>;
 
     fn stopping(&mut self, ctx: &mut Self::Context) -> Running {
-        if !std::mem::take(&mut self.last_was_request) {
+        if !self.last_was_request {
             return Running::Stop;
         }
+        self.last_was_request = false;
+
         // Actix handles 256 messages at a time, and then calls `stopping` again. Keep running until all read requests
         // are answered.
         ctx.address().do_send(Wake);

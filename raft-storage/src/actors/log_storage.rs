@@ -124,6 +124,7 @@ impl PendingWrites {
                 withheld.drop_claims_from(from);
             }
         }
+
         self.entry_bytes += persist
             .append
             .iter()
@@ -134,6 +135,7 @@ impl PendingWrites {
         }
         self.batch
             .push(persist.hard_state, persist.truncate_from, persist.append);
+
         self.last_write_id = Some(persist.write);
         self.withheld_messages.push(persist.then);
     }
@@ -201,18 +203,19 @@ impl LogStorage {
         let Some(through) = pending.last_write_id else {
             return;
         };
+
         let began = Instant::now();
         // Run the periodic sync here if it is overdue. Under load, its timer can be delayed by 256 messages, each of
         // which can be a full batch.
         if began >= self.last_periodic_sync + PERIODIC_SYNC_INTERVAL {
             self.run_periodic_sync();
         }
-        if self
-            .call_store(|store| store.write(&pending.batch))
-            .is_err()
-        {
+
+        let written = self.call_store(|store| store.write(&pending.batch));
+        if written.is_err() {
             return;
         }
+
         let took = began.elapsed();
         if took >= SLOW_WRITE_THRESHOLD {
             // The node itself warns about a slow write while the write is in progress. It cannot do so if this actor
@@ -226,8 +229,12 @@ impl LogStorage {
                 );
             }
         }
-        let withheld = pending.withheld_messages.into_iter();
-        let messages = withheld.flat_map(WithheldMessages::release).collect();
+
+        let messages = pending
+            .withheld_messages
+            .into_iter()
+            .flat_map(WithheldMessages::release)
+            .collect();
         self.notify_listener(Ok(DurableWrites { through, messages }));
         self.stop_if_unneeded(ctx);
     }
@@ -248,6 +255,7 @@ impl LogStorage {
         let Some(store) = &mut self.store else {
             return Err(StorageError::Closed);
         };
+
         let result = catch_panic(|| call(store.as_mut()));
         if let Err(error) = &result {
             tracing::error!(%error, "the log can no longer be written");
@@ -266,15 +274,20 @@ impl LogStorage {
         let Some(mut store) = self.store.take() else {
             return Err(StorageError::Closed);
         };
+
         let closed = catch_panic(|| store.close());
         let dropped = catch_panic(|| {
             drop(store);
             Ok(())
         });
-        if let (Err(error), None) = (&closed, &self.failure) {
+
+        if let Some(failure) = &self.failure {
+            return Err(failure.clone());
+        }
+        if let Err(error) = &closed {
             tracing::warn!(%error, "the store did not close cleanly");
         }
-        self.failure.clone().map_or(closed.and(dropped), Err)
+        closed.and(dropped)
     }
 
     /// Stops the actor if the listener no longer needs results, or if the actor's last address was dropped. Actix does
@@ -319,6 +332,7 @@ impl Actor for LogStorage {
         if self.store.is_some() && self.failure.is_none() {
             self.notify_listener(Err(StorageError::Ended));
         }
+
         let _ = self.close();
         if self.has_own_thread {
             Arbiter::current().stop();
@@ -343,9 +357,11 @@ impl Handler<Write> for LogStorage {
         if self.failure.is_some() {
             return;
         }
+
         for persist in persists {
             self.pending_writes.push(persist);
         }
+
         if self.pending_writes.entry_bytes >= MAX_BATCH_BYTES {
             self.flush(ctx);
         } else if !self.flush_scheduled {

@@ -51,8 +51,10 @@ impl<'b> Item<'b> {
         if kind < KIND_PUT_RECORD {
             return None;
         }
+
         let (key, rest) = rest.split_at_checked(u16::from_be_bytes([k0, k1]).into())?;
         let value = rest.get(..u32::from_be_bytes(value_len) as usize)?;
+
         let first = run::first_index_from_key(key).filter(|first| *first <= LogIndex::LIMIT);
         let item = match (kind, first, value.try_into()) {
             (KIND_PUT_RECORD, ..) => Self::PutRecord { key, value },
@@ -143,6 +145,7 @@ impl Change {
         let len_at = self.bytes.len();
         self.bytes.extend([0; 4]);
         self.bytes.extend_from_slice(key);
+
         let value_at = self.bytes.len();
         append_value(&mut self.bytes);
         let len = u32::try_from(self.bytes.len() - value_at).expect("no entry has 4 GiB");

@@ -56,21 +56,20 @@ pub(crate) fn check_readable(database: &Path) -> Result<(), StorageError> {
 fn current_manifest(database: &Path) -> Result<(PathBuf, String), StorageError> {
     let current = database.join("CURRENT");
     let mut text = Vec::new();
-    let read = File::open(&current).and_then(|file| {
-        let mut start = file.take(MAX_MANIFEST_NAME_LEN);
-        start.read_to_end(&mut text)
-    });
-    read.map_err(StorageError::io("read", &current))?;
+    File::open(&current)
+        .and_then(|file| file.take(MAX_MANIFEST_NAME_LEN).read_to_end(&mut text))
+        .map_err(StorageError::io("read", &current))?;
+
     // Parse the name as strictly as RocksDB does, so that RocksDB reads the same MANIFEST that is scanned here.
-    let name = String::from_utf8(text).ok();
-    let name = name.as_deref().and_then(|text| text.strip_suffix('\n'));
-    let name = name.filter(|name| {
-        let number = name.strip_prefix("MANIFEST-").unwrap_or_default();
-        !number.is_empty() && number.bytes().all(|digit| digit.is_ascii_digit())
-    });
-    match name {
-        Some(name) => Ok((database.join(name), name.to_owned())),
-        None => Err(damage_error(current, Damage::Unknown)),
+    if let Ok(text) = String::from_utf8(text)
+        && let Some(name) = text.strip_suffix('\n')
+        && let Some(number) = name.strip_prefix("MANIFEST-")
+        && !number.is_empty()
+        && number.bytes().all(|digit| digit.is_ascii_digit())
+    {
+        Ok((database.join(name), name.to_owned()))
+    } else {
+        Err(damage_error(current, Damage::Unknown))
     }
 }
 
@@ -111,7 +110,11 @@ impl TornManifest {
     pub(crate) fn find(database: &Path, links: PathBuf) -> Result<Option<Self>, StorageError> {
         let (manifest_path, file_name) = current_manifest(database)?;
         let scan_offsets = scan_file(&manifest_path)?;
-        Ok(scan_offsets.invalid_at.map(|_| Self {
+        if scan_offsets.invalid_at.is_none() {
+            return Ok(None);
+        }
+
+        Ok(Some(Self {
             manifest_path,
             file_name,
             valid_len: scan_offsets.valid_len,
@@ -123,19 +126,22 @@ impl TornManifest {
     pub(crate) fn link_files(&self) -> io::Result<&Path> {
         remove_links_dir(&self.links)?;
         create_private_folder(&self.links)?;
+
         let database = self.manifest_path.parent().unwrap_or(Path::new("."));
         for file in fs::read_dir(database)? {
-            let (name, path) = file.map(|file| (file.file_name(), file.path()))?;
+            let file = file?;
+            let name = file.file_name();
             let kept = Path::new(&name).extension();
             if kept.is_some_and(|kind| kind == "sst" || kind == "log") {
-                platform::link_for_reading(&path, &self.links.join(&name))?;
+                platform::link_for_reading(&file.path(), &self.links.join(&name))?;
             }
         }
+
         let mut whole = File::open(&self.manifest_path)?.take(self.valid_len);
-        io::copy(
-            &mut whole,
-            &mut File::create(self.links.join(&self.file_name))?,
-        )?;
+        let mut copy = File::create(self.links.join(&self.file_name))?;
+        io::copy(&mut whole, &mut copy)?;
+        drop(copy);
+
         fs::copy(database.join("CURRENT"), self.links.join("CURRENT"))?;
         Ok(&self.links)
     }
@@ -185,15 +191,21 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
     let mut begin = 0;
     let mut valid_len = 0;
     let mut in_parts = false;
+
     loop {
         read_block(&mut file, &mut block)?;
         let mut at = 0;
         // A remainder that is shorter than a header is either padding or an incomplete header.
         while let Some((header, rest)) = block[at..].split_at_checked(RECORD_HEADER_LEN) {
+            let clean_end = ScanResult {
+                valid_len,
+                invalid_at: None,
+            };
             let invalid_at = ScanResult {
                 valid_len,
                 invalid_at: Some(begin + at as u64),
             };
+
             let len = usize::from(u16::from_le_bytes([header[4], header[5]]));
             let kind = header[6];
             let in_order = match kind {
@@ -208,38 +220,28 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
                     read_block(&mut file, &mut block)?;
                     unwritten = zeros(&block);
                 }
-                return Ok(if unwritten {
-                    ScanResult {
-                        valid_len,
-                        invalid_at: None,
-                    }
-                } else {
-                    invalid_at
-                });
+                return Ok(if unwritten { clean_end } else { invalid_at });
             }
+
             let Some(data) = rest.get(..len) else {
                 // A valid record never extends beyond its block, so a record that would do so is invalid, not just
                 // incomplete.
                 let short = at + RECORD_HEADER_LEN + len <= BLOCK_LEN;
-                return Ok(if short {
-                    ScanResult {
-                        valid_len,
-                        invalid_at: None,
-                    }
-                } else {
-                    invalid_at
-                });
+                return Ok(if short { clean_end } else { invalid_at });
             };
+
             let sum = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
             if sum != masked_checksum(kind, data) {
                 return Ok(invalid_at);
             }
+
             at += RECORD_HEADER_LEN + len;
             in_parts = kind == FIRST_FRAGMENT || kind == MIDDLE_FRAGMENT;
             if !in_parts {
                 valid_len = begin + at as u64;
             }
         }
+
         if block.len() < BLOCK_LEN {
             return Ok(ScanResult {
                 valid_len,
@@ -253,8 +255,8 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
 /// Reads the next block, or the rest of the file.
 fn read_block(file: &mut impl Read, block: &mut Vec<u8>) -> io::Result<()> {
     block.clear();
-    let mut next = file.take(BLOCK_LEN as u64);
-    next.read_to_end(block).map(drop)
+    file.take(BLOCK_LEN as u64).read_to_end(block)?;
+    Ok(())
 }
 
 /// Returns the masked checksum of a record. RocksDB masks stored checksums, because a CRC of data that contains CRCs is
@@ -291,9 +293,11 @@ mod tests {
         let first = list.len();
         list.extend(encode_record(FULL_RECORD, b"two"));
         assert_eq!(scan_offsets(&list), (list.len(), None));
+
         for cut in first..list.len() {
             assert_eq!(scan_offsets(&list[..cut]), (first, None), "cut at {cut}");
         }
+
         for hole in first..list.len() {
             let mut torn = list.clone();
             torn[hole] ^= 0xff;
@@ -305,6 +309,7 @@ mod tests {
                 "byte {hole}"
             );
         }
+
         // Append varying amounts of zeros to the MANIFEST, to simulate space that was never written.
         list.truncate(first);
         for zeros in [3, 10, BLOCK_LEN, 3 * BLOCK_LEN] {
@@ -323,6 +328,7 @@ mod tests {
             next.extend(encode_record(kind, b"two"));
             let expected = (kind != FIRST_FRAGMENT).then_some(list.len());
             assert_eq!(scan_offsets(&next), (list.len(), expected), "kind {kind}");
+
             next.pop();
             assert_eq!(
                 scan_offsets(&next),
@@ -344,12 +350,16 @@ mod tests {
             LAST_FRAGMENT,
         ];
         fn manifest_with_types(kinds: &[u8]) -> Vec<u8> {
-            let records = kinds.iter().map(|kind| encode_record(*kind, b"part"));
-            records.collect::<Vec<_>>().concat()
+            kinds
+                .iter()
+                .flat_map(|kind| encode_record(*kind, b"part"))
+                .collect()
         }
+
         let len = encode_record(FULL_RECORD, b"part").len();
         let bytes = manifest_with_types(&whole);
         assert_eq!(scan_offsets(&bytes), (bytes.len(), None));
+
         for kinds in [
             [FIRST_FRAGMENT, FULL_RECORD],
             [FIRST_FRAGMENT, FIRST_FRAGMENT],
@@ -375,6 +385,7 @@ mod tests {
             &[3; BLOCK_LEN - RECORD_HEADER_LEN],
         ));
         assert_eq!(scan_offsets(&list), (first, None));
+
         // The record's last fragment ends so close to the end of its block that the next record starts in the next
         // block.
         list.extend(encode_record(
@@ -383,9 +394,11 @@ mod tests {
         ));
         let second = list.len();
         assert_eq!(scan_offsets(&list), (second, None));
+
         list.extend([0; 3]);
         list.extend(encode_record(FULL_RECORD, b"next"));
         assert_eq!(scan_offsets(&list), (list.len(), None));
+
         // A record fragment that is longer than the rest of its block is invalid.
         let third = list.len();
         list.extend(encode_record(FULL_RECORD, &vec![5; BLOCK_LEN]));

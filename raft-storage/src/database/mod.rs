@@ -48,9 +48,10 @@ pub enum StoreKind {
 
 impl Default for StoreKind {
     fn default() -> Self {
-        match cfg!(feature = "rocksdb") && rocksdb_syncs_fully() {
-            true => Self::RocksDb,
-            false => Self::Segments,
+        if cfg!(feature = "rocksdb") && rocksdb_syncs_fully() {
+            Self::RocksDb
+        } else {
+            Self::Segments
         }
     }
 }
@@ -96,9 +97,10 @@ impl FromStr for StoreKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_named = |kind: &Self| kind.to_string().eq_ignore_ascii_case(text);
-        let kind = [Self::RocksDb, Self::Segments].into_iter().find(is_named);
-        kind.ok_or_else(|| format!("{text:?} is not a store: use rocksdb or segments"))
+        [Self::RocksDb, Self::Segments]
+            .into_iter()
+            .find(|kind| kind.to_string().eq_ignore_ascii_case(text))
+            .ok_or_else(|| format!("{text:?} is not a store: use rocksdb or segments"))
     }
 }
 
@@ -265,9 +267,10 @@ impl OpenMode {
     /// Returns the mode for reading the data folder `dir` without locking it, which depends on whether a node is using
     /// it.
     pub(crate) fn for_reading(dir: &Path) -> Self {
-        match crate::folder::is_in_use(dir) {
-            true => Self::ReadWhileInUse,
-            false => Self::Read,
+        if crate::folder::is_in_use(dir) {
+            Self::ReadWhileInUse
+        } else {
+            Self::Read
         }
     }
 }
@@ -280,6 +283,7 @@ pub(crate) fn open(
     purpose: OpenMode,
 ) -> Result<Box<dyn Database>, OpenError> {
     mark.store.check_usable(dir, purpose)?;
+
     let path = dir.join(DATABASE);
     Ok(match mark.store {
         #[cfg(feature = "rocksdb")]
@@ -300,10 +304,12 @@ pub(crate) fn open_checked<T>(
         mark.store.check_usable(dir, purpose)?;
         return rocks::open_checked(dir, purpose, check);
     }
+
     let db = open(dir, mark, purpose)?;
     if let Some(damage) = db.damage().first() {
         return Err(damage.clone().into());
     }
+
     let checked = check(&*db)?;
     Ok((db, checked))
 }

@@ -228,9 +228,12 @@ fn system_error_advice(cause: &StorageError) -> &'static str {
         StorageError::Io { action, cause, .. } => (*action, Some(&**cause)),
         _ => ("", None),
     };
-    if let Some(advice) = error.filter(|_| action == "create").and_then(path_advice) {
+    if action == "create"
+        && let Some(advice) = error.and_then(path_advice)
+    {
         return advice;
     }
+
     // The errors of RocksDB have only a text. The texts differ between systems, so prefer the kind.
     let text = cause.to_string();
     let is = |kind, words| error.is_some_and(|error| error.kind() == kind) || text.contains(words);
@@ -289,6 +292,7 @@ impl fmt::Display for DurableState {
             hard_state: HardState { term, voted_for },
             position: LogId { term: of, index },
         } = self;
+
         write!(f, "start {starts}, {records} records, term {term}, ")?;
         match voted_for {
             Some(node) => write!(f, "a vote for node {node}, ")?,
@@ -310,6 +314,7 @@ mod tests {
         let system = io::Error::from_raw_os_error;
         // Unix and Windows have different numbers for the same error.
         let code = |unix, windows| system(if cfg!(unix) { unix } else { windows });
+
         for (error, advice) in [
             (code(30, 19), "mount this file system with write access"),
             (code(13, 5), "give this user write access"),

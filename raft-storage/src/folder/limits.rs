@@ -35,6 +35,7 @@ pub(crate) fn check_process_limits(dir: &Path) -> Result<(), OpenError> {
             needed: MIN_OPEN_FILES as u64,
         });
     }
+
     let free = count_available_threads();
     if free < MIN_THREADS {
         return Err(OpenError::TooFewThreads {
@@ -47,8 +48,10 @@ pub(crate) fn check_process_limits(dir: &Path) -> Result<(), OpenError> {
 
 /// Returns how many more files can be opened, counting only up to the number that a node needs.
 fn count_available_files(dir: &Path) -> usize {
-    let more = std::iter::from_fn(|| platform::open_folder(dir).ok());
-    more.take(MIN_OPEN_FILES).collect::<Vec<_>>().len()
+    let opened: Vec<_> = std::iter::from_fn(|| platform::open_folder(dir).ok())
+        .take(MIN_OPEN_FILES)
+        .collect();
+    opened.len()
 }
 
 /// Returns how many more threads can be started, counting only up to the number that a node needs.

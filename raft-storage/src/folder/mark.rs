@@ -133,8 +133,9 @@ impl Mark {
         let file = private_file_options()
             .read(true)
             .truncate(true)
-            .open(&path_new);
-        let file = file.map_err(StorageError::io("create", &path_new))?;
+            .open(&path_new)
+            .map_err(StorageError::io("create", &path_new))?;
+
         let mut mark = Self {
             file,
             path: path_new.clone(),
@@ -144,11 +145,13 @@ impl Mark {
             unsynced_since: None,
             synced_segment: 0,
         };
-        let length = mark.file.set_len(FILE_LEN);
-        length.map_err(StorageError::io("allocate space for", &path_new))?;
+
+        mark.file
+            .set_len(FILE_LEN)
+            .map_err(StorageError::io("allocate space for", &path_new))?;
         mark.sync_both_copies()?;
-        let all = platform::sync_all(&mark.file, &path_new);
-        all.map_err(StorageError::io("sync", &path_new))?;
+        platform::sync_all(&mark.file, &path_new).map_err(StorageError::io("sync", &path_new))?;
+
         platform::rename(&path_new, &path).map_err(StorageError::io("rename", &path_new))?;
         sync_folder(dir)?;
         mark.path = path;
@@ -163,10 +166,12 @@ impl Mark {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(StorageError::io("open", &path)(error).into()),
         };
+
         let (sequence_number, record, slot) = read_newest_copy(&file, &path)?;
         // The file holds two copies of the record. If the process that wrote the newer copy was killed, that copy may
         // only be in the page cache. Sync it before the older copy is overwritten.
         platform::sync_data(&file, &path).map_err(StorageError::io("sync", &path))?;
+
         Ok(Some(Self {
             file,
             path,
@@ -183,7 +188,10 @@ impl Mark {
     pub(crate) fn read(dir: &Path) -> Result<Option<MarkRecord>, OpenError> {
         let path = dir.join(FILE);
         match File::open(&path) {
-            Ok(file) => Ok(Some(read_newest_copy(&file, &path)?.1)),
+            Ok(file) => {
+                let (_, record, _) = read_newest_copy(&file, &path)?;
+                Ok(Some(record))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(StorageError::io("open", &path)(error).into()),
         }
@@ -241,7 +249,8 @@ impl Mark {
         node: Option<NodeId>,
         claim: DurableState,
     ) -> Result<(), StorageError> {
-        (self.record.owner, self.record.required) = (node, claim);
+        self.record.owner = node;
+        self.record.required = claim;
         self.sync_both_copies()
     }
 
@@ -291,8 +300,10 @@ impl Mark {
     fn sync(&mut self) -> Result<(), StorageError> {
         platform::sync_data(&self.file, &self.path)
             .map_err(StorageError::io("sync", &self.path))?;
+
         self.next_copy_index = 1 - self.next_copy_index;
-        (self.unsynced_since, self.synced_segment) = (None, self.record.frame.segment);
+        self.unsynced_since = None;
+        self.synced_segment = self.record.frame.segment;
         Ok(())
     }
 }
@@ -301,15 +312,19 @@ impl Mark {
 pub(crate) fn encode(sequence: u64, record: &MarkRecord) -> Vec<u8> {
     let mut value = Vec::with_capacity(COPY_LEN);
     let is_version_1 = record.store == StoreKind::RocksDb && record.conversion_id.is_none();
-    checksummed::begin_with_version(if is_version_1 { VERSION_1 } else { VERSION_3 }, &mut value);
+    let version = if is_version_1 { VERSION_1 } else { VERSION_3 };
+    checksummed::begin_with_version(version, &mut value);
+
     sequence.write(&mut value);
     record.owner.unwrap_or(NodeId(0)).write(&mut value);
     record.incarnation.write(&mut value);
     record.required.write(&mut value);
+
     // The following fields did not exist in format version 1, where their bytes are zeros.
     value.push(u8::from(record.store == StoreKind::Segments));
     record.frame.write(&mut value);
     record.conversion_id.write(&mut value);
+
     value.resize(COPY_LEN - MAGIC.len(), 0);
     checksummed::write_checksum(MAGIC, &mut value);
     [MAGIC, &value].concat()
@@ -344,6 +359,7 @@ fn read_newest_copy(file: &File, path: &Path) -> Result<(u64, MarkRecord, usize)
             Err(_) => {}
         }
     }
+
     let mark = path.to_owned();
     best.ok_or(OpenError::MarkDamaged { mark })
 }
@@ -360,6 +376,7 @@ fn read_copy(file: &File, at: u64) -> std::io::Result<Result<(u64, MarkRecord), 
 pub(crate) fn decode(slot: &[u8; COPY_LEN]) -> Result<(u64, MarkRecord), Damage> {
     let value = slot.strip_prefix(MAGIC).ok_or(Damage::Checksum)?;
     let input = &mut checksummed::verify_up_to(VERSION_3, MAGIC, value)?;
+
     let sequence = read(input)?;
     let record = MarkRecord {
         owner: read_owner(input)?,

@@ -58,20 +58,25 @@ impl Folder {
         if dir.as_os_str().is_empty() {
             return Err(OpenError::EmptyPath);
         }
+
         create_durably(dir)?;
         check_no_unrelated_file(dir)?;
+
         let path = dir.join(LOCK);
-        let lock = files::private_file_options().open(&path);
-        let lock = lock.map_err(StorageError::io("open", &path))?;
+        let lock = files::private_file_options()
+            .open(&path)
+            .map_err(StorageError::io("open", &path))?;
+
         let mut locked = lock.try_lock();
         for attempts in 1..MAX_LOCK_ATTEMPTS {
             let is_blocked = matches!(locked, Err(TryLockError::WouldBlock));
-            if !is_blocked || attempts >= MIN_LOCK_ATTEMPTS && is_in_use(dir) {
+            if !is_blocked || (attempts >= MIN_LOCK_ATTEMPTS && is_in_use(dir)) {
                 break;
             }
             thread::sleep(LOCK_RETRY_DELAY);
             locked = lock.try_lock();
         }
+
         match locked {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -80,6 +85,7 @@ impl Folder {
             }
             Err(error) => return Err(StorageError::io("lock", &path)(error.into()).into()),
         }
+
         Ok(Self {
             dir: dir.to_owned(),
             _lock: Some(lock),
@@ -91,8 +97,12 @@ impl Folder {
     pub(crate) fn unlocked(dir: &Path) -> Self {
         let files = SnapshotFiles::new(dir, None, None);
         // Ignore a snapshot that cannot be opened now. The error is reported when that snapshot is needed.
-        let open = |last| Some((last, SnapshotReader::open(&files.file(last)).ok()?.into()));
+        let open = |last| {
+            let reader = SnapshotReader::open(&files.file(last)).ok()?;
+            Some((last, Arc::new(reader)))
+        };
         let snapshots = files.list().unwrap_or_default();
+
         Self {
             dir: dir.to_owned(),
             _lock: None,
@@ -118,7 +128,8 @@ impl Folder {
             Some(source) => Arc::clone(source),
             None => SnapshotReader::open(&self.snapshot_path(id.last))?.into(),
         };
-        source.check_matches(&id).map(|()| source)
+        source.check_matches(&id)?;
+        Ok(source)
     }
 
     /// Removes the access of other users to a data folder that was copied, unpacked or mounted with other permissions.
@@ -133,7 +144,9 @@ impl Folder {
             }
             // The data folder stays accessible to other users, so restrict the database folder. Earlier versions
             // created that folder with the permissions of its parent.
-            OtherUsersAccess::Unchanged(_) => drop(restrict_access(&self.database_path())?),
+            OtherUsersAccess::Unchanged(_) => {
+                restrict_access(&self.database_path())?;
+            }
         }
         Ok(())
     }
@@ -188,6 +201,7 @@ fn restrict_access(dir: &Path) -> Result<OtherUsersAccess, StorageError> {
     if mode & 0o077 == 0 {
         return Ok(OtherUsersAccess::None);
     }
+
     match platform::set_mode(dir, 0o700) {
         Ok(()) => Ok(OtherUsersAccess::Removed(mode)),
         Err(error)
@@ -260,9 +274,11 @@ pub fn folder_use(dir: &Path) -> Result<FolderUse, StorageError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(FolderUse::Free),
         Err(error) => return Err(StorageError::io("open", &path)(error)),
     };
+
     if let Some(process) = platform::lock_owner(&lock) {
         return Ok(FolderUse::By(Some(process)));
     }
+
     // The system's list of locks omits processes in other containers, and does not help on file systems that span
     // several devices. So test the lock itself.
     match lock.try_lock_shared() {
@@ -289,6 +305,7 @@ fn create_durably(dir: &Path) -> Result<(), StorageError> {
     if dir.is_dir() {
         return sync_parent(dir);
     }
+
     if let Some(parent) = parent(dir) {
         create_durably(parent)?;
     }
@@ -299,8 +316,10 @@ fn create_durably(dir: &Path) -> Result<(), StorageError> {
 /// Creates the missing folders above `path`, durably.
 #[doc(hidden)]
 pub fn create_parents(path: &Path) -> Result<(), StorageError> {
-    let missing = parent(path).filter(|above| !above.is_dir());
-    missing.map_or(Ok(()), create_durably)
+    match parent(path) {
+        Some(above) if !above.is_dir() => create_durably(above),
+        _ => Ok(()),
+    }
 }
 
 /// Syncs the parent of an existing folder, because the process that created the folder may have been killed before it
@@ -345,9 +364,13 @@ pub(crate) fn sync_folder(dir: &Path) -> Result<(), StorageError> {
 
 /// Fails unless the folder is empty or a data folder.
 pub(crate) fn check_no_unrelated_file(dir: &Path) -> Result<(), OpenError> {
-    let found = find_unrelated_file(dir).map_err(StorageError::io("list", dir))?;
-    let dir = dir.to_owned();
-    found.map_or(Ok(()), |found| Err(OpenError::NotEmpty { dir, found }))
+    match find_unrelated_file(dir).map_err(StorageError::io("list", dir))? {
+        Some(found) => Err(OpenError::NotEmpty {
+            dir: dir.to_owned(),
+            found,
+        }),
+        None => Ok(()),
+    }
 }
 
 /// Returns a file which shows that the folder has another purpose, or `None` if the folder is empty or a data folder.
@@ -391,6 +414,7 @@ mod tests {
         let above = Path::new("/proc/self/fd");
         let error = sync_folder(above).unwrap_err();
         assert!(error.to_string().contains("Invalid argument"), "{error}");
+
         let dir = above.join(opened.as_raw_fd().to_string());
         drop(Folder::open(&dir).unwrap());
         assert!(temp.path().join(LOCK).exists());
@@ -413,14 +437,17 @@ mod tests {
     fn the_process_using_a_folder_is_found_without_blocking_a_node() {
         let temp = tempfile::tempdir().unwrap();
         assert_eq!(folder_use(temp.path()).unwrap(), FolderUse::Free);
+
         let held = Folder::open(temp.path()).unwrap();
         let user = folder_use(temp.path()).unwrap();
         assert!(
             user == FolderUse::By(Some(std::process::id())) || user == FolderUse::By(None),
             "{user:?}"
         );
+
         drop(held);
         assert_eq!(folder_use(temp.path()).unwrap(), FolderUse::Free);
+
         // A check can be slow, because its process can be paused while it holds the lock.
         let check = File::open(temp.path().join(LOCK)).unwrap();
         check.lock_shared().unwrap();
@@ -429,6 +456,7 @@ mod tests {
             drop(check);
         });
         drop(Folder::open(temp.path()).unwrap());
+
         // A node can start even while another thread checks continuously whether the folder is in use.
         let dir = temp.path().to_owned();
         let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
@@ -439,6 +467,7 @@ mod tests {
                 thread::yield_now();
             }
         });
+
         for _ in 0..200 {
             drop(Folder::open(temp.path()).unwrap());
         }

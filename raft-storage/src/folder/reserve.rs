@@ -81,10 +81,9 @@ impl FolderSpace {
         let path = data_dir.join(RESERVE_FILE);
         let total = path.metadata()?.len() + self.state_bytes();
         let freed_before = read_baseline(&path).unwrap_or(0).saturating_sub(total);
-        self.shorten_reserve(
-            data_dir,
-            (bytes + MIN_FREE_BYTES).saturating_sub(freed_before),
-        )
+
+        let needed = (bytes + MIN_FREE_BYTES).saturating_sub(freed_before);
+        self.shorten_reserve(data_dir, needed)
     }
 
     fn shorten_reserve(&self, data_dir: &Path, by_bytes: u64) -> io::Result<()> {
@@ -135,7 +134,10 @@ fn append(path: &Path, settings: &str, mebibytes: u64) -> io::Result<()> {
         .append(true)
         .open(path)?;
     file.write_all(settings.as_bytes())?;
-    (0..mebibytes).try_for_each(|_| file.write_all(&block))
+    for _ in 0..mebibytes {
+        file.write_all(&block)?;
+    }
+    Ok(())
 }
 
 fn read_baseline(path: &Path) -> Option<u64> {

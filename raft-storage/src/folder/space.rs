@@ -31,21 +31,27 @@ impl FolderSpace {
     /// Measures the space of `data_dir`. Returns `None` if the free space is not known.
     #[must_use]
     pub fn measure(data_dir: &Path) -> Option<Self> {
-        let [state, snapshots] = [STATE_FOLDER, SNAPSHOT_FOLDER].map(|name| data_dir.join(name));
-        let is_partial =
-            |file: fs::DirEntry| file.file_name().to_string_lossy().contains(PARTIAL_SUFFIX);
+        let state = data_dir.join(STATE_FOLDER);
+        let snapshots = data_dir.join(SNAPSHOT_FOLDER);
         let own_bytes = platform::free_bytes(data_dir)?;
         let free_bytes = own_bytes.min(platform::free_bytes(&state).unwrap_or(u64::MAX));
+
         // The reserve is of no use to a database on another disk that has less free space.
-        let reserve = data_dir.join(RESERVE_FILE).metadata().ok();
-        let reserve = reserve.filter(|_| own_bytes - free_bytes <= MIB);
+        let reserve_bytes = match data_dir.join(RESERVE_FILE).metadata() {
+            Ok(reserve) if own_bytes - free_bytes <= MIB => {
+                reserve.len().saturating_sub(HEADER_BYTES)
+            }
+            _ => 0,
+        };
+
         Some(Self {
             free_bytes,
-            reserve_bytes: reserve.map_or(0, |it| it.len().saturating_sub(HEADER_BYTES)),
+            reserve_bytes,
             database_bytes: folder_bytes(&state),
             snapshot_bytes: folder_bytes(&snapshots),
             log_bytes: folder_bytes(&data_dir.join(DATABASE)),
-            has_partial_snapshot: list(&snapshots).any(is_partial),
+            has_partial_snapshot: list(&snapshots)
+                .any(|file| file.file_name().to_string_lossy().contains(PARTIAL_SUFFIX)),
         })
     }
 }
@@ -53,8 +59,12 @@ impl FolderSpace {
 /// Returns the size limit for the files of the log store in the folder `store`. A store has a few more files than its
 /// entries need, so they are smaller on a small disk.
 pub(crate) fn max_file_bytes(store: &Path) -> u64 {
-    let room = platform::free_bytes(store).map(|free| free + folder_bytes(store));
-    room.map_or(u64::MAX, |room| (room / 32 / MIB).max(1) * MIB)
+    let Some(free) = platform::free_bytes(store) else {
+        return u64::MAX;
+    };
+
+    let room = free + folder_bytes(store);
+    (room / 32 / MIB).max(1) * MIB
 }
 
 /// Returns the total size of the files below `folder`, without the holes of sparse files. It skips files that
@@ -63,11 +73,13 @@ pub(crate) fn max_file_bytes(store: &Path) -> u64 {
 #[must_use]
 pub fn folder_bytes(folder: &Path) -> u64 {
     // On Windows, `entry.metadata()` can return an old length for a file that is open.
-    let sizes = list(folder).map(|entry| match entry.path().symlink_metadata() {
-        Ok(about) if about.is_dir() => folder_bytes(&entry.path()),
-        about => about.map_or(0, |about| platform::stored_bytes(&about)),
-    });
-    sizes.sum()
+    list(folder)
+        .map(|entry| match entry.path().symlink_metadata() {
+            Ok(about) if about.is_dir() => folder_bytes(&entry.path()),
+            Ok(about) => platform::stored_bytes(&about),
+            Err(_) => 0,
+        })
+        .sum()
 }
 
 fn list(folder: &Path) -> impl Iterator<Item = fs::DirEntry> {

@@ -47,6 +47,7 @@ impl StateFolders {
             let number = name.trim_end_matches(PARTIAL_SUFFIX).parse().ok()?;
             Some((number, !name.ends_with(PARTIAL_SUFFIX), file.path()))
         };
+
         let mut folders: Vec<_> = list_folder(&self.0)?
             .into_iter()
             .filter_map(parse)
@@ -57,13 +58,16 @@ impl StateFolders {
 
     /// Returns the current folder, or `None` if there is none or it is incomplete.
     pub fn current(&self) -> Result<Option<PathBuf>, StorageError> {
-        let newest = self.list()?.pop();
-        Ok(newest.and_then(|(_, is_complete, path)| is_complete.then_some(path)))
+        match self.list()?.pop() {
+            Some((_, is_complete, path)) if is_complete => Ok(Some(path)),
+            _ => Ok(None),
+        }
     }
 
     /// Deletes all folders except the newest. A folder that cannot be deleted stays until the next call.
     pub fn remove_old(&self) {
         self.remove_trial_folder();
+
         for (_, _, old) in self.list().unwrap_or_default().iter().rev().skip(1) {
             if let Err(error) = fs::remove_dir_all(old) {
                 tracing::warn!("cannot delete {} yet: {error}", old.display());
@@ -74,7 +78,10 @@ impl StateFolders {
     /// Copies the files of the current database, which must be closed, durably into the new folder `to`.
     pub fn copy_current(&self, to: &Path) -> Result<(), StorageError> {
         create_private_folder(to).map_err(StorageError::io("create", to))?;
-        self.current()?.map_or(Ok(()), |from| copy_state(&from, to))
+        if let Some(from) = self.current()? {
+            copy_state(&from, to)?;
+        }
+        Ok(())
     }
 
     /// Calls `trial` with an empty folder, and deletes that folder afterwards. The current database is not affected.
@@ -82,8 +89,10 @@ impl StateFolders {
         // The size of the second database is not known in advance.
         self.make_room(u64::MAX);
         self.remove_trial_folder();
+
         let folder = self.0.join(TRIAL_FOLDER);
         fs::create_dir_all(&folder).map_err(StorageError::io("create", &folder))?;
+
         let result = trial(&folder);
         self.remove_trial_folder();
         Ok(result)
@@ -102,23 +111,30 @@ impl StateFolders {
             create_private_folder(dir).map_err(StorageError::io("create", dir))?;
             sync_folder(parent(dir).unwrap_or(dir))?;
         }
+
         self.remove_old();
         Ok(part)
     }
 
     /// Makes the folder from [`begin`](Self::begin) durable and current. Returns its new path.
     pub fn finish(&self, part: &Path) -> Result<PathBuf, StorageError> {
-        visit(part, &mut |path, metadata| match metadata.is_dir() {
-            true => sync_folder(path),
+        visit(part, &mut |path, metadata| {
+            if metadata.is_dir() {
+                return sync_folder(path);
+            }
+
             // Windows syncs only files that are open for writing.
-            false => (private_file_options().open(path))
+            private_file_options()
+                .open(path)
                 .or_else(|_| fs::File::open(path))
                 .and_then(|file| platform::sync_all(&file, path))
-                .map_err(StorageError::io("sync", path)),
+                .map_err(StorageError::io("sync", path))
         })?;
+
         let complete = part.with_extension("");
         platform::rename_folder(part, &complete).map_err(StorageError::io("rename", part))?;
-        sync_folder(&self.0).map(|()| complete)
+        sync_folder(&self.0)?;
+        Ok(complete)
     }
 
     /// Syncs `folder` and the folders in it. A database such as RocksDB can create a subfolder when it is opened,
@@ -138,7 +154,9 @@ impl StateFolders {
     /// Shortens the data folder's file `reserve` if `bytes` do not fit beside it.
     #[doc(hidden)]
     pub fn make_room(&self, bytes: u64) {
-        parent(&self.0).inspect(|data_dir| FolderSpace::make_room(data_dir, bytes));
+        if let Some(data_dir) = parent(&self.0) {
+            FolderSpace::make_room(data_dir, bytes);
+        }
     }
 
     /// Measures the space of the data folder.
@@ -151,15 +169,19 @@ impl StateFolders {
 /// Moves an outvoted database to the folder `set-aside`. The node could otherwise prefer that database to the new
 /// snapshot, which ends at `index`.
 pub(crate) fn set_state_aside(data_dir: &Path, index: LogIndex) -> Result<(), StorageError> {
-    let [state, aside] = [STATE_FOLDER, SET_ASIDE_FOLDER].map(|name| data_dir.join(name));
+    let state = data_dir.join(STATE_FOLDER);
+    let aside = data_dir.join(SET_ASIDE_FOLDER);
     if !state.exists() {
         return Ok(());
     }
+
     create_private_folder(&aside).map_err(StorageError::io("create", &aside))?;
     let target = aside.join(format!("state-{index}"));
-    let moved = platform::rename_folder(&state, target.as_path());
-    moved.map_err(StorageError::io("rename", &state))?;
-    sync_folder(&aside).and_then(|()| sync_folder(data_dir))
+    platform::rename_folder(&state, target.as_path())
+        .map_err(StorageError::io("rename", &state))?;
+
+    sync_folder(&aside)?;
+    sync_folder(data_dir)
 }
 
 /// Copies a folder with the state machine's own files durably, if it exists.
@@ -167,6 +189,7 @@ pub(crate) fn copy_state(from: &Path, to: &Path) -> Result<(), StorageError> {
     if !from.exists() {
         return Ok(());
     }
+
     create_private_folder(to).map_err(StorageError::io("create", to))?;
     visit(from, &mut |path, metadata| {
         let copy = to.join(path.strip_prefix(from).unwrap_or(path));
@@ -174,6 +197,7 @@ pub(crate) fn copy_state(from: &Path, to: &Path) -> Result<(), StorageError> {
             fs::create_dir_all(&copy).map_err(StorageError::io("create", &copy))?;
             return sync_folder(&copy);
         }
+
         let copy_file = || {
             fs::create_dir_all(copy.parent().unwrap_or(to))?;
             let mut file = private_file_options().open(&copy)?;
@@ -207,6 +231,7 @@ mod tests {
         let data_dir = tempfile::tempdir().unwrap();
         let reserve = data_dir.path().join("reserve");
         std::fs::write(&reserve, vec![0; 1 << 20]).unwrap();
+
         let folders = StateFolders::new(data_dir.path());
         let space = folders.with_trial_folder(|_| FolderSpace::measure(data_dir.path()));
         assert_eq!(space.unwrap().unwrap().reserve_bytes, 0);

@@ -54,12 +54,15 @@ pub(crate) fn verify_up_to<'v>(known: u8, key: &[u8], value: &'v [u8]) -> Result
     let ([version, ..], body) = value
         .split_first_chunk::<HEADER_LEN>()
         .ok_or(Damage::Length)?;
+
     if !is_intact(key, value) {
         return Err(Damage::Checksum);
     }
     if *version > known {
-        let found = *version;
-        return Err(Damage::NewerVersion { found, known });
+        return Err(Damage::NewerVersion {
+            found: *version,
+            known,
+        });
     }
     Ok(body)
 }
@@ -96,6 +99,7 @@ mod tests {
         let value = with_checksum(b"key", b"body");
         assert_eq!(verify(b"key", &value), Ok(b"body".as_slice()));
         assert_eq!(verify(b"kez", &value), Err(Damage::Checksum));
+
         for bit in 0..value.len() * 8 {
             let mut damaged = value.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -109,6 +113,7 @@ mod tests {
         let mut value = with_checksum(b"key", b"body");
         value[0] = VERSION_1 + 1;
         write_checksum(b"key", &mut value);
+
         let found = VERSION_1 + 1;
         let known = VERSION_1;
         assert_eq!(

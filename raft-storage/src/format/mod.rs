@@ -78,7 +78,8 @@ impl<T: StoredField + Copy + Default> StoredField for Option<T> {
     }
 
     fn read(input: &mut &[u8]) -> Result<Self, Damage> {
-        let (present, value) = (u8::read(input)?, T::read(input)?);
+        let present = u8::read(input)?;
+        let value = T::read(input)?;
         Ok((present == 1).then_some(value))
     }
 }
@@ -96,5 +97,8 @@ impl StoredField for Configuration {
 
 /// Reads the owner of a folder. Node ids start at 1, and 0 means that the folder has no owner.
 pub(crate) fn read_owner(input: &mut &[u8]) -> Result<Option<NodeId>, Damage> {
-    Ok(Some(read(input)?).filter(|node| *node != NodeId(0)))
+    match NodeId::read(input)? {
+        NodeId(0) => Ok(None),
+        node => Ok(Some(node)),
+    }
 }

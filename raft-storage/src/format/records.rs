@@ -40,7 +40,10 @@ pub(crate) fn encode(key: &[u8], body: &impl StoredField) -> Vec<u8> {
 pub(crate) fn decode<T: StoredField>(key: &[u8], value: &[u8]) -> Result<T, Damage> {
     let mut input = checksummed::verify(key, value)?;
     let record = T::read(&mut input)?;
-    input.is_empty().then_some(record).ok_or(Damage::Length)
+    if !input.is_empty() {
+        return Err(Damage::Length);
+    }
+    Ok(record)
 }
 
 /// Finds and decodes the record with this name. Returns `None` if there is no such record.
@@ -58,6 +61,7 @@ pub(crate) fn check_record(key: &[u8], value: &[u8]) -> Result<(), (String, Dama
         Some((group, name)) => (u64::from_be_bytes(*group), String::from_utf8_lossy(name)),
         None => (GROUP, String::from_utf8_lossy(key)),
     };
+
     let checked = match (group, &*name) {
         (FOLDER, "identity") => decode::<FolderOwner>(key, value).map(drop),
         (GROUP, "hard_state") => decode::<HardState>(key, value).map(drop),
@@ -162,9 +166,13 @@ impl StoredField for SnapshotPointer {
     }
 
     fn read(input: &mut &[u8]) -> Result<Self, Damage> {
-        let (last, log_start) = (read(input)?, read(input)?);
-        let (snapshot_id, size_bytes, first_run_index) = (read(input)?, read(input)?, read(input)?);
+        let last = read(input)?;
+        let log_start = read(input)?;
+        let snapshot_id = read(input)?;
+        let size_bytes = read(input)?;
+        let first_run_index = read(input)?;
         let configuration = Arc::new(read(input)?);
+
         Ok(Self {
             meta: SnapshotMeta {
                 last,

@@ -104,9 +104,11 @@ pub(crate) fn split_into_runs<'e>(
             run.clear();
             bytes = 0;
         }
+
         bytes += entry.data.len();
         run.push(entry);
     }
+
     if !run.is_empty() {
         each(&run);
     }
@@ -118,10 +120,13 @@ pub(crate) fn encode(before: Term, run: &[&Entry], out: &mut Vec<u8>) {
     let first = run[0].id;
     let start = out.len();
     let has_switch = run.iter().any(|entry| is_version_switch(entry));
-    checksummed::begin_with_version(if has_switch { VERSION_2 } else { VERSION_1 }, out);
+    let version = if has_switch { VERSION_2 } else { VERSION_1 };
+    checksummed::begin_with_version(version, out);
+
     out.extend_from_slice(&first.term.0.to_be_bytes());
     out.extend_from_slice(&before.0.to_be_bytes());
     out.extend_from_slice(&encode_length(run.len()));
+
     for entry in run {
         out.push(entry.kind as u8);
         out.extend_from_slice(&encode_length(entry.data.len()));
@@ -129,6 +134,7 @@ pub(crate) fn encode(before: Term, run: &[&Entry], out: &mut Vec<u8>) {
     for entry in run {
         out.extend_from_slice(&entry.data);
     }
+
     checksummed::write_checksum(&key(first.index), &mut out[start..]);
 }
 
@@ -145,12 +151,15 @@ fn encode_length(length: usize) -> [u8; 4] {
 pub(crate) fn decode_header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
     let input = &mut checksummed::verify_up_to(VERSION_2, &key(first), value)?;
     let first = LogId::new(read(input)?, first);
-    let (term_before, count): (Term, u32) = (read(input)?, read(input)?);
+    let term_before = Term::read(input)?;
+    let count = u32::read(input)?;
+
     let end = first.index.0.checked_add(u64::from(count));
     // A run is invalid if it is empty, or if its last index overflows or exceeds `LogIndex::LIMIT`.
     if count == 0 || end.is_none_or(|end| end - 1 > LogIndex::LIMIT.0) {
         return Err(Damage::Length);
     }
+
     Ok(Run {
         first,
         term_before,
@@ -161,8 +170,8 @@ pub(crate) fn decode_header(first: LogIndex, value: &[u8]) -> Result<Run, Damage
 /// Returns the index of the last entry of a run, without checking the value. If the value is damaged, the result is an
 /// arbitrary valid index that is at least `first`.
 pub(crate) fn unchecked_last(first: LogIndex, value: &[u8]) -> LogIndex {
-    let count = u32::read(&mut value.get(HEADER_LEN + COUNT_OFFSET..).unwrap_or_default());
-    let others = count.map_or(0, |count| count.saturating_sub(1));
+    let mut input = value.get(HEADER_LEN + COUNT_OFFSET..).unwrap_or_default();
+    let others = u32::read(&mut input).map_or(0, |count| count.saturating_sub(1));
     LogIndex(first.0.saturating_add(others.into())).min(LogIndex::LIMIT)
 }
 
@@ -177,6 +186,7 @@ pub(crate) fn decode(
         if index < from {
             return Ok(true);
         }
+
         let kind = EntryKind::from_number(kind).ok_or(Damage::Kind(kind))?;
         let data = value.slice(data);
         Ok(each(Entry::new(run.first.term, index, kind, data)))
@@ -204,17 +214,20 @@ fn for_each_table_row(
     let table_at = HEADER_LEN + ENTRY_TABLE_OFFSET;
     let mut data_at = table_at + run.count as usize * ENTRY_TABLE_ROW_LEN;
     let table = &mut value.get(table_at..data_at).ok_or(Damage::Length)?;
+
     for index in (run.first.index.0..).take(run.count as usize).map(LogIndex) {
         let kind = u8::read(table)?;
         let data_end = data_at + u32::read(table)? as usize;
         if data_end > value.len() {
             return Err(Damage::Length);
         }
+
         if !each(index, kind, data_at..data_end)? {
             return Ok(());
         }
         data_at = data_end;
     }
+
     if data_at == value.len() {
         Ok(())
     } else {
@@ -246,6 +259,7 @@ mod tests {
         ];
         let mut value = Vec::new();
         encode(Term(1), &[&entries[0], &entries[1]], &mut value);
+
         let key = key(LogIndex(9));
         assert_eq!(key, *b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x09");
         assert_eq!(value[0], 1);
@@ -264,6 +278,7 @@ mod tests {
             assert_eq!(decode_header(LogIndex(4), &value).unwrap().count, 2);
             value[0]
         };
+
         assert_eq!(version(&[VERSION_SWITCH, 0]), 2);
         assert_eq!(version(&[VERSION_SWITCH - 1, 0]), 1);
         assert_eq!(version(&[]), 1);
@@ -275,8 +290,10 @@ mod tests {
         let mut value = Vec::new();
         encode(Term(1), &[&entries[0], &entries[1]], &mut value);
         let value = Bytes::from(value);
+
         let run = decode_header(LogIndex(4), &value).unwrap();
         assert_eq!(run.last_index(), LogIndex(5));
+
         let mut found = Vec::new();
         decode(run, &value, LogIndex(5), |entry| {
             found.push(entry);
@@ -293,15 +310,16 @@ mod tests {
             .map(|index| entry(1, index, vec![]))
             .collect::<Vec<_>>();
         assert_eq!(run_starts_and_lengths(&many), [(1, 64), (65, 64), (129, 2)]);
-        let large = [30_000, 30_000, 30_000, 90_000, 1].map(|length| vec![0; length]);
-        let large = large
+
+        let large = [30_000, 30_000, 30_000, 90_000, 1]
             .into_iter()
             .zip(1..)
-            .map(|(data, index)| entry(1, index, data));
+            .map(|(length, index)| entry(1, index, vec![0; length]));
         assert_eq!(
             run_starts_and_lengths(&large.collect::<Vec<_>>()),
             [(1, 2), (3, 1), (4, 1), (5, 1)]
         );
+
         let terms = [
             entry(1, 1, vec![]),
             entry(2, 2, vec![]),

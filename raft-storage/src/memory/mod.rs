@@ -87,11 +87,14 @@ impl MemoryDisk {
                 dir: DISPLAY_PATH.into(),
             });
         }
+
         disk.state.path = DISPLAY_PATH.into();
         disk.state.start(node)?;
         disk.in_use = true;
+
         let current = disk.state.snapshot.as_ref().map(|meta| meta.last);
         disk.snapshots.retain(|last, _| Some(*last) == current);
+
         let store = MemoryStore::new(self.shared.clone(), disk.crash_count);
         let mut opened = disk.state.opened(store);
         opened.recovered.tail = disk.log.iter().cloned().collect();

@@ -48,9 +48,8 @@ impl SlicedLog {
     /// Appends the first `count` entries of `all`.
     pub(super) fn push(&mut self, all: &Arc<[Entry]>, count: usize) {
         if count > 0 {
-            let all = Arc::clone(all);
             self.slices.push_back(EntrySlice {
-                shared_entries: all,
+                shared_entries: Arc::clone(all),
                 start: 0,
                 end: count,
             });
@@ -64,8 +63,9 @@ impl SlicedLog {
     /// Returns the entries whose index is `from` or higher.
     pub(super) fn iter_from(&self, from: LogIndex) -> impl Iterator<Item = &Entry> {
         let at = self.slices.partition_point(|run| run.last_index() < from);
-        let runs = self.slices.range(at..);
-        runs.flat_map(move |run| &run.shared_entries[run.position_of(from)..run.end])
+        self.slices
+            .range(at..)
+            .flat_map(move |run| &run.shared_entries[run.position_of(from)..run.end])
     }
 
     /// Removes the entry at `from` and all later ones.
@@ -167,12 +167,15 @@ mod tests {
         let mut log = SlicedLog::default();
         log.push(&first, 4);
         log.push(&entry_slice(5..9), 4);
+
         log.clear();
         assert!(indexes(log.iter()).is_empty());
         assert_eq!(Arc::strong_count(&first), 2);
+
         log.free_removed(1);
         assert_eq!(Arc::strong_count(&first), 1);
         assert_eq!(log.slices_to_free.len(), 1);
+
         log.free_removed(100);
         assert!(log.slices_to_free.is_empty());
     }

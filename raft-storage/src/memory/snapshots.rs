@@ -24,9 +24,11 @@ impl Snapshots for OpenStoreHandle {
             id: random_id()?,
             bytes: 0,
         };
-        let view = self.clone();
-        let data = Vec::new();
-        Ok(Box::new(MemorySink { view, info, data }))
+        Ok(Box::new(MemorySink {
+            view: self.clone(),
+            info,
+            data: Vec::new(),
+        }))
     }
 
     fn open(&self, last: LogId) -> Result<Box<dyn SnapshotSource>, StorageError> {
@@ -61,6 +63,7 @@ impl SnapshotSink for MemorySink {
         let mut info = self.info;
         let data = Bytes::from(self.data);
         info.bytes = data.len() as u64;
+
         let snapshot = MemorySnapshot {
             info: info.clone(),
             data,
@@ -86,6 +89,7 @@ impl SnapshotSource for MemorySnapshot {
                 damage: Damage::Absent,
             });
         }
+
         let from = number as usize * CHUNK_BYTES;
         let end = (from + CHUNK_BYTES).min(self.data.len());
         Ok(self.data.slice(from..end))

@@ -33,11 +33,13 @@ impl DiskHandle {
     fn wait_for_sync(&self) -> Result<MutexGuard<'_, DiskState>, StorageError> {
         let mut disk = self.lock_disk()?;
         if let Some(left) = disk.writes_until_failure {
-            disk.writes_until_failure = (left > 1).then(|| left - 1);
             if left <= 1 {
+                disk.writes_until_failure = None;
                 return Err(StorageError::Injected);
             }
+            disk.writes_until_failure = Some(left - 1);
         }
+
         if disk.syncs_paused {
             disk.is_write_waiting = true;
             self.shared.state_changed.notify_all();
@@ -46,6 +48,7 @@ impl DiskHandle {
             disk = unpoisoned(self.shared.state_changed.wait_while(disk, waits));
             disk.is_write_waiting = false;
         }
+
         if disk.crash_count != self.crashes {
             return Err(StorageError::Crashed);
         }
@@ -74,16 +77,20 @@ impl MemoryStore {
         &mut self,
         call: impl FnOnce(&Self) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        if self.failure.is_none() {
-            self.failure = call(self).err();
+        if let Some(error) = &self.failure {
+            return Err(error.clone());
         }
-        self.failure.clone().map_or(Ok(()), Err)
+
+        let result = call(self);
+        self.failure = result.clone().err();
+        result
     }
 
     fn try_write(&self, batch: &Batch) -> Result<(), StorageError> {
         if batch.is_empty() {
             return self.handle.lock_disk().map(drop);
         }
+
         let disk = &mut *self.handle.wait_for_sync()?;
         if let Some((SnapshotMeta { last, .. }, _)) = batch.snapshot()
             && !disk.snapshots.contains_key(last)
@@ -92,18 +99,21 @@ impl MemoryStore {
             return Err(StorageError::Refused(InvalidWrite::SnapshotAbsent { last }));
         }
         disk.state.write(batch)?;
+
         if batch.replaced().is_some() {
             disk.log.clear();
         }
         if let Some(from) = batch.truncate_from() {
             disk.log.truncate(from);
         }
+
         let mut count = 0;
         for (run, len) in batch.entry_slices() {
             disk.log.push(run, len);
             count += len;
         }
         disk.log.free_removed(2 * count + MIN_FREED_ENTRIES);
+
         if let Some((meta, log_start)) = batch.snapshot() {
             disk.log.compact(log_start.index);
             disk.snapshots
@@ -136,8 +146,12 @@ impl LogStore for MemoryStore {
         {
             disk.in_use = false;
         }
+
         let failure = self.failure.replace(StorageError::Closed);
-        failure.map_or(Ok(()), Err)
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }
 

@@ -97,6 +97,7 @@ pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     if is_backup_file(dir) {
         return unpack(dir, to);
     }
+
     let source = read_folder_with_snapshot(dir)?;
     let mut mark = source.view.mark;
     mark.conversion_id = mark.conversion_id.filter(|id| *id == INCOMPLETE_REPAIR);
@@ -110,10 +111,14 @@ pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
 /// The errors of [`backup`] and [`Recovery::plan`]. After an error, there is nothing at `to`.
 pub fn restore(from: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     check_backup_target(from, to)?;
+
     // Until it is recovered, the folder would start as a member of the old cluster.
     let temporary = TemporaryFolder::create(to)?;
-    let copy = if from.is_dir() { backup } else { unpack };
-    let summary = copy(from, &temporary.dir)?;
+    let summary = if from.is_dir() {
+        backup(from, &temporary.dir)?
+    } else {
+        unpack(from, &temporary.dir)?
+    };
     finish_restore(from, temporary, to, summary)
 }
 
@@ -124,13 +129,18 @@ pub(super) fn finish_restore(
     to: &Path,
     mut summary: BackupSummary,
 ) -> Result<BackupSummary, OfflineError> {
-    let (Some(node), Some(_)) = (summary.node, summary.cluster) else {
-        let dir = from.to_owned();
-        return Err(OfflineError::NoCluster { dir });
+    let node = match summary.node {
+        Some(node) if summary.cluster.is_some() => node,
+        _ => {
+            let dir = from.to_owned();
+            return Err(OfflineError::NoCluster { dir });
+        }
     };
+
     let recovery = Recovery::plan(&temporary.dir, &[node].into())?;
     recovery.carry_out_as(Purpose::Restore)?;
     summary.cluster = Some(recovery.cluster);
+
     temporary.rename_to(to)?;
     Ok(summary)
 }
@@ -145,19 +155,24 @@ pub(super) fn copy_folder(
 ) -> Result<BackupSummary, OfflineError> {
     let database @ (_, found, owner) = source.database()?;
     let starts = starts(owner.start_count);
-    (mark.owner, mark.required) = (owner.node, found.durable_state(starts));
+    mark.owner = owner.node;
+    mark.required = found.durable_state(starts);
+
     create_folder(to, mark, |copy, dir| {
         let mut frame = FrameId::default();
-        let copied = copy_database(database, starts, |change| {
-            copy.write(change).map(|written| frame = written.frame)
-        });
-        copied.map_err(|error| OpenError::from(error).in_folder(source.view.folder.path()))?;
+        copy_database(database, starts, |change| {
+            frame = copy.write(change)?.frame;
+            Ok(())
+        })
+        .map_err(|error| OpenError::from(error).in_folder(source.view.folder.path()))?;
+
         // A converted folder replaces the original, so it keeps the states that were set aside. A backup, whose number
         // of starts is 0, does not keep them.
         if starts > 0 {
             let aside = source.view.folder.path().join(SET_ASIDE_FOLDER);
             copy_state(&aside, &dir.join(SET_ASIDE_FOLDER))?;
         }
+
         if let Some(snapshot) = &source.snapshot {
             create_snapshot_file(dir, snapshot.info().meta.last, |file, path| {
                 write(snapshot, snapshot.info(), ExportFormat::Framed, file, path)
@@ -175,13 +190,16 @@ pub(super) fn create_folder(
     fill: impl FnOnce(&dyn Database, &Path) -> Result<FrameId, OfflineError>,
 ) -> Result<BackupSummary, OfflineError> {
     mark.store.check_usable(to, OpenMode::Create)?;
+
     let temporary = TemporaryFolder::create(to)?;
     Folder::unlocked(&temporary.dir).make_database()?;
     let empty = MarkRecord::new(None, mark.incarnation, mark.store);
     let copy = database::open(&temporary.dir, &empty, OpenMode::Create)?.into_writable()?;
+
     mark.frame = fill(&*copy, &temporary.dir)?;
     drop(copy);
     Mark::create(&temporary.dir, mark)?;
+
     let checked = open_checked(&Folder::unlocked(&temporary.dir), mark, OpenMode::Read);
     let summary = BackupSummary::from_database(&checked.map_err(|error| error.in_folder(to))?);
     temporary.rename_to(to)?;
@@ -207,6 +225,7 @@ pub(super) fn check_outside_data_folders(dir: &Path, to: &Path) -> Result<(), Of
         .find(|folder| folder.exists() || folder.file_name().is_none())
         .unwrap_or(Path::new("/"));
     let above = fs::canonicalize(above).map_err(StorageError::io("find", above))?;
+
     let dir = fs::canonicalize(dir).ok();
     let is_data_folder = |folder: &Path| {
         Some(folder) == dir.as_deref()
@@ -240,12 +259,14 @@ pub(super) fn copy_database(
         change.put_record(&key, &value);
     }
     state::put(&mut change, "identity", &owner);
+
     let first = found.outline.start().index.next();
     let last = found.outline.last().index;
     if first <= last {
         from.for_each_run(first, LogIndex::MAX, |run, value| {
-            let decoded = run::decode(run, &Bytes::copy_from_slice(value), first, |_| true);
-            decoded.map_err(from.run_damage_error(run))?;
+            run::decode(run, &Bytes::copy_from_slice(value), first, |_| true)
+                .map_err(from.run_damage_error(run))?;
+
             if change.size_bytes() >= BATCH_BYTES {
                 write(&mut change)?;
                 change.clear();
@@ -265,9 +286,13 @@ pub(super) fn create_snapshot_file(
 ) -> Result<(), StorageError> {
     let folder = to.join(SNAPSHOTS);
     create_private_folder(&folder).map_err(StorageError::io("create", &folder))?;
+
     let path = SnapshotFiles::new(to, None, None).file(last);
-    let file = private_file_options().create_new(true).open(&path);
-    let mut file = file.map_err(StorageError::io("create", &path))?;
+    let mut file = private_file_options()
+        .create_new(true)
+        .open(&path)
+        .map_err(StorageError::io("create", &path))?;
+
     fill(&mut file, &path)?;
     platform::sync_all(&file, &path).map_err(StorageError::io("sync", &path))?;
     sync_folder(&folder)
@@ -278,11 +303,12 @@ pub(super) fn create_snapshot_file(
 #[doc(hidden)]
 pub fn remove_unfinished(target: &Path) -> Result<(), StorageError> {
     remove_file(&temporary_path(target))?;
-    match target.is_file() {
-        true => Ok(()),
-        // No process has the id 0, so no running operation uses the temporary name with that id.
-        false => TemporaryFolder::remove_all(target, 0),
+    if target.is_file() {
+        return Ok(());
     }
+
+    // No process has the id 0, so no running operation uses the temporary name with that id.
+    TemporaryFolder::remove_all(target, 0)
 }
 
 fn is_unfinished_copy(file: &DirEntry) -> bool {
@@ -323,14 +349,16 @@ impl TemporaryFolder {
                 let process = name.to_str().and_then(|name| name.strip_prefix(prefix));
                 process.is_some_and(|id| id.parse::<u32>().is_ok())
             };
+
             let mut old: Vec<_> = files.into_iter().filter(is_leftover).collect();
             old.sort_by_key(|file| file.file_name() != *own_name);
             for old in old.iter().map(DirEntry::path) {
                 // The process that created the folder may still be running. Rename the folder first, so that its
                 // creator cannot publish a partly deleted folder.
                 let claimed = old.with_file_name(&own_name);
-                let removed = fs::rename(&old, &claimed).and_then(|()| fs::remove_dir_all(claimed));
-                removed.map_err(StorageError::io("remove", &old))?;
+                fs::rename(&old, &claimed)
+                    .and_then(|()| fs::remove_dir_all(claimed))
+                    .map_err(StorageError::io("remove", &old))?;
             }
         }
         Ok(())
@@ -339,14 +367,15 @@ impl TemporaryFolder {
     pub(super) fn create(target: &Path) -> Result<Self, StorageError> {
         let process = std::process::id();
         let is_inside = target.is_dir();
-        let dir = match is_inside {
-            true => target.join(format!("{UNFINISHED_COPY}{process}")),
-            false => target.with_file_name(format!("{}{process}", Self::sibling_prefix(target))),
+        let dir = if is_inside {
+            target.join(format!("{UNFINISHED_COPY}{process}"))
+        } else {
+            target.with_file_name(format!("{}{process}", Self::sibling_prefix(target)))
         };
+
         create_parents(target)?;
         Self::remove_leftovers(target)?;
-        let created = platform::create_private_folder(&dir);
-        created.map_err(StorageError::io("create", &dir))?;
+        platform::create_private_folder(&dir).map_err(StorageError::io("create", &dir))?;
         Ok(Self { dir, is_inside })
     }
 
@@ -360,9 +389,11 @@ impl TemporaryFolder {
             }
             Err(error) => Err(StorageError::io("rename", from)(error).into()),
         };
+
         if !self.is_inside {
             return rename(&self.dir, target);
         }
+
         Folder::unlocked(target).make_private()?;
         // A node rejects a database without a mark file, so the mark file is moved last.
         for name in [

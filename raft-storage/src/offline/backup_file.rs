@@ -87,12 +87,14 @@ impl BackupStream {
     pub fn open(dir: &Path) -> Result<Self, OfflineError> {
         check_open_file_limit(dir, OPEN_FILES_FACTOR)?;
         let source = read_folder_with_snapshot(dir)?;
+
         let snapshot_bytes = source.snapshot.as_ref().and_then(|snapshot| {
             let header = format::encode_header(snapshot.info());
             format::file_len(snapshot.info(), header.len() as u64)
         });
         let mut counter = Checksummed::new(io::sink());
         write_blocks(&source, &mut counter)?;
+
         let content_bytes = counter.bytes + snapshot_bytes.unwrap_or(0);
         let size_bytes = START_LEN as u64 + content_bytes + CHECKSUM_LEN;
         Ok(Self { source, size_bytes })
@@ -111,6 +113,7 @@ impl BackupStream {
     pub fn write_to(self, out: impl Write) -> Result<(), OfflineError> {
         let failed = || StorageError::io("write", OUTPUT);
         let mut out = Checksummed::new(out);
+
         let start = [&MAGIC[..], &[VERSION_1], &self.size_bytes.to_be_bytes()];
         out.write_all(&start.concat()).map_err(failed())?;
         write_blocks(&self.source, &mut out)?;
@@ -119,6 +122,7 @@ impl BackupStream {
             let path = Path::new(OUTPUT);
             export::write(snapshot, info, ExportFormat::Framed, &mut out, path)?;
         }
+
         out.write_all(&out.sum.to_be_bytes()).map_err(failed())?;
         Ok(out.flush().map_err(failed())?)
     }
@@ -134,10 +138,11 @@ impl fmt::Debug for BackupStream {
 fn write_blocks(source: &FolderWithSnapshot, out: &mut dyn Write) -> Result<(), OfflineError> {
     let database @ (_, found, owner) = source.database()?;
     let mut put = |block: &[u8]| {
-        let len = out.write_all(&(block.len() as u32).to_be_bytes());
-        let written = len.and_then(|()| out.write_all(block));
-        written.map_err(StorageError::io("write", OUTPUT))
+        out.write_all(&(block.len() as u32).to_be_bytes())
+            .and_then(|()| out.write_all(block))
+            .map_err(StorageError::io("write", OUTPUT))
     };
+
     let summary = BackupSummary::from_database(database);
     let header = Header {
         node: summary.node,
@@ -152,6 +157,7 @@ fn write_blocks(source: &FolderWithSnapshot, out: &mut dyn Write) -> Result<(), 
     let mut encoded = Vec::new();
     header.write(&mut encoded);
     put(&encoded)?;
+
     copy_database(database, 0, |change| put(change.encoded_items()))?;
     Ok(put(&[])?)
 }
@@ -165,9 +171,11 @@ struct Checksummed<W> {
 
 impl<W> Checksummed<W> {
     fn new(out: W) -> Self {
-        let bytes = 0;
-        let sum = 0;
-        Self { out, bytes, sum }
+        Self {
+            out,
+            bytes: 0,
+            sum: 0,
+        }
     }
 }
 
@@ -208,28 +216,30 @@ pub(super) fn is_backup_file(path: &Path) -> bool {
 /// to that store.
 pub(super) fn unpack(path: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     let (header, mut rest) = open_checked(path)?;
-    let store = match header.is_rocksdb == 1
+
+    let uses_rocksdb = header.is_rocksdb == 1
         && StoreKind::RocksDb
             .check_usable(to, OpenMode::Create)
-            .is_ok()
-    {
-        true => StoreKind::RocksDb,
-        false => StoreKind::Segments,
+            .is_ok();
+    let store = if uses_rocksdb {
+        StoreKind::RocksDb
+    } else {
+        StoreKind::Segments
     };
     let mut mark = MarkRecord::new(header.node, header.incarnation, store);
     mark.required = header.required;
+
     create_folder(to, mark, |database, dir| {
         let mut frame = FrameId::default();
         loop {
-            match read_block(&mut rest).map_err(StorageError::io("read", path))? {
-                end if end.is_empty() => break,
-                items => {
-                    frame = database
-                        .write(&mut Change::from_encoded_items(&items))?
-                        .frame
-                }
+            let items = read_block(&mut rest).map_err(StorageError::io("read", path))?;
+            if items.is_empty() {
+                break;
             }
+            let mut change = Change::from_encoded_items(&items);
+            frame = database.write(&mut change)?.frame;
         }
+
         if let Some(last) = header.snapshot {
             create_snapshot_file(dir, last, |file, path| {
                 io::copy(&mut rest, file).map_err(StorageError::io("write", path))
@@ -242,21 +252,24 @@ pub(super) fn unpack(path: &Path, to: &Path) -> Result<BackupSummary, OfflineErr
 /// Checks the size, the checksum and the version of a file. Returns its header and the content after that.
 fn open_checked(path: &Path) -> Result<(Header, impl Read), OfflineError> {
     let failed = || StorageError::io("read", path);
-    let damaged = |why: String| {
-        let file = path.to_owned();
-        OfflineError::BackupDamaged { file, why }
+    let damaged = |why: String| OfflineError::BackupDamaged {
+        file: path.to_owned(),
+        why,
     };
+
     let mut file = File::open(path).map_err(failed())?;
     let len = file.metadata().map_err(failed())?.len();
     if len < START_LEN as u64 + CHECKSUM_LEN || !is_backup_file(path) {
         return Err(damaged("it does not begin like one".to_owned()));
     }
+
     let start: [u8; START_LEN] = read_array(&mut file).map_err(failed())?;
     let [_, _, _, _, _, _, _, _, found, size @ ..] = start;
     let size = u64::from_be_bytes(size);
     if len != size {
         return Err(damaged(format!("it has {len} bytes instead of {size}")));
     }
+
     let mut content = (&file).take(len - CHECKSUM_LEN);
     let mut counter = Checksummed::new(io::sink());
     (&file).rewind().map_err(failed())?;
@@ -264,20 +277,24 @@ fn open_checked(path: &Path) -> Result<(Header, impl Read), OfflineError> {
     if read_array(&mut file).map_err(failed())? != counter.sum.to_be_bytes() {
         return Err(damaged("it does not match its checksum".to_owned()));
     }
+
     if found > VERSION_1 {
-        let path = path.to_owned();
-        let known = VERSION_1;
-        return Err(OpenError::NewerFormat { path, found, known }.into());
+        return Err(OpenError::NewerFormat {
+            path: path.to_owned(),
+            found,
+            known: VERSION_1,
+        }
+        .into());
     }
+
     let at = file
         .seek(SeekFrom::Start(START_LEN as u64))
         .map_err(failed())?;
     let mut rest = file.take(len - at - CHECKSUM_LEN);
-    let header = Header::read(&mut &read_block(&mut rest).map_err(failed())?[..]);
-    Ok((
-        header.map_err(|damage| damaged(format!("its header {damage}")))?,
-        rest,
-    ))
+    let block = read_block(&mut rest).map_err(failed())?;
+    let header =
+        Header::read(&mut &block[..]).map_err(|damage| damaged(format!("its header {damage}")))?;
+    Ok((header, rest))
 }
 
 fn read_block(from: &mut impl Read) -> io::Result<Vec<u8>> {
@@ -289,5 +306,6 @@ fn read_block(from: &mut impl Read) -> io::Result<Vec<u8>> {
 
 fn read_array<const N: usize>(from: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    from.read_exact(&mut bytes).map(|()| bytes)
+    from.read_exact(&mut bytes)?;
+    Ok(bytes)
 }

@@ -40,11 +40,14 @@ const EXTRA_OPEN_FILES: u64 = 48;
 /// Checks that `dir` contains data of a node, and that this process can open enough files to read it.
 pub(super) fn check_is_data_folder(dir: &Path) -> Result<(), OfflineError> {
     for name in [mark::FILE, DATABASE] {
-        let found = exists(&dir.join(name)).map_err(StorageError::io("access", dir));
-        if found.map_err(|cause| OfflineError::Inaccessible { cause })? {
+        let found = exists(&dir.join(name))
+            .map_err(StorageError::io("access", dir))
+            .map_err(|cause| OfflineError::Inaccessible { cause })?;
+        if found {
             return check_open_file_limit(dir, 1);
         }
     }
+
     let dir = dir.to_owned();
     Err(OfflineError::NotADataFolder { dir })
 }
@@ -63,16 +66,20 @@ pub(super) fn read_consistently<T>(
         let result = once();
         let moved = !logs.iter().all(|log| log.exists());
         let used = used_before || is_in_use(dir);
+
         // If no node is using the folder, its problems are permanent. Otherwise, a concurrent write may be the cause.
         if !moved && (is_acceptable(&result) || !used || tried == MAX_READ_ATTEMPTS) {
             return Ok(result);
         }
+
         thread::sleep(wait);
         wait *= 2;
     }
-    let dir = dir.to_owned();
-    let tries = MAX_READ_ATTEMPTS;
-    Err(OfflineError::Moving { dir, tries })
+
+    Err(OfflineError::Moving {
+        dir: dir.to_owned(),
+        tries: MAX_READ_ATTEMPTS,
+    })
 }
 
 /// Reads and checks a data folder in the same way as a starting node, but also accepts one that is
@@ -148,6 +155,7 @@ impl FolderWithSnapshot {
 /// Reads a folder like [`inspect`], and opens the snapshot to which its database refers. Fails if the node is outvoted.
 pub(super) fn read_folder_with_snapshot(dir: &Path) -> Result<FolderWithSnapshot, OfflineError> {
     check_is_data_folder(dir)?;
+
     let once = || {
         let view = inspect(dir)?;
         let snapshot =
@@ -155,6 +163,7 @@ pub(super) fn read_folder_with_snapshot(dir: &Path) -> Result<FolderWithSnapshot
         Ok::<_, OpenError>(FolderWithSnapshot { view, snapshot })
     };
     let source = read_consistently(dir, once, Result::is_ok)??;
+
     if let Some((_, found, _)) = &source.view.database
         && let Some(&index) = found.records.cursors.get(OUTVOTED)
     {
@@ -168,10 +177,11 @@ pub(super) fn read_folder_with_snapshot(dir: &Path) -> Result<FolderWithSnapshot
 pub(super) fn open_snapshot(
     view: &FolderView,
 ) -> Result<Option<Arc<SnapshotReader>>, StorageError> {
-    let state = view.database.as_ref().map(|(_, found, _)| &found.records);
-    let pointer = state.and_then(|state| state.pointer.as_ref());
-    let snapshot = pointer.map(|pointer| view.folder.snapshot(pointer.file_id()));
-    snapshot.transpose()
+    view.database
+        .as_ref()
+        .and_then(|(_, found, _)| found.records.pointer.as_ref())
+        .map(|pointer| view.folder.snapshot(pointer.file_id()))
+        .transpose()
 }
 
 /// Opens the database of a folder, if there is one, even if a node would refuse the folder. If the mark file cannot be
@@ -181,12 +191,11 @@ pub(super) fn open_unchecked(dir: &Path) -> Result<Option<Box<dyn Database>>, Op
     let mut mark = Mark::read(dir).ok().flatten();
     for store in [StoreKind::RocksDb, StoreKind::Segments] {
         if mark.is_none() && store.exists_in(dir)? {
-            (purpose, mark) = (
-                OpenMode::Read,
-                Some(MarkRecord::new(None, Incarnation(0), store)),
-            );
+            purpose = OpenMode::Read;
+            mark = Some(MarkRecord::new(None, Incarnation(0), store));
         }
     }
+
     match mark {
         Some(mark) if mark.store.exists_in(dir)? => database::open(dir, &mark, purpose).map(Some),
         _ => Ok(None),
@@ -195,9 +204,11 @@ pub(super) fn open_unchecked(dir: &Path) -> Result<Option<Box<dyn Database>>, Op
 
 /// Returns the files of the database with this extension.
 pub(super) fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
-    let files = fs::read_dir(dir.join(DATABASE)).into_iter().flatten();
-    let paths = files.filter_map(|file| Some(file.ok()?.path()));
-    paths
+    let Ok(files) = fs::read_dir(dir.join(DATABASE)) else {
+        return Vec::new();
+    };
+    files
+        .filter_map(|file| Some(file.ok()?.path()))
         .filter(|path| path.extension().is_some_and(|kind| kind == extension))
         .collect()
 }
@@ -206,15 +217,17 @@ pub(super) fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 /// must be open at once, because the node may delete any of them. Otherwise, a few open files are enough.
 /// The limit must be `factor` times their number.
 pub(super) fn check_open_file_limit(dir: &Path, factor: u64) -> Result<(), OfflineError> {
-    let tables = match is_in_use(dir) {
-        true => (files(dir, "sst").len() + files(dir, SEGMENT_EXTENSION).len()) as u64,
-        false => 0,
+    let tables = if is_in_use(dir) {
+        (files(dir, "sst").len() + files(dir, SEGMENT_EXTENSION).len()) as u64
+    } else {
+        0
     };
     let needed = tables * factor + EXTRA_OPEN_FILES;
     let limit = open_files_limit();
     if needed <= limit {
         return Ok(());
     }
+
     let dir = dir.to_owned();
     Err(OfflineError::TooFewFiles { dir, needed, limit })
 }
@@ -241,10 +254,12 @@ pub fn entries(
     let Some((db, found, _)) = read_folder(dir)?.database else {
         return Ok(());
     };
+
     let first = range.from.max(found.outline.start().index.next());
     if first > range.through.min(found.outline.last().index) {
         return Ok(());
     }
-    let read = for_each_entry(&*db, first, range.through, each);
-    read.map_err(|error| OpenError::from(error).in_folder(dir).into())
+
+    for_each_entry(&*db, first, range.through, each)
+        .map_err(|error| OpenError::from(error).in_folder(dir).into())
 }

@@ -48,25 +48,36 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     let _original = Folder::open(dir)?;
     let mut old = open_mark_file(dir)?;
     let original = old.record();
+
     let store = match original.store {
         StoreKind::RocksDb => StoreKind::Segments,
         StoreKind::Segments => StoreKind::RocksDb,
     };
     original.store.check_usable(dir, OpenMode::Read)?;
     store.check_usable(to, OpenMode::Create)?;
+
     let id = Some(random_id()? as u64 & !1);
     let of_original = |id: Option<u64>| id.map(|id| id | 1);
-    let left = Mark::read(to).ok().flatten();
-    let left = left.filter(|copy| copy.incarnation == original.incarnation && copy.store == store);
-    let left = left.filter(|copy| copy.conversion_id.is_some_and(|id| id % 2 == 0));
-    if left.is_none_or(|copy| of_original(copy.conversion_id) != original.conversion_id) {
-        let view = inspect_folder(Folder::unlocked(dir), OpenMode::Read);
-        let view = view.map_err(|error| error.in_folder(dir))?;
+    let left = Mark::read(to).ok().flatten().filter(|copy| {
+        copy.incarnation == original.incarnation
+            && copy.store == store
+            && copy.conversion_id.is_some_and(|id| id % 2 == 0)
+    });
+
+    let is_disabled_for_copy =
+        left.is_some_and(|copy| of_original(copy.conversion_id) == original.conversion_id);
+    if !is_disabled_for_copy {
+        let view = inspect_folder(Folder::unlocked(dir), OpenMode::Read)
+            .map_err(|error| error.in_folder(dir))?;
+
         // If an interrupted conversion has left a copy, that copy is only used if the original folder has not changed
         // since.
-        let content = view.database.as_ref();
-        let state = content.map(|(_, found, owner)| found.durable_state(owner.start_count));
-        if left.is_none_or(|copy| Some(copy.required) != state) {
+        let state = view
+            .database
+            .as_ref()
+            .map(|(_, found, owner)| found.durable_state(owner.start_count));
+        let is_copy_current = left.is_some_and(|copy| Some(copy.required) == state);
+        if !is_copy_current {
             check_backup_target(dir, to)?;
             let snapshot = open_snapshot(&view)?;
             let mark = MarkRecord {
@@ -79,11 +90,13 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
             crash_point::crash_if_requested(CrashPoint::ConvertedCopyCreated)?;
         }
     }
+
     let copy = Folder::open(to)?;
     TemporaryFolder::remove_leftovers(to)?;
     let mut new = open_mark_file(to)?;
     let checked = open_checked(&copy, new.record(), OpenMode::Read);
     let summary = BackupSummary::from_database(&checked.map_err(|error| error.in_folder(to))?);
+
     if original.conversion_id.is_none() {
         new.write_conversion(id)?;
     }

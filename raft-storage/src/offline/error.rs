@@ -261,6 +261,7 @@ fn describe_path(dir: &Path) -> String {
     if let Some(kind) = FileKind::of(dir) {
         return kind.advice().to_owned();
     }
+
     let reason = match (fs::metadata(dir), fs::read_link(dir)) {
         (Ok(found), _) if found.is_dir() => {
             "contains neither a mark file nor a log store".to_owned()

@@ -70,6 +70,7 @@ pub fn export(
         }
         check_outside_data_folders(dir, path)?;
     }
+
     let (source, info) = open_current(dir)?;
     let bytes = match to {
         ExportTarget::Stream(out) => write(&source, &info, form, out, Path::new("the output"))?,
@@ -87,11 +88,13 @@ pub fn export(
 /// Opens the snapshot to which the database of a folder refers, and returns its current description.
 fn open_current(dir: &Path) -> Result<(Arc<SnapshotReader>, SnapshotInfo), OfflineError> {
     let FolderWithSnapshot { view, snapshot } = read_folder_with_snapshot(dir)?;
-    let state = view.database.as_ref().map(|(_, found, _)| &found.records);
-    let (Some(state), Some(source)) = (state, snapshot) else {
-        let dir = dir.to_owned();
-        return Err(OfflineError::NoSnapshot { dir });
+    let no_snapshot = || OfflineError::NoSnapshot {
+        dir: dir.to_owned(),
     };
+    let (_, found, _) = view.database.as_ref().ok_or_else(no_snapshot)?;
+    let source = snapshot.ok_or_else(no_snapshot)?;
+
+    let state = &found.records;
     let current = state.pointer.as_ref().map(|pointer| pointer.meta.clone());
     let mut info = SnapshotInfo {
         meta: current.unwrap_or_default(),
@@ -118,13 +121,17 @@ pub(super) fn write(
         bytes += part.len() as u64;
         out.write_all(part).map_err(StorageError::io("write", path))
     };
+
     let framed = form == ExportFormat::Framed;
     if framed {
-        put(&match source.is_checkpoint {
-            true => format::encode_header_with_version(VERSION_4, info),
-            false => format::encode_header(info),
-        })?;
+        let header = if source.is_checkpoint {
+            format::encode_header_with_version(VERSION_4, info)
+        } else {
+            format::encode_header(info)
+        };
+        put(&header)?;
     }
+
     for number in 0..info.chunks() {
         let data = source.read_chunk(number)?;
         if framed {
@@ -132,6 +139,7 @@ pub(super) fn write(
         }
         put(&data)?;
     }
+
     if framed {
         put(&format::encode_trailer(info))?;
     }
@@ -155,13 +163,16 @@ impl TemporaryFile {
     pub(super) fn create(target: &Path) -> Result<Self, StorageError> {
         create_parents(target)?;
         let path = temporary_path(target);
-        let file = private_file_options().truncate(true).open(&path);
-        let file = file.map_err(StorageError::io("create", &path))?;
+        let file = private_file_options()
+            .truncate(true)
+            .open(&path)
+            .map_err(StorageError::io("create", &path))?;
         Ok(Self { file, path })
     }
 
     pub(super) fn rename_to(self, target: &Path, replace: bool) -> Result<(), OfflineError> {
         platform::sync_all(&self.file, &self.path).map_err(StorageError::io("sync", &self.path))?;
+
         let renamed = if replace {
             platform::rename(&self.path, target)
         } else {
@@ -179,6 +190,7 @@ impl TemporaryFile {
             }
         };
         renamed.map_err(StorageError::io("rename", &self.path))?;
+
         sync_folder(crate::folder::parent(target).unwrap_or(Path::new("/")))?;
         Ok(())
     }

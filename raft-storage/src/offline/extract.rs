@@ -31,24 +31,33 @@ pub fn extract<T, E: From<OfflineError>>(
     let open = || {
         check_outside_data_folders(from, to)?;
         if is_backup_file(from) {
-            unpack(from, &unpacked.insert(TemporaryFolder::create(to)?).dir)?;
+            let folder = unpacked.insert(TemporaryFolder::create(to)?);
+            unpack(from, &folder.dir)?;
         } else if from.is_file() {
             return match SnapshotReader::open(from).map_err(|error| import_error(from, error)) {
+                Ok(snapshot) => Ok(Some(snapshot.into())),
                 Err(OfflineError::NotASnapshot { .. }) => Ok(None),
-                opened => Ok(Some(opened?.into())),
+                Err(error) => Err(error),
             };
         }
+
         let source = read_folder_with_snapshot(unpacked.as_ref().map_or(from, |it| &it.dir))?;
-        let ((db, found, _), dir) = (source.database()?, from.to_owned());
-        let snapshot = (source.snapshot.clone()).ok_or(OfflineError::NoSnapshot { dir })?;
+        let (db, found, _) = source.database()?;
+        let Some(snapshot) = source.snapshot.clone() else {
+            return Err(OfflineError::NoSnapshot {
+                dir: from.to_owned(),
+            });
+        };
+
         let first = snapshot.info().meta.last.index.next();
         if first <= found.outline.last().index {
             for_each_entry(&**db, first, LogIndex::MAX, later)?;
         }
         Ok(Some(snapshot))
     };
-    let (snapshot, file) = (open()?, TemporaryFile::create(to));
-    let file = file.map_err(OfflineError::from)?;
+    let snapshot = open()?;
+
+    let file = TemporaryFile::create(to).map_err(OfflineError::from)?;
     let filled = fill(snapshot.as_deref().map(|it| it as _), &file.file)?;
     file.rename_to(to, false)?;
     Ok(filled)
@@ -70,12 +79,13 @@ pub fn extract_with_folder<T, E: From<OfflineError>>(
                 path: to.to_owned(),
             });
         }
-        sources
-            .iter()
-            .try_for_each(|from| check_outside_data_folders(from, to))?;
+        for from in sources {
+            check_outside_data_folders(from, to)?;
+        }
         Ok((TemporaryFolder::create(to)?, TemporaryFile::create(to)?))
     };
     let (folder, file) = create()?;
+
     let filled = fill(&folder.dir.join("node"), &file.file)?;
     file.rename_to(to, false)?;
     Ok(filled)

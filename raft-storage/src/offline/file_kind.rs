@@ -18,7 +18,11 @@ impl FileKind {
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         // Opening a named pipe would block.
-        let mut file = path.is_file().then(|| File::open(path))?.ok()?;
+        if !path.is_file() {
+            return None;
+        }
+
+        let mut file = File::open(path).ok()?;
         let mut start = [0; 8];
         file.read_exact(&mut start).ok()?;
         match &start {

@@ -65,15 +65,18 @@ impl Import {
             let dir = dir.to_owned();
             return Err(OfflineError::Empty { dir });
         };
+
         let source = SnapshotReader::open(file).map_err(|error| import_error(file, error))?;
         if source.is_checkpoint {
             let path = file.to_owned();
             return Err(OfflineError::Checkpoint { path });
         }
         for number in 0..source.info().chunks() {
-            let chunk = source.read_chunk(number);
-            chunk.map_err(|error| import_error(file, error))?;
+            source
+                .read_chunk(number)
+                .map_err(|error| import_error(file, error))?;
         }
+
         let info = source.info().clone();
         let dir = dir.to_owned();
         let file = file.to_owned();
@@ -91,6 +94,7 @@ impl Import {
                 ours,
             });
         }
+
         let last = info.meta.last;
         let covered = found.outline.snapshot_last();
         if last.index <= covered.index {
@@ -101,6 +105,7 @@ impl Import {
                 ours: covered,
             });
         }
+
         let log_last = found.outline.last();
         let effect = if found.outline.id_at(last.index) == Some(last) {
             let keeps = log_last.index.0 - last.index.0;
@@ -108,6 +113,7 @@ impl Import {
         } else {
             ImportEffect::Replaces { last: log_last }
         };
+
         let hard_state = found.hard_state();
         Ok(Self {
             dir,
@@ -142,10 +148,12 @@ impl Import {
             && opened.recovered.hard_state == self.hard_state
             && opened.identity.cluster == self.info.cluster;
         if !same {
-            let dir = self.dir.clone();
-            let tries = 1;
-            return Err(OfflineError::Moving { dir, tries });
+            return Err(OfflineError::Moving {
+                dir: self.dir.clone(),
+                tries: 1,
+            });
         }
+
         let import_error = |error| import_error(&self.file, error);
         let source = SnapshotReader::open(&self.file).map_err(import_error)?;
         let mut sink = store.snapshots().create(&self.info.meta)?;
@@ -153,6 +161,7 @@ impl Import {
             sink.write(&source.read_chunk(number).map_err(import_error)?)?;
         }
         sink.finish()?;
+
         let last = self.info.meta.last;
         let mut batch = Batch::new();
         batch.push_snapshot(SnapshotWrite {
@@ -165,6 +174,7 @@ impl Import {
             voted_for: None,
         });
         batch.push(raised, None, [].into());
+
         let note = |name: &str, index| MetadataUpdate {
             cursors: [(name.to_owned(), index)].into(),
             ..MetadataUpdate::default()
@@ -187,10 +197,12 @@ pub(super) fn import_error(file: &Path, error: StorageError) -> OfflineError {
     let StorageError::Damaged { item, damage, .. } = error else {
         return error.into();
     };
+
     let path = file.to_owned();
     if let Damage::NewerVersion { found, known } = damage {
         return OpenError::NewerFormat { path, found, known }.into();
     }
+
     let mut start = [0; format::MAGIC.len()];
     let read = File::open(file).and_then(|mut file| file.read_exact(&mut start));
     if read.is_ok() && start == *format::MAGIC {

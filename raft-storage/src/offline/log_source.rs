@@ -33,13 +33,15 @@ impl LogSource {
     pub fn open(from: &Path, target: Option<&Path>) -> Result<Self, OfflineError> {
         let mut folder = from.to_owned();
         let mut unpacked = None;
-        if let Some(target) = target.filter(|_| from.is_file()) {
-            folder = unpacked
-                .insert(TemporaryFolder::create(target)?)
-                .dir
-                .join("backup");
+        if let Some(target) = target
+            && from.is_file()
+        {
+            let temporary = TemporaryFolder::create(target)?;
+            folder = temporary.dir.join("backup");
             unpack(from, &folder)?;
+            unpacked = Some(temporary);
         }
+
         let view = read_folder(&folder)?;
         Ok(Self {
             snapshot: open_snapshot(&view).ok().flatten(),
@@ -57,12 +59,10 @@ impl LogSource {
     /// The index of the last entry.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
-        let last = self
-            .view
-            .database
-            .as_ref()
-            .map(|(_, found, _)| found.outline.last());
-        last.unwrap_or_default().index
+        match &self.view.database {
+            Some((_, found, _)) => found.outline.last().index,
+            None => LogIndex::ZERO,
+        }
     }
 
     /// Calls `each` with the entries from the index `from` on, until it returns false.
@@ -74,10 +74,12 @@ impl LogSource {
         from: LogIndex,
         each: impl FnMut(Entry) -> bool,
     ) -> Result<(), OfflineError> {
-        if let Some((db, found, _)) = &self.view.database
-            && let first = from.max(found.outline.start().index.next())
-            && first <= found.outline.last().index
-        {
+        let Some((db, found, _)) = &self.view.database else {
+            return Ok(());
+        };
+
+        let first = from.max(found.outline.start().index.next());
+        if first <= found.outline.last().index {
             for_each_entry(&**db, first, LogIndex::MAX, each)?;
         }
         Ok(())

@@ -106,12 +106,15 @@ impl Recovery {
     /// node is running.
     pub fn plan(dir: &Path, voters: &BTreeSet<NodeId>) -> Result<Self, OfflineError> {
         let view = read_stopped(dir)?;
+
         // A damaged snapshot must be repaired first, while other folders still have the same cluster id.
         if let Some(file) = open_snapshot(&view)? {
-            let read =
-                (0..file.info().chunks()).try_for_each(|chunk| file.read_chunk(chunk).map(drop));
-            read.map_err(|error| OpenError::from(error).in_folder(dir))?;
+            for chunk in 0..file.info().chunks() {
+                file.read_chunk(chunk)
+                    .map_err(|error| OpenError::from(error).in_folder(dir))?;
+            }
         }
+
         Self::plan_from_view(dir, &view, voters, ClusterId(random_id()?))
     }
 
@@ -126,22 +129,33 @@ impl Recovery {
         let Some((_, found, owner)) = &view.database else {
             return Err(OfflineError::Empty { dir });
         };
+
         let state = &found.records;
-        let whose = (owner.node, state.last_known_members(), state.cluster);
-        let (Some(node), Some(known), Some(cluster_before)) = whose else {
-            return Err(OfflineError::NoCluster { dir });
-        };
+        let no_cluster = || OfflineError::NoCluster { dir: dir.clone() };
+        let node = owner.node.ok_or_else(no_cluster)?;
+        let known = state.last_known_members().ok_or_else(no_cluster)?;
+        let cluster_before = state.cluster.ok_or_else(no_cluster)?;
         if known.has_departed(node) {
             return Err(OfflineError::Departed { dir, node });
         }
-        let in_snapshot = state.pointer.as_ref().map(|p| &*p.meta.configuration);
-        let in_effect = found.configurations.last().map(|(_, last)| last);
-        let in_effect = in_effect.or(in_snapshot.filter(|c| !c.voters.is_empty()));
+
+        let in_snapshot = state
+            .pointer
+            .as_ref()
+            .map(|pointer| &*pointer.meta.configuration)
+            .filter(|configuration| !configuration.voters.is_empty());
+        let in_effect = found
+            .configurations
+            .last()
+            .map(|(_, last)| last)
+            .or(in_snapshot);
+
         // Nodes that joined after the members were last stored appear only in the log. A log that is behind may not
         // list its own node yet.
         let mut members = known.members();
         let in_log = in_effect.iter().flat_map(|c| c.members());
         members.extend(in_log.filter(|id| !known.has_departed(*id)));
+
         if voters.is_empty() {
             return Err(OfflineError::NoVoters);
         }
@@ -152,14 +166,20 @@ impl Recovery {
             let voters = voters.clone();
             return Err(OfflineError::NotAVoter { dir, node, voters });
         }
+
         let before = in_effect.unwrap_or(&known);
-        let both = before.voters.union(&before.voters_outgoing);
-        let voters_before = both.copied().collect();
+        let voters_before = before
+            .voters
+            .union(&before.voters_outgoing)
+            .copied()
+            .collect();
         let configuration = reduce_to_voters(before, &known, voters);
+
         let forced = state.forced.as_ref();
         let through = forced.map_or(LogIndex::ZERO, |forced| forced.through);
         let changes = found.configurations.iter().map(|(at, _)| *at);
         let in_force = forced.map(|forced| &forced.configuration);
+
         // A disabled folder must leave its cluster even if it was recovered earlier. The folder has already left if an
         // interrupted recovery has raised the stored term beyond the term in the mark file.
         let is_disabled = view.mark.is_retired();
@@ -168,6 +188,7 @@ impl Recovery {
             && (!is_disabled || found.hard_state().term.0 >= raised_term)
             && in_effect == in_force
             && known.members() == *voters;
+
         // A backup, which has no starts, never counts as already recovered: it has the same records as the recovered
         // folder, which may still be in use.
         let done = is_in_force && owner.start_count > 0 && !is_disabled;
@@ -178,6 +199,7 @@ impl Recovery {
         } else {
             cluster_after(cluster_before, voters)
         };
+
         Ok(Self {
             dir,
             node,
@@ -207,15 +229,18 @@ impl Recovery {
         if self.done {
             return Ok(RecoveryResult::Before);
         }
+
         let folder = Folder::open(&self.dir)?;
         let view = inspect_data(folder, OpenMode::WriteExisting)?;
         if Self::plan_from_view(&self.dir, &view, &self.voters, self.cluster)? != *self {
-            let dir = self.dir.clone();
-            let tries = 1;
-            return Err(OfflineError::Moving { dir, tries });
+            return Err(OfflineError::Moving {
+                dir: self.dir.clone(),
+                tries: 1,
+            });
         }
-        let written = self.write_recovery(view, purpose);
-        written.map_err(|error| error.in_folder(&self.dir))?;
+
+        self.write_recovery(view, purpose)
+            .map_err(|error| error.in_folder(&self.dir))?;
         Ok(RecoveryResult::Now)
     }
 
@@ -227,6 +252,7 @@ impl Recovery {
             return Err(StorageError::Closed.into());
         };
         let db = make_writable(db, &found)?;
+
         let forced = ForcedConfiguration {
             through: self.last.index,
             configuration: self.configuration.clone(),
@@ -236,6 +262,7 @@ impl Recovery {
             forced: Some(forced.clone()),
             ..found.records.clone()
         };
+
         let mut change = Change::new();
         owner.start_count = owner.start_count.max(1);
         state::put(&mut change, "identity", &owner);
@@ -246,30 +273,42 @@ impl Recovery {
             state::put(&mut change, "snapshot", &pointer);
         }
         state::put(&mut change, "forced", &forced);
+
         let term = Term(found.hard_state().term.0 + TERM_STEP);
         if term.0 <= MAX_RAISED_TERM {
-            let voted_for = None;
-            state.hard_state = HardState { term, voted_for };
+            state.hard_state = HardState {
+                term,
+                voted_for: None,
+            };
             state::put(&mut change, "hard_state", &state.hard_state);
         }
+
         if purpose == Purpose::Restore {
             for (name, at) in &found.records.cursors {
-                let at = (!name.starts_with(notes::PREFIX)).then_some(self.last.index.min(*at));
+                let at = if name.starts_with(notes::PREFIX) {
+                    None
+                } else {
+                    Some(self.last.index.min(*at))
+                };
                 state.set_cursor(&mut change, name, at);
             }
         }
+
         state.count_change(&mut change);
         let written = db.write(&mut change)?;
+
         if let Some(mut mark) = Mark::open(folder.path())? {
             if mark.record().is_retired() {
                 mark.write_conversion(None)?;
             }
             mark.set_frame(written.frame);
             let mut claim = mark.record().required;
-            (claim.starts, claim.records) = (owner.start_count, state.revision);
+            claim.starts = owner.start_count;
+            claim.records = state.revision;
             claim.hard_state = state.hard_state;
             mark.write_synced(claim)?;
         }
+
         // The database has to be closed before the folder is unlocked.
         drop(db);
         drop(folder);
@@ -284,13 +323,14 @@ fn reduce_to_voters(
     known: &Configuration,
     voters: &BTreeSet<NodeId>,
 ) -> Configuration {
-    let [mut reduce_to_voters, known] =
-        [before, known].map(|c| c.reduced_to(voters.iter().copied()));
+    let mut reduced = before.reduced_to(voters.iter().copied());
+    let known = known.reduced_to(voters.iter().copied());
+
     for (id, member) in known.about {
-        reduce_to_voters.about.entry(id).or_insert(member);
+        reduced.about.entry(id).or_insert(member);
     }
-    reduce_to_voters.last_id = reduce_to_voters.last_id.max(known.last_id);
-    reduce_to_voters
+    reduced.last_id = reduced.last_id.max(known.last_id);
+    reduced
 }
 
 /// Returns the id of a cluster after a recovery with several voters. It is the 128-bit FNV-1a hash of the text
@@ -300,12 +340,14 @@ fn reduce_to_voters(
 pub fn cluster_after(before: ClusterId, voters: &BTreeSet<NodeId>) -> ClusterId {
     const FNV_OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const FNV_PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
+
     let mut hash = FNV_OFFSET_BASIS;
     let mut mix = |bytes: &[u8]| {
         for byte in bytes {
             hash = (hash ^ u128::from(*byte)).wrapping_mul(FNV_PRIME);
         }
     };
+
     mix(b"raft-actor recovery 1");
     mix(&before.0.to_be_bytes());
     for voter in voters {

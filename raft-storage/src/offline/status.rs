@@ -98,7 +98,9 @@ pub struct DatabaseStatus {
 impl DatabaseStatus {
     /// Returns the name and the position of each named log reader.
     pub fn readers(&self) -> impl Iterator<Item = (&String, &LogIndex)> {
-        (self.cursors.iter()).filter(|(name, _)| !name.starts_with(notes::PREFIX))
+        self.cursors
+            .iter()
+            .filter(|(name, _)| !name.starts_with(notes::PREFIX))
     }
 
     /// Returns the entry at which the other replicas have outvoted the state, unless the state was replaced since.
@@ -179,8 +181,7 @@ pub fn status(dir: &Path) -> Result<FolderStatus, OfflineError> {
     let once = || read_status_once(dir);
     let mut status = read_consistently(dir, once, |status| status.refusal.is_none())?;
     if status.refusal.is_none() {
-        let refused = read_only_error(dir).map(|cause| OpenError::Refused { cause });
-        status.refusal = refused;
+        status.refusal = read_only_error(dir).map(|cause| OpenError::Refused { cause });
     }
     Ok(status)
 }
@@ -192,13 +193,13 @@ pub fn status(dir: &Path) -> Result<FolderStatus, OfflineError> {
 pub fn store_kind(dir: &Path) -> Result<StoreKind, OfflineError> {
     check_is_data_folder(dir)?;
     let mark = dir.join(mark::FILE);
-    Ok(Mark::read(dir)?
-        .ok_or(OpenError::MarkMissing { mark })?
-        .store)
+    let record = Mark::read(dir)?.ok_or(OpenError::MarkMissing { mark })?;
+    Ok(record.store)
 }
 
 fn read_status_once(dir: &Path) -> FolderStatus {
     let mark = Mark::read(dir).ok().flatten();
+
     let mut content = None;
     let mut snapshot = None;
     let mut describe =
@@ -206,6 +207,7 @@ fn read_status_once(dir: &Path) -> FolderStatus {
             content = Some(database_status(db, state, found));
             snapshot = state.pointer.as_ref().map(|p| snapshot_status(folder, p));
         };
+
     let refusal = match inspect(dir) {
         Ok(view) => {
             if let Some((db, found, _)) = &view.database {
@@ -224,6 +226,7 @@ fn read_status_once(dir: &Path) -> FolderStatus {
             Some(refusal)
         }
     };
+
     FolderStatus {
         dir: dir.to_owned(),
         used: folder_use(dir).unwrap_or(FolderUse::By(None)),
@@ -247,6 +250,7 @@ fn database_status(
 ) -> DatabaseStatus {
     let pointer = state.pointer.clone().unwrap_or_default();
     let log_start = pointer.log_start;
+
     let mut entries = 0;
     let mut bytes = 0;
     let mut last = log_start;
@@ -255,6 +259,7 @@ fn database_status(
         let ScanItem::Entries(run, value) = part else {
             return true;
         };
+
         // If stored entries are damaged, only the entries before the damage are counted. The field `refusal` of the
         // status reports the damage.
         let _ = run::decode(
@@ -278,11 +283,13 @@ fn database_status(
         );
         true
     });
+
     let in_log = found.and_then(|found| found.configurations.last().cloned());
     let in_snapshot = state.pointer.as_ref().map(|pointer| {
         let configuration = (*pointer.meta.configuration).clone();
         (pointer.meta.last.index, configuration)
     });
+
     DatabaseStatus {
         owner: state
             .owner

@@ -157,6 +157,7 @@ fn verify_once(dir: &Path) -> VerificationReport {
     drop_caches(dir);
     let mut report = VerificationReport::default();
     verify_mark_file(dir, &mut report);
+
     let path = dir.join(DATABASE);
     let folder = Folder::unlocked(dir);
     let mut pointer = None;
@@ -170,15 +171,16 @@ fn verify_once(dir: &Path) -> VerificationReport {
         // The call of `inspect` below reports a database that is missing or cannot be opened.
         Ok(None) | Err(_) => {}
     }
+
     verify_snapshots(&folder, pointer.as_ref(), &mut report);
     if dir.join(STATE_FOLDER).exists() {
-        let reason = "was not checked: use that database's own tools";
         report.add_note(
             &dir.join(STATE_FOLDER),
             "the state machine's database",
-            reason,
+            "was not checked: use that database's own tools",
         );
     }
+
     // Check the folder as a starting node would. This also verifies that its files are consistent with each other, and
     // that nothing is missing.
     if let Err(refusal) = inspect(dir) {
@@ -193,12 +195,14 @@ fn verify_once(dir: &Path) -> VerificationReport {
             }
             _ => false,
         };
-        match &refusal {
-            _ if is_reported => {}
-            // The error comes from the environment of this process, so report its cause without the advice that is
-            // meant for a node.
-            OpenError::Refused { cause } => report.add_problem(dir, "the data folder", cause),
-            _ => report.add_problem(dir, "the data folder", &refusal),
+
+        if !is_reported {
+            match &refusal {
+                // The error comes from the environment of this process, so report its cause without the advice that is
+                // meant for a node.
+                OpenError::Refused { cause } => report.add_problem(dir, "the data folder", cause),
+                _ => report.add_problem(dir, "the data folder", &refusal),
+            }
         }
     }
     report
@@ -209,6 +213,7 @@ fn verify_mark_file(dir: &Path, report: &mut VerificationReport) {
     if !path.exists() {
         return;
     }
+
     match Mark::find_damage(dir) {
         Ok([Some(first), Some(second)]) => {
             report.add_problem(&path, "the first half", first);
@@ -230,6 +235,7 @@ fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option
     for damage in db.damage() {
         report.add_error(path, StoredItem::Database, damage);
     }
+
     // Read the snapshot record. If that record is damaged, the start of the log is unknown.
     let pointer = match db.records() {
         Ok(all) => {
@@ -241,10 +247,12 @@ fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option
             None
         }
     };
+
     verify_log(db, pointer.as_ref().map(Option::as_ref), report);
     for damage in db.harmless_damage() {
         report.add_harmless(path, damage);
     }
+
     let pointer = pointer.flatten()?;
     let start = pointer.log_start.index;
     db.scan(LogIndex::ZERO, start, &mut |part| {
@@ -280,6 +288,7 @@ fn verify_log(
     let path = db.path();
     let start = pointer.map(|pointer| pointer.map(|p| p.log_start).unwrap_or_default());
     let first = start.map_or(LogIndex(1), |start| start.index.next());
+
     // The index at which the next stored run of entries should start. The index is unknown after a damaged run.
     let mut expected = start.map(|start| start.index.next());
     let mut term = start.unwrap_or_default().term;
@@ -295,6 +304,7 @@ fn verify_log(
                 if run.first.term < term {
                     report.add_problem(path, item, Damage::TermBack);
                 }
+
                 term = run.first.term;
                 expected = Some(run.last_index().next());
                 verify_run(run, &bytes::Bytes::copy_from_slice(value), path, report);
@@ -322,19 +332,20 @@ fn verify_log(
 
 fn verify_run(run: Run, value: &bytes::Bytes, path: &Path, report: &mut VerificationReport) {
     let each = |entry: Entry| {
-        let wrong = (entry.kind == EntryKind::Configuration)
-            .then(|| Configuration::decode(&entry.data).err())
-            .flatten();
-        match wrong {
-            None => report.checked.entries += 1,
-            Some(error) => report.add_problem(
+        if entry.kind == EntryKind::Configuration
+            && let Err(error) = Configuration::decode(&entry.data)
+        {
+            report.add_problem(
                 path,
                 StoredItem::Entry(entry.id.index),
                 Damage::Configuration(error),
-            ),
+            );
+        } else {
+            report.checked.entries += 1;
         }
         true
     };
+
     if let Err(damage) = run::decode(run, value, run.first.index, each) {
         report.add_problem(path, StoredItem::Run(run.first.index), damage);
     }
@@ -348,6 +359,7 @@ fn verify_snapshots(
     let dir = folder.path();
     let current = pointer.map(|pointer| pointer.meta.last);
     let files = SnapshotFiles::new(dir, None, None);
+
     if let Some(pointer) = pointer {
         let path = files.file(pointer.meta.last);
         match folder.snapshot(pointer.file_id()) {
@@ -362,6 +374,7 @@ fn verify_snapshots(
             Err(error) => report.add_error(&path, StoredItem::Snapshot, &error),
         }
     }
+
     // On startup, a node deletes the snapshots to which its database does not refer.
     match files.list() {
         Ok(whole) => {

@@ -82,7 +82,8 @@ fn the_name_of_a_deleted_file_is_free_while_the_file_is_still_read() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("file");
     fs::write(&path, "old").unwrap();
-    let (reader, id) = (File::open(&path).unwrap(), FileIdentity::of(&path).unwrap());
+    let reader = File::open(&path).unwrap();
+    let id = FileIdentity::of(&path).unwrap();
     remove_file(&path).unwrap();
     assert_eq!(id.is_at(&path).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(remove_file(&path).unwrap_err().kind(), ErrorKind::NotFound);

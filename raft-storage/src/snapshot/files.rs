@@ -78,13 +78,15 @@ impl SnapshotFiles {
     pub fn load(data_dir: impl AsRef<Path>, state: &StoreState) -> Result<Self, OpenError> {
         let files = Self::new(data_dir.as_ref(), state.cluster, None);
         if let Some(SnapshotMeta { last, .. }) = state.snapshot {
-            files.set_current(files.reserve(last).map_err(|error| match error {
+            let current = files.reserve(last).map_err(|error| match error {
                 StorageError::Refused(_) => OpenError::SnapshotMissing {
                     file: files.file(last),
                 },
                 error => error.into(),
-            })?);
+            })?;
+            files.set_current(current);
         }
+
         files.remove_others()?;
         Ok(files)
     }
@@ -94,8 +96,10 @@ impl SnapshotFiles {
     /// # Errors
     /// [`Refused`](StorageError::Refused) if it does not exist, or an error of its file.
     pub fn before_write(&self, batch: &Batch) -> Result<(), StorageError> {
-        let snapshot = batch.snapshot();
-        snapshot.map_or(Ok(()), |(meta, _)| self.reserve(meta.last).map(drop))
+        if let Some((meta, _)) = batch.snapshot() {
+            self.reserve(meta.last)?;
+        }
+        Ok(())
     }
 
     /// Deletes the snapshots that `state` no longer needs, and remembers the cluster id for new snapshots. Call this
@@ -105,6 +109,7 @@ impl SnapshotFiles {
     /// An error of the snapshot file or the operating system.
     pub fn after_write(&self, state: &StoreState) -> Result<(), StorageError> {
         self.set_cluster(state.cluster);
+
         let current = self.state().current.map(|current| current.last);
         match &state.snapshot {
             Some(meta) if current != Some(meta.last) => {
@@ -162,15 +167,18 @@ impl SnapshotFiles {
     /// Reserves the snapshot that ends at `last` for a write that will refer to it. From now on, it is not deleted.
     pub(crate) fn reserve(&self, last: LogId) -> Result<SnapshotFileId, StorageError> {
         self.state().reserved = Some(last);
+
         let file = self.file(last);
         if !file.is_file() {
             return Err(StorageError::Refused(InvalidWrite::SnapshotAbsent { last }));
         }
+
         // Do not check a new file here, because an error would stop the node. The file's readers find any damage, and
         // start a repair.
         if let Some(newest) = self.state().newest.filter(|newest| newest.last == last) {
             return Ok(newest);
         }
+
         let source = SnapshotReader::open(&file)?;
         let current = source.file_id(last);
         source.check_matches(&current)?;
@@ -187,10 +195,9 @@ impl SnapshotFiles {
     /// Deletes all snapshots that are older than the one to which the database refers.
     pub(crate) fn remove_older(&self) -> Result<(), StorageError> {
         let current = self.state().current.map(|current| current.last);
-        self.remove_where(|last| {
-            last.is_some_and(|last| {
-                Some(last) != current && current.is_some_and(|n| last.index <= n.index)
-            })
+        self.remove_where(|last| match (last, current) {
+            (Some(last), Some(current)) => last != current && last.index <= current.index,
+            _ => false,
         })
     }
 
@@ -198,7 +205,7 @@ impl SnapshotFiles {
     /// is being written.
     pub(crate) fn remove_others(&self) -> Result<(), StorageError> {
         let current = self.state().current.map(|current| current.last);
-        self.remove_where(|last| last.is_none_or(|last| Some(last) != current))
+        self.remove_where(|last| last.is_none() || last != current)
     }
 
     /// Deletes the snapshot files for which `should_remove` returns true. The argument of `should_remove` is the last
@@ -214,7 +221,8 @@ impl SnapshotFiles {
             let part = name.contains(PARTIAL_SUFFIX);
             let last = parse_name(&name);
             if (part || last.is_some()) && should_remove(last) {
-                result = result.and(remove_file(&file.path()));
+                let removed = remove_file(&file.path());
+                result = result.and(removed);
             }
         }
         result
@@ -222,9 +230,11 @@ impl SnapshotFiles {
 
     /// Returns the last entries of all complete snapshots, in order.
     pub(crate) fn list(&self) -> Result<BTreeSet<LogId>, StorageError> {
-        let files = list_folder(&self.dir)?.into_iter();
-        let snapshots = files.filter_map(|file| parse_name(&file.file_name().to_string_lossy()));
-        Ok(snapshots.collect())
+        let snapshots = list_folder(&self.dir)?
+            .into_iter()
+            .filter_map(|file| parse_name(&file.file_name().to_string_lossy()))
+            .collect();
+        Ok(snapshots)
     }
 
     fn create_file(
@@ -234,17 +244,15 @@ impl SnapshotFiles {
     ) -> Result<Box<dyn SnapshotSink>, StorageError> {
         self.check_open()?;
         self.create_folder()?;
+
         let info = SnapshotInfo {
             meta: meta.clone(),
             cluster: self.state().cluster,
             id: random_id()?,
             bytes: 0,
         };
-        Ok(Box::new(SnapshotWriter::create(
-            self.clone(),
-            info,
-            version,
-        )?))
+        let writer = SnapshotWriter::create(self.clone(), info, version)?;
+        Ok(Box::new(writer))
     }
 
     fn create_folder(&self) -> Result<(), StorageError> {
@@ -288,8 +296,12 @@ impl Snapshots for SnapshotFiles {
             }
             error => error,
         })?;
-        let current = self.state().current.filter(|current| current.last == last);
-        source.check_matches(&current.unwrap_or(source.file_id(last)))?;
+
+        let expected = match self.state().current {
+            Some(current) if current.last == last => current,
+            _ => source.file_id(last),
+        };
+        source.check_matches(&expected)?;
         Ok(Box::new(source))
     }
 

@@ -51,6 +51,7 @@ pub(crate) fn encode_header_with_version(version: u8, info: &SnapshotInfo) -> Ve
     (CHUNK_BYTES as u32).write(&mut body);
     info.meta.configuration.write(&mut body);
     checksummed::write_checksum(MAGIC, &mut body);
+
     let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
     [&MAGIC[..], &len.to_be_bytes(), &body].concat()
 }
@@ -58,12 +59,15 @@ pub(crate) fn encode_header_with_version(version: u8, info: &SnapshotInfo) -> Ve
 /// Decodes the header, without the magic number and the length. Only the trailer contains the size of the state.
 pub(crate) fn read_header(value: &[u8]) -> Result<SnapshotInfo, Damage> {
     let input = &mut checksummed::verify_up_to(checksummed::VERSION_4, MAGIC, value)?;
-    let (group, id, last) = (u64::read(input)?, read(input)?, read(input)?);
+    let group = u64::read(input)?;
+    let id = read(input)?;
+    let last = read(input)?;
     let cluster: Option<u128> = read(input)?;
     let chunk_bytes = u32::read(input)?;
     if group != GROUP || chunk_bytes as usize != CHUNK_BYTES {
         return Err(Damage::Length);
     }
+
     Ok(SnapshotInfo {
         meta: SnapshotMeta {
             last,
@@ -109,6 +113,7 @@ pub(crate) fn encode_trailer(info: &SnapshotInfo) -> [u8; TRAILER_LEN] {
     trailer[..4].copy_from_slice(&TRAILER_TAG.to_be_bytes());
     trailer[8..16].copy_from_slice(&info.chunks().to_be_bytes());
     trailer[16..].copy_from_slice(&info.bytes.to_be_bytes());
+
     let sum = chunk_checksum(info.id, u64::MAX, &trailer[8..]);
     trailer[4..8].copy_from_slice(&sum.to_be_bytes());
     trailer
@@ -122,6 +127,7 @@ pub(crate) fn read_trailer(id: u128, trailer: &[u8; TRAILER_LEN]) -> Result<u64,
     let stored = input.get_u32();
     let chunks = input.get_u64();
     let bytes = input.get_u64();
+
     let complete = tag == TRAILER_TAG && stored == sum;
     if complete && chunks == bytes.div_ceil(CHUNK_BYTES as u64) {
         Ok(bytes)
@@ -197,11 +203,13 @@ mod tests {
         chunk.extend_from_slice(b"the state");
         assert_eq!(check_chunk(&info, 0, &chunk), Ok(()));
         assert_eq!(check_chunk(&info, 1, &chunk), Err(Damage::Checksum));
+
         let other = SnapshotInfo {
             id: 9,
             ..info.clone()
         };
         assert_eq!(check_chunk(&other, 0, &chunk), Err(Damage::Checksum));
+
         for bit in 0..chunk.len() * 8 {
             let mut flipped = chunk.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -221,6 +229,7 @@ mod tests {
                 "bit {bit}"
             );
         }
+
         for bit in 0..(header.len() - 12) * 8 {
             let mut flipped = header[12..].to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -238,6 +247,7 @@ mod tests {
                 assert_eq!(begins, at);
                 at += len as u64;
             }
+
             assert_eq!(chunk_at(&info, 100, info.chunks()), None);
             assert_eq!(chunk_at(&info, 100, u64::MAX), None);
             assert_eq!(file_len(&info, 100), Some(at + TRAILER_LEN as u64));

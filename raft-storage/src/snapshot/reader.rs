@@ -28,8 +28,9 @@ pub(crate) struct SnapshotReader {
 impl SnapshotReader {
     /// Opens a snapshot file, which can be in any folder.
     pub(crate) fn open(path: &Path) -> Result<Self, StorageError> {
-        let file = platform::retry_open(|| File::open(path));
-        Self::from_file(file.map_err(StorageError::io("open", path))?, path)
+        let file =
+            platform::retry_open(|| File::open(path)).map_err(StorageError::io("open", path))?;
+        Self::from_file(file, path)
     }
 
     /// Like [`open`](Self::open), for a file that is already open.
@@ -46,6 +47,7 @@ impl SnapshotReader {
             header_len: 0,
             is_checkpoint: false,
         };
+
         match source.read_header_and_trailer() {
             Ok(()) => Ok(source),
             Err(ReadError::Damage(damage)) => Err(source.damaged(StoredItem::Snapshot, damage)),
@@ -78,19 +80,24 @@ impl SnapshotReader {
         if magic != format::MAGIC {
             return Err(Damage::Checksum.into());
         }
+
         let header_len = u32::from_be_bytes(header_len.try_into().unwrap_or_default()) as usize;
         if header_len > format::MAX_HEADER_LEN || 12 + header_len as u64 > len {
             return Err(Damage::Length.into());
         }
+
         let header = self.read_at(12, header_len)?;
         self.info = format::read_header(&header)?;
         self.is_checkpoint = header[0] == crate::format::checksummed::VERSION_4;
         self.header_len = 12 + header_len as u64;
-        let end = len.checked_sub(format::TRAILER_LEN as u64);
-        let end = end.ok_or(Damage::Unfinished)?;
+
+        let end = len
+            .checked_sub(format::TRAILER_LEN as u64)
+            .ok_or(Damage::Unfinished)?;
         let trailer = self.read_at(end, format::TRAILER_LEN)?;
         let trailer = trailer[..].try_into().map_err(|_| Damage::Unfinished)?;
         self.info.bytes = format::read_trailer(self.info.id, trailer)?;
+
         if format::file_len(&self.info, self.header_len) != Some(len) {
             return Err(Damage::Length.into());
         }
@@ -122,6 +129,7 @@ impl SnapshotSource for SnapshotReader {
         let item = StoredItem::Chunk(number);
         let (at, len) = format::chunk_at(&self.info, self.header_len, number)
             .ok_or_else(|| self.damaged(item, Damage::Absent))?;
+
         let chunk = self.read_at(at, len).and_then(|chunk| {
             format::check_chunk(&self.info, number, &chunk)?;
             Ok(chunk)

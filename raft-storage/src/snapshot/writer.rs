@@ -41,9 +41,12 @@ impl SnapshotWriter {
             if state.is_closed {
                 return Err(StorageError::Closed);
             }
-            let file = private_file_options().create_new(true).open(&path);
-            file.map_err(StorageError::io("create", &path))?
+            private_file_options()
+                .create_new(true)
+                .open(&path)
+                .map_err(StorageError::io("create", &path))?
         };
+
         let mut sink = Self {
             files,
             path,
@@ -70,15 +73,19 @@ impl SnapshotWriter {
             let bytes = parts.iter().map(|part| part.len() as u64).sum();
             crate::FolderSpace::make_room_for_chunk(data_dir, bytes);
         }
+
         for part in parts {
-            let written = self.file()?.write_all(part);
-            written.map_err(StorageError::io("write", &path))?;
+            self.file()?
+                .write_all(part)
+                .map_err(StorageError::io("write", &path))?;
             self.unsynced_bytes += part.len() as u64;
         }
+
         if self.unsynced_bytes >= SYNC_EVERY_BYTES {
             self.unsynced_bytes = 0;
-            let synced = self.file()?.sync_data();
-            synced.map_err(StorageError::io("sync", &path))?;
+            self.file()?
+                .sync_data()
+                .map_err(StorageError::io("sync", &path))?;
         }
         Ok(())
     }
@@ -89,6 +96,7 @@ impl SnapshotWriter {
         let header = format::chunk_header(self.info.id, self.info.chunks(), &data);
         let bytes = self.info.bytes + data.len() as u64;
         self.write_slices(&[&header, &data])?;
+
         self.info.bytes = bytes;
         self.chunk_buffer = data;
         self.chunk_buffer.clear();
@@ -97,6 +105,7 @@ impl SnapshotWriter {
 
     fn try_write(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
         self.files.check_open()?;
+
         while !bytes.is_empty() {
             let room = CHUNK_BYTES - self.chunk_buffer.len();
             let (now, later) = bytes.split_at(room.min(bytes.len()));
@@ -115,15 +124,17 @@ impl SnapshotWriter {
         }
         let trailer = format::encode_trailer(&self.info);
         self.write_slices(&[&trailer])?;
+
         let path = self.path.clone();
-        let synced = platform::sync_all(self.file()?, &path);
-        synced.map_err(StorageError::io("sync", &path))?;
+        platform::sync_all(self.file()?, &path).map_err(StorageError::io("sync", &path))?;
+
         // The lock prevents the store from being closed in the meantime. Once the store is closed, the folder may
         // belong to another store.
         let mut state = self.files.state();
         if state.is_closed {
             return Err(StorageError::Closed);
         }
+
         let last = self.info.meta.last;
         let complete = self.files.file(last);
         if state.is_needed(last) {
@@ -132,6 +143,7 @@ impl SnapshotWriter {
             self.info = SnapshotReader::open(&complete)?.info;
             return Ok(());
         }
+
         platform::rename(&path, &complete).map_err(StorageError::io("rename", &path))?;
         self.file = None;
         state.newest = Some(SnapshotFileId {
@@ -139,6 +151,7 @@ impl SnapshotWriter {
             snapshot_id: self.info.id,
             size_bytes: self.info.bytes,
         });
+
         let synced = sync_folder(&self.files.dir);
         if synced.is_err() {
             // The folder could not be synced, so the rename may not be durable. Delete the renamed file.
@@ -153,6 +166,7 @@ impl SnapshotSink for SnapshotWriter {
         if let Some(error) = &self.failure {
             return Err(error.clone());
         }
+
         let result = self.try_write(bytes);
         self.failure = result.clone().err();
         result
@@ -162,6 +176,7 @@ impl SnapshotSink for SnapshotWriter {
         if let Some(error) = &self.failure {
             return Err(error.clone());
         }
+
         self.try_finish()?;
         Ok(self.info.clone())
     }
@@ -169,7 +184,8 @@ impl SnapshotSink for SnapshotWriter {
 
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
-        if self.file.take().is_some() {
+        if let Some(file) = self.file.take() {
+            drop(file);
             // If the temporary file cannot be deleted now, it is deleted at the next restart.
             let _ = platform::remove_file(&self.path);
         }

@@ -97,11 +97,13 @@ pub(super) fn configurations_are_recovered(disk: &Disk) {
     let two = of(&[1, 2]);
     let recovered = || {
         let recovered = open(disk).recovered;
-        let positions = recovered.configurations.into_iter();
-        positions
+        recovered
+            .configurations
+            .into_iter()
             .map(|(at, configuration)| (at.0, configuration))
             .collect::<Vec<_>>()
     };
+
     let mut opened = open(disk);
     let store = &mut *opened.store;
     write_batch(store, &batch_of(1, 1..=70));
@@ -120,6 +122,7 @@ pub(super) fn configurations_are_recovered(disk: &Disk) {
     write_batch(store, &batch);
     drop(opened);
     assert_eq!(recovered(), [(71, three.clone()), (91, four.clone())]);
+
     let mut opened = open(disk);
     let store = &mut *opened.store;
     write_batch(store, &truncation_batch(92));
@@ -129,6 +132,7 @@ pub(super) fn configurations_are_recovered(disk: &Disk) {
     write_batch(store, &batch);
     drop(opened);
     assert_eq!(recovered(), [(71, three.clone()), (91, two)]);
+
     write_batch(&mut *self::open_log_store(disk), &truncation_batch(80));
     assert_eq!(recovered(), [(71, three)]);
     write_batch(&mut *self::open_log_store(disk), &truncation_batch(71));
@@ -166,8 +170,11 @@ pub(super) fn reads_respect_range_and_size_limit(disk: &Disk) {
     let reader = store.reader();
     let read = |from, through, bytes_max| {
         let entries = reader.read(LogIndex(from), LogIndex(through), bytes_max);
-        let indexes = entries.expect("reads").into_iter();
-        indexes.map(|entry| entry.id.index.0).collect::<Vec<_>>()
+        entries
+            .expect("reads")
+            .into_iter()
+            .map(|entry| entry.id.index.0)
+            .collect::<Vec<_>>()
     };
     assert_eq!(read(1, 1, usize::MAX), [1]);
     assert_eq!(read(60, 130, usize::MAX), (60..=130).collect::<Vec<_>>());

@@ -61,12 +61,14 @@ pub(super) fn cluster_survives_a_restart(disk: &Disk) {
     };
     more.about.insert(NodeId(9), moved);
     more.last_id = NodeId(30);
+
     let mut opened = open(disk);
     let recorded = opened
         .store
         .record(&metadata_update(None, Some(two.clone())));
     recorded.expect("is recorded");
     drop(opened);
+
     let mut opened = open(disk);
     assert_eq!(opened.identity.known, Some(two));
     assert_eq!(opened.identity.cluster, None);
@@ -77,6 +79,7 @@ pub(super) fn cluster_survives_a_restart(disk: &Disk) {
         .record(&metadata_update(None, Some(more.clone())));
     recorded.expect("is recorded");
     drop(opened);
+
     let opened = open(disk);
     assert_eq!(opened.identity.known, Some(more));
     assert_eq!(opened.identity.cluster, Some(ClusterId(u128::MAX)));
@@ -130,6 +133,7 @@ pub(super) fn owner_is_assigned_once(disk: &Disk) {
     let mut opened = open();
     assert_eq!(opened.identity.node, None);
     assert_eq!(opened.identity.starts, 2);
+
     let joined = MetadataUpdate {
         cluster: Some(ClusterId(7)),
         ..metadata_update(Some(NODE), Some(known_members(&[1, 3])))
@@ -138,6 +142,7 @@ pub(super) fn owner_is_assigned_once(disk: &Disk) {
         opened.store.record(&joined).expect("is recorded");
     }
     drop(opened);
+
     assert_wrong_node(disk, NodeId(4));
     let mut opened = open();
     let identity = &opened.identity;
@@ -146,6 +151,7 @@ pub(super) fn owner_is_assigned_once(disk: &Disk) {
     assert_eq!((identity.starts, identity.cluster), (3, joined.cluster));
     assert_eq!(identity.known, joined.known);
     assert!(!identity.has_departed());
+
     let other = metadata_update(Some(NodeId(4)), None);
     let error = opened.store.record(&other).expect_err("another node");
     let refused = InvalidWrite::OtherNode {
@@ -154,6 +160,7 @@ pub(super) fn owner_is_assigned_once(disk: &Disk) {
     };
     assert_refused(&error, refused);
     drop(opened);
+
     let opened = disk(Some(NODE)).expect("opens for its node");
     assert_eq!(
         (opened.identity.node, opened.identity.starts),
@@ -248,11 +255,13 @@ pub(super) fn cursors_survive_a_restart(disk: &Disk) {
         ..MetadataUpdate::default()
     };
     let cursors = |opened: &OpenedStore| {
-        let cursors = opened.cursors.iter();
-        cursors
+        opened
+            .cursors
+            .iter()
             .map(|(name, at)| (name.clone(), at.0))
             .collect::<Vec<_>>()
     };
+
     let mut opened = open(disk);
     assert_eq!(cursors(&opened), []);
     for (name, at) in [("mail", 3), ("audit", 7), ("mail", 9), ("mail", 4)] {
@@ -260,6 +269,7 @@ pub(super) fn cursors_survive_a_restart(disk: &Disk) {
         recorded.expect("is recorded");
     }
     drop(opened);
+
     let mut opened = open(disk);
     assert_eq!(
         cursors(&opened),
@@ -270,6 +280,7 @@ pub(super) fn cursors_survive_a_restart(disk: &Disk) {
         recorded.expect("is recorded");
     }
     drop(opened);
+
     let mut opened = open(disk);
     assert_eq!(cursors(&opened), [("mail".to_owned(), 4)]);
     let error = opened

@@ -109,6 +109,7 @@ fn assert_log_after(mut store: Box<dyn LogStore>, disk: &Disk, start: LogId, exp
 pub(super) fn snapshot_is_read_as_written(disk: &Disk) {
     let opened = open(disk);
     let snapshots = opened.store.snapshots();
+
     for (len, index) in [0, 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 5]
         .into_iter()
         .zip(1..)
@@ -121,11 +122,13 @@ pub(super) fn snapshot_is_read_as_written(disk: &Disk) {
         sink.write(&[]).expect("nothing is written");
         sink.write(rest).expect("is written");
         let info = sink.finish().expect("is finished");
+
         assert_eq!((info.bytes, &info.meta), (len as u64, &meta));
         assert_eq!(info.chunks(), len.div_ceil(CHUNK_BYTES) as u64);
         assert_eq!(read_snapshot(&*snapshots, meta.last), state);
         let source = snapshots.open(meta.last).expect("is there");
         assert_eq!(*source.info(), info);
+
         for absent in [info.chunks(), u64::MAX] {
             let error = source.read_chunk(absent).expect_err("no such chunk");
             let named = matches!(error, StorageError::Damaged { item: StoredItem::Chunk(n), .. } if n == absent);
@@ -254,22 +257,26 @@ pub(super) fn terms_are_recovered(disk: &Disk) {
     write_batch(&mut *store, &batch_of(1, 1..=20));
     write_batch(&mut *store, &batch_of(3, 21..=40));
     write_batch(&mut *store, &batch_of(4, 41..=60));
+
     let terms = || open(disk).recovered.terms;
     compact(&mut *store, log_id(1, 10), log_id(1, 10));
     drop(store);
     assert_eq!(terms(), [log_id(1, 11), log_id(3, 21), log_id(4, 41)]);
+
     compact(
         &mut *self::open_log_store(disk),
         log_id(1, 20),
         log_id(1, 20),
     );
     assert_eq!(terms(), [log_id(3, 21), log_id(4, 41)]);
+
     compact(
         &mut *self::open_log_store(disk),
         log_id(4, 50),
         log_id(3, 21),
     );
     assert_eq!(terms(), [log_id(3, 22), log_id(4, 41)]);
+
     compact(
         &mut *self::open_log_store(disk),
         log_id(4, 60),
@@ -445,8 +452,9 @@ pub(super) fn missing_snapshot_is_refused(disk: &Disk) {
     let mut store = open_log_store(disk);
     write_batch(&mut *store, &batch_of(1, 1..=100));
     for _ in 0..2 {
-        let error = store.write(&snapshot_batch(log_id(1, 50), log_id(1, 50), false));
-        let error = error.expect_err("absent, and then poisoned");
+        let error = store
+            .write(&snapshot_batch(log_id(1, 50), log_id(1, 50), false))
+            .expect_err("absent, and then poisoned");
         let absent = matches!(error, StorageError::Refused(InvalidWrite::SnapshotAbsent { last }) if last == log_id(1, 50));
         assert!(absent, "{error}");
     }
@@ -459,6 +467,7 @@ pub(super) fn older_or_out_of_range_snapshot_is_refused(disk: &Disk) {
     write_batch(&mut *first, &batch_of(1, 1..=100));
     compact(&mut *first, log_id(1, 50), log_id(1, 40));
     drop(first);
+
     for (last, start) in [
         (log_id(1, 49), log_id(1, 45)),
         (log_id(1, 50), log_id(1, 50)),
@@ -474,6 +483,7 @@ pub(super) fn older_or_out_of_range_snapshot_is_refused(disk: &Disk) {
             &snapshot_meta(last.term.0, last.index.0),
             b"state",
         );
+
         let error = store
             .write(&snapshot_batch(last, start, false))
             .expect_err("misplaced");
@@ -485,6 +495,7 @@ pub(super) fn older_or_out_of_range_snapshot_is_refused(disk: &Disk) {
         );
         assert!(misplaced, "{last} with {start}: {error}");
     }
+
     assert_log_after(
         open_log_store(disk),
         disk,

@@ -309,6 +309,7 @@ fn a_snapshot_is_written_in_one_batch_with_other_writes() {
         let mut sink = storage.snapshots.create(&meta).unwrap();
         sink.write(b"state").unwrap();
         sink.finish().unwrap();
+
         let install = Persist {
             snapshot: Some(Box::new(SnapshotWrite {
                 snapshot: meta.clone(),
@@ -322,6 +323,7 @@ fn a_snapshot_is_written_in_one_batch_with_other_writes() {
         storage.addr.do_send(Write(vec![before, install, behind]));
         assert_eq!(storage.next_result().unwrap().through, WriteId(3));
         assert_eq!(disk.syncs(), 1);
+
         storage.addr.send(Close).await.unwrap().unwrap();
         let recovered = disk.open(Some(NODE)).unwrap().recovered;
         assert_eq!(recovered.snapshot, Some(meta));
@@ -347,6 +349,7 @@ fn a_write_that_refers_to_a_missing_snapshot_fails() {
         };
         let before = persist_request(1, None, &[entry(1, 1, 5)]);
         storage.addr.do_send(Write(vec![before, taken]));
+
         let error = storage.next_result().unwrap_err();
         assert!(
             matches!(
@@ -604,7 +607,8 @@ fn the_periodic_sync_runs_although_writes_never_pause() {
     }
 
     System::new().block_on(async {
-        let (addr, (sender, settled)) = (Arc::default(), mpsc::channel());
+        let addr = Arc::default();
+        let (sender, settled) = mpsc::channel();
         let storage = TestStorage::new(Box::new(BusyStore(Arc::clone(&addr), sender)));
         addr.set(storage.addr.clone()).unwrap();
         storage.write(persist_request(1, None, &[]));

@@ -22,16 +22,19 @@ impl RocksDb {
     pub(super) fn check_next(&self, first: LogIndex, position: &mut u64) -> CheckResult {
         let tables = self.log_tables().map_err(|error| (LogIndex::ZERO, error))?;
         let starts = || tables.iter().map(|table| table.run_starts().0.max(first));
+
         let from = match *position {
             0 => starts().next_back(),
             END_OF_PASS => None,
             index => Some(LogIndex(index).max(first)),
         };
-        let Some((from, start)) =
-            from.and_then(|from| Some((from, starts().rfind(|start| *start <= from)?)))
-        else {
+        let Some(from) = from else {
             return Ok(None);
         };
+        let Some(start) = starts().rfind(|start| *start <= from) else {
+            return Ok(None);
+        };
+
         let mut last = LogIndex::ZERO;
         for table in tables.iter().filter(|table| table.run_starts().0 <= from) {
             let table_last = last_possible_entry(table.run_starts().1);
@@ -46,31 +49,44 @@ impl RocksDb {
         let through = starts()
             .find(|start| *start > from)
             .map_or(last, LogIndex::prev);
+
         let mut next = from;
         let mut bytes = 0;
         let read = (self as &dyn Database).for_each_run(from, through, |run, value| {
-            (next, bytes) = (run.last_index().next(), bytes + value.len() as u64);
+            next = run.last_index().next();
+            bytes += value.len() as u64;
             Ok(bytes < CHECK_STEP_BYTES)
         });
-        *position = match bytes >= CHECK_STEP_BYTES && next <= through {
-            true => next.0,
-            false => starts()
+
+        *position = if bytes >= CHECK_STEP_BYTES && next <= through {
+            next.0
+        } else {
+            starts()
                 .rfind(|older| *older < start)
-                .map_or(END_OF_PASS, |older| older.0),
+                .map_or(END_OF_PASS, |older| older.0)
         };
-        read.map(|()| Some(bytes))
-            .map_err(|error| (self.isolate_table(next), error))
+
+        match read {
+            Ok(()) => Ok(Some(bytes)),
+            Err(error) => Err((self.isolate_table(next), error)),
+        }
     }
 
     /// Stops merging the table files that can contain `index`, and returns their last entry.
     pub(super) fn isolate_table(&self, index: LogIndex) -> LogIndex {
         let tables = self.log_tables().unwrap_or_default();
-        let starts = tables.iter().map(|table| table.run_starts());
-        let Some(last_run) = starts.filter(|run| run.0 <= index).map(|run| run.1).max() else {
+        let last_run = tables
+            .iter()
+            .map(|table| table.run_starts())
+            .filter(|(first, _)| *first <= index)
+            .map(|(_, last)| last)
+            .max();
+        let Some(last_run) = last_run else {
             return index;
         };
         self.merge_from
             .fetch_max(last_run.next().0, Ordering::Relaxed);
+
         // The last run may be unreadable, so find its end from the start of the next one.
         let latest = last_possible_entry(last_run);
         let bounds = options::iterator_options(latest);

@@ -75,6 +75,7 @@ pub(super) fn open_checked<T>(
         _ => std::env::temp_dir().join(format!("raft-links-{}", random_id()?)),
     };
     manifest::remove_links_dir(&links).map_err(StorageError::io("remove", &links))?;
+
     let damage = match RocksDb::open(&path, purpose) {
         Ok(db) => {
             let checked = check(&db)?;
@@ -83,25 +84,28 @@ pub(super) fn open_checked<T>(
         Err(error @ StorageError::Damaged { .. }) => error,
         Err(error) => return Err(error.into()),
     };
-    let torn_manifest = TornManifest::find(&path, links)?;
-    let Some(torn_manifest) = torn_manifest.filter(|_| purpose != OpenMode::Create) else {
-        return Err(damage.into());
+
+    let torn_manifest = match TornManifest::find(&path, links)? {
+        Some(torn_manifest) if purpose != OpenMode::Create => torn_manifest,
+        _ => return Err(damage.into()),
     };
+
     // Report a failure here as an I/O error: a full disk or too many open files do not mean that the folder is damaged.
-    let database_error = |error| StorageError::io("repair the list of files in", dir)(error);
-    let opened = RocksDb::open(torn_manifest.link_files().map_err(database_error)?, purpose);
-    let opened = opened.map_err(OpenError::from);
-    match opened.and_then(|db| Ok((check(&db)?, db))) {
+    let linked = torn_manifest
+        .link_files()
+        .map_err(StorageError::io("repair the list of files in", dir))?;
+    let opened = RocksDb::open(linked, purpose)
+        .map_err(OpenError::from)
+        .and_then(|db| Ok((check(&db)?, db)));
+
+    match opened {
         Ok((checked, db)) => {
-            let torn_manifest = Some(torn_manifest);
-            Ok((
-                Box::new(RocksDb {
-                    path,
-                    torn_manifest,
-                    ..db
-                }),
-                checked,
-            ))
+            let db = RocksDb {
+                path,
+                torn_manifest: Some(torn_manifest),
+                ..db
+            };
+            Ok((Box::new(db), checked))
         }
         // The database needs files that are only listed in the damaged end of the MANIFEST. Report the damaged MANIFEST
         // instead of this error, whose path may point into the temporary folder.
@@ -119,6 +123,7 @@ impl RocksDb {
         if purpose == OpenMode::Create {
             return Self::open_writable(path, true);
         }
+
         let guard = ExitGuard::acquire();
         let families = options::column_families(&existing_families(path)?, u64::MAX);
         let options = options::read_only_options(purpose == OpenMode::ReadWhileInUse);
@@ -166,6 +171,7 @@ impl RocksDb {
             batch.delete_range_cf(log, run::key(from), options::upper_bound(last));
             return Ok(());
         }
+
         // Delete the keys one by one. A truncation affects only a few keys, and a range tombstone would slow down every
         // later read.
         (self as &dyn Database).for_each_run(from, last, |run, _| {
@@ -181,10 +187,11 @@ impl Database for RocksDb {
     }
 
     fn records(&self) -> Result<Records, StorageError> {
-        let rows = self.db.iterator_cf(self.family(STATE), IteratorMode::Start);
-        let rows = rows.map(|row| row.map(|(key, value)| (key.into(), value.into())));
-        let rows = rows.collect::<Result<_, _>>();
-        rows.map_err(database_error(&self.path, "read"))
+        self.db
+            .iterator_cf(self.family(STATE), IteratorMode::Start)
+            .map(|row| row.map(|(key, value)| (key.into(), value.into())))
+            .collect::<Result<_, _>>()
+            .map_err(database_error(&self.path, "read"))
     }
 
     fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(ScanItem<'_>) -> bool) {
@@ -203,6 +210,7 @@ impl Database for RocksDb {
         if self.write_options.is_some() {
             return Ok(self);
         }
+
         if let Some(torn_manifest) = &self.torn_manifest {
             tracing::warn!(
                 folder = %self.path.display(),
@@ -210,6 +218,7 @@ impl Database for RocksDb {
             );
             torn_manifest.truncate()?;
         }
+
         let path = self.path.clone();
         drop(self);
         Ok(Box::new(Self::open_writable(&path, false)?))
@@ -218,6 +227,7 @@ impl Database for RocksDb {
     fn write(&self, change: &mut Change) -> Result<Written, StorageError> {
         let log = self.family(LOG);
         let state = self.family(STATE);
+
         // Allocate the batch's buffer up front. Otherwise, it would grow step by step, and copy its content each time.
         let mut batch = WriteBatch::with_capacity_bytes(change.size_bytes() + 1024);
         for item in change.items() {
@@ -229,27 +239,33 @@ impl Database for RocksDb {
                 Item::Unknown => unreachable!("a change has no method that adds one"),
             }
         }
+
         let write_options = self.write_options.as_ref().ok_or(StorageError::Closed)?;
-        let written = self.db.write_opt(batch, write_options);
-        written.map_err(database_error(&self.path, "write"))?;
+        self.db
+            .write_opt(batch, write_options)
+            .map_err(database_error(&self.path, "write"))?;
         Ok(Written::default())
     }
 
     /// Checks whether a flush or a compaction has failed in the background. No other call reports such a failure if
     /// RocksDB retries successfully, or while nothing is written.
     fn check_health(&self) -> Result<(), StorageError> {
-        let errors = self.db.property_int_value(BACKGROUND_ERRORS_PROPERTY);
-        let errors = errors
+        let errors = self
+            .db
+            .property_int_value(BACKGROUND_ERRORS_PROPERTY)
             .map_err(database_error(&self.path, "report its errors"))?
             .unwrap_or(0);
         if errors == 0 {
             return Ok(());
         }
+
         // Until RocksDB has recovered, every write returns the cause of the background error. The file LOG may lack the
         // cause, because RocksDB cannot write to that file on a full disk.
         let action = "flush or compact in the background";
-        let written = self.db.write(WriteBatch::default());
-        written.map_err(database_error(&self.path, action))?;
+        self.db
+            .write(WriteBatch::default())
+            .map_err(database_error(&self.path, action))?;
+
         let log = self.path.join("LOG");
         let cause = format!("{errors} errors; see {}", log.display());
         Err(StorageError::Database {
@@ -263,20 +279,21 @@ impl Database for RocksDb {
         // The run that contains the entry at `first` can start before that entry, and must be kept.
         self.merge_from.fetch_max(first.0, Ordering::Relaxed);
         let kept = match (self as &dyn Database).run_containing(first) {
-            Ok(kept) => kept.map_or(first, |(run, _)| run.first.index),
+            Ok(Some((run, _))) => run.first.index,
+            Ok(None) => first,
             Err(_) => scan::earliest_run_start(self, first),
         };
+
         let from = run::key(LogIndex::ZERO);
         let last = run::key(kept.prev());
-        let dropped = self
-            .db
-            .delete_file_in_range_cf(self.family(LOG), from, last);
-        dropped.map_err(database_error(&self.path, "delete old files"))
+        self.db
+            .delete_file_in_range_cf(self.family(LOG), from, last)
+            .map_err(database_error(&self.path, "delete old files"))
     }
 
     fn maintain(&self, should_continue: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
-        self.merge_small_tables(should_continue)
-            .map(|()| MERGE_INTERVAL)
+        self.merge_small_tables(should_continue)?;
+        Ok(MERGE_INTERVAL)
     }
 }
 
@@ -286,9 +303,9 @@ fn existing_families(path: &Path) -> Result<Vec<String>, StorageError> {
     if !path.join("CURRENT").exists() {
         return Ok(Vec::new());
     }
+
     manifest::check_readable(path)?;
-    let listed = DB::list_cf(&Options::default(), path);
-    listed.map_err(database_error(path, "be listed"))
+    DB::list_cf(&Options::default(), path).map_err(database_error(path, "be listed"))
 }
 
 fn database_error(
@@ -315,6 +332,7 @@ mod tests {
             change.put_record(b"key", b"value");
             rocks.write(&mut change).unwrap();
         }
+
         let stats = rocks.db.property_value("rocksdb.dbstats").unwrap().unwrap();
         assert!(stats.contains("WAL: 3 writes, 3 syncs"), "{stats}");
     }

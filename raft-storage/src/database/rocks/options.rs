@@ -47,6 +47,7 @@ pub(super) fn database_options(fresh: bool) -> Options {
     options.set_manual_wal_flush(false);
     // Every write is synced anyway. An additional sync in the background would only slow it down.
     options.set_wal_bytes_per_sync(0);
+
     // Sync table files in small pieces. Otherwise, a whole table file reaches the disk at once, and the syncs of the
     // log wait behind it.
     options.set_bytes_per_sync(TABLE_WRITE_BYTES);
@@ -55,6 +56,7 @@ pub(super) fn database_options(fresh: bool) -> Options {
     // writes, between this limit and a twentieth of it. The rate limiter is refilled every 1,000 µs, and the rate is
     // adapted after 100 refills.
     options.set_auto_tuned_ratelimiter(MAX_FLUSH_BYTES_PER_SECOND, 1_000, 10);
+
     // A power failure can damage the last record, and after that, the database must open. So recovery stops at the
     // first damaged record instead of failing. It does the same, without an error, if the damage is in the middle; the
     // mark file detects this. The alternatives are worse: tolerate-tail refuses some ordinary power failures and
@@ -62,6 +64,7 @@ pub(super) fn database_options(fresh: bool) -> Options {
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     // Make RocksDB refuse to open if a closed write-ahead log file is missing or too short.
     options.set_track_and_verify_wals_in_manifest(true);
+
     // Log files are written over old ones, whose blocks and length are already on disk. So a sync does not have to wait
     // for the journal of the file system. In a direct comparison, this gave 1.4 to 1.9 times the entries per second,
     // and 0.5 to 0.7 times the median latency. Each record contains the number of its log file, so that old records
@@ -69,6 +72,7 @@ pub(super) fn database_options(fresh: bool) -> Options {
     // one ends (tests/recycled_log.rs simulates incomplete writes). The first two log files after a restart are new,
     // because RocksDB does not reuse the files of an earlier process.
     options.set_recycle_log_file_num(RECYCLED_WAL_FILES);
+
     // Both column families are flushed together. Otherwise, if a log file is damaged, recovery could find entries
     // without the vote from the same time.
     options.set_atomic_flush(true);
@@ -78,9 +82,9 @@ pub(super) fn database_options(fresh: bool) -> Options {
 
     // Without a limit, every table file would stay open. Their number grows with the log, until the process cannot open
     // more files. If a file was closed, reading old entries has to open it and read its index again.
-    options.set_max_open_files(
-        (open_files_limit() / 4).clamp(OPEN_TABLES_RANGE.0, OPEN_TABLES_RANGE.1) as i32,
-    );
+    let (min_tables, max_tables) = OPEN_TABLES_RANGE;
+    let open_tables = (open_files_limit() / 4).clamp(min_tables, max_tables);
+    options.set_max_open_files(open_tables as i32);
     // By default, RocksDB starts 16 threads per column family at startup, although there are only a few files to open.
     options.set_max_file_opening_threads(1);
 
@@ -110,9 +114,13 @@ pub(super) fn column_families(
 ) -> Vec<ColumnFamilyDescriptor> {
     // The unused default family is listed because RocksDB preallocates log files for the largest memtable.
     let own = [LOG, STATE, rocksdb::DEFAULT_COLUMN_FAMILY_NAME];
+    let others = existing_families
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !own.contains(name));
     let mut names = own.to_vec();
-    let others = existing_families.iter().map(String::as_str);
-    names.extend(others.filter(|name| !own.contains(name)));
+    names.extend(others);
+
     names
         .into_iter()
         .map(|name| ColumnFamilyDescriptor::new(name, column_family_options(name, max_file_bytes)))
@@ -128,11 +136,13 @@ fn column_family_options(name: &str, max_file_bytes: u64) -> Options {
     };
     options.set_write_buffer_size(max_file_bytes.min(memtable as u64) as usize);
     options.set_target_file_size_base(max_file_bytes.min(MAX_TABLE_BYTES));
+
     // Old entries are deleted as whole table files, which RocksDB does not do in level 0. A flushed file does not
     // overlap with any other, so it is moved to level 1 without rewriting it.
     options.set_level_zero_file_num_compaction_trigger(1);
     // LZ4 needs little CPU time. It only applies to table files: data in memory is not compressed.
     options.set_compression_type(DBCompressionType::Lz4);
+
     let mut table = BlockBasedOptions::default();
     // There is no Bloom filter, because the log is read in order, starting from an existing key. Values have up to 64
     // KiB, so smaller blocks would contain only one value, too.
@@ -164,6 +174,8 @@ pub(super) fn iterator_options(through: LogIndex) -> ReadOptions {
 
 /// Returns the first key after all runs of entries of this Raft group that start at or before `last`.
 pub(super) fn upper_bound(last: LogIndex) -> [u8; 16] {
-    let next = last.0.checked_add(1).map(|next| run::key(LogIndex(next)));
-    next.unwrap_or_else(run::key_of_next_group)
+    match last.0.checked_add(1) {
+        Some(next) => run::key(LogIndex(next)),
+        None => run::key_of_next_group(),
+    }
 }

@@ -29,6 +29,7 @@ pub(super) fn scan(
     let mut runs = seek_run(db, from, through);
     // The first index that has not been passed to `each` yet.
     let mut next = from;
+
     loop {
         let should_continue = match current_run(db, &runs) {
             Ok(None) => false,
@@ -44,7 +45,11 @@ pub(super) fn scan(
                     through: found.map(LogIndex::prev),
                     cause,
                 };
-                let (true, Some(found)) = (each(unreadable), found) else {
+                if !each(unreadable) {
+                    return;
+                }
+
+                let Some(found) = found else {
                     return;
                 };
                 next = found;
@@ -53,6 +58,7 @@ pub(super) fn scan(
                 continue;
             }
         };
+
         if !should_continue {
             return;
         }
@@ -76,6 +82,7 @@ fn seek_run(db: &RocksDb, from: LogIndex, through: LogIndex) -> DBRawIterator<'_
     if current_run(db, &runs).is_ok() {
         return runs;
     }
+
     // Seeking backwards also reads the end of older files, and can fail on damage there that does not affect `from`. So
     // only seek forward.
     let mut runs = new_iterator(db, through);
@@ -92,11 +99,14 @@ fn seek_run(db: &RocksDb, from: LogIndex, through: LogIndex) -> DBRawIterator<'_
 pub(super) fn earliest_run_start(db: &RocksDb, index: LogIndex) -> LogIndex {
     let records = db.records().unwrap_or_default();
     let pointer = records::find::<SnapshotPointer>(&records, "snapshot").unwrap_or_default();
-    let pointer = pointer.filter(|pointer| pointer.log_start.index < index);
+
     let earliest = LogIndex(index.0.saturating_sub(MAX_RUN_ENTRIES as u64 - 1));
-    pointer.map_or(earliest, |pointer| {
-        pointer.first_run_index.clamp(earliest, index)
-    })
+    match pointer {
+        Some(pointer) if pointer.log_start.index < index => {
+            pointer.first_run_index.clamp(earliest, index)
+        }
+        _ => earliest,
+    }
 }
 
 /// Returns the run of entries at the iterator's position, and its value. Only the header and the checksum are checked.
@@ -108,6 +118,7 @@ fn current_run<'i>(
         runs.status().map_err(database_error(db.path(), "read"))?;
         return Ok(None);
     };
+
     let first = run::first_index_from_key(key)
         .ok_or_else(|| db.damage_error(StoredItem::Key, Damage::Length))?;
     match run::decode_header(first, value) {
@@ -124,18 +135,26 @@ fn skip_unreadable(db: &RocksDb, from: LogIndex, through: LogIndex) -> Option<Lo
         runs.seek(run::key(LogIndex(from.0.saturating_add(distance))));
         current_run(db, &runs).map(|found| found.map(|(run, _)| run.first.index))
     };
+
     let mut unreadable = 0_u64;
     let mut readable = 1_u64;
     let mut first = loop {
         match seek(readable) {
             Ok(found) => break found,
-            Err(_) => (unreadable, readable) = (readable, readable.checked_mul(2)?),
+            Err(_) => {
+                unreadable = readable;
+                readable = readable.checked_mul(2)?;
+            }
         }
     };
+
     while readable - unreadable > 1 {
         let middle = unreadable.midpoint(readable);
         match seek(middle) {
-            Ok(found) => (readable, first) = (middle, found),
+            Ok(found) => {
+                readable = middle;
+                first = found;
+            }
             Err(_) => unreadable = middle,
         }
     }
@@ -164,11 +183,16 @@ mod tests {
             change.put_entries(Term(1), &[&entry]);
             rocks.write(&mut change).unwrap();
         }
+
         rocks.db.flush_cf(rocks.family(options::LOG)).unwrap();
         let table = dir.path().join(&rocks.log_tables().unwrap()[0].name);
         drop(rocks);
-        let (mut bytes, wanted) = (fs::read(&table).unwrap(), text(damaged));
-        let at = bytes.windows(wanted.len()).position(|it| it == wanted);
+
+        let mut bytes = fs::read(&table).unwrap();
+        let wanted = text(damaged);
+        let at = bytes
+            .windows(wanted.len())
+            .position(|window| window == wanted);
         bytes[at.unwrap()] ^= 1;
         fs::write(&table, bytes).unwrap();
 
@@ -180,6 +204,7 @@ mod tests {
             }
             true
         });
+
         for index in readable.iter().map(|index| LogIndex(*index)) {
             let mut items = Vec::new();
             rocks.scan(index, index, &mut |item| {
@@ -195,8 +220,11 @@ mod tests {
     fn a_scan_finds_every_run_beside_a_damaged_block() {
         for indexes in [[9000, 9001, 9002, 9003], [11_130, 11_195, 11_273, 12_290]] {
             for damaged in indexes {
-                let others = indexes.into_iter().filter(|index| *index != damaged);
-                assert_eq!(readable_runs(indexes, damaged), Vec::from_iter(others));
+                let others: Vec<_> = indexes
+                    .into_iter()
+                    .filter(|index| *index != damaged)
+                    .collect();
+                assert_eq!(readable_runs(indexes, damaged), others);
             }
         }
     }

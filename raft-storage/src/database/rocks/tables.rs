@@ -57,6 +57,7 @@ impl RocksDb {
     ) -> Result<(), StorageError> {
         let free_bytes = platform::free_bytes(&self.path).unwrap_or(u64::MAX);
         let mut tables = self.mergeable_tables()?;
+
         while should_continue()
             && let Some((first, last)) = next_merge_range(&tables, free_bytes)
         {
@@ -66,7 +67,9 @@ impl RocksDb {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
             self.db
                 .compact_range_cf_opt(self.family(LOG), Some(first), Some(last), &options);
-            let before = std::mem::replace(&mut tables, self.mergeable_tables()?).len();
+
+            let before = tables.len();
+            tables = self.mergeable_tables()?;
             if tables.len() >= before {
                 // The number of files did not decrease. Either the merge has failed, which `Database::check_health`
                 // reports, or the node creates files faster than they can be merged.
@@ -85,8 +88,9 @@ impl RocksDb {
 
     /// Returns the table files of the log, in the order of their keys.
     pub(super) fn log_tables(&self) -> Result<Vec<TableFile>, StorageError> {
-        let files = self.db.live_files();
-        let mut tables: Vec<_> = files
+        let mut tables: Vec<_> = self
+            .db
+            .live_files()
             .map_err(database_error(&self.path, "list its files"))?
             .into_iter()
             .filter(|file| file.column_family_name == LOG)
@@ -97,6 +101,7 @@ impl RocksDb {
                 size_bytes: file.size,
             })
             .collect();
+
         tables.sort_by(|one, other| one.first_key.cmp(&other.first_key));
         Ok(tables)
     }
@@ -109,9 +114,10 @@ fn next_merge_range(tables: &[TableFile], free_bytes: u64) -> Option<(&[u8], &[u
     let small = |table: &TableFile| {
         table.size_bytes < small_bytes && table.approx_entry_count() < SMALL_TABLE_ENTRIES
     };
-    let groups = tables.chunk_by(|one, next| small(one) && small(next));
-    let mut groups = groups.filter(|group| group.len() >= MIN_TABLES_PER_MERGE);
-    let group = groups.next()?;
+
+    let group = tables
+        .chunk_by(|one, next| small(one) && small(next))
+        .find(|group| group.len() >= MIN_TABLES_PER_MERGE)?;
     let last = group.get(MAX_TABLES_PER_MERGE - 1).or(group.last())?;
     Some((&group[0].first_key, &last.last_key))
 }
@@ -130,6 +136,7 @@ mod tests {
             size_bytes: *bytes,
         };
         let tables: Vec<_> = (0..).zip(sizes).map(table).collect();
+
         let number = |key| run::first_index_from_key(key).unwrap().0 / entries;
         next_merge_range(&tables, free_bytes).map(|(first, last)| (number(first), number(last)))
     }
@@ -149,6 +156,7 @@ mod tests {
         );
         assert_eq!(merge_range_for_sizes(&[large; 100]), None);
         assert_eq!(merge_range_for_sizes(&[1; 100]), Some((0, 15)));
+
         let mut parted = vec![1; 15];
         parted[7] = large;
         assert_eq!(merge_range_for_sizes(&parted), None);

@@ -27,12 +27,19 @@ impl SegmentDatabase {
             0 => (index.newest, 0),
             position => (position >> 32, position & u64::from(u32::MAX)),
         };
-        let oldest = index.iter_from(first).next();
-        let oldest = oldest.map_or(index.newest, |extent| extent.segment);
-        let Some(&end) = index.ends.get(&segment).filter(|_| segment >= oldest) else {
+
+        let oldest = index
+            .iter_from(first)
+            .next()
+            .map_or(index.newest, |extent| extent.segment);
+        if segment < oldest {
+            return Ok(None);
+        }
+        let Some(&end) = index.ends.get(&segment) else {
             return Ok(None);
         };
         drop(index);
+
         // The segment and the offset must not both be 0, because the position 0 starts a new pass.
         *position = ((segment - 1) << 32).max(1);
         match self.check_frames(first, Position { segment, offset }, end) {
@@ -64,10 +71,12 @@ impl SegmentDatabase {
         if start.offset == 0 {
             platform::drop_cache(&file);
         }
+
         let step_end = end.min(start.offset + CHECK_STEP_BYTES);
         let mut bytes = vec![0; (step_end - start.offset) as usize];
         file.read_exact_at(&mut bytes, start.offset)
             .map_err(read_error)?;
+
         let mut at = start;
         let mut needed_from = None;
         while at.offset < step_end {
@@ -80,18 +89,23 @@ impl SegmentDatabase {
                 file.read_exact_at(&mut bytes[read..], step_end)
                     .map_err(read_error)?;
             }
+
             let mut is_harmful = false;
             // A damaged run does not matter if it is truncated or compacted, unless it hides the runs after it.
             let damaged_run = |run: LogIndex| {
-                is_harmful |= (self as &dyn Database)
-                    .run_containing(run.max(first))
-                    .is_err()
+                let found = (self as &dyn Database).run_containing(run.max(first));
+                if found.is_err() {
+                    is_harmful = true;
+                }
             };
             let frame = header.and_then(|header| header.frame(&bytes[done..], damaged_run));
+
             let next = at.plus(frame.map_or(SECTOR_BYTES, <[u8]>::len));
             if frame.is_none() {
-                is_harmful = next > *needed_from.get_or_insert_with(|| self.needed_from(first));
+                let first_needed = *needed_from.get_or_insert_with(|| self.needed_from(first));
+                is_harmful = next > first_needed;
             }
+
             if is_harmful {
                 let damage = Damage::NoRecord { at: at.offset };
                 return Err(damaged(&self.files, at.segment, damage));
@@ -110,12 +124,14 @@ impl SegmentDatabase {
             return records;
         };
         drop(index);
+
         let mut bytes = Vec::new();
-        let read = self.read_extent(&extent, &mut bytes).ok();
-        let run = read.and_then(|()| extent.decode_runs(&bytes, first).next()?.ok());
-        let skipped = run.map_or(0, |(_, value)| {
-            value.as_ptr().addr() - bytes.as_ptr().addr()
-        });
+        let mut skipped = 0;
+        if self.read_extent(&extent, &mut bytes).is_ok()
+            && let Some(Ok((_, value))) = extent.decode_runs(&bytes, first).next()
+        {
+            skipped = value.as_ptr().addr() - bytes.as_ptr().addr();
+        }
         extent.start().plus(skipped).min(records)
     }
 

@@ -93,7 +93,8 @@ impl SegmentFiles {
 
     /// Returns the capacity of a segment in bytes. A segment only exceeds it if it holds a single, larger frame.
     pub(super) fn capacity(&self, segment: u64) -> u64 {
-        (FIRST_SEGMENT_BYTES << segment.saturating_sub(1).min(16)).min(self.max_segment_bytes)
+        let doublings = segment.saturating_sub(1).min(16);
+        (FIRST_SEGMENT_BYTES << doublings).min(self.max_segment_bytes)
     }
 
     /// Lists the numbers of the segment files that exist in the folder.
@@ -106,7 +107,8 @@ impl SegmentFiles {
         let number = |file: &fs::DirEntry| {
             let path = file.path();
             let number = path.file_stem()?.to_str()?.parse().ok()?;
-            (number > 0 && path == self.path(number).with_extension(extension)).then_some(number)
+            let is_ours = number > 0 && path == self.path(number).with_extension(extension);
+            is_ours.then_some(number)
         };
         Ok(files.iter().filter_map(number).collect())
     }
@@ -115,7 +117,8 @@ impl SegmentFiles {
     /// lock file is missing, no node is running.
     pub(super) fn lock_for_reading(&self) -> Option<File> {
         let lock = File::open(self.dir.join(READER_LOCK_FILE)).ok()?;
-        lock.lock_shared().ok().map(|()| lock)
+        lock.lock_shared().ok()?;
+        Some(lock)
     }
 
     /// Prepares the folder for a writer whose log ends in `segment`. Later segment files contain no complete frame, and
@@ -144,12 +147,14 @@ impl SegmentFiles {
             spares.segment_started_at = Some(Instant::now());
             spares.file_numbers.pop_last()
         };
+
         if let Some(spare) = spare.map(|number| self.spare_path(number)) {
             match platform::rename(&spare, self.path(segment)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 renamed => renamed.map_err(StorageError::io("rename", &spare))?,
             }
         }
+
         self.open(segment)
     }
 
@@ -160,20 +165,24 @@ impl SegmentFiles {
             let path = self.path(segment);
             let bytes = fs::metadata(&path).map_or(0, |file| file.len());
             let fits = (capacity / 2..=capacity).contains(&bytes);
+
             let lock = File::open(self.dir.join(READER_LOCK_FILE));
             let reuse = fits
                 && !self.is_damaged(segment)
                 && self.spares().file_numbers.len() < MAX_SPARE_FILES
                 && lock.as_ref().is_ok_and(|lock| lock.try_lock().is_ok());
             if reuse {
-                let renamed = platform::rename(&path, self.spare_path(segment));
-                renamed.map_err(StorageError::io("rename", &path))?;
+                platform::rename(&path, self.spare_path(segment))
+                    .map_err(StorageError::io("rename", &path))?;
             } else {
                 remove_file(&path)?;
             }
             drop(lock);
+
             sync_folder(&self.dir)?;
-            self.spares().file_numbers.extend(reuse.then_some(segment));
+            if reuse {
+                self.spares().file_numbers.insert(segment);
+            }
         }
         Ok(())
     }
@@ -190,19 +199,25 @@ impl SegmentFiles {
         if is_full || self.has_spare_file() {
             return Ok(());
         }
+
         // Never overwrite an existing file: the writer may have just chosen that file as its next segment.
         let mut file = match private_file_options().create_new(true).open(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
             created => created.map_err(StorageError::io("create", &path))?,
         };
+
         let zeros = vec![0; bytes.min(ZERO_FILL_BYTES) as usize];
-        for _ in (0..bytes / zeros.len() as u64).take_while(|_| should_continue()) {
+        for _ in 0..bytes / zeros.len() as u64 {
+            if !should_continue() {
+                break;
+            }
             if let Err(error) = file.write_all(&zeros).and_then(|()| file.sync_data()) {
                 remove_file(&path)?;
                 return Err(StorageError::io("write", &path)(error));
             }
         }
         drop(file);
+
         self.spares().file_numbers.insert(segment);
         Ok(())
     }
@@ -220,6 +235,7 @@ impl SegmentFiles {
             {
                 return Ok(SPARE_FILE_TIMEOUT);
             }
+
             let oldest = spares.file_numbers.pop_first().unwrap_or_default();
             drop(spares);
             remove_file(&self.spare_path(oldest))?;
@@ -228,6 +244,6 @@ impl SegmentFiles {
 }
 
 fn open_or_create(path: &Path) -> Result<File, StorageError> {
-    let file = platform::retry_open(|| private_file_options().open(path));
-    file.map_err(StorageError::io("create", path))
+    platform::retry_open(|| private_file_options().open(path))
+        .map_err(StorageError::io("create", path))
 }

@@ -73,6 +73,7 @@ impl Header {
         let ([version @ VERSION_3..=u8::MAX, 0, 0, 0], mut rest) = header.split_at(4) else {
             return None;
         };
+
         let decoded = Self {
             format_version: *version,
             log_uid: rest.get_u64(),
@@ -80,7 +81,8 @@ impl Header {
             frame_len: rest.get_u64(),
             items_checksum: rest.get_u32(),
         };
-        (rest.get_u32() == header_checksum(header, at)).then_some(decoded)
+        let is_intact = rest.get_u32() == header_checksum(header, at);
+        is_intact.then_some(decoded)
     }
 
     /// Returns the frame at the start of `bytes`, if it is intact except for the data of its runs. Calls `damaged_run`
@@ -96,7 +98,9 @@ impl Header {
                 damaged_run(first);
             }
         });
-        let padded = frame.len() == (frame.len() - padding.len()).next_multiple_of(SECTOR_BYTES)
+
+        let unpadded_len = frame.len() - padding.len();
+        let padded = frame.len() == unpadded_len.next_multiple_of(SECTOR_BYTES)
             && padding.iter().all(|byte| *byte == 0);
         (sum == self.items_checksum && padded).then_some(frame)
     }
@@ -113,12 +117,15 @@ pub(crate) fn encode(change: &mut Change, log: u64, number: u64, at: Position) -
 
 /// Fills in the header of a frame that contains its items and its padding.
 pub(crate) fn write_header(frame: &mut [u8], log: u64, number: u64, at: Position) {
-    let (len, (sum, _)) = (frame.len(), items_checksum(&frame[HEADER_LEN..], |_, _| {}));
+    let len = frame.len();
+    let (sum, _) = items_checksum(&frame[HEADER_LEN..], |_, _| {});
+
     frame[..4].copy_from_slice(&[VERSION_3, 0, 0, 0]);
     frame[4..12].copy_from_slice(&log.to_be_bytes());
     frame[12..20].copy_from_slice(&number.to_be_bytes());
     frame[20..28].copy_from_slice(&(len as u64).to_be_bytes());
     frame[28..32].copy_from_slice(&sum.to_be_bytes());
+
     let sum = header_checksum(frame, at);
     frame[32..HEADER_LEN].copy_from_slice(&sum.to_be_bytes());
 }
@@ -156,8 +163,9 @@ pub(crate) fn items(bytes: &[u8], offset: u64) -> impl Iterator<Item = (Item<'_>
                 VERSION_3 => at += HEADER_LEN as u64,
                 _ => {
                     let (item, len) = Item::decode(rest)?;
+                    let start = at;
                     at += len as u64;
-                    return Some((item, at - len as u64..at));
+                    return Some((item, start..at));
                 }
             }
         }

@@ -32,9 +32,10 @@ pub(crate) struct Extent {
 
 impl Extent {
     pub(crate) fn start(&self) -> Position {
-        let segment = self.segment;
-        let offset = self.bytes.start;
-        Position { segment, offset }
+        Position {
+            segment: self.segment,
+            offset: self.bytes.start,
+        }
     }
 
     /// Decodes the stored runs of entries in this extent that contain `from` or later indexes. A damaged run yields its
@@ -48,18 +49,22 @@ impl Extent {
         let mut next = self.first;
         let mut at = self.bytes.start;
         let last = self.last;
+
         std::iter::from_fn(move || {
             while next <= last {
-                let expected = std::mem::replace(&mut next, last.next());
                 let found = items.find_map(|(item, range)| match item {
                     Item::PutRun { first, value } => Some((first, value, range)),
                     _ => None,
                 });
-                let Some((first, value, range)) = found.filter(|run| run.0 == expected) else {
+                let Some((first, value, range)) = found.filter(|(first, ..)| *first == next) else {
+                    // Yield nothing after this error.
+                    next = last.next();
                     return Some(Err(Damage::NoRecord { at }));
                 };
+
                 let run_last = run::unchecked_last(first, value);
-                (next, at) = (run_last.next(), range.end);
+                next = run_last.next();
+                at = range.end;
                 if run_last >= from {
                     return Some(match run::decode_header(first, value) {
                         Ok(run) => Ok((run, value)),
@@ -92,6 +97,7 @@ impl SegmentIndex {
     pub(crate) fn apply_frame(&mut self, frame: &[u8], at: Position) {
         self.newest = at.segment;
         self.ends.insert(at.segment, at.plus(frame.len()).offset);
+
         for (item, bytes) in frame::items(frame, at.offset) {
             match item {
                 Item::PutRun { first, value } => self.push(Extent {
@@ -108,13 +114,16 @@ impl SegmentIndex {
 
     fn push(&mut self, run: Extent) {
         self.truncate(run.first);
+
         match self.extents.back_mut() {
             Some(extent)
                 if !self.last_is_closed
-                    && (extent.segment, extent.last.next()) == (run.segment, run.first)
+                    && extent.segment == run.segment
+                    && extent.last.next() == run.first
                     && run.bytes.start - extent.bytes.start < EXTENT_BYTES =>
             {
-                (extent.last, extent.bytes.end) = (run.last, run.bytes.end);
+                extent.last = run.last;
+                extent.bytes.end = run.bytes.end;
             }
             _ => self.extents.push_back(run),
         }
@@ -125,11 +134,13 @@ impl SegmentIndex {
         if self.extents.back().is_none_or(|extent| extent.last < from) {
             return;
         }
+
         let kept = self.extents.partition_point(|extent| extent.first < from);
         self.extents.truncate(kept);
         if let Some(extent) = self.extents.back_mut() {
             extent.last = extent.last.min(from.prev());
         }
+
         self.last_is_closed = true;
         self.truncation_count += 1;
     }
@@ -143,8 +154,10 @@ impl SegmentIndex {
     /// Returns the last entry that is stored in `segment` or before it, or 0.
     pub(super) fn last_entry_through(&self, segment: u64) -> LogIndex {
         let count = self.extents.partition_point(|e| e.segment <= segment);
-        let last = self.extents.range(..count).next_back();
-        last.map_or(LogIndex::ZERO, |extent| extent.last)
+        self.extents
+            .range(..count)
+            .next_back()
+            .map_or(LogIndex::ZERO, |extent| extent.last)
     }
 
     /// Forgets the extents that end before `first`, and returns the oldest segment that is still needed.
@@ -152,6 +165,7 @@ impl SegmentIndex {
         let before = self.extents.partition_point(|extent| extent.last < first);
         self.extents.drain(..before);
         self.extents.shrink_to(2 * self.extents.len());
+
         let oldest = self.extents.front().map_or(self.newest, |e| e.segment);
         self.ends = self.ends.split_off(&oldest);
         oldest

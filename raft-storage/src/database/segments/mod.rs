@@ -120,22 +120,29 @@ impl SegmentDatabase {
         purpose: OpenMode,
     ) -> Result<Self, StorageError> {
         let files = SegmentFiles::new(dir);
-        let is_read_only = !purpose.is_for_writing();
-        let read_lock = is_read_only.then(|| files.lock_for_reading()).flatten();
+        let read_lock = if purpose.is_for_writing() {
+            None
+        } else {
+            files.lock_for_reading()
+        };
         let mut segments = files.list_segments()?;
-        let mut open_segments = BTreeMap::new();
+
         let mut replay = ReplayState::default();
         // While a snapshot replaces the log, the mark file claims no entry. The mark file then cannot prove that no
         // entry is missing.
         if mark.required.position.index > LogIndex::ZERO {
             replay.last_durable_frame = mark.frame.frame_number;
         }
+
+        let mut open_segments = BTreeMap::new();
         if purpose == OpenMode::ReadWhileInUse {
             replay.last_complete_frame = Some(mark.frame.frame_number);
             for &segment in &segments {
                 let path = files.path(segment);
                 match File::open(&path) {
-                    Ok(file) => drop(open_segments.insert(segment, file)),
+                    Ok(file) => {
+                        open_segments.insert(segment, file);
+                    }
                     // The running node has just removed this segment, and all older segments.
                     Err(error) if error.kind() == ErrorKind::NotFound => open_segments.clear(),
                     Err(error) => return Err(StorageError::io("open", &path)(error)),
@@ -143,6 +150,7 @@ impl SegmentDatabase {
             }
             segments = open_segments.keys().copied().collect();
         }
+
         let mut bytes = Vec::new();
         for segment in segments {
             let path = files.path(segment);
@@ -155,10 +163,13 @@ impl SegmentDatabase {
             replay.read_segment(segment, &bytes);
         }
         replay.finish(mark.frame, mark.required.position.index);
+
+        let log_uid = match replay.log_uid {
+            Some(log_uid) => log_uid,
+            None => random_id()? as u64,
+        };
         let writer = WriterState {
-            log_uid: replay
-                .log_uid
-                .map_or_else(|| random_id().map(|id| id as u64), Ok)?,
+            log_uid,
             records: replay.records,
             last_frame_number: replay.last_frame_number,
             end_position: replay.end_position.max(Position::start_of(1)),
@@ -167,6 +178,12 @@ impl SegmentDatabase {
             average_frame_bytes: 0,
             last_requested_segment: 0,
         };
+
+        let unconfirmed_frame = if replay.last_frame_number > mark.frame.frame_number {
+            replay.last_frame
+        } else {
+            None
+        };
         let error = |(segment, damage)| damaged(&files, segment, damage);
         Ok(Self {
             index: replay.index.into(),
@@ -174,9 +191,7 @@ impl SegmentDatabase {
             segment_to_prepare: 0.into(),
             replay_errors: replay.damage.into_iter().map(error).collect(),
             harmless_errors: replay.harmless_damage.into_iter().map(error).collect(),
-            unconfirmed_frame: replay
-                .last_frame
-                .filter(|_| replay.last_frame_number > mark.frame.frame_number),
+            unconfirmed_frame,
             open_segments,
             _read_lock: read_lock,
             files,
@@ -188,6 +203,7 @@ impl SegmentDatabase {
         let path = self.files.path(extent.segment);
         let at = extent.bytes.start;
         bytes.resize((extent.bytes.end - at) as usize, 0);
+
         let read = match self.open_segments.get(&extent.segment) {
             Some(file) => file.read_exact_at(bytes, at),
             None => platform::retry_open(|| File::open(&path))
@@ -214,26 +230,30 @@ impl SegmentDatabase {
         each: &mut dyn FnMut(ScanItem<'_>) -> bool,
     ) -> bool {
         if let Err(cause) = self.read_extent(extent, bytes) {
-            let from = extent.first;
-            let through = Some(extent.last);
             return each(ScanItem::Unreadable {
-                from,
-                through,
+                from: extent.first,
+                through: Some(extent.last),
                 cause,
             });
         }
-        extent.decode_runs(bytes, from).all(|run| match run {
-            Ok((run, value)) => {
-                run.first.index <= through
-                    && each(ScanItem::Entries(run, value))
-                    && run.last_index() < through
+
+        for run in extent.decode_runs(bytes, from) {
+            let should_continue = match run {
+                Ok((run, value)) => {
+                    run.first.index <= through
+                        && each(ScanItem::Entries(run, value))
+                        && run.last_index() < through
+                }
+                Err(damage) => {
+                    let error = damaged(&self.files, extent.segment, damage);
+                    each(ScanItem::Damaged(error))
+                }
+            };
+            if !should_continue {
+                return false;
             }
-            Err(damage) => each(ScanItem::Damaged(damaged(
-                &self.files,
-                extent.segment,
-                damage,
-            ))),
-        })
+        }
+        true
     }
 
     fn write_synced(
@@ -242,8 +262,8 @@ impl SegmentDatabase {
         frame: &[u8],
         at: Position,
     ) -> Result<(), StorageError> {
-        let written = file.write_all_at(frame, at.offset);
-        written.map_err(StorageError::io("write", path))?;
+        file.write_all_at(frame, at.offset)
+            .map_err(StorageError::io("write", path))?;
         platform::sync_data(file, path).map_err(StorageError::io("sync", path))
     }
 
@@ -282,8 +302,10 @@ impl Database for SegmentDatabase {
 
     fn isolate_damage(&self, index: LogIndex) -> LogIndex {
         let extent = lock(&self.index).iter_from(index).next().cloned();
-        let extent = extent.filter(|extent| extent.first <= index);
-        extent.map_or(index, |extent| self.isolate_segment(extent.segment))
+        match extent {
+            Some(extent) if extent.first <= index => self.isolate_segment(extent.segment),
+            _ => index,
+        }
     }
 
     fn needs_write(&self) -> bool {
@@ -301,28 +323,45 @@ impl Database for SegmentDatabase {
         // The index's truncation count when the scan found its first run. If the count changes later, the log was
         // truncated during the scan.
         let mut truncations_at_start = None;
+
         loop {
             let index = lock(&self.index);
             let truncations = index.truncation_count;
             if truncations_at_start.is_some_and(|count| count != truncations) {
                 return;
             }
-            let extents = index.iter_from(next).take_while(|e| e.first <= through);
-            let extents: Vec<Extent> = extents.take(EXTENTS_PER_BATCH).cloned().collect();
+
+            let extents: Vec<Extent> = index
+                .iter_from(next)
+                .take_while(|extent| extent.first <= through)
+                .take(EXTENTS_PER_BATCH)
+                .cloned()
+                .collect();
             drop(index);
+
             let mut outdated = false;
             let mut each = |part: ScanItem<'_>| {
                 // A failed read is not damage if the log was truncated meanwhile: a truncation copies the remaining
                 // entries of a run to the newest segment, and their old segment can then be removed.
                 let failed = !matches!(part, ScanItem::Entries(..));
                 outdated = failed && lock(&self.index).truncation_count != truncations;
-                !outdated && {
-                    truncations_at_start = Some(truncations);
-                    each(part)
+                if outdated {
+                    return false;
                 }
+
+                truncations_at_start = Some(truncations);
+                each(part)
             };
-            let scan = |extent| self.scan_extent(extent, (next, through), &mut bytes, &mut each);
-            if extents.iter().all(scan) && extents.len() == EXTENTS_PER_BATCH {
+
+            let mut should_continue = true;
+            for extent in &extents {
+                should_continue = self.scan_extent(extent, (next, through), &mut bytes, &mut each);
+                if !should_continue {
+                    break;
+                }
+            }
+
+            if should_continue && extents.len() == EXTENTS_PER_BATCH {
                 next = extents[EXTENTS_PER_BATCH - 1].last.next();
             } else if !outdated {
                 return;
@@ -341,6 +380,7 @@ impl Database for SegmentDatabase {
             let path = self.files.path(at.segment);
             Self::write_synced(&self.files.open(at.segment)?, &path, &frame, at)?;
         }
+
         let segment = lock(&self.writer).end_position.segment;
         self.files.start_writing(segment)?;
         let file = self.files.open(segment)?;
@@ -353,18 +393,17 @@ impl Database for SegmentDatabase {
         let Position { segment, offset } = writer.end_position;
         let is_full = offset + change.size_bytes() as u64 > self.files.capacity(segment);
         let is_damaged = self.files.is_damaged(segment);
-        if offset > 0
-            && (is_full
-                || is_damaged
-                || writer.is_growing_by_small_frames() && self.files.has_spare_file())
-        {
+        let prefers_spare = || writer.is_growing_by_small_frames() && self.files.has_spare_file();
+        if offset > 0 && (is_full || is_damaged || prefers_spare()) {
             let file = self.files.open_new_segment(segment + 1)?;
             writer.set_file(file, &self.files.path(segment + 1))?;
             writer.end_position = Position::start_of(segment + 1);
         }
+
         for item in change.items() {
             replay::apply_to_records(&mut writer.records, item);
         }
+
         let at = writer.end_position;
         let frame_number = writer.last_frame_number + 1;
         if at.offset == 0 {
@@ -372,25 +411,32 @@ impl Database for SegmentDatabase {
                 change.put_record(key, value);
             }
         }
+
         let frame = frame::encode(change, writer.log_uid, frame_number, at);
         let (file, watched) = writer.file.as_ref().ok_or(StorageError::Closed)?;
         Self::write_synced(file, watched.path(), frame, at)?;
+
         lock(&self.index).apply_frame(frame, at);
-        (writer.last_frame_number, writer.end_position) = (frame_number, at.plus(frame.len()));
+        writer.last_frame_number = frame_number;
+        writer.end_position = at.plus(frame.len());
         writer.average_frame_bytes = (7 * writer.average_frame_bytes + frame.len() as u64) / 8;
-        let segment = at.segment;
+
+        let requested_spare = self.request_spare_if_due(writer);
         Ok(Written {
             frame: FrameId {
-                segment,
+                segment: at.segment,
                 frame_number,
             },
-            needs_maintenance: self.request_spare_if_due(writer) || is_damaged,
+            needs_maintenance: requested_spare || is_damaged,
         })
     }
 
     fn check_health(&self) -> Result<(), StorageError> {
         let writer = lock(&self.writer);
-        writer.file.iter().try_for_each(|(_, known)| known.check())
+        match &writer.file {
+            Some((_, watched)) => watched.check(),
+            None => Ok(()),
+        }
     }
 
     fn drop_before(&self, first: LogIndex) -> Result<(), StorageError> {
@@ -399,18 +445,20 @@ impl Database for SegmentDatabase {
     }
 
     fn maintain(&self, should_continue: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
-        match self.segment_to_prepare.swap(0, Ordering::Relaxed) {
-            0 => {}
-            segment => self.files.create_spare_file(segment, should_continue)?,
+        let segment = self.segment_to_prepare.swap(0, Ordering::Relaxed);
+        if segment != 0 {
+            self.files.create_spare_file(segment, should_continue)?;
         }
         self.files.remove_excess_spares()
     }
 }
 
 fn damaged(files: &SegmentFiles, segment: u64, damage: Damage) -> StorageError {
-    let path = files.path(segment);
-    let item = StoredItem::SEGMENT;
-    StorageError::Damaged { path, item, damage }
+    StorageError::Damaged {
+        path: files.path(segment),
+        item: StoredItem::SEGMENT,
+        damage,
+    }
 }
 
 #[cfg(test)]

@@ -76,16 +76,22 @@ impl ReplayState {
             self.end_position = Position::start_of(segment);
         }
         self.segment_numbers.push(segment);
+
         let mut offset = 0;
         let mut last_frame = None;
         while offset < bytes.len() {
             let at = Position::start_of(segment).plus(offset);
             let rest = &bytes[offset..];
-            let header = Header::decode(rest, at);
-            let frame = header.and_then(|header| self.read_frame(header, rest, at));
-            offset += frame.map_or(SECTOR_BYTES, <[u8]>::len);
-            last_frame = frame.map(|frame| (at, frame)).or(last_frame);
+            if let Some(header) = Header::decode(rest, at)
+                && let Some(frame) = self.read_frame(header, rest, at)
+            {
+                offset += frame.len();
+                last_frame = Some((at, frame));
+            } else {
+                offset += SECTOR_BYTES;
+            }
         }
+
         if let Some((at, frame)) = last_frame {
             self.last_frame = Some((at, frame.to_vec()));
         }
@@ -93,27 +99,32 @@ impl ReplayState {
 
     /// Replays the frame that begins with `header`, and returns the frame's bytes if it is intact.
     fn read_frame<'b>(&mut self, header: Header, rest: &'b [u8], at: Position) -> Option<&'b [u8]> {
-        if header.log_uid != *self.log_uid.get_or_insert(header.log_uid) {
+        let log_uid = *self.log_uid.get_or_insert(header.log_uid);
+        if header.log_uid != log_uid {
             // The header belongs to another log. At the start of a file, this means that the file is from another
             // folder. At a later offset, the header could just be part of an old command.
-            let foreign = (at.segment, Damage::NoRecord { at: 0 });
-            self.damage.extend((at.offset == 0).then_some(foreign));
+            if at.offset == 0 {
+                self.damage.push((at.segment, Damage::NoRecord { at: 0 }));
+            }
             return None;
         }
         if !(self.last_frame_number + 1..u64::MAX).contains(&header.frame_number) {
             return None;
         }
+
         // The oldest segment can begin with any frame number.
-        let is_next = header.frame_number == self.last_frame_number + 1
-            || self.last_frame_number == 0 && at == self.end_position;
+        let is_oldest = self.last_frame_number == 0 && at == self.end_position;
+        let is_next = header.frame_number == self.last_frame_number + 1 || is_oldest;
         let begins_segment = self.end_position.offset > 0 && at == self.next_segment_start();
-        if !is_next || at != self.end_position && !begins_segment {
+        let is_adjacent = at == self.end_position || begins_segment;
+        if !is_next || !is_adjacent {
             if self
                 .last_complete_frame
                 .is_some_and(|last| last <= self.last_frame_number)
             {
                 return None;
             }
+
             self.gaps.push(Gap {
                 report: self.damage.len(),
                 end: at,
@@ -122,22 +133,27 @@ impl ReplayState {
             self.report_gap(at);
             self.index.last_is_closed = true;
         }
+
         // The writer started this frame, so the previous frame must have been synced.
-        (self.last_frame_number, self.end_position) = (header.frame_number - 1, at);
+        self.last_frame_number = header.frame_number - 1;
+        self.end_position = at;
         if header.format_version > VERSION_3 {
             self.report_newer_version(at, header.format_version);
         }
+
         let mut damaged_run = None;
         let frame = header.frame(rest, |first| damaged_run = Some(first))?;
         if damaged_run.is_some() && header.frame_number > self.last_durable_frame {
             return None;
         }
+
         if at.offset == 0 {
             self.records.clear();
             for gap in &mut self.gaps {
                 gap.records_frame.get_or_insert(header.frame_number);
             }
         }
+
         for (item, _) in frame::items(frame, at.offset) {
             match item {
                 Item::Unknown => self.report_newer_version(at, VERSION_3 + 1),
@@ -148,8 +164,10 @@ impl ReplayState {
             }
             apply_to_records(&mut self.records, item);
         }
+
         self.index.apply_frame(frame, at);
-        (self.last_frame_number, self.end_position) = (header.frame_number, at.plus(frame.len()));
+        self.last_frame_number = header.frame_number;
+        self.end_position = at.plus(frame.len());
         Some(frame)
     }
 
@@ -157,12 +175,13 @@ impl ReplayState {
     /// `entry` are the last frame and the last entry that the mark file records as durable.
     pub(crate) fn finish(&mut self, frame: FrameId, entry: LogIndex) {
         if self.last_frame_number < frame.frame_number {
-            let segment = frame.segment;
-            let offset = u64::MAX;
-            self.report_gap(Position { segment, offset });
+            self.report_gap(Position {
+                segment: frame.segment,
+                offset: u64::MAX,
+            });
         }
-        let pointer = records::find::<SnapshotPointer>(&self.records, "snapshot");
-        let Ok(pointer) = pointer else {
+
+        let Ok(pointer) = records::find::<SnapshotPointer>(&self.records, "snapshot") else {
             return;
         };
         let first = pointer.unwrap_or_default().log_start.index.next();
@@ -173,21 +192,29 @@ impl ReplayState {
             // The damaged run is compacted, although its count of entries may wrongly say that it reaches into the log.
             self.index.truncate(first);
         }
+
         let found = self.index.iter_from(first).next();
-        if found.map_or(entry >= first, |extent| extent.first > first) {
-            if let ([], [oldest @ 2..=u64::MAX, ..]) = (&self.damage[..], &self.segment_numbers[..])
+        let lacks_first_entry = match found {
+            Some(extent) => extent.first > first,
+            None => entry >= first,
+        };
+        if lacks_first_entry {
+            if self.damage.is_empty()
+                && let Some(&oldest) = self.segment_numbers.first()
+                && oldest > 1
             {
                 self.damage.push((oldest - 1, Damage::Absent));
             }
             return;
         }
+
         for gap in self.gaps.iter().rev() {
             let has_records = gap
                 .records_frame
                 .is_some_and(|n| n <= self.last_durable_frame);
             if has_records && found.is_none_or(|extent| extent.start() > gap.end) {
-                self.harmless_damage
-                    .insert(0, self.damage.remove(gap.report));
+                let report = self.damage.remove(gap.report);
+                self.harmless_damage.insert(0, report);
             }
         }
     }
@@ -199,20 +226,25 @@ impl ReplayState {
     /// Reports the next frame as missing, because a frame with a higher number exists at `later`.
     fn report_gap(&mut self, later: Position) {
         let next = self.next_segment_start();
-        let lost = match self.end_position.offset > 0 && later > next {
-            true => next,
-            false => self.end_position,
+        let lost = if self.end_position.offset > 0 && later > next {
+            next
+        } else {
+            self.end_position
         };
-        self.damage
-            .push(match self.segment_numbers.contains(&lost.segment) {
-                true => (lost.segment, Damage::NoRecord { at: lost.offset }),
-                false => (lost.segment, Damage::Absent),
-            });
+
+        let damage = if self.segment_numbers.contains(&lost.segment) {
+            Damage::NoRecord { at: lost.offset }
+        } else {
+            Damage::Absent
+        };
+        self.damage.push((lost.segment, damage));
     }
 
     fn report_newer_version(&mut self, at: Position, found: u8) {
-        let known = VERSION_3;
-        let damage = Damage::NewerVersion { found, known };
+        let damage = Damage::NewerVersion {
+            found,
+            known: VERSION_3,
+        };
         self.damage.push((at.segment, damage));
     }
 }
@@ -220,8 +252,12 @@ impl ReplayState {
 /// Applies an item to `records`, if it sets or deletes a record.
 pub(super) fn apply_to_records(records: &mut Records, item: Item<'_>) {
     match item {
-        Item::PutRecord { key, value } => drop(records.insert(key.to_vec(), value.to_vec())),
-        Item::DeleteRecord { key } => drop(records.remove(key)),
+        Item::PutRecord { key, value } => {
+            records.insert(key.to_vec(), value.to_vec());
+        }
+        Item::DeleteRecord { key } => {
+            records.remove(key);
+        }
         _ => {}
     }
 }

@@ -85,12 +85,14 @@ fn every_flipped_bit_is_reported_with_the_file_and_an_offset_in_its_frame() {
     let mark = crate::folder::mark::Mark::read(dir.path())
         .unwrap()
         .unwrap();
+
     // These are the first two frames of the log, the last two of a full segment, and the last two of the log.
     for (path, start) in segments.iter().zip([0, 3072, 0]) {
         let file = File::options().write(true).open(path).unwrap();
         for (at, byte) in (0..).zip(fs::read(path).unwrap()).skip(start).take(1024) {
             file.write_all_at(&[byte ^ 1 << (at % 8)], at).unwrap();
             let db = SegmentDatabase::open(&dir.path().join("db"), &mark, OpenMode::Read).unwrap();
+
             // The first frame has no entry, and the next segment repeats its records.
             let is_needed = path != &segments[0] || at >= 512;
             assert_eq!(
@@ -98,6 +100,7 @@ fn every_flipped_bit_is_reported_with_the_file_and_an_offset_in_its_frame() {
                 is_needed,
                 "byte {at} of {path:?}"
             );
+
             let scanned =
                 (&db as &dyn Database).for_each_run(LogIndex(1), LogIndex::MAX, |_, _| Ok(true));
             match db.damage().first().or(scanned.as_ref().err()) {
@@ -113,6 +116,7 @@ fn every_flipped_bit_is_reported_with_the_file_and_an_offset_in_its_frame() {
                     "byte {at} of {path:?}: {other:?}"
                 ),
             }
+
             file.write_all_at(&[byte], at).unwrap();
         }
     }
@@ -277,6 +281,7 @@ fn readers_never_see_damage_while_segments_are_deleted_and_reused() {
     let last = AtomicU64::new(40);
     let stop = AtomicBool::new(false);
     let began = Instant::now();
+
     let read = || {
         let mut found = 0;
         for back in (0..60).cycle() {
@@ -284,6 +289,7 @@ fn readers_never_see_damage_while_segments_are_deleted_and_reused() {
             if is_done || began.elapsed() > Duration::from_secs(120) {
                 break;
             }
+
             let from = last.load(Ordering::Relaxed).saturating_sub(back);
             match reader.read(LogIndex(from), LogIndex::MAX, usize::MAX) {
                 Ok(entries) => {
@@ -299,6 +305,7 @@ fn readers_never_see_damage_while_segments_are_deleted_and_reused() {
         }
         assert!(found > 0);
     };
+
     thread::scope(|scope| {
         scope.spawn(read);
         scope.spawn(read);
@@ -389,8 +396,8 @@ fn the_index_is_smaller_than_a_thousandth_of_the_log() {
     for frame in 0..200_000 {
         change.clear();
         change.put_encoded_entries(LogIndex(frame as u64 + 1), &value);
-        let at = Position::start_of((frame / frames_per_segment) as u64);
-        let at = at.plus(frame % frames_per_segment * frame::SECTOR_BYTES);
+        let at = Position::start_of((frame / frames_per_segment) as u64)
+            .plus(frame % frames_per_segment * frame::SECTOR_BYTES);
         // The index ignores the frame header, so pass only the items.
         index.apply_frame(
             &change.bytes[frame::HEADER_LEN..],

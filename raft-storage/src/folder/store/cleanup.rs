@@ -37,11 +37,13 @@ impl CleanupThread {
         snapshots: SnapshotFiles,
     ) -> Result<Self, StorageError> {
         let (wake, woken) = mpsc::channel();
-        let thread = Builder::new().name("raft-cleanup".to_owned());
         let stop_requested = Arc::new(AtomicBool::new(false));
         let stops = Arc::clone(&stop_requested);
-        let thread = thread.spawn(move || run_cleanup_loop(&shared, &snapshots, &woken, &stops));
-        let thread = thread.map_err(StorageError::io("start a thread for", "the data folder"))?;
+        let thread = Builder::new()
+            .name("raft-cleanup".to_owned())
+            .spawn(move || run_cleanup_loop(&shared, &snapshots, &woken, &stops))
+            .map_err(StorageError::io("start a thread for", "the data folder"))?;
+
         Ok(Self {
             wake_sender: Some(wake),
             stop_requested,
@@ -86,6 +88,7 @@ fn run_cleanup_loop(
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
+
         let maintained = shared.maintain(&|| !stopping.load(Ordering::Relaxed));
         pause = *maintained.as_ref().unwrap_or(&RETRY_DELAY);
         warn_on_error(

@@ -39,6 +39,7 @@ impl DatabaseContent {
     pub(crate) fn load(db: &dyn Database) -> Result<Self, StorageError> {
         let state = NodeRecords::load(db)?;
         let mut content = Self::scan_log(db, state)?;
+
         let outline = &content.outline;
         let configurations = &mut content.configurations;
         if let Some(forced) = &content.records.forced {
@@ -63,26 +64,28 @@ impl DatabaseContent {
         // The first index and the size of each of the newest stored runs of entries, and the total size of these runs.
         let mut last_runs = VecDeque::new();
         let mut last_bytes = 0;
+
         // The run that contains the first entry of the log can also contain compacted entries, which are ignored.
         let first = start.index.next();
         db.for_each_run(first, LogIndex::MAX, |run, value| {
             if run.first.index < pointer.first_run_index {
                 return Ok(true);
             }
+
             check_follows(&outline, run, first).map_err(db.run_damage_error(run))?;
             let begins = run.first.index.max(first);
             outline.append(LogId::new(run.first.term, begins), run.last_index());
-            for (index, data) in
-                run::configurations(run, value).map_err(db.run_damage_error(run))?
-            {
+
+            let in_run = run::configurations(run, value).map_err(db.run_damage_error(run))?;
+            for (index, data) in in_run {
                 if index >= first {
-                    let decoded = Configuration::decode(data);
-                    let named = |error| {
+                    let configuration = Configuration::decode(data).map_err(|error| {
                         db.damage_error(StoredItem::Entry(index), Damage::Configuration(error))
-                    };
-                    configurations.push((index, decoded.map_err(named)?));
+                    })?;
+                    configurations.push((index, configuration));
                 }
             }
+
             last_runs.push_back((begins, value.len()));
             last_bytes += value.len();
             while last_bytes > MAX_TAIL_BYTES {
@@ -90,9 +93,11 @@ impl DatabaseContent {
             }
             Ok(true)
         })?;
+
         if covered.index < start.index || outline.id_at(covered.index) != Some(covered) {
             return Err(db.damage_error(StoredItem::Record("snapshot"), Damage::Outside));
         }
+
         let mut tail = Vec::new();
         if let Some(&(from, _)) = last_runs.front() {
             for_each_entry(db, from, LogIndex::MAX, |entry| {
@@ -100,6 +105,7 @@ impl DatabaseContent {
                 true
             })?;
         }
+
         Ok(Self {
             records,
             outline,
@@ -126,8 +132,11 @@ impl DatabaseContent {
     /// Moves out the state with which `raft_core` restarts: the term, the vote, the snapshot, and the log's summary and
     /// newest entries.
     pub(crate) fn take_recovered(&mut self) -> Recovered {
-        let snapshot = self.records.pointer.as_ref();
-        let snapshot: Option<SnapshotMeta> = snapshot.map(|pointer| pointer.meta.clone());
+        let snapshot: Option<SnapshotMeta> = self
+            .records
+            .pointer
+            .as_ref()
+            .map(|pointer| pointer.meta.clone());
         Recovered {
             hard_state: self.records.hard_state,
             snapshot,
@@ -149,9 +158,10 @@ impl DatabaseContent {
     ) -> Result<FolderOwner, OpenError> {
         let Some(owner) = self.records.owner else {
             if self.outline != LogSummary::default() {
-                let item = StoredItem::Record("identity");
-                return Err(db.damage_error(item, Damage::Absent).into());
+                let error = db.damage_error(StoredItem::Record("identity"), Damage::Absent);
+                return Err(error.into());
             }
+
             // The database was created, but its identity was not written. If the mark file requires more than an empty
             // database, the next check reports that.
             return Ok(FolderOwner {
@@ -160,6 +170,7 @@ impl DatabaseContent {
                 start_count: 0,
             });
         };
+
         check_store_owner(folder.path(), owner.node, record.owner)?;
         if owner.incarnation != record.incarnation {
             return Err(OpenError::Mixed {
@@ -186,34 +197,41 @@ impl DatabaseContent {
         let dir = folder.path().to_owned();
         let marked = record.required;
         let starts = owner.start_count;
+
         let ours = marked.hard_state;
         let theirs = self.records.hard_state;
         if ours.term == theirs.term
-            && let (Some(marked), Some(found)) = (ours.voted_for, theirs.voted_for)
+            && let Some(marked) = ours.voted_for
+            && let Some(found) = theirs.voted_for
             && marked != found
         {
-            let term = ours.term;
             return Err(OpenError::VotesConflict {
                 dir,
-                term,
+                term: ours.term,
                 marked,
                 found,
             });
         }
+
+        let lost_owner = owner.node.is_none() && record.owner.is_some();
+        let lost_vote =
+            theirs.term == ours.term && theirs.voted_for.is_none() && ours.voted_for.is_some();
         let lost = starts < marked.starts
-            || owner.node.is_none() && record.owner.is_some()
+            || lost_owner
             || self.records.revision < marked.records
             || theirs.term < ours.term
-            || theirs.term == ours.term && theirs.voted_for.is_none() && ours.voted_for.is_some()
+            || lost_vote
             || !self.outline.contains_or_compacted(marked.position);
         if lost {
             let found = DurableState {
                 position: self.entry_at_or_last(marked.position.index),
                 ..self.durable_state(starts)
             };
-            let marked = marked.into();
-            let found = found.into();
-            return Err(OpenError::LogLost { dir, marked, found });
+            return Err(OpenError::LogLost {
+                dir,
+                marked: marked.into(),
+                found: found.into(),
+            });
         }
         Ok(())
     }
@@ -232,12 +250,15 @@ fn check_follows(outline: &LogSummary, run: Run, first: LogIndex) -> Result<(), 
     if run.first.index != expected && !holds_first {
         return Err(Damage::Hole { expected });
     }
+
     let starts_before = run.first.index < first;
     if !starts_before && run.term_before != outline.last().term {
         return Err(Damage::Unchained);
     }
+
     let back = run.first.term < outline.last().term;
-    if back || starts_before && run.first.term != outline.start().term {
+    let contradicts_start = starts_before && run.first.term != outline.start().term;
+    if back || contradicts_start {
         return Err(Damage::TermBack);
     }
     Ok(())
@@ -253,7 +274,7 @@ pub(crate) fn for_each_entry(
 ) -> Result<(), StorageError> {
     let mut previous: Option<Run> = None;
     db.for_each_run(from, through, |run, value| {
-        match previous.replace(run) {
+        match previous {
             None if run.first.index > from => return Ok(false),
             Some(previous) if run.first.index != previous.last_index().next() => {
                 let expected = previous.last_index().next();
@@ -264,15 +285,16 @@ pub(crate) fn for_each_entry(
             }
             _ => {}
         }
+        previous = Some(run);
+
         let mut should_continue = true;
         // Copy the stored value once. All entries that are decoded from it share the copy.
-        let decoded = run::decode(run, &Bytes::copy_from_slice(value), from, |entry| {
-            should_continue = entry.id.index < through;
-            should_continue &= each(entry);
+        run::decode(run, &Bytes::copy_from_slice(value), from, |entry| {
+            let is_last = entry.id.index >= through;
+            should_continue = each(entry) && !is_last;
             should_continue
-        });
-        decoded
-            .map(|()| should_continue)
-            .map_err(db.run_damage_error(run))
+        })
+        .map_err(db.run_damage_error(run))?;
+        Ok(should_continue)
     })
 }

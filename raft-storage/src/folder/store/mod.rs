@@ -76,25 +76,34 @@ impl FolderStore {
         if let Some(cause) = &self.failure {
             return Err(cause.clone());
         }
+
         self.failure = Some(StorageError::Panicked("inside the store".to_owned()));
         // If the folder or one of its files was deleted, report that instead of the error, because a deletion can cause
         // all kinds of errors.
-        let result = call(self).map_err(|error| self.check_files().err().unwrap_or(error));
+        let result = call(self).map_err(|error| match self.check_files() {
+            Ok(()) => error,
+            Err(deleted) => deleted,
+        });
         self.failure = result.clone().err();
         result
     }
 
     fn check_files(&self) -> Result<(), StorageError> {
-        let mut files = self.watched_files.iter().chain(&self.snapshot_file);
-        files.try_for_each(WatchedFile::check)
+        self.watched_files
+            .iter()
+            .chain(&self.snapshot_file)
+            .try_for_each(WatchedFile::check)
     }
 
     fn try_write(&mut self, batch: &Batch) -> Result<(), StorageError> {
-        let after = self.outline.after_batch(self.hard_state, batch);
-        let after = after.map_err(StorageError::Refused)?;
+        let after = self
+            .outline
+            .after_batch(self.hard_state, batch)
+            .map_err(StorageError::Refused)?;
         if batch.is_empty() {
             return Ok(());
         }
+
         let file = match batch.snapshot() {
             Some((SnapshotMeta { last, .. }, _)) => Some(self.snapshots.reserve(*last)?),
             None => None,
@@ -108,7 +117,9 @@ impl FolderStore {
         }
         let records_changed = self.remove_entries(db, batch)?;
         self.append_entries(batch);
-        if let (Some((meta, log_start)), Some(file)) = (batch.snapshot(), &file) {
+        if let Some((meta, log_start)) = batch.snapshot()
+            && let Some(file) = &file
+        {
             let pointer = SnapshotPointer {
                 meta: meta.clone(),
                 log_start,
@@ -118,6 +129,7 @@ impl FolderStore {
             };
             state::put(&mut self.pending_change, "snapshot", &pointer);
         }
+
         if batch.replaced().is_some() {
             self.shared_db
                 .announce_replacement(self.outline.last().index);
@@ -139,6 +151,7 @@ impl FolderStore {
     fn write_change(&mut self, db: &dyn Database) -> Result<(), StorageError> {
         let written = db.write(&mut self.pending_change)?;
         self.pending_change.clear();
+
         self.mark.set_frame(written.frame);
         if written.needs_maintenance {
             self.cleanup.wake();
@@ -155,12 +168,15 @@ impl FolderStore {
             // A snapshot that replaces the log ends any configuration that an operator forced in a recovery: the
             // snapshot comes from the recovered cluster, and contains that cluster's configuration.
             LogId::ZERO
-        } else if let Some(from) = batch.truncate_from().filter(|from| *from <= last) {
+        } else if let Some(from) = batch.truncate_from()
+            && from <= last
+        {
             self.truncate(db, from)?;
             self.outline.last_entry_before(from)
         } else {
             return Ok(false);
         };
+
         self.mark.lower_position(remaining)?;
         crash_point::crash_if_requested(CrashPoint::MarkPositionLowered)?;
         Ok(self.truncate_forced_configuration(remaining))
@@ -178,6 +194,7 @@ impl FolderStore {
     fn update_mark(&mut self, batch: &Batch, records_changed: bool) -> Result<(), StorageError> {
         let before = self.hard_state;
         self.hard_state = batch.hard_state().unwrap_or(before);
+
         if self.hard_state == before && batch.replaced().is_none() {
             self.mark.write_position(self.outline.last())?;
         } else {
@@ -187,6 +204,7 @@ impl FolderStore {
                 ..self.mark.record().required
             })?;
         }
+
         if records_changed {
             self.mark.write_records(self.records.revision)?;
         }
@@ -206,14 +224,13 @@ impl FolderStore {
     /// configurations up to the index where the log ended when it was forced. Entries that later replace a part of that
     /// range come from the recovered cluster, and must not be overridden. Returns whether the record has changed.
     fn truncate_forced_configuration(&mut self, last: LogId) -> bool {
-        let Some(forced) = self
-            .records
-            .forced
-            .as_mut()
-            .filter(|f| f.through > last.index)
-        else {
+        let Some(forced) = &mut self.records.forced else {
             return false;
         };
+        if forced.through <= last.index {
+            return false;
+        }
+
         forced.through = last.index;
         state::put(&mut self.pending_change, "forced", forced);
         self.records.count_change(&mut self.pending_change);
@@ -227,13 +244,17 @@ impl FolderStore {
             return Err(db.damage_error(StoredItem::Entry(from), Damage::Absent));
         };
         self.pending_change.delete_entries(run.first.index, last);
+
         let mut kept: Vec<Entry> = Vec::new();
-        let decoded = run::decode(run, &value, run.first.index, |entry| {
+        run::decode(run, &value, run.first.index, |entry| {
             let keep = entry.id.index < from;
-            kept.extend(keep.then_some(entry));
+            if keep {
+                kept.push(entry);
+            }
             keep
-        });
-        decoded.map_err(db.run_damage_error(run))?;
+        })
+        .map_err(db.run_damage_error(run))?;
+
         if !kept.is_empty() {
             let kept: Vec<_> = kept.iter().collect();
             self.pending_change.put_entries(run.term_before, &kept);
@@ -253,26 +274,35 @@ impl FolderStore {
     fn try_update_metadata(&mut self, record: &MetadataUpdate) -> Result<(), StorageError> {
         let owner = self.records.owner;
         let node = owner.and_then(|owner| owner.node);
-        let bound = node.filter(|_| !self.is_unused());
-        let checked = record.check_allowed(bound, self.records.cluster);
-        checked.map_err(StorageError::Refused)?;
+        let bound = if self.is_unused() { None } else { node };
+        record
+            .check_allowed(bound, self.records.cluster)
+            .map_err(StorageError::Refused)?;
+
         let given = record.node.filter(|asked| node != Some(*asked));
-        let cursors = record.updated_cursors(&self.records.cursors);
+        let cursors = record
+            .updated_cursors(&self.records.cursors)
+            .map_err(StorageError::Refused)?;
         let mut state = NodeRecords {
-            cursors: cursors.map_err(StorageError::Refused)?,
+            cursors,
             ..self.records.clone()
         };
+
         let shared = self.shared_db.clone();
         let guard = shared.read_lock();
         let db = guard.as_deref().ok_or(StorageError::Closed)?;
+
         if given.is_some() && node.is_some() {
             // Remove the old id from the mark file first. After a crash, a restart fills in a missing id, but refuses
             // a mark file whose id differs from the database's.
             self.mark.write_both(None, self.mark.record().required)?;
             crash_point::crash_if_requested(CrashPoint::MarkPositionLowered)?;
         }
+
         let change = &mut self.pending_change;
-        if let (Some(owner), Some(_)) = (owner, given) {
+        if let Some(owner) = owner
+            && given.is_some()
+        {
             let owner = FolderOwner {
                 node: given,
                 ..owner
@@ -290,24 +320,29 @@ impl FolderStore {
         for (name, at) in &record.cursors {
             state::put_cursor(change, name, *at);
         }
+
         state.count_change(change);
         self.write_change(db)?;
         drop(guard);
         crash_point::crash_if_requested(CrashPoint::BatchWritten)?;
+
         if given.is_some() {
             crash_point::crash_if_requested(CrashPoint::OwnerWritten)?;
-            let records = state.revision;
-            let claim = self.mark.record().required;
-            self.mark
-                .write_both(given, DurableState { records, ..claim })?;
+            let claim = DurableState {
+                records: state.revision,
+                ..self.mark.record().required
+            };
+            self.mark.write_both(given, claim)?;
         } else {
             self.mark.write_records(state.revision)?;
         }
+
         if record.known.is_some() || record.cluster.is_some() {
             // Sync the mark file at once: the node reports the members and the cluster id to its peers, so a later loss
             // of this write must be detected. For a cursor, losing the updates of the last second may go unnoticed.
             self.mark.sync_if_dirty()?;
         }
+
         self.snapshots.set_cluster(state.cluster);
         self.records = state;
         Ok(())
@@ -322,14 +357,17 @@ fn first_run_index(db: &dyn Database, batch: &Batch, after: &LogSummary, start: 
     if batch.replaced() == Some(start) || after.last() == start {
         return first;
     }
-    let changes = batch.replaced().or(batch.truncate_from().map(|_| start));
-    if changes.is_some() || batch.entries().next().is_some() {
+
+    let removes_entries = batch.replaced().is_some() || batch.truncate_from().is_some();
+    if removes_entries || batch.entries().next().is_some() {
         return LogIndex::ZERO;
     }
-    let found = db.run_containing(first);
-    found.map_or(LogIndex::ZERO, |run| {
-        run.map_or(first, |(run, _)| run.first.index)
-    })
+
+    match db.run_containing(first) {
+        Ok(Some((run, _))) => run.first.index,
+        Ok(None) => first,
+        Err(_) => LogIndex::ZERO,
+    }
 }
 
 impl LogStore for FolderStore {
@@ -344,6 +382,7 @@ impl LogStore for FolderStore {
     fn settle(&mut self) -> Result<(), StorageError> {
         self.run_write(|store| {
             store.check_files()?;
+
             let shared = store.shared_db.clone();
             if let Some(db) = shared.read_lock().as_deref() {
                 db.check_health()?;
@@ -352,6 +391,7 @@ impl LogStore for FolderStore {
                     store.mark.write_position(store.outline.last())?;
                 }
             }
+
             store.mark.sync_if_dirty()
         })
     }
@@ -372,10 +412,12 @@ impl LogStore for FolderStore {
             store.mark.write_both(owner, required)?;
             store.check_files()
         });
+
         self.failure = Some(StorageError::Closed);
         self.snapshots.close();
         self.cleanup.stop();
         self.shared_db.close();
+
         // Close RocksDB's lock file now. Closing it later would release the lock of a store that has reopened the folder.
         self.watched_files.clear();
         self.snapshot_file = None;

@@ -81,8 +81,8 @@ fn open(
     let folder = Folder::open(dir).map_err(OpenError::with_advice)?;
     limits::check_process_limits(dir)?;
     crash_point::crash_if_requested(CrashPoint::FolderCreated)?;
-    let opened = open_locked(folder, node, new, segment_bytes);
-    opened.map_err(|error| error.in_folder(dir))
+
+    open_locked(folder, node, new, segment_bytes).map_err(|error| error.in_folder(dir))
 }
 
 fn open_locked(
@@ -96,17 +96,20 @@ fn open_locked(
     check_store_owner(folder.path(), record.owner, node)?;
     has_database(&folder, record)?;
     crash_point::crash_if_requested(CrashPoint::MarkFileCreated)?;
-    let mut purpose = OpenMode::WriteExisting;
-    if record.is_fresh() {
+
+    let purpose = if record.is_fresh() {
         folder.make_database()?;
-        purpose = OpenMode::Create;
-    }
-    let (mut db, found, owner) = open_checked(&folder, record, purpose)?;
+        OpenMode::Create
+    } else {
+        OpenMode::WriteExisting
+    };
+    let (mut db, mut found, owner) = open_checked(&folder, record, purpose)?;
     check_store_owner(folder.path(), owner.node, node)?;
+
     db.limit_segments(segment_bytes.min(space::max_file_bytes(&folder.database_path())));
     let db = make_writable(db, &found)?;
-    let mut found = found;
     crash_point::crash_if_requested(CrashPoint::DatabaseCreated)?;
+
     let owner = FolderOwner {
         node: owner.node.or(node),
         start_count: owner.start_count + 1,
@@ -117,6 +120,7 @@ fn open_locked(
     let current = found.records.pointer.as_ref().map(SnapshotPointer::file_id);
     let snapshots = SnapshotFiles::new(folder.path(), found.records.cluster, current);
     cleanup::warn_if_not_deleted(snapshots.remove_others());
+
     let recovered = found.take_recovered();
     let DatabaseContent {
         mut records,
@@ -132,20 +136,26 @@ fn open_locked(
         known: records.last_known_members(),
     };
     let cursors = records.cursors.clone();
+
     let dir = folder.path();
     let files = [
         dir.to_owned(),
         dir.join(mark::FILE),
         folder.database_path().join("LOCK"),
     ];
-    let watched_files = files.iter().map(|file| WatchedFile::new(file));
-    let watched_files = watched_files.collect::<Result<_, _>>()?;
-    let snapshot_file = current.map(|current| WatchedFile::new(&snapshots.file(current.last)));
-    let snapshot_file = snapshot_file.transpose()?;
+    let watched_files = files
+        .iter()
+        .map(|file| WatchedFile::new(file))
+        .collect::<Result<_, _>>()?;
+    let snapshot_file = current
+        .map(|current| WatchedFile::new(&snapshots.file(current.last)))
+        .transpose()?;
+
     let shared_db = SharedDatabase::new(db, &outline);
     let cleanup = CleanupThread::start(shared_db.clone(), snapshots.clone())?;
     // An earlier process may have compacted the log, and stopped before it freed the disk space.
     cleanup.wake();
+
     let store = FolderStore {
         shared_db,
         mark,
@@ -171,13 +181,17 @@ fn open_locked(
 /// Returns whether the folder contains a database. Fails if the mark file shows that the folder cannot be used.
 fn has_database(folder: &Folder, record: MarkRecord) -> Result<bool, OpenError> {
     let dir = folder.path().to_owned();
-    let marked = record.required;
     record.check_enabled(&dir)?;
     record.store.check_usable(&dir, OpenMode::Read)?;
-    match record.store.exists_in(&dir)? {
-        false if !record.is_fresh() => Err(OpenError::DatabaseMissing { dir, marked }),
-        exists => Ok(exists),
+
+    let exists = record.store.exists_in(&dir)?;
+    if !exists && !record.is_fresh() {
+        return Err(OpenError::DatabaseMissing {
+            dir,
+            marked: record.required,
+        });
     }
+    Ok(exists)
 }
 
 /// Increments the number of starts durably, first in the database and then in the mark file.
@@ -190,8 +204,10 @@ fn increment_start_count(
 ) -> Result<(), StorageError> {
     let mut change = Change::new();
     state::put(&mut change, "identity", &owner);
-    mark.set_frame(db.write(&mut change)?.frame);
+    let written = db.write(&mut change)?;
+    mark.set_frame(written.frame);
     crash_point::crash_if_requested(CrashPoint::IdentityWritten)?;
+
     // An earlier process may have created files, and stopped before it synced the folder.
     sync_folder(folder.path())?;
     mark.write_both(owner.node, found.durable_state(owner.start_count))
@@ -224,13 +240,18 @@ pub(crate) fn inspect_folder(folder: Folder, purpose: OpenMode) -> Result<Folder
         let mark = dir.join(mark::FILE);
         return Err(OpenError::MarkMissing { mark });
     };
-    let checked = has_database(&folder, mark)?.then(|| open_checked(&folder, mark, purpose));
-    let database = match checked.transpose() {
-        // An error in a new folder means that the creation of the database was interrupted, so treat the database as
-        // missing.
-        Err(OpenError::Storage(StorageError::Database { .. })) if mark.is_fresh() => None,
-        checked => checked?,
+
+    let database = if has_database(&folder, mark)? {
+        match open_checked(&folder, mark, purpose) {
+            // An error in a new folder means that the creation of the database was interrupted, so treat the
+            // database as missing.
+            Err(OpenError::Storage(StorageError::Database { .. })) if mark.is_fresh() => None,
+            checked => Some(checked?),
+        }
+    } else {
+        None
     };
+
     Ok(FolderView {
         folder,
         mark,
@@ -273,6 +294,7 @@ fn check_snapshot(
         }) if is_optional => return Ok(()),
         Err(error) => error,
     };
+
     let file = folder.snapshot_path(pointer.meta.last);
     if !exists(&file).map_err(StorageError::io("access", &file))? || file.is_dir() {
         return Err(OpenError::SnapshotMissing { file });
@@ -286,6 +308,7 @@ pub(crate) fn make_writable(
     found: &DatabaseContent,
 ) -> Result<Box<dyn Database>, StorageError> {
     let db = db.into_writable()?;
+
     let start = found.outline.start().index;
     let expected = found.outline.last().index;
     let mut last = start;
@@ -293,7 +316,9 @@ pub(crate) fn make_writable(
         last = run.last_index();
         Ok(true)
     })?;
-    if (expected == start || last == expected) && NodeRecords::load(&*db)? == found.records {
+
+    let has_same_end = expected == start || last == expected;
+    if has_same_end && NodeRecords::load(&*db)? == found.records {
         return Ok(db);
     }
     Err(db.damage_error(StoredItem::Database, Damage::Changed))
@@ -306,6 +331,7 @@ fn open_mark(folder: &Folder, node: Option<NodeId>, new: StoreKind) -> Result<Ma
         folder.restore_privacy()?;
         return Ok(mark);
     }
+
     // The mark file is created before the database and the snapshots. If one of them exists, the mark file was lost.
     let database = folder.database_path();
     let has_snapshot = !SnapshotFiles::new(dir, None, None).list()?.is_empty();
@@ -313,12 +339,11 @@ fn open_mark(folder: &Folder, node: Option<NodeId>, new: StoreKind) -> Result<Ma
         let mark = dir.join(mark::FILE);
         return Err(OpenError::MarkMissing { mark });
     }
+
     new.check_usable(dir, OpenMode::Create)?;
     folder.make_private()?;
-    Ok(Mark::create(
-        dir,
-        MarkRecord::new(node, random_incarnation()?, new),
-    )?)
+    let record = MarkRecord::new(node, random_incarnation()?, new);
+    Ok(Mark::create(dir, record)?)
 }
 
 impl OpenError {

@@ -78,6 +78,7 @@ impl SharedDatabase {
             let first = start.next();
             return StorageError::Compacted { first };
         }
+
         let last = self.last_index().min(index.prev());
         StorageError::Missing { index, last }
     }
@@ -118,8 +119,10 @@ impl LogReader for SharedDatabase {
         if from > through {
             return Err(StorageError::EmptyRange { from, through });
         }
+
         let guard = self.read_lock();
         let db = guard.as_deref().ok_or(StorageError::Closed)?;
+
         let mut entries = Vec::new();
         let mut bytes = 0;
         let read = for_each_entry(db, from, through, |entry| {
@@ -127,7 +130,9 @@ impl LogReader for SharedDatabase {
             entries.push(entry);
             bytes < bytes_max
         });
-        if from <= self.last_compacted_index() || read.is_ok() && entries.is_empty() {
+
+        let found_nothing = read.is_ok() && entries.is_empty();
+        if from <= self.last_compacted_index() || found_nothing {
             return Err(self.missing_entry_error(from));
         }
         match read {
@@ -141,24 +146,28 @@ impl LogReader for SharedDatabase {
         let db = guard
             .as_deref()
             .ok_or((LogIndex::ZERO, StorageError::Closed))?;
+
         let start = self.last_compacted_index();
-        db.check(start.next(), position)
-            .or_else(|(through, error)| {
-                let through = through.min(self.last_index());
-                let new_start = self.last_compacted_index();
-                // A compaction during the check may have removed the file.
-                match new_start > start && new_start >= through {
-                    true => Ok(Some(0)),
-                    false => Err((through, error)),
-                }
-            })
+        let (through, error) = match db.check(start.next(), position) {
+            Ok(bytes) => return Ok(bytes),
+            Err(failure) => failure,
+        };
+
+        let through = through.min(self.last_index());
+        let new_start = self.last_compacted_index();
+        // A compaction during the check may have removed the file.
+        if new_start > start && new_start >= through {
+            Ok(Some(0))
+        } else {
+            Err((through, error))
+        }
     }
 
     fn isolate_damage(&self, index: LogIndex) -> LogIndex {
-        let through = self
-            .read_lock()
-            .as_deref()
-            .map(|db| db.isolate_damage(index));
-        through.map_or(index, |through| through.min(self.last_index()).max(index))
+        let through = match self.read_lock().as_deref() {
+            Some(db) => db.isolate_damage(index),
+            None => return index,
+        };
+        through.min(self.last_index()).max(index)
     }
 }

@@ -55,6 +55,7 @@ impl NodeRecords {
         let mut all = Vec::new();
         self.revision.write(&mut all);
         self.cluster.map(|cluster| cluster.0).write(&mut all);
+
         let member_count = self.members.as_ref().map(|members| members.len() as u64);
         member_count.write(&mut all);
         if let Some(members) = &self.members {
@@ -66,17 +67,21 @@ impl NodeRecords {
         if let Some(forced) = &self.forced {
             forced.write(&mut all);
         }
+
         for (name, at) in &self.cursors {
             records::put_bytes(&mut all, name.as_bytes());
             at.write(&mut all);
         }
+
         crc32c::crc32c(&all)
     }
+
     /// Returns the most recently stored cluster members, from the current record or from the record of an earlier
     /// version.
     pub(crate) fn last_known_members(&self) -> Option<Configuration> {
-        let members = || Some(Configuration::of_folders(self.members.clone()?));
-        self.known_members.clone().or_else(members)
+        self.known_members
+            .clone()
+            .or_else(|| self.members.clone().map(Configuration::of_folders))
     }
 
     pub(crate) fn load(db: &dyn Database) -> Result<Self, StorageError> {
@@ -94,8 +99,12 @@ impl NodeRecords {
                 .map_err(|damage| db.damage_error(StoredItem::Record(CURSOR_PREFIX), damage))?,
             revision: counted.map_or(0, |counted| counted.change_count),
         };
+
         // A new folder has no stored checksum, so expect the checksum of empty records.
-        let sum = counted.map_or_else(|| Self::default().checksum(), |counted| counted.sum);
+        let sum = match counted {
+            Some(counted) => counted.sum,
+            None => Self::default().checksum(),
+        };
         if sum != state.checksum() {
             return Err(db.damage_error(StoredItem::Record("records"), Damage::NotTogether));
         }
@@ -104,7 +113,8 @@ impl NodeRecords {
 
     /// Updates the stored cluster members in `self`, and adds the corresponding write to `change`.
     pub(crate) fn set_known_members(&mut self, change: &mut Change, known: &Configuration) {
-        if self.members.take().is_some() {
+        if self.members.is_some() {
+            self.members = None;
             change.delete_record(&key("members"));
         }
         put(change, "known", known);
@@ -124,9 +134,11 @@ impl NodeRecords {
     /// contain the changed records.
     pub(crate) fn count_change(&mut self, change: &mut Change) {
         self.revision += 1;
-        let change_count = self.revision;
-        let sum = self.checksum();
-        put(change, "records", &RecordsSummary { change_count, sum });
+        let summary = RecordsSummary {
+            change_count: self.revision,
+            sum: self.checksum(),
+        };
+        put(change, "records", &summary);
     }
 }
 
@@ -182,6 +194,7 @@ mod tests {
             ..NodeRecords::default()
         };
         assert_eq!(state.checksum(), 0x752f776d);
+
         let known = state.last_known_members();
         assert_eq!(known, Some(Configuration::of_folders(members)));
         assert_ne!(

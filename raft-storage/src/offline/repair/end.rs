@@ -33,10 +33,15 @@ pub(super) fn last_entry(
     let last = match mark.store {
         StoreKind::Segments => follow_later_frames(dir, mark)?,
         // A lost truncation leaves a log that is long enough, but has other entries.
-        StoreKind::RocksDb => (!own.ends_with_damage && own.has(marked)).then_some(found),
+        StoreKind::RocksDb if own.ends_with_damage || !own.has(marked) => None,
+        StoreKind::RocksDb => Some(found),
     };
+
     // The mark file claims no entry while a snapshot is about to replace the log.
-    Ok(last.filter(|last| *last != LogId::ZERO || found == LogId::ZERO))
+    if last == Some(LogId::ZERO) && found != LogId::ZERO {
+        return Ok(None);
+    }
+    Ok(last)
 }
 
 /// Reads the frames after the frame that the mark file names. Returns the resulting end of the log, if all these frames
@@ -44,6 +49,7 @@ pub(super) fn last_entry(
 fn follow_later_frames(dir: &Path, mark: MarkRecord) -> Result<Option<LogId>, StorageError> {
     let mut last = Some(mark.required.position);
     let mut next = mark.frame.frame_number + 1;
+
     let mut paths = files(dir, SEGMENT_EXTENSION);
     paths.sort();
     for path in paths {
@@ -51,6 +57,7 @@ fn follow_later_frames(dir: &Path, mark: MarkRecord) -> Result<Option<LogId>, St
         let Some(segment) = number.filter(|number| *number >= mark.frame.segment) else {
             continue;
         };
+
         let bytes = fs::read(&path).map_err(StorageError::io("read", &path))?;
         for offset in (0..bytes.len()).step_by(SECTOR_BYTES) {
             let at = Position::start_of(segment).plus(offset);
@@ -58,17 +65,22 @@ fn follow_later_frames(dir: &Path, mark: MarkRecord) -> Result<Option<LogId>, St
             let Some(header) = Header::decode(rest, at).filter(|it| it.frame_number >= next) else {
                 continue;
             };
+
             // The replay ignores a frame beyond the mark file even if only one of its runs is damaged. The frame's
             // records would then be lost.
             let mut is_intact = header.frame_number == next;
-            let frame = header.frame(rest, |_| is_intact = false);
-            let Some(frame) = frame.filter(|_| is_intact) else {
+            let Some(frame) = header.frame(rest, |_| is_intact = false) else {
                 return Ok(None);
             };
+            if !is_intact {
+                return Ok(None);
+            }
+
             next += 1;
             for (item, _) in frame::items(frame, at.offset) {
                 last = match item {
-                    Item::PutRun { first, value } => (run::decode_header(first, value).ok())
+                    Item::PutRun { first, value } => run::decode_header(first, value)
+                        .ok()
                         .map(|run| LogId::new(run.first.term, run.last_index())),
                     Item::DeleteRuns { from, .. } => last.filter(|last| last.index < from),
                     _ => last,

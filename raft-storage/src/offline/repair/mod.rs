@@ -68,6 +68,7 @@ pub struct RepairReport {
 pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, OfflineError> {
     check_is_stopped(dir)?;
     check_backup_target(dir, to)?;
+
     let mark = Mark::read(dir).ok().flatten();
     if !verify(dir)?.has_damage() {
         let dir = dir.to_owned();
@@ -76,6 +77,7 @@ pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, O
     if let Err(error @ (OpenError::NewerFormat { .. } | OpenError::Mixed { .. })) = inspect(dir) {
         return Err(error.into());
     }
+
     let mut report = RepairReport::default();
     let temporary = TemporaryFolder::create(to)?;
     let mut sources = match Source::open(dir, dir)? {
@@ -85,6 +87,7 @@ pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, O
             return Ok(report);
         }
     };
+
     let unpacked = TemporaryFolder::create(&temporary.dir.join("backups"))?;
     for (number, path) in from.iter().enumerate() {
         let mut folder = path.clone();
@@ -99,6 +102,7 @@ pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, O
             }
             unpack(path, &folder)?;
         }
+
         check_is_data_folder(&folder)?;
         let cluster = sources[0].cluster();
         let reason = match Source::open(&folder, path)? {
@@ -112,15 +116,19 @@ pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, O
         let path = path.display();
         report.notes.push(format!("ignored {path}: {reason}"));
     }
+
     report.copy = write_copy(dir, mark, &sources, &temporary.dir, &mut report)?;
     drop((sources, unpacked));
+
     // A node can start on a folder whose only damage is in its snapshot.
     check_is_stopped(dir)?;
     if Mark::read(dir).ok().flatten() != mark {
-        let dir = dir.to_owned();
-        let tries = 1;
-        return Err(OfflineError::Moving { dir, tries });
+        return Err(OfflineError::Moving {
+            dir: dir.to_owned(),
+            tries: 1,
+        });
     }
+
     if report.copy.is_some() {
         temporary.rename_to(to)?;
     }
@@ -138,18 +146,34 @@ fn write_copy(
 ) -> Result<Option<BackupSummary>, OfflineError> {
     let own = &sources[0];
     let mut change = Change::new();
+
     // The remaining half of a damaged mark file may be outdated.
-    let certain = mark.filter(|_| matches!(Mark::find_damage(dir), Ok([None, None])));
-    let last = certain.map_or(Ok(None), |mark| end::last_entry(dir, mark, own))?;
-    let mut add_missing_if = |is_missing: bool, what: &str| {
-        report.missing.extend(is_missing.then(|| what.to_owned()));
+    let certain = match mark {
+        Some(mark) if matches!(Mark::find_damage(dir), Ok([None, None])) => Some(mark),
+        _ => None,
     };
-    let what = "the mark file, which records the last vote and the end of the log";
-    add_missing_if(certain.is_none(), what);
-    let what = "the last write, which may have been acknowledged";
-    add_missing_if(certain.is_some() && last.is_none(), what);
-    let what = "all writes since this folder was disabled";
-    add_missing_if(mark.is_some_and(|it| it.conversion_id.is_some()), what);
+    let last = match certain {
+        Some(mark) => end::last_entry(dir, mark, own)?,
+        None => None,
+    };
+
+    let mut add_missing_if = |is_missing: bool, what: &str| {
+        if is_missing {
+            report.missing.push(what.to_owned());
+        }
+    };
+    add_missing_if(
+        certain.is_none(),
+        "the mark file, which records the last vote and the end of the log",
+    );
+    add_missing_if(
+        certain.is_some() && last.is_none(),
+        "the last write, which may have been acknowledged",
+    );
+    add_missing_if(
+        mark.is_some_and(|mark| mark.conversion_id.is_some()),
+        "all writes since this folder was disabled",
+    );
 
     let marked = mark.map(|mark| mark.required).unwrap_or_default();
     let stored: HardState = own.record("hard_state").unwrap_or_default();
@@ -160,21 +184,31 @@ fn write_copy(
 
     let loaded = NodeRecords::load(&*own.db).ok();
     let is_current = |records: &NodeRecords| records.revision >= marked.records;
-    let what = "a change of the members, the cluster id or the cursors";
-    add_missing_if(!loaded.as_ref().is_some_and(is_current), what);
+    add_missing_if(
+        !loaded.as_ref().is_some_and(is_current),
+        "a change of the members, the cluster id or the cursors",
+    );
     let mut records = copy_records(own, loaded, &mut change);
 
     let stored: Option<FolderOwner> = own.record("identity");
-    let incarnation = stored.map(|it| it.incarnation);
-    let Some(incarnation) = mark.map(|mark| mark.incarnation).or(incarnation) else {
-        return Ok(None);
+    let incarnation = match (mark, stored) {
+        (Some(mark), _) => mark.incarnation,
+        (None, Some(owner)) => owner.incarnation,
+        (None, None) => return Ok(None),
     };
-    let what = "the log store of this folder";
-    add_missing_if(stored.is_some_and(|it| it.incarnation != incarnation), what);
+    add_missing_if(
+        stored.is_some_and(|owner| owner.incarnation != incarnation),
+        "the log store of this folder",
+    );
+
     let owner = FolderOwner {
-        node: (mark.and_then(|it| it.owner)).or(stored.and_then(|it| it.node)),
+        node: mark
+            .and_then(|mark| mark.owner)
+            .or(stored.and_then(|owner| owner.node)),
         incarnation,
-        start_count: marked.starts.max(stored.map_or(0, |it| it.start_count)),
+        start_count: marked
+            .starts
+            .max(stored.map_or(0, |owner| owner.start_count)),
     };
     state::put(&mut change, "identity", &owner);
     state::put(&mut change, "hard_state", &hard_state);
@@ -183,12 +217,16 @@ fn write_copy(
     let Some(log) = ProvenLog::longest(sources, last, report) else {
         return Ok(None);
     };
-    let copied_at = log.donor.and(log.snapshot).map(|(meta, _)| meta.last.index);
+    let copied_at = match log.snapshot {
+        Some((meta, _)) if log.donor.is_some() => Some(meta.last.index),
+        _ => None,
+    };
     if copied_at.is_some() {
         records.set_cursor(&mut change, COPY, copied_at);
         records.set_cursor(&mut change, OUTVOTED, None);
         records.count_change(&mut change);
     }
+
     let store = mark.map_or(StoreKind::Segments, |mark| mark.store);
     let mut mark = MarkRecord::new(owner.node, incarnation, store);
     mark.conversion_id = (!report.missing.is_empty()).then_some(INCOMPLETE_REPAIR);
@@ -198,21 +236,26 @@ fn write_copy(
         hard_state,
         position: log.last,
     };
+
     let copy = create_folder(to, mark, |db, to| {
         log.copy_snapshot(to, &mut change)?;
         copy_state(&dir.join(SET_ASIDE_FOLDER), &to.join(SET_ASIDE_FOLDER))?;
+
         // A node rejects a state that is ahead of its log. So an incomplete copy gets the state machine's database only
         // if the node could not rebuild that database from the snapshot.
-        if report.missing.is_empty() || log.snapshot.is_some_and(|it| it.1.is_checkpoint) {
+        if report.missing.is_empty() || log.snapshot.is_some_and(|(_, file)| file.is_checkpoint) {
             copy_state(&dir.join(STATE_FOLDER), &to.join(STATE_FOLDER))?;
         }
-        if let Some(index) = copied_at.filter(|_| own.is_outvoted()) {
+        if let Some(index) = copied_at
+            && own.is_outvoted()
+        {
             set_state_aside(to, index)?;
         }
+
         log.copy_entries(db, &mut change, &mut report.notes)?;
         Ok(db.write(&mut change)?.frame)
-    });
-    copy.map(Some)
+    })?;
+    Ok(Some(copy))
 }
 
 fn index(id: &LogId) -> u64 {
@@ -229,6 +272,7 @@ fn copy_records(own: &Source, loaded: Option<NodeRecords>, change: &mut Change) 
         }
         return loaded;
     }
+
     let mut kept = NodeRecords {
         cluster: own.cluster(),
         forced: own.record("forced"),

@@ -68,6 +68,7 @@ pub fn restore_before(
     check_backup_target(from, to)?;
     let temporary = TemporaryFolder::create(to)?;
     let unpacked = TemporaryFolder::create(&temporary.dir.join("backups"))?;
+
     let mut sources = Vec::new();
     let mut marks = Vec::new();
     for path in std::iter::once(from).chain(logs.iter().map(PathBuf::as_path)) {
@@ -76,34 +77,35 @@ pub fn restore_before(
             folder = unpacked.dir.join(sources.len().to_string());
             unpack(path, &folder)?;
         }
+
         // This rejects a damaged log, because a lost write may have overwritten the last intact entry of such a log.
         marks.push(read_folder(&folder)?.mark);
-        let source = Source::open(&folder, path)?;
-        sources.push(source.map_err(|why| refuse(format!("{}: {why}", path.display())))?);
+        let source = Source::open(&folder, path)?
+            .map_err(|why| refuse(format!("{}: {why}", path.display())))?;
+        sources.push(source);
     }
+
     let records = NodeRecords::load(&*sources[0].db)?;
     let dir = from.to_owned();
-    let (
-        Some(
-            owner @ FolderOwner {
-                node: Some(node), ..
-            },
-        ),
-        Some(_),
-    ) = (records.owner, records.cluster)
-    else {
+    let owner = match records.owner {
+        Some(owner) if records.cluster.is_some() => owner,
+        _ => return Err(OfflineError::NoCluster { dir }),
+    };
+    let Some(node) = owner.node else {
         return Err(OfflineError::NoCluster { dir });
     };
     if was_removed(owner.node, records.last_known_members().as_ref()) {
         return Err(OfflineError::Departed { dir, node });
     }
+
     check_sources(&sources, before).map_err(refuse)?;
     let (log, next) = choose_log(&sources, before).map_err(refuse)?;
-    let has_copied_database = log.snapshot.is_some_and(|it| it.1.is_checkpoint);
-    let mut notes = Vec::from_iter(
-        log.donor
-            .map(|it| format!("took the snapshot from {}", it.name.display())),
-    );
+    let has_copied_database = log.snapshot.is_some_and(|(_, file)| file.is_checkpoint);
+
+    let mut notes = Vec::new();
+    if let Some(donor) = log.donor {
+        notes.push(format!("took the snapshot from {}", donor.name.display()));
+    }
     if log.snapshot.is_some() && log.donor.unwrap_or(&sources[0]).is_tied() {
         notes.push(
             "warning: this state is from a time when the replicas differed, so it may be wrong"
@@ -122,15 +124,13 @@ pub fn restore_before(
         hard_state: votes.max_by_key(|it| it.term).unwrap_or_default(),
         position: log.last,
     };
-    state::put(
-        &mut change,
-        "identity",
-        &FolderOwner {
-            start_count: 0,
-            ..owner
-        },
-    );
+    let identity = FolderOwner {
+        start_count: 0,
+        ..owner
+    };
+    state::put(&mut change, "identity", &identity);
     state::put(&mut change, "hard_state", &mark.required.hard_state);
+
     let copy = create_folder(&temporary.dir, mark, |db, to| {
         if has_copied_database {
             check_is_stopped(from)?;
@@ -140,13 +140,16 @@ pub fn restore_before(
                 return Err(OfflineError::Moving { dir, tries: 1 });
             }
         }
+
         log.copy_snapshot(to, &mut change)?;
         log.copy_entries(db, &mut change, &mut notes)?;
         Ok(db.write(&mut change)?.frame)
     })?;
+
     let left_out = next.and_then(|id| sources.iter().find_map(|it| it.entry(id)));
     let newest = sources.iter().map(Source::last).max().unwrap_or_default();
     drop((sources, unpacked));
+
     let copy = finish_restore(from, temporary, to, copy)?;
     Ok(RestoreReport {
         copy,
@@ -161,6 +164,7 @@ fn check_sources(sources: &[Source], before: LogIndex) -> Result<(), String> {
     if before.0 < 2 {
         return Err("a cluster needs its first entry, so the lowest index is 2".to_owned());
     }
+
     for source in sources {
         let name = source.name.display();
         let first = sources[0].name.display();
@@ -194,37 +198,46 @@ fn choose_log(
         Some((log.id_at(before.prev())?, log.id_at(before)))
     });
     let (last, next) = found.ok_or_else(|| describe_gap(sources, before, before.prev()))?;
-    if let Some(LogId { index, .. }) = ends.pop().filter(|newest| newest.index < last.index) {
+
+    if let Some(&LogId { index, .. }) = ends.last()
+        && index < last.index
+    {
         return Err(format!(
             "the newest log ends at entry {index}, and has replaced the later entries of the other sources"
         ));
     }
+
     let mut log = ProvenLog::prove(sources, last);
     // A run can still contain compacted entries.
-    log.start_after(
-        sources
-            .iter()
-            .map(|it| it.pointer().log_start)
-            .min()
-            .unwrap_or_default(),
-    );
+    let earliest_start = sources
+        .iter()
+        .map(|source| source.pointer().log_start)
+        .min()
+        .unwrap_or_default();
+    log.start_after(earliest_start);
 
-    let trusted = sources
+    let is_whole = log.start == LogId::ZERO;
+    let is_doubtful = |source: &Source| source.is_outvoted() || (source.is_tied() && is_whole);
+    let best = sources
         .iter()
         .enumerate()
-        .filter(|(_, it)| !(it.is_outvoted() || it.is_tied() && log.start == LogId::ZERO));
-    let fitting = trusted
-        .flat_map(|(number, it)| it.snapshots.iter().map(move |snapshot| (number, snapshot)))
+        .filter(|(_, source)| !is_doubtful(source))
+        .flat_map(|(number, source)| {
+            source
+                .snapshots
+                .iter()
+                .map(move |snapshot| (number, snapshot))
+        })
         .filter(|(_, (meta, _))| log.id_at(meta.last.index) == Some(meta.last))
-        .filter(|(number, (_, file))| {
-            !file.is_checkpoint || *number == 0 && log.start != LogId::ZERO
-        });
-    match fitting.min_by_key(|(number, (_, file))| (file.is_checkpoint, sources[*number].is_tied()))
-    {
+        .filter(|(number, (_, file))| !file.is_checkpoint || (*number == 0 && !is_whole))
+        .min_by_key(|(number, (_, file))| (file.is_checkpoint, sources[*number].is_tied()));
+
+    match best {
         Some((number, snapshot)) => {
-            (log.snapshot, log.donor) = (Some(snapshot), (number > 0).then(|| &sources[number]));
+            log.snapshot = Some(snapshot);
+            log.donor = (number > 0).then(|| &sources[number]);
         }
-        None if log.start == LogId::ZERO => {}
+        None if is_whole => {}
         None => return Err(describe_gap(sources, before, log.start.index)),
     }
     Ok((log, next))
@@ -239,6 +252,7 @@ fn describe_gap(sources: &[Source], before: LogIndex, through: LogIndex) -> Stri
         .filter(|it| it.pointer().log_start.index < through)
         .filter_map(|it| it.last_before(through));
     let first = earlier.map(|id| id.index).max().unwrap_or_default().next();
+
     let mut why = format!("the entries from {first} through {through} are missing");
     for source in sources {
         let name = source.name.display();

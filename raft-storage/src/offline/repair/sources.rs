@@ -68,6 +68,7 @@ impl Source {
         let Some(db) = open_unchecked(dir)? else {
             return Ok(None);
         };
+
         let mut runs = Vec::new();
         let mut ends_with_damage = false;
         let mut errors = db.damage().to_vec();
@@ -79,6 +80,7 @@ impl Source {
             }
             true
         });
+
         for error in errors {
             if let StorageError::Damaged { damage, .. } = error
                 && matches!(damage, Damage::NewerVersion { .. })
@@ -86,6 +88,7 @@ impl Source {
                 return Err(error.into());
             }
         }
+
         let files = SnapshotFiles::new(dir, None, None).list()?;
         let mut source = Self {
             name: name.to_owned(),
@@ -96,6 +99,7 @@ impl Source {
             snapshots: Vec::new(),
             has_snapshot_files: !files.is_empty(),
         };
+
         let pointer = source.pointer();
         if let Ok(file) = folder.snapshot(pointer.file_id()) {
             source.snapshots.push((pointer.meta.clone(), file));
@@ -133,10 +137,13 @@ impl Source {
 
     /// Reads the entry `id`, if this source has it.
     pub(super) fn entry(&self, id: LogId) -> Option<Entry> {
-        let mut found = None;
         self.run_with(id)?;
-        for_each_entry(&*self.db, id.index, id.index, |it| {
-            found.replace(it).is_none()
+
+        let mut found = None;
+        for_each_entry(&*self.db, id.index, id.index, |entry| {
+            let is_first = found.is_none();
+            found = Some(entry);
+            is_first
         })
         .ok()?;
         found
@@ -148,10 +155,12 @@ impl Source {
 
     /// Returns the last entry of an intact run or of a snapshot that is before `limit`.
     pub(super) fn last_before(&self, limit: LogIndex) -> Option<LogId> {
-        let runs = self.runs.iter();
-        let ends = runs.map(|run| LogId::new(run.first.term, run.last_index()));
-        let ends = ends.chain([self.pointer().meta.last]);
-        ends.filter(|id| id.index < limit).max_by_key(index)
+        self.runs
+            .iter()
+            .map(|run| LogId::new(run.first.term, run.last_index()))
+            .chain([self.pointer().meta.last])
+            .filter(|id| id.index < limit)
+            .max_by_key(index)
     }
 
     pub(super) fn last(&self) -> LogId {
@@ -207,13 +216,17 @@ impl<'s> ProvenLog<'s> {
             if log.choose_snapshot(&mut report.notes) {
                 return Some(log);
             }
+
             let gap_end = log.start.index;
-            let earlier = sources[0].last_before(gap_end);
-            let Some(earlier) = earlier.filter(|it| it.index >= covered.index) else {
-                break;
+            let earlier = match sources[0].last_before(gap_end) {
+                Some(earlier) if earlier.index >= covered.index => earlier,
+                _ => break,
             };
+
             let first = earlier.index.next();
-            (report.missing).push(format!("the entries from {first} through {gap_end}"));
+            report
+                .missing
+                .push(format!("the entries from {first} through {gap_end}"));
             if gap_end < last.index {
                 let first = gap_end.next();
                 let through = last.index;
@@ -223,17 +236,24 @@ impl<'s> ProvenLog<'s> {
             }
             last = earlier;
         }
-        let what = "an intact snapshot that fits the log, or the entries before it";
-        report.missing.push(what.to_owned());
+
+        report
+            .missing
+            .push("an intact snapshot that fits the log, or the entries before it".to_owned());
         None
     }
 
     /// Proves the entries from `last` backwards, until no source has the preceding entry.
     pub(super) fn prove(sources: &'s [Source], last: LogId) -> Self {
+        let find = |id| {
+            sources
+                .iter()
+                .enumerate()
+                .find_map(|(number, source)| Some((number, source.run_with(id)?)))
+        };
+
         let mut start = last;
         let mut pieces = Vec::new();
-        let find =
-            |id| (sources.iter().enumerate()).find_map(|(n, it)| Some((n, it.run_with(id)?)));
         while let Some((source, run)) = find(start) {
             let through = start.index;
             start = LogId::new(run.term_before, run.first.index.prev());
@@ -244,6 +264,7 @@ impl<'s> ProvenLog<'s> {
             });
         }
         pieces.reverse();
+
         Self {
             sources,
             snapshot: None,
@@ -257,8 +278,10 @@ impl<'s> ProvenLog<'s> {
     /// Returns the id of the entry at `index`, or `None` if `index` is before the start or after the last entry.
     pub(super) fn id_at(&self, index: LogIndex) -> Option<LogId> {
         if index <= self.start.index {
-            return (index == self.start.index && index <= self.last.index).then_some(self.start);
+            let is_start = index == self.start.index && index <= self.last.index;
+            return is_start.then_some(self.start);
         }
+
         let piece = self.pieces.iter().find(|piece| piece.through >= index)?;
         Some(LogId::new(piece.run.first.term, index))
     }
@@ -273,11 +296,12 @@ impl<'s> ProvenLog<'s> {
     /// a snapshot, and no snapshot is usable.
     fn choose_snapshot(&mut self, notes: &mut Vec<String>) -> bool {
         let own = &self.sources[0];
-        let pointer = self.sources[0].pointer();
-        if self.start == LogId::ZERO && pointer.meta.last == LogId::ZERO && !own.has_snapshot_files
-        {
+        let pointer = own.pointer();
+        let had_snapshot = pointer.meta.last != LogId::ZERO || own.has_snapshot_files;
+        if self.start == LogId::ZERO && !had_snapshot {
             return true;
         }
+
         for (number, source) in self.sources.iter().enumerate() {
             if number > 0 && source.is_outvoted() {
                 notes.push(format!(
@@ -286,21 +310,26 @@ impl<'s> ProvenLog<'s> {
                 ));
                 continue;
             }
+
             for snapshot @ (SnapshotMeta { last, .. }, file) in &source.snapshots {
                 let start = std::cmp::min_by_key(pointer.log_start, *last, index);
                 let drops_entries = self.start.index > start.index;
                 let has_last = |piece: &Piece| contains(piece.run.first, piece.through, *last);
+                let fits_log = *last == self.start || self.pieces.iter().any(has_last);
+
                 // An older snapshot can be followed by configurations that a recovery has overridden. Only the source's
                 // own records say so.
                 let is_overridden = last.index < pointer.meta.last.index
                     && source.record::<ForcedConfiguration>("forced").is_some();
-                let is_usable = (*last == self.start || self.pieces.iter().any(has_last))
-                    && (number == 0 || !file.is_checkpoint && !is_overridden)
+                let is_transferable = !file.is_checkpoint && !is_overridden;
+                let is_usable = fits_log
+                    && (number == 0 || is_transferable)
                     && (!drops_entries || has_state_machine(file))
                     && (0..file.info().chunks()).all(|chunk| file.read_chunk(chunk).is_ok());
                 if !is_usable {
                     continue;
                 }
+
                 if number > 0 && source.is_tied() {
                     let name = source.name.display();
                     notes.push(format!(
@@ -318,16 +347,17 @@ impl<'s> ProvenLog<'s> {
                         "dropped the entries from {first} through {through}, which the snapshot covers"
                     ));
                 }
+
                 self.start_after(start);
                 self.snapshot = Some(snapshot);
                 return true;
             }
         }
+
         let is_whole = self.start == LogId::ZERO && pointer.log_start == LogId::ZERO;
-        notes.extend(
-            is_whole
-                .then(|| "dropped the snapshot, because the log has all its entries".to_owned()),
-        );
+        if is_whole {
+            notes.push("dropped the snapshot, because the log has all its entries".to_owned());
+        }
         is_whole
     }
 
@@ -358,13 +388,15 @@ impl<'s> ProvenLog<'s> {
     ) -> Result<(), StorageError> {
         for pieces in self.pieces.chunk_by(|a, b| a.source == b.source) {
             let source = &self.sources[pieces[0].source];
-            let mut rest = pieces;
             let first = pieces[0].run.first.index;
-            let mut result = Ok(());
             let through = pieces[pieces.len() - 1].through;
+
+            let mut rest = pieces;
+            let mut result = Ok(());
             source.db.scan(first, through, &mut |item| {
                 if let ScanItem::Entries(run, value) = item
-                    && let Some(piece) = rest.first().filter(|piece| piece.run == run)
+                    && let Some(piece) = rest.first()
+                    && piece.run == run
                 {
                     result = self.copy_piece(piece, value, to, change);
                     rest = &rest[1..];
@@ -375,6 +407,7 @@ impl<'s> ProvenLog<'s> {
             if let Some(piece) = rest.first() {
                 return Err(source.db.run_damage_error(piece.run)(Damage::Changed));
             }
+
             if pieces[0].source > 0 {
                 let first = first.max(self.start.index.next());
                 let name = source.name.display();
@@ -399,19 +432,22 @@ impl<'s> ProvenLog<'s> {
     ) -> Result<(), StorageError> {
         let first = self.start.index.next();
         let mut entries = Vec::new();
-        let decoded = run::decode(run, &Bytes::copy_from_slice(value), first, |entry| {
+        run::decode(run, &Bytes::copy_from_slice(value), first, |entry| {
             let is_last = entry.id.index == through;
             entries.push(entry);
             !is_last
-        });
-        decoded.map_err(self.sources[source].db.run_damage_error(run))?;
+        })
+        .map_err(self.sources[source].db.run_damage_error(run))?;
+
         if change.size_bytes() >= BATCH_BYTES {
             to.write(change)?;
             change.clear();
         }
-        let before = match run.first.index < first {
-            true => run.first.term,
-            false => run.term_before,
+
+        let before = if run.first.index < first {
+            run.first.term
+        } else {
+            run.term_before
         };
         change.put_entries(before, &entries.iter().collect::<Vec<_>>());
         Ok(())
@@ -421,5 +457,6 @@ impl<'s> ProvenLog<'s> {
 /// Returns whether a snapshot replaces the commands that it covers. `raft-actor` records this in the second byte of the
 /// snapshot: 1 for the state of a state machine, and 2 for a checkpoint.
 fn has_state_machine(file: &SnapshotReader) -> bool {
-    (file.read_chunk(0)).is_ok_and(|data| matches!(data.get(1), Some(1 | 2)))
+    file.read_chunk(0)
+        .is_ok_and(|data| matches!(data.get(1), Some(1 | 2)))
 }

@@ -22,10 +22,9 @@ fn a_backup_is_complete_and_has_a_start_count_of_zero() {
         assert_eq!(copied.snapshot, Some(log_id(4, 250)));
         assert_eq!(all_entries(&to).unwrap(), all_entries(dir.path()).unwrap());
         assert_eq!(verify(&to).unwrap().problems, []);
-        let ours = status(dir.path()).unwrap();
-        let theirs = status(&to).unwrap();
-        let ours = ours.content.unwrap();
-        let theirs = theirs.content.unwrap();
+
+        let ours = status(dir.path()).unwrap().content.unwrap();
+        let theirs = status(&to).unwrap().content.unwrap();
         assert_eq!(theirs.owner.unwrap().2, 0);
         assert_eq!(
             DatabaseStatus {
@@ -122,6 +121,7 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
         let acknowledged = Mutex::new(LogId::ZERO);
         let temp = tempfile::tempdir().unwrap();
         let mut backups = 0;
+
         thread::scope(|scope| {
             let _stops = StopOnDrop(&stop);
             let writer = scope.spawn(|| {
@@ -131,6 +131,7 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
             while *acknowledged.lock().unwrap() == LogId::ZERO && !writer.is_finished() {
                 thread::yield_now();
             }
+
             // Continue until the writer has compacted its log and reopened its store.
             while (backups < 10 || acknowledged.lock().unwrap().term < Term(7))
                 && !writer.is_finished()
@@ -139,6 +140,7 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
                 let to = temp.path().join("copy");
                 let copied = backup(dir.path(), &to).unwrap();
                 assert!(copied.last >= before, "{copied:?} of {before}");
+
                 let opened = test_stores::open(&to, Some(NODE)).unwrap();
                 let recovered = opened.recovered;
                 assert!(recovered.last >= before, "{} of {before}", recovered.last);
@@ -151,11 +153,13 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
                     assert_eq!(read[0].id, before);
                 }
                 drop(opened.store);
+
                 assert_eq!(verify(&to).unwrap().problems, []);
                 assert_eq!(verify(dir.path()).unwrap().problems, []);
                 fs::remove_dir_all(&to).unwrap();
                 backups += 1;
             }
+
             stop.store(true, Ordering::Relaxed);
             writer.join().unwrap();
         });
@@ -174,6 +178,7 @@ impl Drop for StopOnDrop<'_> {
 fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId>) {
     let mut store = open_store(dir).store;
     store.record(&identity_update()).unwrap();
+
     let mut term = 1;
     let mut last = 0;
     let mut rounds = 0;
@@ -186,6 +191,7 @@ fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId
             last += 30;
             *acknowledged.lock().unwrap() = log_id(term, last);
         }
+
         // Append entries that are not acknowledged, and are truncated later.
         store
             .write(&suite::batch_of(term, last + 1..=last + 10))
@@ -193,6 +199,7 @@ fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId
         let mut truncation = Batch::new();
         truncation.push(None, Some(LogIndex(last + 1)), [].into());
         store.write(&truncation).unwrap();
+
         if rounds % 3 == 2 {
             compact(
                 &mut *store,
@@ -207,9 +214,11 @@ fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId
             store.close().unwrap();
             store = open_store(dir).store;
         }
+
         rounds += 1;
         term += 1;
     }
+
     store.close().unwrap();
 }
 
@@ -228,8 +237,11 @@ fn backups_and_restores_fill_an_existing_folder_in_place() {
             assert!(matches!(error, OpenError::NotEmpty { .. }), "{error}");
 
             copy(dir.path(), to).unwrap();
-            let names = fs::read_dir(to).unwrap().map(|it| it.unwrap().file_name());
-            let mut names: Vec<_> = names.filter(|name| name != "lock").collect();
+            let mut names: Vec<_> = fs::read_dir(to)
+                .unwrap()
+                .map(|it| it.unwrap().file_name())
+                .filter(|name| name != "lock")
+                .collect();
             names.sort();
             assert_eq!(names, ["db", "lost+found", "mark", "snapshots"]);
             assert_eq!(all_entries(to).unwrap(), all_entries(dir.path()).unwrap());

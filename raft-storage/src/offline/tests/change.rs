@@ -43,12 +43,14 @@ fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
         let file = export_to_file(dir.path(), temp.path());
         let named = status(dir.path()).unwrap().snapshot.unwrap().file;
         assert_eq!(fs::read(&file).unwrap(), fs::read(named).unwrap());
+
         let again = ExportTarget::File {
             path: &file,
             replace: false,
         };
         let error = export(dir.path(), ExportFormat::Raw, again).unwrap_err();
         assert!(matches!(error, OfflineError::Exists { .. }), "{error}");
+
         let mut raw = Vec::new();
         let done = export(
             dir.path(),
@@ -58,6 +60,7 @@ fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
         .unwrap();
         assert_eq!((raw, done.bytes), (snapshot_data(600_000), 600_000));
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
+
         let none = export(
             member_folder().path(),
             ExportFormat::Raw,
@@ -154,9 +157,12 @@ fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
         let refused = |content: &[u8]| {
             fs::write(&file, content).unwrap();
             let error = Import::plan(dir.path(), &file).unwrap_err().to_string();
-            let error = error.strip_prefix(file.to_str().unwrap()).unwrap();
-            error.to_owned()
+            error
+                .strip_prefix(file.to_str().unwrap())
+                .unwrap()
+                .to_owned()
         };
+
         for other in [&b""[..], &b"#!/bin/sh\necho a program\n"[..], &bytes[..5]] {
             let error = refused(other);
             assert!(
@@ -164,6 +170,7 @@ fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
                 "{error}"
             );
         }
+
         let mut flipped = bytes.clone();
         flipped[300_000] ^= 1;
         for (damaged, words) in [
@@ -199,6 +206,7 @@ fn an_import_refuses_unsuitable_snapshots() {
             assert!(file_contents(dir) == before);
             error
         };
+
         // The import refuses a snapshot file that is truncated or has a flipped bit.
         let bytes = fs::read(&file).unwrap();
         let damaged = temp.path().join("damaged");
@@ -210,6 +218,7 @@ fn an_import_refuses_unsuitable_snapshots() {
             fs::write(&damaged, &bytes[..at]).unwrap();
             refused(dir.path(), &damaged);
         }
+
         // The import refuses a snapshot of another cluster, and a folder that belongs to no cluster.
         let other = tempfile::tempdir().unwrap();
         let mut store = open_store(other.path()).store;
@@ -224,6 +233,7 @@ fn an_import_refuses_unsuitable_snapshots() {
                 ..MetadataUpdate::default()
             })
             .unwrap();
+
         // The import refuses a folder that is in use. The folder's files are not compared, because the open store
         // changes them in the background.
         let error = Import::plan(other.path(), &file).unwrap_err();
@@ -234,6 +244,7 @@ fn an_import_refuses_unsuitable_snapshots() {
             matches!(error, OfflineError::OtherCluster { .. }),
             "{error}"
         );
+
         // The import is refused if the node has run since the import was planned.
         let import = Import::plan(dir.path(), &file).unwrap();
         let mut store = open_store(dir.path()).store;
@@ -339,6 +350,7 @@ fn a_recovery_refuses_unknown_voters_and_folders_of_other_nodes() {
         let refused = |voters: &[u64]| {
             Recovery::plan(dir.path(), &node_ids(voters.iter().copied())).unwrap_err()
         };
+
         let error = refused(&[2, 9]);
         assert!(
             matches!(
@@ -356,9 +368,11 @@ fn a_recovery_refuses_unknown_voters_and_folders_of_other_nodes() {
             "{error}"
         );
         assert!(matches!(refused(&[]), OfflineError::NoVoters));
+
         let store = open_store(dir.path()).store;
         assert!(is_locked_error(&refused(&[2])));
         drop(store);
+
         let recovery = Recovery::plan(dir.path(), &node_ids([2])).unwrap();
         let mut store = open_store(dir.path()).store;
         assert!(is_locked_error(&recovery.carry_out().unwrap_err()));
@@ -423,6 +437,7 @@ fn members_only_in_the_log_can_be_recovered() {
         let moved = moved.clone();
         store.write(&configuration_batch(301, &in_log)).unwrap();
         store.close().unwrap();
+
         let error = Recovery::plan(dir.path(), &node_ids([2, 6])).unwrap_err();
         assert!(
             matches!(
@@ -434,9 +449,11 @@ fn members_only_in_the_log_can_be_recovered() {
             ),
             "{error}"
         );
+
         let recovery = Recovery::plan(dir.path(), &node_ids([1, 2, 4])).unwrap();
         assert_eq!(recovery.voters_before, node_ids([1, 2, 4]));
         recovery.carry_out().unwrap();
+
         let opened = open_store(dir.path());
         let mut expected = known_members([1, 2, 4]);
         expected.about.insert(NodeId(1), moved);
@@ -461,12 +478,14 @@ fn a_node_missing_from_its_own_log_can_be_recovered() {
         };
         store.record(&joined).unwrap();
         store.write(&vote_batch(4, None)).unwrap();
+
         // The log ends with an older configuration, which does not contain node 4.
         store.write(&suite::batch_of(4, 1..=300)).unwrap();
         store
             .write(&configuration_batch(301, &known_members([1, 2, 3])))
             .unwrap();
         store.close().unwrap();
+
         let error = Recovery::plan(dir.path(), &node_ids([3, 4])).unwrap_err();
         assert!(
             matches!(
@@ -478,8 +497,10 @@ fn a_node_missing_from_its_own_log_can_be_recovered() {
             ),
             "a removed node was accepted with its old log: {error}"
         );
+
         let recovery = Recovery::plan(dir.path(), &node_ids([2, 4])).unwrap();
         recovery.carry_out().unwrap();
+
         let expected = Configuration {
             last_id: NodeId(3),
             ..known_members([2, 4])

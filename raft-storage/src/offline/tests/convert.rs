@@ -28,14 +28,17 @@ fn a_conversion_keeps_everything_and_disables_the_original() {
         let [to, back, second] = ["to", "back", "second"].map(|name| temp.path().join(name));
         let content = |dir| (status(dir).unwrap().content, all_entries(dir).unwrap());
         let before = content(dir.path());
+
         assert_eq!(convert(dir.path(), &to).unwrap().entries, 200);
         assert_ne!(store_kind(&to).unwrap(), store);
         assert_eq!(content(&to), before);
         assert!(is_disabled(dir.path()));
+
         for target in [&second, &to] {
             let error = convert(dir.path(), target).unwrap_err().to_string();
             assert!(error.contains("was disabled by a conversion"), "{error}");
         }
+
         convert(&to, dir.path()).unwrap_err();
         convert(&to, &back).unwrap();
         assert_eq!(
@@ -43,6 +46,7 @@ fn a_conversion_keeps_everything_and_disables_the_original() {
             (store, before)
         );
         assert_eq!(verify(&back).unwrap().checked.chunks, 3);
+
         let running = open_store(&back);
         assert_eq!(running.identity.starts, 4);
         let error = convert(&back, &second).unwrap_err().to_string();
@@ -60,15 +64,18 @@ fn an_interrupted_conversion_is_completed_unless_its_copy_is_outdated() {
             let dir = member_folder();
             let temp = tempfile::tempdir().unwrap();
             let [outdated, to] = ["outdated", "to"].map(|name| temp.path().join(name));
+
             crash_point::request_crash_at(CrashPoint::ConvertedCopyCreated);
             convert(dir.path(), &outdated).unwrap_err();
             open_store(dir.path())
                 .store
                 .write(&suite::batch_of(4, 301..=301))
                 .unwrap();
+
             crash_point::request_crash_at(point);
             convert(dir.path(), &to).unwrap_err();
             assert!(is_disabled(&to), "{point:?}");
+
             convert(dir.path(), &outdated).unwrap_err();
             convert(dir.path(), &to).unwrap();
             assert!(

@@ -105,9 +105,11 @@ fn the_status_shows_unused_folders_and_those_of_removed_nodes() {
         drop(open());
         let told = || status(dir.path()).unwrap();
         let whose = |status: &FolderStatus| status.content.as_ref().unwrap().owner.unwrap().0;
+
         let seen = told();
         assert_eq!((whose(&seen), seen.mark.unwrap().node), (None, None));
         assert!(!seen.content.unwrap().has_departed());
+
         open().record(&identity_update()).unwrap();
         let seen = told();
         assert_eq!(
@@ -117,6 +119,7 @@ fn the_status_shows_unused_folders_and_those_of_removed_nodes() {
         let content = seen.content.unwrap();
         assert_eq!(content.known, Some(known_members([1, 2, 3])));
         assert!(!content.has_departed());
+
         let left = MetadataUpdate {
             known: Some(known_members([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
             ..MetadataUpdate::default()
@@ -174,6 +177,7 @@ fn the_error_says_why_a_path_is_not_a_data_folder() {
     if cfg!(unix) {
         symlink(&path("gone"), &path("link"));
     }
+
     let target = path("gone").display().to_string();
     for (name, words) in [
         (
@@ -288,10 +292,12 @@ fn a_scan_continues_after_an_unreadable_part_of_a_table_file() {
     }
     store.close().unwrap();
     open_store(dir.path()).store.close().unwrap();
+
     let table = largest_data_file(dir.path());
     let len = fs::metadata(&table).unwrap().len() as usize;
     flip_bit(&table, len / 3);
     flip_bit(&table, len / 3 * 2);
+
     let report = verify(dir.path()).unwrap();
     let unreadable: Vec<_> = report
         .problems
@@ -353,6 +359,7 @@ mod slow {
                 if len == 0 || name.to_string_lossy().contains("LOG") {
                     continue;
                 }
+
                 for way in ["flip early", "flip late", "half", "gone"] {
                     let dir = temporary_copy(whole.path());
                     let file = dir.path().join(name);
@@ -362,15 +369,18 @@ mod slow {
                         "half" => fs::write(&file, &content[..len / 2]).unwrap(),
                         _ => fs::remove_file(&file).unwrap(),
                     }
+
                     let what = format!("{way}: {}", name.display());
                     let before = file_contents(dir.path());
                     run_all_reads(dir.path());
                     let seen = status(dir.path()).unwrap();
                     let report = verify(dir.path()).unwrap();
                     assert!(file_contents(dir.path()) == before, "{what}: changed");
+
                     let told = seen.refusal.as_ref().map(ToString::to_string);
-                    let refused = test_stores::open(dir.path(), Some(NODE)).err();
-                    let refused = refused.map(|error| error.to_string());
+                    let refused = test_stores::open(dir.path(), Some(NODE))
+                        .err()
+                        .map(|error| error.to_string());
                     assert_eq!(told, refused, "{what}");
                     if refused.is_some() {
                         refusals += 1;
@@ -378,6 +388,7 @@ mod slow {
                     }
                 }
             }
+
             assert!(refusals > 10, "{refusals}");
         }
     }

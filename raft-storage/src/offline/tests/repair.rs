@@ -37,11 +37,13 @@ pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
             .unwrap()
             .store
     };
+
     let mut store = open();
     let mut update = identity_update();
     update.cluster = Some(ClusterId(cluster));
     store.record(&update).unwrap();
     store.write(&vote_batch(1, Some(1))).unwrap();
+
     let mut log = vec![LogId::ZERO];
     let mut term = 1;
     let mut covered = 0;
@@ -55,7 +57,8 @@ pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
                 batch = vote_batch(term, Some(3));
             }
             Overwrite(removed, entries) => {
-                (term, count) = (term + 1, entries);
+                term += 1;
+                count = entries;
                 batch = vote_batch(term, None);
                 log.truncate(log.len().saturating_sub(removed as usize).max(covered + 1));
                 batch.push(None, Some(LogIndex(log.len() as u64)), [].into());
@@ -73,6 +76,7 @@ pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
                     last,
                     configuration,
                 };
+
                 let files = store.snapshots();
                 let (mut sink, content) = match step {
                     Checkpoint => (files.create_checkpoint(&snapshot).unwrap(), 2),
@@ -85,11 +89,11 @@ pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
                 sink.write(format!("state of {cluster} at {last:?}").as_bytes())
                     .unwrap();
                 sink.finish().unwrap();
-                let replaces_log = false;
+
                 batch.push_snapshot(SnapshotWrite {
                     snapshot,
                     log_start,
-                    replaces_log,
+                    replaces_log: false,
                 });
                 covered = log.len() - 1;
             }
@@ -99,6 +103,7 @@ pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
                 store = open();
             }
         }
+
         let entries = (0..count).map(|_| {
             let id = log_id(term, log.len() as u64);
             log.push(id);
@@ -113,6 +118,7 @@ pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
         batch.push(None, None, entries.collect());
         store.write(&batch).unwrap();
     }
+
     store.close().unwrap();
     dir
 }
@@ -392,6 +398,7 @@ fn both_stores_are_repaired() {
         store.write(&batch).unwrap();
         store.close().unwrap();
         open_store(dir.path()).store.close().unwrap();
+
         let other = temporary_copy(dir.path());
         let before = content(dir.path());
         flip_bit(&largest_data_file(dir.path()), 300_000);
@@ -400,6 +407,7 @@ fn both_stores_are_repaired() {
             .unwrap()
             .0;
         flip_bit(&snapshot, 300_000);
+
         let (to, report) = repaired(&dir, &[&other]);
         assert_eq!(report.missing, [""; 0]);
         assert_eq!(content(to.path()), before);
@@ -429,9 +437,10 @@ fn a_lost_truncation_does_not_bring_the_old_entries_back() {
         write(9, Some(LogIndex(301)), 310);
         std::fs::copy(dir.path().join("mark"), outdated.path().join("mark")).unwrap();
         let (to, report) = repaired(&outdated, &[&dir]);
-        match report.missing.is_empty() {
-            true => assert_eq!(content(to.path()).1, log_id(9, 310)),
-            false => assert_disabled(to.path()),
+        if report.missing.is_empty() {
+            assert_eq!(content(to.path()).1, log_id(9, 310));
+        } else {
+            assert_disabled(to.path());
         }
     }
 }
@@ -520,6 +529,7 @@ fn damage_randomly(dir: &TempDir, (place, kind): (prop::sample::Index, u8)) -> b
     if places.is_empty() {
         return false;
     }
+
     let (path, at) = *place.get(&places);
     let mut bytes = files[path].clone();
     match kind {
@@ -533,6 +543,7 @@ fn damage_randomly(dir: &TempDir, (place, kind): (prop::sample::Index, u8)) -> b
         3..=6 => bytes[at / 512 * 512] ^= 1,
         _ => bytes[at] ^= 1 << (kind % 8),
     }
+
     fs::write(path, bytes).unwrap();
     path.ends_with("mark")
 }
@@ -552,17 +563,20 @@ fn check_random_repairs(cases: u32) {
         let ahead = [&history[..], &[Overwrite(lengths[1].index(4) as u64, 5), Snapshot]].concat();
         let ahead = folder_of(1, &ahead);
         let (records, last, entries) = content(dir.path());
+
         let mut has_hit_mark = false;
         for damage in own_damage {
             has_hit_mark |= damage_randomly(&dir, damage);
         }
         damage_randomly(&behind, other_damage[0]);
         damage_randomly(&ahead, other_damage[1]);
+
         if verify(dir.path()).unwrap().problems.is_empty() {
             // Only the mark file can show that the last write is lost.
             prop_assert!(has_hit_mark || content(dir.path()) == (records, last, entries));
             return Ok(());
         }
+
         let (to, report) = repaired(&dir, &[&foreign, &behind, &ahead]);
         let Some(copy) = report.copy else {
             prop_assert!(!report.missing.is_empty() && file_contents(to.path()).is_empty());
@@ -572,12 +586,14 @@ fn check_random_repairs(cases: u32) {
             assert_disabled(to.path());
             return Ok(());
         }
+
         let found = content(to.path());
         prop_assert_eq!((found.0, found.1), (records, last));
         // The logs can start at different entries, but must end in the same way.
         prop_assert!(found.2.iter().rev().zip(entries.iter().rev()).all(|(a, b)| a == b));
         let has_dropped = report.notes.iter().any(|note| note.starts_with("dropped"));
         prop_assert!(found.2.len() >= entries.len() || has_dropped);
+
         if let Some(last) = copy.snapshot {
             let file = consistent::open_snapshot(&inspect(to.path()).unwrap()).unwrap().unwrap();
             let state = format!("state of 1 at {last:?}");

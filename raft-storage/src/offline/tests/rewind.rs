@@ -7,7 +7,7 @@ use crate::notes::{COPY, FAILED_BATCH, OUTVOTED, TIE};
 /// Restores into an empty folder, and checks that no source has changed.
 fn rewound(before: u64, sources: &[&TempDir]) -> Result<(TempDir, RestoreReport), String> {
     let paths: Vec<_> = sources.iter().map(|it| it.path().to_owned()).collect();
-    let contents = || Vec::from_iter(paths.iter().map(|it| file_contents(it)));
+    let contents = || -> Vec<_> { paths.iter().map(|path| file_contents(path)).collect() };
     let unchanged = contents();
     let to = tempfile::tempdir().unwrap();
     let result = restore_before(&paths[0], to.path(), LogIndex(before), &paths[1..]);
@@ -63,6 +63,7 @@ fn log_after(start: u64) -> TempDir {
 fn each_index_is_restored_exactly_or_refused() {
     let [old, middle, new] = [5, 15, 25].map(log_after);
     let all = all_entries(folder_of(1, &[Append(35)]).path()).unwrap();
+
     for before in 0..=38 {
         let result = rewound(before, &[&old, &new, &middle]);
         assert_eq!(
@@ -77,6 +78,7 @@ fn each_index_is_restored_exactly_or_refused() {
             assert_eq!(report.newest, log_id(1, 35));
         }
     }
+
     assert_refused(30, &[&old, &new], "from 16 through 25 are missing");
     assert_refused(20, &[&old], "from 16 through 19 are missing");
     assert_refused(10, &[&old], "is too new: it reaches entry 10");
@@ -193,7 +195,8 @@ fn a_restore_fails_if_the_node_starts_while_its_database_is_copied() {
         let path = dir.path().to_owned();
         let node = std::thread::spawn(move || {
             let _copying = fs::File::create(pipe).unwrap();
-            Some(open_store(&path)).filter(|_| !stops_again)
+            let opened = open_store(&path);
+            if stops_again { None } else { Some(opened) }
         });
         let error = restore_before(dir.path(), to.path(), LogIndex(18), &[]).unwrap_err();
         match error {

@@ -145,6 +145,7 @@ fn a_damaged_entry_prevents_a_start_only_if_it_is_needed() {
             let dir = folder_with_large_entries();
             let before = copy_as_after_kill(dir.path());
             compact(&mut *open_store(dir.path()).unwrap().store, start);
+
             // Bring back the old files, as after a crash before they were deleted.
             for file in log_files(before.path()) {
                 let target = dir.path().join("db").join(file.file_name().unwrap());
@@ -153,6 +154,7 @@ fn a_damaged_entry_prevents_a_start_only_if_it_is_needed() {
                 }
             }
             damage_entry(dir.path(), index);
+
             let report = offline::verify(dir.path()).unwrap();
             assert_eq!(report.problems.is_empty(), index <= start, "{report:?}");
             if index == 15 {
@@ -162,6 +164,7 @@ fn a_damaged_entry_prevents_a_start_only_if_it_is_needed() {
                     "{report:?}"
                 );
             }
+
             let last = open_store(dir.path()).map(|opened| opened.recovered.last);
             assert_eq!(
                 last.ok(),
@@ -184,6 +187,7 @@ fn a_folder_that_was_copied_twice_without_deleting_files_opens() {
         store.record(&cursor(Some(LogIndex(3)))).unwrap();
         let copy = copy_as_after_kill(dir.path());
         let outdated = log_files(dir.path()).pop().unwrap();
+
         store.record(&cursor(None)).unwrap();
         for index in 51..=100 {
             store.write(&suite::batch_of(3, index..=index)).unwrap();
@@ -194,6 +198,7 @@ fn a_folder_that_was_copied_twice_without_deleting_files_opens() {
         }
         drop(store);
         drop(open_store(dir.path()).unwrap());
+
         let old_mark = fs::read(copy.path().join(mark::FILE)).unwrap();
         copy_folder(dir.path(), copy.path()).unwrap();
         if kind == StoreKind::Segments {
@@ -202,6 +207,7 @@ fn a_folder_that_was_copied_twice_without_deleting_files_opens() {
             fs::write(incomplete.path().join(mark::FILE), old_mark).unwrap();
             open_error(incomplete.path());
         }
+
         let report = offline::verify(copy.path()).unwrap();
         assert_eq!(report.problems, []);
         assert_eq!(
@@ -209,6 +215,7 @@ fn a_folder_that_was_copied_twice_without_deleting_files_opens() {
             usize::from(kind == StoreKind::Segments),
             "{report:?}"
         );
+
         for _ in 0..2 {
             let opened = open_store(copy.path()).unwrap();
             assert_eq!(
@@ -284,8 +291,8 @@ fn a_closed_store_has_no_open_file() {
         let (dir, _) = folder_with_snapshot();
         let mut store = open_store(dir.path()).unwrap().store;
         store.close().unwrap();
-        let files = fs::read_dir("/proc/self/fd").unwrap();
-        let mut files: Vec<_> = files
+        let mut files: Vec<_> = fs::read_dir("/proc/self/fd")
+            .unwrap()
             .filter_map(|file| fs::read_link(file.ok()?.path()).ok())
             .collect();
         files.retain(|path| path.starts_with(dir.path()) && !path.ends_with(mark::FILE));
@@ -324,6 +331,7 @@ mod slow {
             compact(&mut *store, start);
             wait_until_deleted(&dropped);
             store.settle().unwrap();
+
             let mut outcomes = [0, 0];
             for file in log_files(dir.path()) {
                 let offsets = (0..fs::metadata(&file).unwrap().len())
@@ -342,6 +350,7 @@ mod slow {
                     flip(&file, at);
                 }
             }
+
             assert!(outcomes.iter().all(|count| *count > 50), "{outcomes:?}");
         }
     }
@@ -360,6 +369,7 @@ mod slow {
                     data(index).into(),
                 )
             };
+
             let mut store = open();
             for first in (1..=400).step_by(20) {
                 let mut batch = Batch::new();
@@ -367,6 +377,7 @@ mod slow {
                 store.write(&batch).unwrap();
             }
             drop(store);
+
             let store = open();
             let (bytes, found) = check(&*store);
             assert!(
@@ -374,6 +385,7 @@ mod slow {
                 "{bytes} {found:?}"
             );
             assert!(store.reader().check(&mut 0).unwrap().unwrap() < 5 << 20);
+
             damage_entry(dir.path(), 350);
             assert!(check(&*store).1[0] >= 350);
         }
@@ -391,6 +403,7 @@ mod slow {
                     bytes >= 30 * 40_000 && found.is_empty(),
                     "{bytes} {found:?}"
                 );
+
                 let file = damage_entry(dir.path(), index);
                 let through = match kind {
                     StoreKind::Segments => index,
@@ -409,6 +422,7 @@ mod slow {
                     30 - through,
                     "{index}"
                 );
+
                 compact(&mut *store, through);
                 wait_until_deleted(&file);
                 assert!(!file.with_extension("spare").exists());

@@ -37,12 +37,14 @@ fn with_timeout<T: Send + 'static>(what: &str, ask: impl FnOnce() -> T + Send + 
 fn assert_opens_or_is_refused(dir: &Path, what: &str) -> bool {
     let list = manifest_path(dir);
     let before = file_contents(dir);
+
     let folder = dir.to_owned();
     let seen = with_timeout(what, move || inspect(&folder).map(drop));
     assert!(
         before == file_contents(dir),
         "{what}: inspecting has changed the folder"
     );
+
     let folder = dir.to_owned();
     match with_timeout(what, move || {
         open_store(&folder).map(|opened| opened.recovered.last)
@@ -143,6 +145,7 @@ fn a_missing_or_invalid_manifest_is_refused_with_its_path() {
     let dir = populated_folder();
     let current = dir.path().join("db").join("CURRENT");
     let right = fs::read_to_string(&current).unwrap();
+
     let long = format!("MANIFEST-{}\n", "0".repeat(100));
     for wrong in [
         "",
@@ -161,17 +164,20 @@ fn a_missing_or_invalid_manifest_is_refused_with_its_path() {
         assert!(error.contains("copy it again completely"), "{error}");
     }
     fs::write(&current, &right).unwrap();
+
     let list = manifest_path(dir.path());
     let bytes = fs::read(&list).unwrap();
     fs::remove_file(&list).unwrap();
     let error = open_error(dir.path()).to_string();
     assert!(error.contains(list.to_str().unwrap()), "{error}");
     assert!(error.contains("is missing"), "{error}");
+
     // An I/O error is reported as an I/O error, and not as damage.
     fs::create_dir(&list).unwrap();
     let error = open_error(dir.path());
     assert!(matches!(error, OpenError::Refused { .. }), "{error}");
     assert!(error.to_string().contains(list.to_str().unwrap()));
+
     fs::remove_dir(&list).unwrap();
     fs::write(&list, bytes).unwrap();
     assert_eq!(

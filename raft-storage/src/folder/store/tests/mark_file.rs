@@ -143,6 +143,7 @@ fn a_database_that_is_behind_the_mark_file_is_refused() {
                 }
             }),
         ];
+
         for (what, lie) in lies {
             let dir = populated_folder();
             rewrite_mark_file(dir.path(), lie);
@@ -178,6 +179,7 @@ fn a_database_that_lost_a_synced_vote_is_refused() {
             }
             error => panic!("{error}"),
         }
+
         let dir = tempfile::tempdir().unwrap();
         open_store(dir.path())
             .unwrap()

@@ -154,15 +154,21 @@ fn a_crash_during_the_creation_of_a_folder_is_repaired_by_the_next_start() {
                     matches!(error, OpenError::Storage(StorageError::Injected)),
                     "{point:?}: {error}"
                 );
+
                 // The node that created the folder is still its owner, unless the crash happened while the folder was
                 // empty.
-                let kept = node.filter(|_| point != CrashPoint::FolderCreated);
+                let kept = if point == CrashPoint::FolderCreated {
+                    None
+                } else {
+                    node
+                };
                 let identity = test_stores::open(dir.path(), None).unwrap().identity;
                 assert_eq!(
                     (identity.node, identity.starts),
                     (kept, starts),
                     "{point:?}"
                 );
+
                 let again = open_store(dir.path()).unwrap().identity;
                 assert_eq!(again.node, Some(NODE));
                 assert_eq!(again.incarnation, identity.incarnation, "{point:?}");

@@ -96,6 +96,7 @@ fn a_missing_identity_record_is_reported_as_data_loss() {
         let mut store = test_stores::open(dir.path(), None).unwrap().store;
         store.record(&join_update()).unwrap();
         store.close().unwrap();
+
         edit_database(dir.path(), |db, rows| {
             let owner = NodeRecords::load(db).unwrap().owner.unwrap();
             state::put(
@@ -109,6 +110,7 @@ fn a_missing_identity_record_is_reported_as_data_loss() {
         });
         let error = open_error(dir.path());
         assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
+
         edit_database(dir.path(), |db, rows| {
             let owner = NodeRecords::load(db).unwrap().owner.unwrap();
             let node = Some(NodeId(6));
@@ -144,6 +146,7 @@ fn a_node_with_an_unused_folder_can_join_under_another_id() {
             known: Some(known),
             ..join_update()
         };
+
         for crash in [
             None,
             Some(CrashPoint::MarkPositionLowered),
@@ -160,14 +163,17 @@ fn a_node_with_an_unused_folder_can_join_under_another_id() {
                 "{crash:?}"
             );
             drop(store);
+
             let mut opened = test_stores::open(dir.path(), None).unwrap();
             let given = crash != Some(CrashPoint::MarkPositionLowered);
             let node = if given { other } else { NODE };
             assert_eq!(opened.identity.node, Some(node), "{crash:?}");
             assert_eq!(owner_in_mark_file(dir.path()), Some(node));
+
             opened.store.record(&elsewhere).unwrap();
             drop(opened);
             assert_eq!(owner_in_mark_file(dir.path()), Some(other));
+
             // After the node has joined, its id cannot change.
             let mut store = test_stores::open(dir.path(), None).unwrap().store;
             let error = store.record(&join_update()).unwrap_err();
@@ -179,6 +185,7 @@ fn a_node_with_an_unused_folder_can_join_under_another_id() {
                 "{error}"
             );
         }
+
         // The node's id also cannot change once the node has voted.
         let dir = tempfile::tempdir().unwrap();
         let mut store = open_store(dir.path()).unwrap().store;
@@ -214,6 +221,7 @@ fn members_stored_by_an_earlier_version_are_read() {
             assert!(!opened.identity.has_departed());
             opened.store.record(&cursor).unwrap();
         }
+
         let more = Configuration::of([NODE, NodeId(9)]);
         let record = MetadataUpdate {
             known: Some(more.clone()),
@@ -223,6 +231,7 @@ fn members_stored_by_an_earlier_version_are_read() {
         store.record(&record).unwrap();
         store.record(&cursor).unwrap();
         store.close().unwrap();
+
         assert_eq!(open_store(dir.path()).unwrap().identity.known, Some(more));
         edit_database(dir.path(), |db, _| {
             assert_eq!(NodeRecords::load(db).unwrap().members, None)

@@ -134,6 +134,7 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
             .filter_map(|file| Some(file.metadata().ok()?.len()))
             .sum()
     };
+
     // Write 320 MiB of data, which is incompressible within a block of a table file.
     let mut noise = 1_u64;
     let data = (0..1 << 17).flat_map(|_| {
@@ -148,6 +149,7 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
         store.write(&batch).unwrap();
     }
     let full = size();
+
     write_snapshot(&*store, log_id(1, 310));
     store
         .write(&snapshot_batch(log_id(1, 310), log_id(1, 300), false))
@@ -157,6 +159,7 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
         size() < full / 2
     });
     assert!(given_back, "{full} bytes before, {} after", size());
+
     let reader = store.reader();
     let entries = reader.read(LogIndex(301), LogIndex(320), usize::MAX);
     assert_eq!(entries.unwrap().len(), 20);
@@ -165,7 +168,8 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
 #[test]
 fn a_snapshot_of_another_folder_is_refused() {
     for _ in each_store_kind() {
-        let ((dir, file), (_other, others)) = (folder_with_snapshot(), folder_with_snapshot());
+        let (dir, file) = folder_with_snapshot();
+        let (_other, others) = folder_with_snapshot();
         fs::copy(others, file).unwrap();
         let error = open_error(dir.path()).to_string();
         assert!(error.contains("does not match its name"), "{error}");
