@@ -207,10 +207,12 @@ impl DisconnectReason {
 
 impl From<io::Error> for DisconnectReason {
     fn from(error: io::Error) -> Self {
-        let inner = error.get_ref();
-        if let Some(refusal) = inner.and_then(|inner| inner.downcast_ref::<Refusal>()) {
+        if let Some(inner) = error.get_ref()
+            && let Some(refusal) = inner.downcast_ref::<Refusal>()
+        {
             return Self::Refused(refusal.clone());
         }
+
         match error.kind() {
             io::ErrorKind::ConnectionReset
             | io::ErrorKind::ConnectionAborted

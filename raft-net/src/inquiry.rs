@@ -111,6 +111,7 @@ pub async fn inquire(
     limits: &Limits,
 ) -> Result<Bytes, InquiryError> {
     let request = encode(FrameKind::Visit, &data)?;
+
     let mut failed = None;
     for address in resolve(address, limits).await? {
         match inquire_at(address, &request, tls, limits).await {
@@ -124,6 +125,7 @@ pub async fn inquire(
             },
         }
     }
+
     Err(failed.unwrap_or_else(|| {
         InquiryError::Unreachable(DialError::Connect {
             address: address.to_owned(),
@@ -140,17 +142,18 @@ async fn inquire_at(
     limits: &Limits,
 ) -> Result<Bytes, InquiryError> {
     let stream = dial(&address, limits).await?;
-    let limit = 2 * limits.handshake_timeout;
     let exchange = async {
         let mut decoder = FrameDecoder::for_handshake(limits);
         let mut stream = match tls {
             Some(tls) => tls.connect(None, stream, &mut decoder).await?,
             None => stream,
         };
+
         write_frame(&mut stream, Ok(request.clone())).await?;
         decoder.set_frame_len_max(INQUIRY_ANSWER_LEN_MAX + FRAME_OVERHEAD_LEN);
         Ok(read_frame(&mut stream, &mut decoder).await?)
     };
+
     let failed = |error| {
         let address = address.clone();
         let source = match error {
@@ -162,9 +165,13 @@ async fn inquire_at(
         };
         DialError::Handshake { address, source }.into()
     };
-    let exchanged = timeout(limit, exchange).await;
-    let exchanged = exchanged.unwrap_or_else(|_| Err(DisconnectReason::Stalled(limit).into()));
-    let frame: RawFrame = exchanged.map_err(failed)?;
+
+    let limit = 2 * limits.handshake_timeout;
+    let frame: RawFrame = timeout(limit, exchange)
+        .await
+        .unwrap_or_else(|_| Err(DisconnectReason::Stalled(limit).into()))
+        .map_err(failed)?;
+
     let malformed = |error: DecodeError| failed(error.into());
     match frame.kind {
         FrameKind::VisitAnswer => decode_inquiry_frame(&frame).map_err(malformed),
@@ -227,8 +234,10 @@ impl InquiryDispatcher {
         certificate: Option<&CertificateDer<'static>>,
     ) -> Result<Response, HandshakeError> {
         let data = decode_inquiry_frame(frame)?;
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit = permit.map_err(|_| HandshakeError::Refused(Refusal::TooManyConnections))?;
+        let permit = Arc::clone(&self.permits)
+            .try_acquire_owned()
+            .map_err(|_| HandshakeError::Refused(Refusal::TooManyConnections))?;
+
         let (reply, replied) = oneshot::channel();
         let inquiry = Inquiry {
             data,
@@ -241,11 +250,13 @@ impl InquiryDispatcher {
             InquiryRecipient::Node(node) => node.do_send(inquiry),
             InquiryRecipient::JoiningNode(node) => drop(node.try_send(inquiry)),
         }
-        let answer = replied.await.map_err(|_| DisconnectReason::ReceiverGone)?;
-        let answer = answer.map_err(HandshakeError::Refused)?;
-        let frame = encode(FrameKind::VisitAnswer, &answer);
+
+        let answer = replied
+            .await
+            .map_err(|_| DisconnectReason::ReceiverGone)?
+            .map_err(HandshakeError::Refused)?;
         Ok(Response {
-            frame: frame.map_err(io::Error::other)?,
+            frame: encode(FrameKind::VisitAnswer, &answer).map_err(io::Error::other)?,
             _permit: permit,
         })
     }

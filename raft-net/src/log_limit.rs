@@ -18,17 +18,19 @@ pub struct LogRateLimiter {
 impl LogRateLimiter {
     /// Returns `None` if the line must be suppressed. Otherwise, returns how many were suppressed before it.
     pub fn allow(&mut self, now: Instant) -> Option<u64> {
-        if self
+        let is_new_window = self
             .window_start
-            .is_none_or(|start| now.duration_since(start) >= RATE_LIMIT_WINDOW)
-        {
+            .is_none_or(|start| now.duration_since(start) >= RATE_LIMIT_WINDOW);
+        if is_new_window {
             self.window_start = Some(now);
             self.logged_count = 0;
         }
+
         if self.logged_count == MAX_LINES_PER_WINDOW {
             self.suppressed_count += 1;
             return None;
         }
+
         self.logged_count += 1;
         Some(std::mem::take(&mut self.suppressed_count))
     }
@@ -51,6 +53,7 @@ impl RepeatFilter {
             self.suppressed_count += 1;
             return None;
         }
+
         self.last_line = Some((text, now));
         Some(std::mem::take(&mut self.suppressed_count))
     }

@@ -63,6 +63,7 @@ mod system {
         let flags = SendFlags::NOSIGNAL;
         #[cfg(target_vendor = "apple")]
         let flags = SendFlags::empty();
+
         socket.try_io(Interest::WRITABLE, || {
             let mut nothing = SendAncillaryBuffer::default();
             Ok(sendmsg(socket, slices, &mut nothing, flags)?)
@@ -71,7 +72,9 @@ mod system {
 
     /// Returns the mode of a file if every user of the host has access to it.
     pub(crate) fn exposed_mode(file: &Metadata) -> Option<u32> {
-        Some(file.permissions().mode() & 0o7777).filter(|mode| mode & 0o007 != 0)
+        let mode = file.permissions().mode() & 0o7777;
+        let is_exposed = mode & 0o007 != 0;
+        is_exposed.then_some(mode)
     }
 }
 
@@ -91,6 +94,7 @@ mod system {
             // `[::]` includes the IPv4 addresses, as on Linux and macOS.
             socket.set_only_v6(false)?;
         }
+
         socket.bind(&address.into())?;
         socket.listen(128)?;
         Ok(socket.into())

@@ -43,6 +43,7 @@ pub fn handshake(
             closer,
         })
     };
+
     let hello = from.handshake_info(peer);
     let welcome = to.handshake_info(from.node());
     let accepted = register(to, Side::Accepted, &hello)?;

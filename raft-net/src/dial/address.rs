@@ -49,12 +49,14 @@ impl AddressProblem {
         if is_within_process(address) {
             return (!is_address(address)).then_some(Self::Form);
         }
+
         if let Some(problem) = Self::check_form(address) {
             return Some(problem);
         }
         if address.is_empty() || !is_address(address) {
             return Some(Self::Form);
         }
+
         match address.parse().ok()? {
             SocketAddr::V6(at) if at.ip().is_unicast_link_local() && at.scope_id() == 0 => {
                 Some(Self::LinkLocal)
@@ -72,10 +74,12 @@ impl AddressProblem {
             let expected = if is_complete { host } else { "host:port" };
             return Some(Self::Url(expected.to_owned()));
         }
+
         let is_template = address.contains('$') || address.contains(['{', '}']);
         if is_template {
             return Some(Self::Placeholder);
         }
+
         address.contains(INVALID_HOST_CHARS).then_some(Self::Form)
     }
 
@@ -83,10 +87,12 @@ impl AddressProblem {
     pub(crate) fn check_ip(ip: IpAddr) -> Option<Self> {
         let ip = ip.to_canonical();
         let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
-        match ip {
-            ip if ip.is_unspecified() => Some(Self::Unspecified),
-            ip if ip.is_multicast() || is_broadcast => Some(Self::Multicast),
-            _ => None,
+        if ip.is_unspecified() {
+            Some(Self::Unspecified)
+        } else if ip.is_multicast() || is_broadcast {
+            Some(Self::Multicast)
+        } else {
+            None
         }
     }
 }

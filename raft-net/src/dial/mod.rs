@@ -54,11 +54,13 @@ pub(crate) async fn resolve(address: &str, limits: &Limits) -> Result<Vec<String
     if is_within_process(address) {
         return Ok(vec![address.to_owned()]);
     }
-    let found = look_up(address, limits.connect_timeout).await;
-    let found = found.map_err(|error| DialError::Connect {
-        address: address.to_owned(),
-        source: error.into(),
-    })?;
+
+    let found = look_up(address, limits.connect_timeout)
+        .await
+        .map_err(|error| DialError::Connect {
+            address: address.to_owned(),
+            source: error.into(),
+        })?;
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
@@ -68,17 +70,20 @@ pub(crate) async fn dial(address: &str, limits: &Limits) -> Result<Stream, DialE
         address: address.to_owned(),
         source,
     };
+
     let limit = limits.connect_timeout;
     let stream = if is_within_process(address) {
-        let connected = timeout(limit, in_process::connect(address)).await;
-        let pipe = connected.map_err(|_| DialError::TimedOut {
-            address: address.to_owned(),
-            limit,
-        })?;
+        let pipe = timeout(limit, in_process::connect(address))
+            .await
+            .map_err(|_| DialError::TimedOut {
+                address: address.to_owned(),
+                limit,
+            })?;
         Stream::InProcess(pipe.map_err(failed)?)
     } else {
         Stream::Plain(connect(address, start_lookup(address), limit).await?)
     };
+
     configure_socket(&stream, limits).map_err(failed)?;
     Ok(stream)
 }
@@ -115,26 +120,32 @@ pub(crate) async fn connect_peer(
     limits: &Limits,
     closer: &CloseHandle,
 ) -> Result<Connection, ConnectionError> {
-    let dialled = closer.run(local.dialling(dial(address, limits))).await;
-    let dialled = dialled.map_err(ConnectionError::Lost)?;
-    let mut stream = dialled.map_err(ConnectionError::Unreachable)?;
+    let mut stream = closer
+        .run(local.dialling(dial(address, limits)))
+        .await
+        .map_err(ConnectionError::Lost)?
+        .map_err(ConnectionError::Unreachable)?;
     let remote = match &stream {
         Stream::Plain(socket) => socket.peer_addr().ok(),
         _ => None,
     };
+
     let handshake = async {
         let mut decoder = FrameDecoder::for_handshake(limits);
         if let Some(tls) = local.tls() {
             let name = local.tls_name(peer);
             stream = tls.connect(name, stream, &mut decoder).await?;
         }
+
         let hello = local.handshake_info(peer).encode(purpose.hello(), limits);
         write_frame(&mut stream, hello).await?;
         let theirs = read_welcome(&mut stream, &mut decoder).await?;
         send_confirm(&mut stream, theirs.extra.nonce, limits).await?;
+
         let side = Side::Dialled(peer);
         let check = local.refuse_copy(side, &theirs, limits);
         let checked = while_connected(&mut stream, &mut decoder, check).await?;
+
         let certificate = stream.peer_certificate();
         match checked.and_then(|()| local.register(side, purpose, &theirs, certificate, closer)) {
             Ok(registration) => Ok(Connection {
@@ -151,17 +162,22 @@ pub(crate) async fn connect_peer(
             }
         }
     };
+
     let failed = |error: HandshakeError| match error.into_refusal() {
         Ok(refusal) => ConnectionError::Refused(refusal),
-        Err(source) => {
-            let address = address.to_owned();
-            ConnectionError::Unreachable(DialError::Handshake { address, source })
-        }
+        Err(source) => ConnectionError::Unreachable(DialError::Handshake {
+            address: address.to_owned(),
+            source,
+        }),
     };
+
     let limit = limits.handshake_timeout;
-    let result = closer.run(timeout(limit, handshake)).await;
-    let result = result.map_err(|reason| failed(HandshakeError::Ended(reason)))?;
-    let result = result.unwrap_or(Err(HandshakeError::Ended(DisconnectReason::Stalled(limit))));
+    let result = match closer.run(timeout(limit, handshake)).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(_)) => Err(HandshakeError::Ended(DisconnectReason::Stalled(limit))),
+        Err(reason) => return Err(failed(HandshakeError::Ended(reason))),
+    };
+
     if let Some(remote) = remote {
         record_handshake(remote, result.is_ok());
     }

@@ -56,8 +56,10 @@ pub enum LookupError {
 
 impl LookupError {
     pub(crate) fn timed_out(name: &str, limit: Duration) -> Self {
-        let host = host(name).to_owned();
-        Self::Slow { host, limit }
+        Self::Slow {
+            host: host(name).to_owned(),
+            limit,
+        }
     }
 }
 
@@ -145,54 +147,60 @@ impl Resolver {
                 result: watch::channel(Some(found)).1,
             };
         }
+
         let mut names = self.lock_names();
         if names.len() >= MAX_NAMES && !names.contains_key(name) {
             names.retain(|_, name| name.running_lookup.is_some());
         }
         let entry = names.entry(name.to_owned()).or_default();
         let last_addresses = entry.last_addresses.clone();
+
         if let Some((at, found)) = entry.unused_result.take()
             && at.elapsed() < UNUSED_RESULT_TIMEOUT
         {
-            let result = watch::channel(Some(found)).1;
             return PendingLookup {
                 last_addresses,
-                result,
+                result: watch::channel(Some(found)).1,
             };
         }
+
         // If the lookup has panicked, its channel is closed.
         if let Some(running) = &entry.running_lookup
             && running.has_changed().is_ok()
         {
-            let result = running.clone();
             return PendingLookup {
                 last_addresses,
-                result,
+                result: running.clone(),
             };
         }
+
         let (sender, result) = watch::channel(None);
         entry.running_lookup = Some(result.clone());
         drop(names);
+
         let this = self.clone();
         let owned = name.to_owned();
-        let thread = thread::Builder::new().name("raft-lookup".to_owned());
-        let started = thread.spawn(move || {
-            let found = this.look_up(&owned);
-            this.finish_lookup(&owned, found, &sender);
-        });
+        let started = thread::Builder::new()
+            .name("raft-lookup".to_owned())
+            .spawn(move || {
+                let found = this.look_up(&owned);
+                this.finish_lookup(&owned, found, &sender);
+            });
         if let Err(error) = started {
             if let Some(entry) = self.lock_names().get_mut(name) {
                 entry.running_lookup = None;
             }
-            let why = format!("cannot start a thread for the lookup: {error}");
-            let host = host(name).to_owned();
-            let failed = Err(LookupError::Unknown { host, why });
-            let result = watch::channel(Some(failed)).1;
+
+            let failed = Err(LookupError::Unknown {
+                host: host(name).to_owned(),
+                why: format!("cannot start a thread for the lookup: {error}"),
+            });
             return PendingLookup {
                 last_addresses,
-                result,
+                result: watch::channel(Some(failed)).1,
             };
         }
+
         PendingLookup {
             last_addresses,
             result,
@@ -213,20 +221,23 @@ impl Resolver {
         if let Some(found) = Self::resolve_literal(name) {
             return found;
         }
+
         let unknown = |why: String| LookupError::Unknown {
             host: host(name).to_owned(),
             why,
         };
+
         let mut addresses = Vec::new();
         for address in (self.lookup)(name).map_err(|error| unknown(error.to_string()))? {
             if !addresses.contains(&address) && addresses.len() < MAX_ADDRESSES {
                 addresses.push(address);
             }
         }
-        match addresses.is_empty() {
-            true => Err(unknown("it has no address".to_owned())),
-            false => Ok(addresses),
+
+        if addresses.is_empty() {
+            return Err(unknown("it has no address".to_owned()));
         }
+        Ok(addresses)
     }
 
     fn finish_lookup(
@@ -245,6 +256,7 @@ impl Resolver {
                 entry.unused_result = Some((Instant::now(), found.clone()));
             }
         }
+
         sender.send_replace(Some(found));
     }
 
@@ -336,6 +348,7 @@ mod tests {
         wait_until_idle(&names, "a:1").await;
         assert_eq!(names.start_lookup("a:1").result().await, Ok(loopback(1)));
         assert_eq!(asks.iter().take(1).count(), 1);
+
         // The next caller starts a new lookup.
         let mut lookup = names.start_lookup("a:1");
         assert_eq!(lookup.last_addresses, loopback(1));
@@ -345,6 +358,7 @@ mod tests {
             Err(LookupError::Unknown { host, .. }) if host == "a"
         ));
         assert_eq!(asks.iter().take(1).count(), 1);
+
         wait_until_idle(&names, "a:1").await;
         let lookup = names.start_lookup("a:1");
         assert_eq!(

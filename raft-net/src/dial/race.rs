@@ -40,10 +40,11 @@ pub(crate) fn record_handshake(address: SocketAddr, has_succeeded: bool) {
         failed.remove(&address);
         return;
     }
-    if failed.len() >= MAX_FAILED_ADDRESSES {
-        let oldest = failed.iter().min_by_key(|(_, at)| **at);
-        let oldest = oldest.map(|(address, _)| *address);
-        oldest.map(|address| failed.remove(&address));
+
+    if failed.len() >= MAX_FAILED_ADDRESSES
+        && let Some((&oldest, _)) = failed.iter().min_by_key(|(_, at)| **at)
+    {
+        failed.remove(&oldest);
     }
     failed.insert(address, Instant::now());
 }
@@ -75,11 +76,14 @@ pub(crate) async fn connect(
     let mut next_at = began;
     let mut found: Option<LookupResult> = None;
     let mut is_slow = false;
+
     loop {
-        if attempts.is_empty() && race.untried.is_empty() && (found.is_some() || is_slow) {
+        let has_nothing_to_try = attempts.is_empty() && race.untried.is_empty();
+        if has_nothing_to_try && (found.is_some() || is_slow) {
             let found = found.unwrap_or_else(|| Err(LookupError::timed_out(target, limit)));
             return Err(race.into_error(target, found.err()));
         }
+
         let may_start = !race.untried.is_empty();
         let falls_back = !may_start && race.tried.is_empty() && !last_addresses.is_empty();
         tokio::select! {
@@ -124,8 +128,10 @@ async fn try_connect(address: SocketAddr, limit: Duration) -> (SocketAddr, io::R
         }
         Ok(socket)
     };
-    let connected = timeout(limit, connect).await;
-    let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+
+    let connected = timeout(limit, connect)
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     (address, connected)
 }
 
@@ -134,44 +140,56 @@ impl ConnectAttempts {
     fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         let is_new = |address: &&SocketAddr| !self.tried.iter().any(|(tried, _)| tried == *address);
         let mut untried: Vec<_> = addresses.iter().filter(is_new).copied().collect();
+
         let failed = failed_handshakes();
         untried.sort_by_key(|address| failed.get(address).copied());
         self.untried = untried.into();
     }
 
     fn record_failure(&mut self, address: SocketAddr, error: io::Error) {
-        if let Some(tried) = self.tried.iter_mut().find(|tried| tried.0 == address) {
-            tried.1 = Some(error);
+        if let Some((_, failure)) = self.tried.iter_mut().find(|(tried, _)| *tried == address) {
+            *failure = Some(error);
         }
     }
 
     /// Builds the error that explains why all connection attempts failed.
     fn into_error(self, target: &str, lookup: Option<LookupError>) -> DialError {
         let address = target.to_owned();
-        let failures = self.tried.into_iter();
-        let mut failures: Vec<_> = failures.filter_map(|(at, why)| Some((at, why?))).collect();
+        let mut failures: Vec<_> = self
+            .tried
+            .into_iter()
+            .filter_map(|(at, why)| Some((at, why?)))
+            .collect();
         // Sorting makes repeated errors identical, so that the log can suppress them.
         failures.sort_by_key(|(at, _)| *at);
+
         let all = |kind| failures.iter().all(|(_, error)| error.kind() == kind);
         let source = match (lookup, failures.len()) {
             (None, 0) => io::ErrorKind::NotFound.into(),
             (Some(error), 0) => error.into(),
             (None, _) if all(io::ErrorKind::TimedOut) => {
-                let limit = self.timeout;
-                return DialError::TimedOut { address, limit };
+                return DialError::TimedOut {
+                    address,
+                    limit: self.timeout,
+                };
             }
             (None, 1) => failures.remove(0).1,
             (lookup, _) => {
                 // The peer's process is only known to be gone if all addresses refuse the connection.
-                let kind = match all(io::ErrorKind::ConnectionRefused) {
-                    true => io::ErrorKind::ConnectionRefused,
-                    false => io::ErrorKind::Other,
+                let kind = if all(io::ErrorKind::ConnectionRefused) {
+                    io::ErrorKind::ConnectionRefused
+                } else {
+                    io::ErrorKind::Other
                 };
-                let texts = failures.iter().map(|(at, error)| format!("{at}: {error}"));
-                let texts = texts.chain(lookup.map(|error| error.to_string()));
-                io::Error::new(kind, texts.collect::<Vec<_>>().join("; "))
+                let texts: Vec<_> = failures
+                    .iter()
+                    .map(|(at, error)| format!("{at}: {error}"))
+                    .chain(lookup.map(|error| error.to_string()))
+                    .collect();
+                io::Error::new(kind, texts.join("; "))
             }
         };
+
         DialError::Connect { address, source }
     }
 }

@@ -89,6 +89,7 @@ impl FrameDecoder {
             return Ok(None);
         }
         header.verify_checksum(&self.buffer[..frame_len])?;
+
         let body = if frame_len <= MAX_COPIED_LEN {
             let body = Bytes::copy_from_slice(&self.buffer[HEADER_LEN..frame_len]);
             self.buffer.advance(frame_len);
@@ -96,6 +97,7 @@ impl FrameDecoder {
         } else {
             self.buffer.split_to(frame_len).freeze().slice(HEADER_LEN..)
         };
+
         Ok(Some(RawFrame {
             kind: header.kind,
             body,

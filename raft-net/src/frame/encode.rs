@@ -68,11 +68,8 @@ impl FrameSummary {
     fn from_frame(frame: &Frame) -> Self {
         let (item_count, payload_len) = match frame {
             Frame::Raft(Message::Open(OpenMessage::AppendEntries(message))) => {
-                let entries = &message.entries;
-                (
-                    entries.len(),
-                    entries.iter().map(|entry| entry.data.len()).sum(),
-                )
+                let lengths = message.entries.iter().map(|entry| entry.data.len());
+                (message.entries.len(), lengths.sum())
             }
             Frame::Forward(proposals) => {
                 let lengths = proposals.iter().map(|proposal| proposal.data.len());
@@ -89,6 +86,7 @@ impl FrameSummary {
             Frame::Manage { data, .. } | Frame::Managed { data, .. } => (1, data.len()),
             Frame::Raft(_) | Frame::Digest { .. } => (1, 0),
         };
+
         Self {
             kind: frame.kind(),
             item_count,
@@ -109,6 +107,7 @@ pub(crate) fn check(frame: &Frame, frame_len_max: usize) -> Result<FrameSummary,
     if items > ITEMS_MAX {
         return Err(EncodeError::TooManyItems { items });
     }
+
     check_frame_len(content.payload_len + HEADER_LEN, frame_len_max)?;
     frame.check_fields()?;
     Ok(content)
@@ -165,12 +164,16 @@ impl FrameEncoder {
         let Frame::Raft(Message::Open(OpenMessage::AppendEntries(message))) = frame else {
             return self.encode_uncached(frame);
         };
+
         if let Some((last, encoded)) = &self.last_append
             && Arc::ptr_eq(&last.entries, &message.entries)
-            && (last.term, last.prev, last.commit) == (message.term, message.prev, message.commit)
+            && last.term == message.term
+            && last.prev == message.prev
+            && last.commit == message.commit
         {
             return Ok(encoded.clone());
         }
+
         let encoded = self.encode_uncached(frame)?;
         self.last_append = Some((message.clone(), encoded.clone()));
         Ok(encoded)
@@ -189,6 +192,7 @@ impl FrameEncoder {
         if !to.is_in_process() {
             return Ok(self.encode(&frame)?.into());
         }
+
         let content = check(&frame, self.frame_len_max)?;
         Ok(Outgoing::within_process(frame, content, self.frame_len_max))
     }
@@ -202,6 +206,7 @@ impl FrameEncoder {
         payload_len: usize,
     ) -> Result<EncodedFrame, EncodeError> {
         fields.check(kind)?;
+
         let content = FrameSummary {
             kind,
             item_count: 1,
@@ -224,6 +229,7 @@ impl FrameEncoder {
             Header::write(frame, kind);
             Ok::<_, EncodeError>(())
         };
+
         let bytes = if len_max <= MAX_SCRATCH_BUFFER_LEN {
             write(&mut self.scratch_buffer)?;
             Bytes::copy_from_slice(&self.scratch_buffer)
@@ -232,6 +238,7 @@ impl FrameEncoder {
             write(&mut frame)?;
             Bytes::from(frame)
         };
+
         check_frame_len(bytes.len(), self.frame_len_max)?;
         Ok(EncodedFrame { kind, bytes })
     }

@@ -28,13 +28,15 @@ pub(super) fn check_append(message: &AppendEntries) -> Result<(), EncodeError> {
     let last = prev.index.0.saturating_add(message.entries.len() as u64);
     (*term, *prev, *commit).check(FrameKind::AppendEntries)?;
     LogIndex(last).check(FrameKind::AppendEntries)?;
+
     let mut previous = *prev;
     for entry in message.entries.iter() {
         let follows = entry.id.index == previous.index.next()
             && (previous.term..=*term).contains(&entry.id.term);
         if !follows {
-            let index = entry.id.index;
-            return Err(EncodeError::NotARun { index });
+            return Err(EncodeError::NotARun {
+                index: entry.id.index,
+            });
         }
         previous = entry.id;
     }
@@ -54,6 +56,7 @@ pub(super) fn encode(message: &AppendEntries, body: &mut Vec<u8>) -> Result<(), 
 pub(super) fn decode_append(body: &mut Reader<'_>) -> Result<Message, DecodeError> {
     body.expect_array_len(MESSAGE_FIELDS)?;
     let (term, prev, commit): (Term, LogId, LogIndex) = Field::take(body)?;
+
     let mut previous = prev;
     let entries = body.read_list(ITEMS_MAX, |body| {
         let (entry_term, number, data) = body.read_fields()?;
@@ -68,11 +71,13 @@ pub(super) fn decode_append(body: &mut Reader<'_>) -> Result<Message, DecodeErro
             });
         }
         previous = id;
+
         let Some(kind) = EntryKind::from_number(number) else {
             return Err(DecodeError::EntryKind { number, index });
         };
         Ok(Entry { id, kind, data })
     })?;
+
     let message = AppendEntries {
         term,
         prev,

@@ -148,10 +148,11 @@ impl<'a> Reader<'a> {
         let rest = &body[..];
         let mut reader = Self { kind, body, rest };
         let value = read(&mut reader)?;
-        match reader.rest {
-            [] => Ok(value),
-            _ => Err(DecodeError::Trailing { kind }),
+
+        if !reader.rest.is_empty() {
+            return Err(DecodeError::Trailing { kind });
         }
+        Ok(value)
     }
 
     /// Reads the header of an array, and returns its length.
@@ -195,6 +196,7 @@ impl<'a> Reader<'a> {
         if len > max {
             return Err(self.body_error(format_args!("expected at most {max} items, found {len}")));
         }
+
         let mut items = Vec::with_capacity(len.min(MAX_RESERVED_ITEMS));
         for _ in 0..len {
             items.push(take(self)?);
@@ -205,10 +207,10 @@ impl<'a> Reader<'a> {
     /// Reads a number, a flag or an id. Unsigned numbers avoid the general deserializer, which allocates a buffer.
     #[inline]
     fn read_value<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
-        let value = match self
+        let unsigned = self
             .read_marked_number(UINT_8..=UINT_64)
-            .or_else(|| self.read_fixint())
-        {
+            .or_else(|| self.read_fixint());
+        let value = match unsigned {
             Some(number) => T::deserialize(number.into_deserializer()),
             None => T::deserialize(&mut Deserializer::new(&mut self.rest)),
         };
@@ -218,24 +220,27 @@ impl<'a> Reader<'a> {
     /// Reads the next byte if it is a MessagePack positive fixint (a number encoded in a single byte).
     #[inline]
     fn read_fixint(&mut self) -> Option<u64> {
-        self.rest.first().filter(|byte| **byte < 0x80)?;
+        if *self.rest.first()? >= 0x80 {
+            return None;
+        }
         Some(self.rest.get_u8().into())
     }
 
     /// Reads the next byte if it is one of `markers`, and the number after it, which has 1, 2, 4 or 8 bytes.
     #[inline]
     fn read_marked_number(&mut self, markers: RangeInclusive<u8>) -> Option<u64> {
-        let (marker, rest) = self
-            .rest
-            .split_first()
-            .filter(|(marker, _)| markers.contains(marker))?;
+        let (marker, rest) = self.rest.split_first()?;
+        if !markers.contains(marker) {
+            return None;
+        }
+
         let (bytes, rest) = rest.split_at_checked(1 << (marker - markers.start()))?;
         self.rest = rest;
-        Some(
-            bytes
-                .iter()
-                .fold(0, |number, byte| number << 8 | u64::from(*byte)),
-        )
+
+        let number = bytes
+            .iter()
+            .fold(0, |number, byte| number << 8 | u64::from(*byte));
+        Some(number)
     }
 
     /// Reads binary data, without copying it.
@@ -246,8 +251,10 @@ impl<'a> Reader<'a> {
                 .read_borrowed()
                 .map(|data: &serde_bytes::Bytes| &**data);
         };
-        let data = self.rest.split_off(..len as usize);
-        data.ok_or_else(|| self.body_error("the data is incomplete"))
+
+        self.rest
+            .split_off(..len as usize)
+            .ok_or_else(|| self.body_error("the data is incomplete"))
     }
 
     /// Reads a string or binary data, without copying it.
@@ -255,6 +262,7 @@ impl<'a> Reader<'a> {
         &mut self,
     ) -> Result<T, DecodeError> {
         let value: T = rmp_serde::from_slice(self.rest).map_err(|error| self.body_error(error))?;
+
         // The deserializer does not report its position, but the value is a slice of `rest`, so its end gives the
         // position.
         let end = value.as_ref().as_ptr_range().end.addr() - self.rest.as_ptr().addr();
@@ -265,9 +273,10 @@ impl<'a> Reader<'a> {
     /// Returns the error for an invalid body. `why` may quote received data, so it is truncated to fit a log line.
     #[cold]
     pub(crate) fn body_error(&self, why: impl Display) -> DecodeError {
-        let kind = self.kind;
-        let source = Error::Syntax(sanitize_text(&why.to_string()));
-        DecodeError::Body { kind, source }
+        DecodeError::Body {
+            kind: self.kind,
+            source: Error::Syntax(sanitize_text(&why.to_string())),
+        }
     }
 }
 
@@ -322,11 +331,11 @@ impl<T: Scalar> Field for Option<T> {
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match body.rest.strip_prefix(&[NIL_MARKER]) {
-            Some(rest) => body.rest = rest,
-            None => return T::take(body).map(Some),
+        if let Some(rest) = body.rest.strip_prefix(&[NIL_MARKER]) {
+            body.rest = rest;
+            return Ok(None);
         }
-        Ok(None)
+        T::take(body).map(Some)
     }
 }
 
@@ -399,12 +408,14 @@ impl Field for Bytes {
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let data = body.read_binary()?;
+
         let kind = body.kind;
         let len = data.len();
-        let max = body.kind.data_len_max();
+        let max = kind.data_len_max();
         if len > max {
             return Err(DecodeError::Payload { kind, len, max });
         }
+
         Ok(body.body.slice_ref(data))
     }
 }

@@ -43,6 +43,7 @@ impl Header {
         let Some(mut header) = bytes.get(MAGIC.len()..HEADER_LEN) else {
             return Ok(None);
         };
+
         let found = header.get_u8();
         let number = header.get_u8();
         let kind = FrameKind::from_number(number).ok_or(DecodeError::Kind { number })?;
@@ -50,14 +51,17 @@ impl Header {
         if found != expected {
             return Err(DecodeError::Version { found, expected });
         }
+
         let flags = header.get_u16();
         if flags != 0 {
             return Err(DecodeError::Flags { flags });
         }
+
         let group = header.get_u64();
         if group != 0 {
             return Err(DecodeError::Group { group });
         }
+
         let announced = header.get_u32();
         let body_len = usize::try_from(announced).unwrap_or(usize::MAX);
         if body_len > frame_len_max.saturating_sub(HEADER_LEN) {
@@ -66,6 +70,7 @@ impl Header {
                 max: frame_len_max,
             });
         }
+
         Ok(Some(Self {
             kind,
             body_len,
@@ -92,6 +97,7 @@ impl Header {
         frame[KIND_OFFSET] = kind as u8;
         frame[6..16].fill(0);
         frame[16..CRC_OFFSET].copy_from_slice(&body_len.to_be_bytes());
+
         let crc = checksum(frame);
         frame[CRC_OFFSET..HEADER_LEN].copy_from_slice(&crc.to_be_bytes());
     }

@@ -113,9 +113,10 @@ impl FrameKind {
     /// The protocol version that introduced this kind. Frames of this kind always carry that version, even if the
     /// sender supports newer ones, so that every node that knows the kind accepts them.
     pub(crate) fn version(self) -> u8 {
-        match self {
-            kind if kind.is_handshake() => HANDSHAKE_VERSION,
-            _ => MIN_VERSION,
+        if self.is_handshake() {
+            HANDSHAKE_VERSION
+        } else {
+            MIN_VERSION
         }
     }
 

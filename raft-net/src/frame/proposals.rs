@@ -88,6 +88,7 @@ pub(super) fn decode_answer(body: &mut Reader<'_>) -> Result<Answer, DecodeError
     let found = body.read_array_len()?;
     let (request, outcome): (u64, ForwardOutcome) = Field::take(body)?;
     body.check_field_count(1 + outcome.element_count(), found)?;
+
     match invalid_reason_len(&outcome) {
         Some(len) => Err(DecodeError::Reason { len }),
         None => Ok(Answer { request, outcome }),
@@ -99,5 +100,6 @@ fn invalid_reason_len(outcome: &ForwardOutcome) -> Option<usize> {
     let ForwardOutcome::Refused { reason, .. } = outcome else {
         return None;
     };
-    (reason.len() > REASON_LEN_MAX || str::from_utf8(reason).is_err()).then_some(reason.len())
+    let is_invalid = reason.len() > REASON_LEN_MAX || str::from_utf8(reason).is_err();
+    is_invalid.then_some(reason.len())
 }

@@ -59,15 +59,19 @@ fn decode_stream(
 ) -> DecodedStream {
     let mut frames = Vec::new();
     let mut fed = 0;
+
     loop {
         let piece = match piece_max {
             usize::MAX => std::mem::take(&mut stream.bytes),
             max => stream.next_piece(max),
         };
         if piece.is_empty() {
-            let error = None;
-            return DecodedStream { frames, error };
+            return DecodedStream {
+                frames,
+                error: None,
+            };
         }
+
         decoder.feed(piece);
         fed += piece.len();
         loop {
@@ -97,6 +101,7 @@ pub fn message(data: &[u8]) {
         return;
     };
     let frame = raw_frame(kind, choices.0);
+
     if let Ok(decoded) = Frame::take(kind, &frame.body) {
         assert!(!kind.is_handshake());
         check_round_trip(&decoded);
@@ -104,17 +109,19 @@ pub fn message(data: &[u8]) {
             check_core_accepts(message);
         }
     }
+
     if matches!(kind, FrameKind::Ping | FrameKind::Pong | FrameKind::Confirm) {
         let _ = decode_array::<(u64,)>(kind, &frame.body);
     }
+
     if matches!(kind, FrameKind::Visit | FrameKind::VisitAnswer)
         && let Ok(data) = inquiry::decode_inquiry_frame(&frame)
     {
-        let again = inquiry::encode(kind, &data);
-        let again = again.expect("what was decoded can be encoded");
+        let again = inquiry::encode(kind, &data).expect("what was decoded can be encoded");
         let body = raw_frame(kind, &again.as_bytes()[HEADER_LEN..]);
         assert_eq!(inquiry::decode_inquiry_frame(&body).ok(), Some(data));
     }
+
     if let Ok(decoded) = SnapshotFrame::decode(&frame) {
         check_snapshot_round_trip(&decoded);
     }
@@ -122,8 +129,9 @@ pub fn message(data: &[u8]) {
 
 fn check_round_trip(frame: &Frame) {
     let limits = Limits::default();
-    let encoded = FrameEncoder::new(&limits).encode(frame);
-    let encoded = encoded.expect("what was decoded can be encoded");
+    let encoded = FrameEncoder::new(&limits)
+        .encode(frame)
+        .expect("what was decoded can be encoded");
     let mut decoder = FrameDecoder::new(&limits);
     decoder.feed(encoded.as_bytes());
     let again = decoder.next_frame().expect("what was encoded can be read");
@@ -140,8 +148,10 @@ fn check_snapshot_round_trip(frame: &SnapshotFrame) {
     };
     let mut decoder = FrameDecoder::new(&Limits::default());
     decoder.feed(encoded.as_bytes());
-    let again = decoder.next_raw().map(Option::unwrap);
-    let again = again.and_then(|raw| SnapshotFrame::decode(&raw));
+    let again = decoder
+        .next_raw()
+        .map(Option::unwrap)
+        .and_then(|raw| SnapshotFrame::decode(&raw));
     assert_eq!(
         again.map_err(|error: DecodeError| error.to_string()),
         Ok(frame.clone())

@@ -103,8 +103,9 @@ impl Node {
             128..224 => {
                 let kind = HANDSHAKE_KINDS[usize::from(what) % 4];
                 let introduction = handshake_info(choices)?;
-                let frame = introduction.encode(kind, &self.limits);
-                let frame = frame.expect("a short list of members");
+                let frame = introduction
+                    .encode(kind, &self.limits)
+                    .expect("a short list of members");
                 self.receive(frame.as_bytes(), &[], what >= 192, choices);
             }
             224..232 => self.record_peer_claim(choices)?,
@@ -124,6 +125,7 @@ impl Node {
                 self.highest_id = NodeId(if what & 1 == 0 { 4 } else { 2 });
                 self.local
                     .set_members(self.members.clone(), self.highest_id);
+
                 for open in &self.open_connections {
                     let stays = open.closer.closed().now_or_never().is_none();
                     assert!(!stays || self.is_known_peer(open.peer));
@@ -175,6 +177,7 @@ impl Node {
         let read = read_frame(&mut stream, &mut decoder).now_or_never();
         let room = decoder.buffer_mut().capacity();
         assert!(room <= 3 * self.limits.handshake_frame_len_max, "{room}");
+
         match read.expect("bytes are there, or the connection ends") {
             Ok(frame) if frame.kind == FrameKind::Refuse => {
                 if let Ok(refusal) = Refusal::decode(&frame) {
@@ -188,11 +191,13 @@ impl Node {
                     Ok(_) => return,
                     Err(error) => return self.check_refusal(&Refusal::malformed(&error)),
                 };
+
                 let again = introduction.encode(kind, &self.limits);
                 let again =
                     self.decode_raw_frame(again.expect("it came in such a frame").as_bytes());
                 let again = HandshakeInfo::decode(&again);
                 assert_eq!(again.ok().as_ref(), Some(&introduction));
+
                 let asked = NodeId(u64::from(choices.next_byte().unwrap_or(2)));
                 let side = if dialled {
                     Side::Dialled(asked)
@@ -215,15 +220,19 @@ impl Node {
             Ok(registration) => registration,
             Err(refusal) => return self.check_refusal(&refusal),
         };
+
         let from = theirs.from;
         assert!(from != LOCAL_ID && theirs.to == LOCAL_ID);
         assert!(side == Side::Accepted || side == Side::Dialled(from));
         assert!(theirs.version_min <= MAX_VERSION && theirs.version_max >= MIN_VERSION);
         let known = self.members.get(&from).and_then(|its| its.incarnation);
         assert!(known.is_none_or(|known| known == theirs.incarnation));
-        if let (Some(theirs), Some(ours)) = (theirs.cluster, self.cluster) {
+        if let Some(theirs) = theirs.cluster
+            && let Some(ours) = self.cluster
+        {
             assert_eq!(theirs, ours);
         }
+
         if side == Side::Accepted {
             let replaced = |open: &OpenConnection| {
                 open.side == side && open.peer == from && open.purpose == purpose
@@ -231,6 +240,7 @@ impl Node {
             let mut replaced = self.open_connections.iter().filter(|open| replaced(open));
             assert!(replaced.all(|open| open.closer.closed().now_or_never().is_some()));
         }
+
         self.open_connections.push(OpenConnection {
             side,
             purpose,
@@ -238,12 +248,18 @@ impl Node {
             closer,
             _registration: registration,
         });
+
         assert!(self.is_known_peer(from));
-        let guests = self.open_connections.iter().map(|open| open.peer);
-        let guests = guests.filter(|peer| !self.members.contains_key(peer));
-        let admitted = guests.collect::<BTreeSet<_>>().len();
+        let admitted = self
+            .open_connections
+            .iter()
+            .map(|open| open.peer)
+            .filter(|peer| !self.members.contains_key(peer))
+            .collect::<BTreeSet<_>>()
+            .len();
         // Up to four former members may still be connected, and now count as provisional (not yet known) peers.
         assert!(self.members.contains_key(&from) || admitted <= MAX_PROVISIONAL_PEERS + 4);
+
         if self.open_connections.len() > MAX_OPEN_CONNECTIONS {
             self.open_connections.remove(0);
         }
@@ -286,6 +302,7 @@ fn handshake_info(choices: &mut FuzzInput<'_>) -> Option<HandshakeInfo> {
     let from = choices.next_number()?;
     let listed = choices.next_byte()?;
     let run = choices.next_number()?;
+
     Some(HandshakeInfo {
         version_min: if flags & 1 != 0 {
             choices.next_byte()?

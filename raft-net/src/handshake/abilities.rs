@@ -76,12 +76,10 @@ impl Abilities {
     #[doc(hidden)]
     pub fn set_variants(&mut self, names: &[&str]) {
         // A program without any variant must differ from one that sends no filter.
-        for (word, mask) in names
-            .iter()
-            .chain(&[""])
-            .flat_map(|name| variant_bits(name))
-        {
-            self.variants[word] |= mask;
+        for name in names.iter().chain(&[""]) {
+            for (word, mask) in variant_bits(name) {
+                self.variants[word] |= mask;
+            }
         }
     }
 
@@ -97,8 +95,9 @@ impl Abilities {
     #[doc(hidden)]
     #[must_use]
     pub fn has_same_program(&self, other: &Self) -> bool {
-        let program = |it: &Self| (it.variants, it.machine_version, it.library_version);
-        program(self) == program(other)
+        self.variants == other.variants
+            && self.machine_version == other.machine_version
+            && self.library_version == other.library_version
     }
 
     /// Whether the node has sent the variants of its program's command.
@@ -113,6 +112,7 @@ impl Abilities {
         extra.put_u64(self.features);
         extra.put_u32(self.machine_version);
         extra.put_u64(self.max_command_bytes);
+
         if self.library_version > 0 || self.cluster_name_hash > 0 || self.has_variants() {
             extra.put_u32(self.library_version);
         }
@@ -120,7 +120,9 @@ impl Abilities {
             extra.put_u32(self.cluster_name_hash);
         }
         if self.has_variants() {
-            self.variants.iter().for_each(|word| extra.put_u64(*word));
+            for word in &self.variants {
+                extra.put_u64(*word);
+            }
         }
     }
 
@@ -138,6 +140,7 @@ impl Abilities {
             }
             Ok::<_, bytes::TryGetError>(())
         };
+
         // Reading stops early if the sender runs an older version with fewer fields.
         let _ = read();
         abilities
@@ -162,8 +165,10 @@ mod tests {
         all.encode(&mut extra);
         assert_eq!(extra, (1..=0x1c).collect::<Vec<u8>>());
         assert_eq!(Abilities::decode(&extra), all);
+
         extra.extend(*b"of a later version");
         assert_eq!(Abilities::decode(&extra), all);
+
         let first = Abilities {
             features: all.features,
             ..Abilities::default()
@@ -176,18 +181,18 @@ mod tests {
     #[test]
     fn a_peer_learns_which_variants_are_missing() {
         let mut own = Abilities::default();
-        let mut extra = Vec::new();
         assert!(!own.lacks_variant("Put"));
-        let names = Vec::from_iter((0..50).map(|n| format!("Variant{n}")));
-        own.set_variants(&Vec::from_iter(names.iter().map(String::as_str)));
+
+        let names: Vec<_> = (0..50).map(|n| format!("Variant{n}")).collect();
+        own.set_variants(&names.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut extra = Vec::new();
         own.encode(&mut extra);
         let received = Abilities::decode(&extra);
         assert!((0..5000).all(|n| received.lacks_variant(&format!("Variant{n}")) == (n >= 50)));
+
         // Every release must compute the same bits.
-        assert_eq!(
-            Vec::from_iter(variant_bits("Put").map(|it| it.0)),
-            [27, 11, 10, 24, 1, 0, 26, 19]
-        );
+        let words: Vec<_> = variant_bits("Put").map(|(word, _)| word).collect();
+        assert_eq!(words, [27, 11, 10, 24, 1, 0, 26, 19]);
     }
 
     #[test]

@@ -66,8 +66,9 @@ impl Field for Address {
 
     fn check(&self, _: FrameKind) -> Result<(), EncodeError> {
         if !is_address(&self.0) {
-            let address = self.0.clone();
-            return Err(EncodeError::Address { address });
+            return Err(EncodeError::Address {
+                address: self.0.clone(),
+            });
         }
         Ok(())
     }
@@ -79,8 +80,7 @@ impl Field for Address {
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let address: &str = body.read_borrowed()?;
         if !is_address(address) {
-            let len = address.len();
-            return Err(DecodeError::Address { len });
+            return Err(DecodeError::Address { len: address.len() });
         }
         Ok(Self(address.to_owned()))
     }
@@ -145,6 +145,7 @@ impl HandshakeInfo {
         limits: &Limits,
     ) -> Result<EncodedFrame, EncodeError> {
         let frame = FrameEncoder::new(limits).encode_body(kind, self, 0)?;
+
         let len = frame.len();
         let max = limits.handshake_frame_len_max;
         if len > max {

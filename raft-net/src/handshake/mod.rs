@@ -82,6 +82,7 @@ pub(crate) async fn read_frame(
         if let Some(frame) = decoder.next_raw()? {
             return Ok(frame);
         }
+
         decoder.buffer_mut().reserve(MAX_READ_LEN);
         let mut piece = decoder.buffer_mut().limit(MAX_READ_LEN);
         if stream.read_buf(&mut piece).await? == 0 {
@@ -115,6 +116,7 @@ pub(crate) async fn while_connected<T>(
         result = check => return Ok(result),
         frame = read_frame(stream, decoder) => frame?,
     };
+
     match frame.kind {
         FrameKind::Refuse => Err(HandshakeError::Refused(Refusal::decode(&frame)?)),
         kind => Err(DecodeError::OutOfPlace { kind }.into()),
@@ -142,6 +144,7 @@ pub(crate) async fn read_confirm(
     if kind != FrameKind::Confirm {
         return Err(DecodeError::OutOfPlace { kind }.into());
     }
+
     let (returned,): (u64,) = decode_array(kind, &frame.body)?;
     if returned != nonce {
         return Err(HandshakeError::Refused(Refusal::Replayed));

@@ -110,6 +110,7 @@ pub(crate) async fn accept(
     let limiter = ConnectionLimiter::default();
     let mut tasks = JoinSet::new();
     let mut log_limiter = LogRateLimiter::default();
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -117,6 +118,7 @@ pub(crate) async fn accept(
             Some(_) = tasks.join_next() => continue,
             accepted = socket.accept() => accepted,
         };
+
         match accepted {
             Ok((stream, remote)) => {
                 handler.on_accepted();
@@ -125,6 +127,7 @@ pub(crate) async fn accept(
                     handler.refuse(Some(stream), remote);
                     continue;
                 }
+
                 let closer = CloseHandle::child_of(stop);
                 let permit = limiter.register(address, closer.clone());
                 let span = crate::optional_span(|| tracing::info_span!("accepted", %remote));
@@ -136,6 +139,7 @@ pub(crate) async fn accept(
                 if let Some(suppressed) = log_limiter.allow(Instant::now()) {
                     tracing::warn!(%error, suppressed, "cannot accept a connection");
                 }
+
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = tokio::time::sleep(ACCEPT_RETRY_DELAY) => {}
@@ -143,6 +147,7 @@ pub(crate) async fn accept(
             }
         }
     }
+
     drop(socket);
     // Cancelling `stop` has triggered the `CloseHandle` of each task, so the tasks end by themselves.
     let all = async { while tasks.join_next().await.is_some() {} };
@@ -195,11 +200,13 @@ pub(super) async fn read_first_frame<'a>(
         (_, Some(stream)) => slot.insert(stream),
         (_, None) => return Err(HandshakeError::Ended(DisconnectReason::Closed)),
     };
+
     if let Stream::Plain(socket) = stream
         && begins_with_tls(socket).await?
     {
         return Err(HandshakeError::Refused(Refusal::NoTls));
     }
+
     let frame = read_frame(stream, decoder).await?;
     let first = match frame.kind {
         FrameKind::Visit => {
@@ -225,6 +232,7 @@ pub(crate) fn refuse_at_once(mut stream: Stream, refusal: &Refusal, limits: &Lim
     let Ok(frame) = refusal.encode(limits) else {
         return;
     };
+
     let send = async {
         stream.write_all(frame.as_bytes()).await?;
         stream.flush().await

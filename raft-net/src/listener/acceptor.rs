@@ -86,16 +86,19 @@ impl Acceptor {
         reason: Refusal,
     ) -> Option<PeerEvent> {
         *self.stats().refused.entry(reason.number()).or_default() += 1;
+
         let mut limiters = lock(&self.refusal_log);
         let (limiter, repeats) = limiters.entry(reason.number()).or_default();
         let now = Instant::now();
         limiter.allow(now)?;
+
         if let Some(suppressed) = repeats.allow(now, reason.to_string()) {
             let peer = peer.map(|peer| peer.0);
-            if matches!(
+            let is_expected = matches!(
                 reason,
                 Refusal::NotMe { .. } | Refusal::Joining | Refusal::Removed { .. }
-            ) {
+            );
+            if is_expected {
                 // These refusals are expected while one node does not know about a recent membership change, so they
                 // are not warnings.
                 tracing::info!(peer, %remote, %reason, suppressed, "refused a connection");
@@ -103,6 +106,7 @@ impl Acceptor {
                 tracing::warn!(peer, %remote, %reason, suppressed, "refused a connection");
             }
         }
+
         Some(PeerEvent::Turned {
             peer,
             remote,
@@ -112,19 +116,18 @@ impl Acceptor {
 
     /// Counts and logs the end of an established connection, and reports it if it was a main connection.
     fn record_close(&self, peer: NodeId, purpose: Purpose, reason: DisconnectReason) {
-        let is_malformed = if let DisconnectReason::Malformed(error) = &reason {
+        if let DisconnectReason::Malformed(error) = &reason {
             *self.stats().malformed.entry(error.name()).or_default() += 1;
-            true
-        } else {
-            false
-        };
+        }
+
         if let Some(suppressed) = self.allow_log(peer) {
-            if is_malformed {
+            if matches!(reason, DisconnectReason::Malformed(_)) {
                 tracing::warn!(%peer, ?purpose, %reason, suppressed, "closed a connection from the peer");
             } else {
                 tracing::debug!(%peer, ?purpose, %reason, suppressed, "a connection from the peer ended");
             }
         }
+
         if purpose == Purpose::Main {
             self.events.do_send(PeerEvent::Closed { peer, reason });
         }
@@ -167,12 +170,16 @@ impl ConnectionHandler for Acceptor {
             closer: &closer,
             established_peer: Cell::new(None),
         };
-        let run = AssertUnwindSafe(connection.run(stream, permit)).catch_unwind();
-        let reason = run.await.unwrap_or(DisconnectReason::Panicked);
+
+        let reason = AssertUnwindSafe(connection.run(stream, permit))
+            .catch_unwind()
+            .await
+            .unwrap_or(DisconnectReason::Panicked);
         if matches!(reason, DisconnectReason::Panicked) {
             self.stats().panicked += 1;
             tracing::error!("the connection's task panicked");
         }
+
         if let Some((peer, purpose)) = connection.established_peer.get() {
             self.record_close(peer, purpose, reason);
         }

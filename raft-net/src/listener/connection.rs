@@ -61,18 +61,23 @@ impl Connection<'_> {
         if let Err(error) = configure_socket(&stream, limits) {
             return error.into();
         }
+
         let mut decoder = FrameDecoder::for_handshake(limits);
         let mut slot = Some(stream);
-        let handshake = self.handshake(&mut slot, &mut decoder);
-        let handshake = timeout(limits.handshake_timeout, handshake);
+        let handshake = timeout(
+            limits.handshake_timeout,
+            self.handshake(&mut slot, &mut decoder),
+        );
         let outcome = match self.closer.run(handshake).await {
-            Ok(outcome) => outcome.unwrap_or_else(|_| Err(timeout_error(limits).into())),
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) => Err(timeout_error(limits).into()),
             Err(DisconnectReason::Evicted) => {
                 acceptor.refuse(slot, self.remote);
                 return DisconnectReason::Evicted;
             }
             Err(reason) => return reason,
         };
+
         match (outcome, slot) {
             (Ok(HandshakeOutcome::Peer(registration, purpose, theirs)), Some(stream)) => {
                 if !permit.mark_established() {
@@ -83,8 +88,10 @@ impl Connection<'_> {
             }
             (Ok(HandshakeOutcome::Inquiry(response)), Some(stream)) => {
                 acceptor.stats().visits += 1;
-                let sent = self.closer.run(response.send(stream, limits)).await;
-                sent.flatten().err().unwrap_or(DisconnectReason::Closed)
+                match self.closer.run(response.send(stream, limits)).await {
+                    Ok(Ok(())) => DisconnectReason::Closed,
+                    Ok(Err(reason)) | Err(reason) => reason,
+                }
             }
             (Ok(_), None) => DisconnectReason::Closed,
             (Err(failure), slot) => self.refuse(slot, failure).await,
@@ -101,32 +108,44 @@ impl Connection<'_> {
         let local = &self.acceptor.local;
         let limits = &self.acceptor.limits;
         let inquiries = &self.acceptor.inquiries;
+
         let first = read_first_frame(slot, decoder, local.tls(), inquiries, self.remote);
         let (stream, purpose, theirs) = match first.await? {
             (_, FirstFrame::Inquiry(response)) => return Ok(HandshakeOutcome::Inquiry(response)),
             (stream, FirstFrame::Hello(purpose, theirs)) => (stream, purpose, theirs),
         };
+
         let failure = |error| HandshakeFailure {
             peer: Some(theirs.from),
             error,
         };
         let refused = |refusal| failure(HandshakeError::Refused(refusal));
+
         let check = local.refuse_copy(Side::Accepted, &theirs, limits);
-        let checked = while_connected(stream, decoder, check).await;
-        checked.map_err(failure)?.map_err(refused)?;
-        let validated = local.validate(Side::Accepted, &theirs, stream.peer_certificate());
-        validated.map_err(refused)?;
+        while_connected(stream, decoder, check)
+            .await
+            .map_err(failure)?
+            .map_err(refused)?;
+        local
+            .validate(Side::Accepted, &theirs, stream.peer_certificate())
+            .map_err(refused)?;
+
         let mut ours = local.handshake_info(theirs.from);
         let nonce = random_u64() | 1;
         ours.extra.nonce = nonce;
-        let written = write_frame(stream, ours.encode(FrameKind::Welcome, limits)).await;
-        written.map_err(HandshakeError::Ended)?;
+        write_frame(stream, ours.encode(FrameKind::Welcome, limits))
+            .await
+            .map_err(HandshakeError::Ended)?;
+
         // Until the peer has echoed the nonce, the hello may be a replay and must not replace the peer's connection.
-        let confirmed = read_confirm(stream, decoder, nonce).await;
-        confirmed.map_err(failure)?;
+        read_confirm(stream, decoder, nonce)
+            .await
+            .map_err(failure)?;
+
         let certificate = stream.peer_certificate();
-        let registered = local.register(Side::Accepted, purpose, &theirs, certificate, self.closer);
-        let registration = registered.map_err(refused)?;
+        let registration = local
+            .register(Side::Accepted, purpose, &theirs, certificate, self.closer)
+            .map_err(refused)?;
         Ok(HandshakeOutcome::Peer(registration, purpose, theirs))
     }
 
@@ -141,8 +160,10 @@ impl Connection<'_> {
                 return reason;
             }
         };
+
         let frame = refusal.without_secrets().encode(&acceptor.limits);
         let event = acceptor.record_refusal(failure.peer, self.remote, refusal.clone());
+
         let refuse = async {
             if let Some(mut stream) = stream {
                 write_final_frame(&mut stream, frame, MAX_DRAIN_LEN).await;
@@ -168,6 +189,7 @@ impl Connection<'_> {
         if let Err(reason) = self.closer.run(registration.wait_for_replaced()).await {
             return reason;
         }
+
         if purpose == Purpose::Snapshot {
             let incoming = IncomingSnapshot {
                 from: theirs.from,
@@ -181,10 +203,12 @@ impl Connection<'_> {
             drop(registration);
             return reason;
         }
+
         decoder.set_frame_len_max(acceptor.limits.frame_len_max);
         let peer = theirs.from;
         let hello = theirs.to_peer_hello();
         self.established_peer.set(Some((peer, purpose)));
+
         let is_main = purpose == Purpose::Main;
         if is_main {
             acceptor.stats().accepted += 1;
@@ -194,6 +218,7 @@ impl Connection<'_> {
         } else {
             acceptor.stats().accepted_urgent += 1;
         }
+
         let frames = async {
             if is_main {
                 // Frames are delivered even if the recipient of events has stopped.
@@ -203,8 +228,11 @@ impl Connection<'_> {
             self.receive_frames(&mut stream, &mut decoder, theirs, &registration)
                 .await
         };
-        let ended = self.closer.run(frames).await.flatten();
-        let reason = ended.err().unwrap_or(DisconnectReason::Stopped);
+        let reason = match self.closer.run(frames).await {
+            Ok(Ok(())) => DisconnectReason::Stopped,
+            Ok(Err(reason)) | Err(reason) => reason,
+        };
+
         if is_main && reason.is_reset() {
             self.wait_for_urgent_end(peer).await;
         }
@@ -218,6 +246,7 @@ impl Connection<'_> {
         let Some(ended) = self.acceptor.local.urgent_connection_ended(peer) else {
             return;
         };
+
         // If the urgent connection still exists after the timeout, the peer is alive.
         let wait = timeout(URGENT_END_TIMEOUT, ended.cancelled());
         let _ = self.closer.run(wait).await;

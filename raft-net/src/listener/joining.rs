@@ -67,11 +67,14 @@ impl BoundListener {
         inquiries: mpsc::Sender<Inquiry>,
         attempts: mpsc::Sender<ConnectionAttempt>,
     ) -> Result<JoiningListener, ListenError> {
-        let socket = self.socket.try_clone();
-        let socket = socket.map_err(|source| ListenError::Bind {
-            address: self.local_addr.to_string(),
-            source,
-        })?;
+        let socket = self
+            .socket
+            .try_clone()
+            .map_err(|source| ListenError::Bind {
+                address: self.local_addr.to_string(),
+                source,
+            })?;
+
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let handler = Arc::new(JoiningNode {
@@ -80,6 +83,7 @@ impl BoundListener {
             inquiries: InquiryDispatcher::to_joining_node(inquiries),
             attempt_sender: attempts,
         });
+
         let accepting = async move {
             tokio::select! {
                 biased;
@@ -89,6 +93,7 @@ impl BoundListener {
                 never = watch_tls_files(tls.as_ref()) => match never {},
             }
         };
+
         let span = crate::optional_span(|| tracing::info_span!("joining", at = %self.local_addr));
         Ok(JoiningListener {
             bound_listener: self,
@@ -124,11 +129,13 @@ impl JoiningNode {
         decoder: &mut FrameDecoder,
         remote: SocketAddr,
     ) -> Result<Response, HandshakeError> {
-        let first = read_first_frame(slot, decoder, self.tls.as_ref(), &self.inquiries, remote);
-        let theirs = match first.await?.1 {
+        let (_, first) =
+            read_first_frame(slot, decoder, self.tls.as_ref(), &self.inquiries, remote).await?;
+        let theirs = match first {
             FirstFrame::Inquiry(response) => return Ok(response),
             FirstFrame::Hello(_, theirs) => theirs,
         };
+
         // If the channel is full, this attempt is not reported, but the member tries again.
         let _ = self.attempt_sender.try_send(ConnectionAttempt {
             from: theirs.from,
@@ -157,6 +164,7 @@ impl JoiningNode {
                 return;
             }
         };
+
         tracing::debug!(%refusal, "refused a connection");
         if let Some(mut stream) = stream {
             let frame = refusal.encode(&self.limits);
@@ -186,15 +194,21 @@ impl ConnectionHandler for JoiningNode {
         if configure_socket(&stream, &self.limits).is_err() {
             return; // The connection is closed already.
         }
+
         let mut decoder = FrameDecoder::for_handshake(&self.limits);
         let mut slot = Some(stream);
         let limit = self.limits.handshake_timeout;
         let receive = timeout(limit, self.receive_inquiry(&mut slot, &mut decoder, remote));
         let received = match closer.run(receive).await {
-            Ok(received) => received.unwrap_or_else(|_| Err(timeout_error(&self.limits))),
-            Err(DisconnectReason::Evicted) => return self.refuse(slot, remote),
+            Ok(Ok(received)) => received,
+            Ok(Err(_)) => Err(timeout_error(&self.limits)),
+            Err(DisconnectReason::Evicted) => {
+                self.refuse(slot, remote);
+                return;
+            }
             Err(_) => return,
         };
+
         let _ = closer.run(self.respond(slot, received)).await;
         drop(permit);
     }

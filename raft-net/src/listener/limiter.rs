@@ -34,18 +34,29 @@ impl ConnectionLimiter {
     /// established.
     pub(crate) fn make_room(&self, address: IpAddr, connections: usize, limits: &Limits) -> bool {
         let state = &mut *self.lock_state();
+
         let of_address = state.count_per_address.get(&address).copied().unwrap_or(0);
         if of_address >= limits.connections_per_address_max {
-            let mut handshakes = state.handshakes.keys();
-            let oldest = handshakes.find(|id| state.connections.get(id) == Some(&address));
-            return oldest.copied().is_some_and(|id| state.evict(id));
+            let oldest = state
+                .handshakes
+                .keys()
+                .find(|id| state.connections.get(id) == Some(&address));
+            return match oldest {
+                Some(&id) => state.evict(id),
+                None => false,
+            };
         }
+
         let is_full = connections >= limits.connections_max;
-        if is_full || state.handshakes.len() >= limits.handshakes_max {
-            let victim = state.handshake_to_evict(address);
-            return victim.is_some_and(|id| state.evict(id)) || !is_full;
+        if !is_full && state.handshakes.len() < limits.handshakes_max {
+            return true;
         }
-        true
+
+        let has_evicted = match state.handshake_to_evict(address) {
+            Some(id) => state.evict(id),
+            None => false,
+        };
+        has_evicted || !is_full
     }
 
     /// Counts a connection until the permit is dropped.
@@ -53,9 +64,11 @@ impl ConnectionLimiter {
         let mut state = self.lock_state();
         let id = state.next_id;
         state.next_id += 1;
+
         state.handshakes.insert(id, closer);
         state.connections.insert(id, address);
         *state.count_per_address.entry(address).or_default() += 1;
+
         ConnectionPermit {
             limiter: self.clone(),
             id,
@@ -75,6 +88,7 @@ impl State {
         for address in self.handshakes.keys().filter_map(address_of) {
             *counts.entry(address).or_default() += 1;
         }
+
         let count_of = |id: &&u64| address_of(id).map_or(0, |address| counts[&address]);
         // `max_by_key` returns the last of several equal elements, so iterating in reverse selects the oldest.
         self.handshakes.keys().rev().max_by_key(count_of).copied()
@@ -83,10 +97,12 @@ impl State {
     fn evict(&mut self, id: u64) -> bool {
         let closer = self.handshakes.remove(&id);
         self.remove(id);
-        closer.is_some_and(|closer| {
-            closer.close(CloseReason::Evicted);
-            true
-        })
+
+        let Some(closer) = closer else {
+            return false;
+        };
+        closer.close(CloseReason::Evicted);
+        true
     }
 
     fn remove(&mut self, id: u64) {
@@ -94,6 +110,7 @@ impl State {
         let Some(address) = self.connections.remove(&id) else {
             return;
         };
+
         if let Some(count) = self.count_per_address.get_mut(&address) {
             *count -= 1;
             if *count == 0 {
@@ -160,10 +177,12 @@ mod tests {
         let other = connect(&limiter, 2);
         let own: Vec<_> = (0..3).map(|_| connect(&limiter, 1)).collect();
         assert!(own[0].permit.mark_established());
+
         assert!(limiter.make_room(test_ip(1), 4, &limits));
         let closed: Vec<_> = own.iter().map(is_closed).collect();
         assert_eq!(closed, [false, true, false]);
         assert!(!own[1].permit.mark_established(), "it was evicted");
+
         let newer = connect(&limiter, 1);
         assert!(newer.permit.mark_established() && own[2].permit.mark_established());
         assert!(
@@ -171,8 +190,10 @@ mod tests {
             "all are established"
         );
         assert!(limiter.make_room(test_ip(2), 5, &limits) && !is_closed(&other));
+
         drop(newer);
         assert!(limiter.make_room(test_ip(1), 4, &limits));
+
         drop((own, other));
         assert!(
             limiter.lock_state().count_per_address.is_empty()

@@ -101,15 +101,13 @@ impl BoundListener {
         recipients: Recipients,
         receiver: Arc<dyn SnapshotReceiver>,
     ) -> Addr<Listener> {
-        let stop = CancellationToken::new();
-        let ended = CancellationToken::new();
         let acceptor = Arc::new(Acceptor::new(local, limits, recipients, receiver));
         Context::new().run(Listener {
             socket: Some(self.socket),
             local_addr: self.local_addr,
             acceptor,
-            stop_token: stop,
-            ended_token: ended,
+            stop_token: CancellationToken::new(),
+            ended_token: CancellationToken::new(),
         })
     }
 }
@@ -142,14 +140,20 @@ impl Listener {
         let bind = || {
             if is_within_process(&address) {
                 let socket = Socket::InProcess(Arc::new(InProcessListener::bind(&address)?));
-                let local_addr = IN_PROCESS_ADDRESS;
-                return Ok(BoundListener { socket, local_addr });
+                return Ok(BoundListener {
+                    socket,
+                    local_addr: IN_PROCESS_ADDRESS,
+                });
             }
+
             let sockets = Sockets::bind(&address, &Resolver::system())?;
             let local_addr = sockets.local_addr()?;
-            let socket = Socket::Tcp(sockets);
-            Ok(BoundListener { socket, local_addr })
+            Ok(BoundListener {
+                socket: Socket::Tcp(sockets),
+                local_addr,
+            })
         };
+
         bind().map_err(|source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => ListenError::AddressInUse { address },
             _ => ListenError::Bind { address, source },
@@ -164,12 +168,14 @@ impl Actor for Listener {
         let Some(socket) = self.socket.take() else {
             return;
         };
+
         let acceptor = Arc::clone(&self.acceptor);
         let stop = self.stop_token.clone();
         let ended = self.ended_token.clone().drop_guard();
         let span = crate::optional_span(
             || tracing::info_span!("listen", node = %acceptor.local.node(), at = %self.local_addr),
         );
+
         let task = async move {
             let accepting = AssertUnwindSafe(run(socket, &acceptor, &stop));
             let reason = match accepting.catch_unwind().await {
@@ -178,6 +184,7 @@ impl Actor for Listener {
                 Err(_) => Some(DisconnectReason::Panicked),
             };
             drop(ended);
+
             if let Some(reason) = reason {
                 tracing::error!(%reason, "the listener failed");
                 acceptor

@@ -56,14 +56,17 @@ impl Connection<'_> {
         let mut read_len = MIN_READ_LEN;
         // The timer is not reset for each read. When it fires, the time since the last received data is checked.
         let mut idle = pin!(sleep(limits.idle_timeout));
+
         loop {
             self.deliver_decoded(stream, decoder, &mut encoder, theirs, registration)
                 .await?;
+
             let buffer = decoder.buffer_mut();
             if buffer.capacity() - buffer.len() < MIN_FREE_LEN {
                 buffer.reserve(read_len);
             }
             let room = buffer.capacity() - buffer.len();
+
             let mut since = Instant::now();
             let read = loop {
                 tokio::select! {
@@ -78,13 +81,17 @@ impl Connection<'_> {
                     () = &mut idle => check_idle(idle.as_mut(), since, limits)?,
                 }
             };
+
             if read == 0 {
-                while let Some(first) = in_process.as_mut().and_then(|more| more.try_recv().ok()) {
+                while let Some(receiver) = &mut in_process
+                    && let Ok(first) = receiver.try_recv()
+                {
                     let frames = self.collect_in_process_batch(first, &mut in_process);
                     self.deliver_batch(theirs, frames).await?;
                 }
                 return Err(DisconnectReason::Closed);
             }
+
             if read == room {
                 read_len = (read_len * 2).min(MAX_READ_LEN);
             } else if read < read_len / 8 {
@@ -112,11 +119,14 @@ impl Connection<'_> {
                 }
                 None => Ok(()),
             };
+
             // The frames decoded so far are valid, so they are delivered even if the next frame is invalid or the pong
             // was not sent.
             self.deliver_batch(theirs, batch.frames).await?;
             answered?;
-            if !decoded? {
+
+            let has_more = decoded?;
+            if !has_more {
                 return Ok(());
             }
         }
@@ -130,8 +140,10 @@ impl Connection<'_> {
         encoder: &mut FrameEncoder,
         ping: u64,
     ) -> Result<(), DisconnectReason> {
-        let pong = encoder.encode_body(FrameKind::Pong, &(ping,), 0);
-        let pong = pong.map_err(io::Error::other)?;
+        let pong = encoder
+            .encode_body(FrameKind::Pong, &(ping,), 0)
+            .map_err(io::Error::other)?;
+
         let stall_timeout = self.acceptor.limits.stall_timeout;
         match write_two_buffers(stream, pong.as_bytes(), &[], stall_timeout).await {
             Err(reason) if !reason.is_reset() => Err(reason),
@@ -148,13 +160,17 @@ impl Connection<'_> {
         if frames.is_empty() {
             return Ok(());
         }
+
         let inbound = Inbound {
             from: theirs.from,
             starts: theirs.start_count,
             frames,
         };
-        let handled = self.acceptor.frame_recipient.send(inbound).await;
-        handled.map_err(|_| DisconnectReason::ReceiverGone)
+        self.acceptor
+            .frame_recipient
+            .send(inbound)
+            .await
+            .map_err(|_| DisconnectReason::ReceiverGone)
     }
 
     /// Decodes received frames into `batch`, up to the batch limits. Returns whether the decoder may hold more frames.
@@ -165,6 +181,7 @@ impl Connection<'_> {
     ) -> Result<bool, DisconnectReason> {
         #[cfg(test)]
         self.panic_if_requested();
+
         let limits = &self.acceptor.limits;
         let mut bytes = 0;
         let mut ping_bytes = 0;
@@ -175,6 +192,7 @@ impl Connection<'_> {
                 let Some(raw) = decoder.next_raw()? else {
                     return Ok(false);
                 };
+
                 match raw.kind {
                     FrameKind::Refuse => {
                         return Err(DisconnectReason::Refused(Refusal::decode(&raw)?));
@@ -192,6 +210,7 @@ impl Connection<'_> {
             }
             Ok(true)
         };
+
         let decoded = decode();
         if !batch.frames.is_empty() {
             self.record_batch_stats(batch.frames.len(), bytes);
@@ -207,6 +226,7 @@ impl Connection<'_> {
     ) -> Vec<Frame> {
         #[cfg(test)]
         self.panic_if_requested();
+
         let limits = &self.acceptor.limits;
         let mut frames = Vec::new();
         let mut bytes = 0;
@@ -214,11 +234,13 @@ impl Connection<'_> {
         while let Some(frame) = next {
             bytes += frame.len;
             frames.push(frame.receive());
-            let is_full =
-                frames.len() >= limits.batch_frames_max || bytes >= limits.batch_bytes_max;
-            let more = more.as_mut().filter(|_| !is_full);
-            next = more.and_then(|more| more.try_recv().ok());
+
+            if frames.len() >= limits.batch_frames_max || bytes >= limits.batch_bytes_max {
+                break;
+            }
+            next = more.as_mut().and_then(|more| more.try_recv().ok());
         }
+
         self.record_batch_stats(frames.len(), bytes);
         frames
     }
@@ -252,7 +274,7 @@ fn check_idle(
     Ok(())
 }
 
-/// Waits for the next frame from a peer in this process. If the peer is in another process, this never returns.
+/// Waits for the next frame from a peer in this process. Returns `None` at once if the peer is in another process.
 async fn next_in_process_frame(receiver: &mut Option<InProcessReceiver>) -> Option<InProcessFrame> {
     match receiver {
         Some(receiver) => receiver.recv().await,

@@ -35,21 +35,20 @@ struct UnusableAddress {
 impl Sockets {
     /// Listens on `address` (`host:port`). If the host is a name, this blocks while resolving it.
     pub(crate) fn bind(address: &str, names: &Resolver) -> io::Result<Self> {
-        let is_name = address.parse::<SocketAddr>().is_err();
         let addresses = names.look_up(address)?;
-        let unusable = |address: &SocketAddr| {
-            let problem = AddressProblem::check_ip(address.ip())?;
-            let address = *address;
-            Some(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                UnusableAddress { address, problem },
-            ))
-        };
-        if let Some(error) = addresses.iter().find_map(unusable)
-            && is_name
-        {
-            return Err(error);
+
+        let is_name = address.parse::<SocketAddr>().is_err();
+        if is_name {
+            for &address in &addresses {
+                if let Some(problem) = AddressProblem::check_ip(address.ip()) {
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidInput,
+                        UnusableAddress { address, problem },
+                    ));
+                }
+            }
         }
+
         let has_port_zero = addresses.iter().any(|address| address.port() == 0);
         for _ in 1..MAX_BIND_ATTEMPTS {
             match Self::bind_all(&addresses) {
@@ -65,9 +64,12 @@ impl Sockets {
         let mut not_local = None;
         for address in addresses {
             let mut address = *address;
-            if let (0, Some(first)) = (address.port(), sockets.first()) {
+            if address.port() == 0
+                && let Some(first) = sockets.first()
+            {
                 address.set_port(first.local_addr()?.port());
             }
+
             match listen(address) {
                 Ok(socket) => {
                     socket.set_nonblocking(true)?;
@@ -80,6 +82,7 @@ impl Sockets {
                 Err(error) => return Err(error),
             }
         }
+
         if sockets.is_empty() {
             return Err(not_local.unwrap_or_else(|| io::ErrorKind::NotFound.into()));
         }
@@ -92,11 +95,13 @@ impl Sockets {
         for socket in &self.0 {
             addresses.push(socket.local_addr()?);
         }
+
         let open = addresses
             .iter()
             .find(|at| !at.ip().to_canonical().is_loopback());
-        let address = open.or(addresses.first()).copied();
-        address.ok_or_else(|| io::ErrorKind::NotFound.into())
+        open.or(addresses.first())
+            .copied()
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     pub(crate) fn try_clone(&self) -> io::Result<Self> {
@@ -110,9 +115,13 @@ impl Sockets {
 
     /// Adds the sockets to the runtime of this thread.
     pub(crate) fn register(self) -> io::Result<RegisteredSockets> {
-        let sockets = self.0.into_iter().map(tokio::net::TcpListener::from_std);
+        let sockets = self
+            .0
+            .into_iter()
+            .map(tokio::net::TcpListener::from_std)
+            .collect::<io::Result<_>>()?;
         Ok(RegisteredSockets {
-            sockets: sockets.collect::<io::Result<_>>()?,
+            sockets,
             next_socket_index: Cell::new(0),
         })
     }
@@ -136,7 +145,8 @@ impl RegisteredSockets {
     pub(crate) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         poll_fn(|cx| {
             let len = self.sockets.len();
-            for at in (0..len).map(|offset| (self.next_socket_index.get() + offset) % len) {
+            for offset in 0..len {
+                let at = (self.next_socket_index.get() + offset) % len;
                 if let Poll::Ready(accepted) = self.sockets[at].poll_accept(cx) {
                     self.next_socket_index.set(at + 1);
                     return Poll::Ready(accepted);

@@ -50,18 +50,19 @@ impl AcknowledgedState {
     /// acknowledgements from other terms are ignored, because they may refer to different entries.
     pub(crate) fn record_commit(&mut self, term: Term, commit: LogIndex) {
         if self.highest_claim.term == term {
-            self.committed_index = self
-                .committed_index
-                .max(commit.min(self.highest_claim.through));
+            let acknowledged = commit.min(self.highest_claim.through);
+            self.committed_index = self.committed_index.max(acknowledged);
         }
     }
 
     /// Returns the acknowledged term and index that `disk` no longer has, or `None` if nothing is missing.
     pub(crate) fn find_lost_data(&self, disk: DiskState) -> Option<Claim> {
         let Claim { term, through } = self.highest_claim;
-        let all = self.committed_index.max(through);
-        let through = if disk.term < term || disk.term == term && disk.last.index < through {
-            all
+        let has_lost_term = disk.term < term;
+        let has_lost_entries = disk.term == term && disk.last.index < through;
+
+        let through = if has_lost_term || has_lost_entries {
+            self.committed_index.max(through)
         } else if disk.last.index < self.committed_index {
             self.committed_index
         } else {
@@ -150,6 +151,7 @@ mod tests {
             Some(claim(3, 8))
         );
         assert_eq!(claims.find_lost_data(disk_state(4, (4, 8))), None);
+
         // The commit index is higher than the index that the peer has acknowledged.
         claims.record_commit(Term(3), LogIndex(12));
         assert_eq!(
@@ -157,10 +159,12 @@ mod tests {
             Some(claim(3, 10))
         );
         assert_eq!(claims.find_lost_data(disk_state(4, (4, 10))), None);
+
         // A commit in another term is ignored, because the log can contain other entries at these indexes.
         let mut claims = self::acknowledged_state(&[(3, 10)]);
         claims.record_commit(Term(4), LogIndex(10));
         assert_eq!(claims.find_lost_data(disk_state(4, (4, 7))), None);
+
         // An acknowledgement in a later term does not cancel what the peer has acknowledged as committed earlier.
         claims.record_commit(Term(3), LogIndex(10));
         claims.record_claim(claim(5, 0));

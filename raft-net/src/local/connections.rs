@@ -32,14 +32,18 @@ pub(super) struct Connection {
 
 impl State {
     pub(super) fn has_connection(&self, peer: NodeId) -> bool {
-        let mut connections = self.connections.values();
-        connections.any(|connection| connection.peer == peer)
+        self.connections
+            .values()
+            .any(|connection| connection.peer == peer)
     }
 
     /// The connected nodes that are not members.
     pub(super) fn provisional_peers(&self) -> BTreeSet<NodeId> {
-        let peers = self.connections.values().map(|connection| connection.peer);
-        peers.filter(|id| !self.members.contains_key(id)).collect()
+        self.connections
+            .values()
+            .map(|connection| connection.peer)
+            .filter(|id| !self.members.contains_key(id))
+            .collect()
     }
 
     /// Closes the outgoing connections to the previous process of a peer that has restarted. The peer's old host may no
@@ -62,20 +66,21 @@ impl State {
         reason: &CloseReason,
         filter: impl Fn(&Connection) -> bool,
     ) -> Vec<&Connection> {
-        let connections = self.connections.values().filter(|connection| {
-            connection.side == Side::Accepted && connection.peer == peer && filter(connection)
-        });
-        connections
-            .inspect(|connection| connection.closer.close(reason.clone()))
-            .collect()
+        let mut closed = Vec::new();
+        for connection in self.connections.values() {
+            if connection.side == Side::Accepted && connection.peer == peer && filter(connection) {
+                connection.closer.close(reason.clone());
+                closed.push(connection);
+            }
+        }
+        closed
     }
 
     /// Closes the connections whose handshake would no longer be accepted, for example after a membership change.
     pub(super) fn close_invalid_connections(&self, uses_tls: bool) {
         for connection in self.connections.values() {
             if let Err(refusal) = self.validate_again(connection, uses_tls) {
-                let reason = CloseReason::PeerRefused(refusal);
-                connection.closer.close(reason);
+                connection.closer.close(CloseReason::PeerRefused(refusal));
             }
         }
     }
@@ -85,11 +90,13 @@ impl State {
     /// its certificate can be checked.
     fn validate_again(&self, connection: &Connection, uses_tls: bool) -> Result<(), Refusal> {
         let hello = &connection.hello;
-        if let (Some(theirs), Some(ours)) = (hello.cluster, self.cluster)
+        if let Some(theirs) = hello.cluster
+            && let Some(ours) = self.cluster
             && theirs != ours
         {
             return Err(Refusal::WrongCluster { theirs, ours });
         }
+
         let Some(member) = self.members.get(&connection.peer) else {
             return self.check_non_member(connection.peer, hello.cluster);
         };
@@ -102,9 +109,11 @@ impl State {
                 shown: hello.incarnation,
             });
         }
+
         if uses_tls && let Some(name) = &member.tls_name {
             name.check(connection.certificate.as_ref())?;
         }
+
         // Once either node belongs to a cluster, the member lists may differ.
         if self.cluster.is_none() && hello.cluster.is_none() {
             self.check_same_members(&connection.members)?;
@@ -121,9 +130,11 @@ impl State {
         if self.has_connection(peer) || self.members.contains_key(&peer) {
             return;
         }
+
         self.peers.remove(&peer);
-        let notify = self.connect_notifiers.get(&peer);
-        if notify.is_some_and(|notify| Arc::strong_count(notify) == 1) {
+        if let Some(notify) = self.connect_notifiers.get(&peer)
+            && Arc::strong_count(notify) == 1
+        {
             self.connect_notifiers.remove(&peer);
         }
     }
@@ -181,8 +192,9 @@ pub(crate) enum Purpose {
 impl Purpose {
     /// The purpose of a connection that begins with this kind of frame, or `None` if the frame is not a hello.
     pub(crate) fn from_hello_kind(kind: FrameKind) -> Option<Self> {
-        let all = [Self::Main, Self::Urgent, Self::Snapshot];
-        all.into_iter().find(|purpose| purpose.hello() == kind)
+        [Self::Main, Self::Urgent, Self::Snapshot]
+            .into_iter()
+            .find(|purpose| purpose.hello() == kind)
     }
 
     /// The kind of hello with which a connection of this purpose begins.

@@ -58,6 +58,7 @@ impl LocalNode {
         let known = self.addresses(node);
         let address = &theirs.address.0;
         let has_moved = !known.is_empty() && !address.is_empty() && !known.contains(address);
+
         let since = Instant::now();
         let mut silent_polls = 0;
         while silent_polls < SILENT_POLLS && self.is_new_process(side, theirs) {
@@ -75,9 +76,11 @@ impl LocalNode {
     /// Whether the handshake comes from a node of this cluster, and from a process that was not accepted yet.
     fn is_new_process(&self, side: Side, theirs: &HandshakeInfo) -> bool {
         let state = self.state();
-        let accepted = state.peers.get(&theirs.from);
-        accepted.is_none_or(|peer| peer.process_nonce != theirs.process_nonce)
-            && self.check_ids(&state, side, theirs).is_ok()
+        let is_new = state
+            .peers
+            .get(&theirs.from)
+            .is_none_or(|peer| peer.process_nonce != theirs.process_nonce);
+        is_new && self.check_ids(&state, side, theirs).is_ok()
     }
 
     /// Returns what is known about another process with the same data folder, or `None` if no such process is
@@ -93,22 +96,27 @@ impl LocalNode {
         if state.peers.get(&theirs.from)?.copy_nonce == nonce {
             return Some(OtherProcess::Running);
         }
-        let connections = state.connections.values().filter(|connection| {
-            connection.peer == theirs.from
-                && connection.hello.incarnation == theirs.incarnation
-                && connection.purpose != Purpose::Snapshot
-        });
-        let signs = connections.map(|connection| {
-            let PingTimes { last, previous } = connection.pings;
-            if previous.is_some_and(|at| at > since) {
-                OtherProcess::Running
-            } else if last.is_some_and(|at| at.elapsed() < max_silence) {
-                OtherProcess::RecentlyHeard
-            } else {
-                OtherProcess::Silent
-            }
-        });
-        let sign = signs.max();
+
+        let sign = state
+            .connections
+            .values()
+            .filter(|connection| {
+                connection.peer == theirs.from
+                    && connection.hello.incarnation == theirs.incarnation
+                    && connection.purpose != Purpose::Snapshot
+            })
+            .map(|connection| {
+                let PingTimes { last, previous } = connection.pings;
+                if previous.is_some_and(|at| at > since) {
+                    OtherProcess::Running
+                } else if last.is_some_and(|at| at.elapsed() < max_silence) {
+                    OtherProcess::RecentlyHeard
+                } else {
+                    OtherProcess::Silent
+                }
+            })
+            .max();
+
         if sign == Some(OtherProcess::Running) {
             state.peers.get_mut(&theirs.from)?.copy_nonce = nonce;
         }
@@ -120,8 +128,8 @@ impl Registration {
     /// Records that a ping or a pong has arrived. Call this before a ping is answered.
     pub(crate) fn record_ping(&self) {
         if let Some(connection) = self.local.state().connections.get_mut(&self.id) {
-            let pings = &mut connection.pings;
-            pings.previous = pings.last.replace(Instant::now());
+            connection.pings.previous = connection.pings.last;
+            connection.pings.last = Some(Instant::now());
         }
     }
 }

@@ -209,17 +209,12 @@ impl LocalNode {
     #[must_use]
     pub fn addresses(&self, peer: NodeId) -> Vec<String> {
         let state = self.state();
-        let advertised_address = state.peers.get(&peer).map(|peer| &peer.address);
+        let listed = state.listed_addresses.get(&peer);
+        let advertised = state.peers.get(&peer).map(|peer| &peer.address);
         let configured = state.members.get(&peer).map(|member| &member.address);
+
         let mut addresses: Vec<String> = Vec::new();
-        for address in [
-            state.listed_addresses.get(&peer),
-            advertised_address,
-            configured,
-        ]
-        .into_iter()
-        .flatten()
-        {
+        for address in [listed, advertised, configured].into_iter().flatten() {
             if !address.is_empty() && !addresses.contains(address) {
                 addresses.push(address.clone());
             }
@@ -252,14 +247,22 @@ impl LocalNode {
     /// ([`Refusal::Removed`](crate::Refusal::Removed)). So only committed entries may increase `highest_id`.
     pub fn set_members(&self, members: BTreeMap<NodeId, KnownMember>, highest_id: NodeId) {
         let mut state = self.state();
-        (state.members, state.highest_id) = (members, highest_id);
+        state.members = members;
+        state.highest_id = highest_id;
+
         let mut kept: BTreeSet<_> = state.members.keys().copied().collect();
-        let provisional = state.provisional_peers().into_iter();
-        kept.extend(provisional.filter(|id| state.check_non_member(*id, state.cluster).is_ok()));
+        for id in state.provisional_peers() {
+            if state.check_non_member(id, state.cluster).is_ok() {
+                kept.insert(id);
+            }
+        }
         state.peers.retain(|id, _| kept.contains(id));
+
         // A notifier that is still in use has a second reference, which the peer's `Connector` holds.
-        let connected = &mut state.connect_notifiers;
-        connected.retain(|_, notify| Arc::strong_count(notify) > 1);
+        state
+            .connect_notifiers
+            .retain(|_, notify| Arc::strong_count(notify) > 1);
+
         state.close_invalid_connections(self.tls().is_some());
     }
 
@@ -282,6 +285,7 @@ impl LocalNode {
         if peer.is_superseded || peer.start_count != starts {
             return false;
         }
+
         if let Some(claim) = claim {
             peer.acknowledged.record_claim(claim);
         }
@@ -301,10 +305,14 @@ impl LocalNode {
     #[must_use]
     pub fn take_lost(&self) -> BTreeSet<NodeId> {
         let mut state = self.state();
-        let take = |(id, peer): (&NodeId, &mut Peer)| {
-            std::mem::take(&mut peer.has_lost_data).then_some(*id)
-        };
-        state.peers.iter_mut().filter_map(take).collect()
+        let mut lost = BTreeSet::new();
+        for (id, peer) in &mut state.peers {
+            if peer.has_lost_data {
+                peer.has_lost_data = false;
+                lost.insert(*id);
+            }
+        }
+        lost
     }
 
     /// What the disk of this node contained when its process started.
@@ -340,13 +348,12 @@ impl LocalNode {
     /// Returns a token that is cancelled when the urgent connection from `peer` has ended, if there is one.
     pub(crate) fn urgent_connection_ended(&self, peer: NodeId) -> Option<CancellationToken> {
         let state = self.state();
-        let mut connections = state.connections.values();
-        let urgent = connections.find(|connection| {
+        let urgent = state.connections.values().find(|connection| {
             connection.side == Side::Accepted
                 && connection.purpose == Purpose::Urgent
                 && connection.peer == peer
-        });
-        urgent.map(|connection| connection.ended_token.clone())
+        })?;
+        Some(urgent.ended_token.clone())
     }
 
     /// Returns a `Notify` that fires when `peer` connects to this node, so that this node can connect back at once.

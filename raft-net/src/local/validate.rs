@@ -37,6 +37,7 @@ impl LocalNode {
     ) -> Result<(), Refusal> {
         let mut state = self.state();
         self.validate_locked(&mut state, side, theirs, certificate)?;
+
         // A node that is not a known member is recorded only after it has echoed the nonce. Otherwise, any host could
         // exhaust memory.
         if state.members.contains_key(&theirs.from) || state.peers.contains_key(&theirs.from) {
@@ -56,15 +57,18 @@ impl LocalNode {
     ) -> Result<Registration, Refusal> {
         let mut state = self.state();
         self.validate_locked(&mut state, side, theirs, certificate)?;
+
         let peer = state.record_process(theirs);
         peer.abilities = Some(theirs.extra.abilities);
         if !theirs.address.0.is_empty() {
             peer.address.clone_from(&theirs.address.0);
         }
+
         let replaced_tokens = match side {
             Side::Accepted => state.close_replaced(purpose, theirs),
             Side::Dialled(_) => Vec::new(),
         };
+
         let ended_token = CancellationToken::new();
         let connection = Connection {
             side,
@@ -77,9 +81,11 @@ impl LocalNode {
             closer: closer.clone(),
             ended_token: ended_token.clone(),
         };
+
         let id = state.next_connection_id;
         state.next_connection_id += 1;
         state.connections.insert(id, connection);
+
         Ok(Registration {
             local: self.clone(),
             id,
@@ -102,17 +108,20 @@ impl LocalNode {
         {
             name.check(certificate)?;
         }
+
         self.check_ids(state, side, theirs)?;
         if member.is_none() {
             state.check_non_member(theirs.from, theirs.cluster)?;
         }
         self.check_data_folders(state, theirs)?;
+
         if let Err(refusal) = state.check_restart(theirs) {
             if let Refusal::LostAcknowledged { .. } = refusal {
                 state.mark_data_lost(theirs.from, &refusal);
             }
             return Err(refusal);
         }
+
         state.check_duplicate_process(theirs)?;
         if state.must_list_same_members(theirs) {
             state.check_same_members(&theirs.members)?;
@@ -127,9 +136,9 @@ impl LocalNode {
         side: Side,
         theirs: &HandshakeInfo,
     ) -> Result<(), Refusal> {
-        let node = self.0.node_id;
-        let from = theirs.from;
-        if theirs.version_max.min(MAX_VERSION) < theirs.version_min.max(MIN_VERSION) {
+        let has_common_version =
+            theirs.version_min.max(MIN_VERSION) <= theirs.version_max.min(MAX_VERSION);
+        if !has_common_version {
             return Err(Refusal::Version {
                 theirs_min: theirs.version_min,
                 theirs_max: theirs.version_max,
@@ -137,11 +146,16 @@ impl LocalNode {
                 ours_max: MAX_VERSION,
             });
         }
-        if let (Some(theirs), Some(ours)) = (theirs.cluster, state.cluster)
+
+        if let Some(theirs) = theirs.cluster
+            && let Some(ours) = state.cluster
             && theirs != ours
         {
             return Err(Refusal::WrongCluster { theirs, ours });
         }
+
+        let node = self.0.node_id;
+        let from = theirs.from;
         if from == node {
             return Err(if theirs.process_nonce != self.0.process_nonce {
                 Refusal::DuplicateNode { node }
@@ -155,6 +169,7 @@ impl LocalNode {
                 Refusal::Itself { node }
             });
         }
+
         if let Side::Dialled(asked) = side
             && asked != from
         {
@@ -171,18 +186,26 @@ impl LocalNode {
 
     /// Checks that each node has the data folder that the other one expects.
     fn check_data_folders(&self, state: &State, theirs: &HandshakeInfo) -> Result<(), Refusal> {
-        let ours = self.0.incarnation;
-        let folder = state.incarnation_of(theirs.from);
-        for (node, known, shown) in [
-            (self.0.node_id, theirs.expected_incarnation, ours),
-            (theirs.from, folder, theirs.incarnation),
-        ] {
-            if let Some(known) = known
-                && known != shown
-            {
-                return Err(Refusal::WrongIncarnation { node, known, shown });
-            }
+        if let Some(known) = theirs.expected_incarnation
+            && known != self.0.incarnation
+        {
+            return Err(Refusal::WrongIncarnation {
+                node: self.0.node_id,
+                known,
+                shown: self.0.incarnation,
+            });
         }
+
+        if let Some(known) = state.incarnation_of(theirs.from)
+            && known != theirs.incarnation
+        {
+            return Err(Refusal::WrongIncarnation {
+                node: theirs.from,
+                known,
+                shown: theirs.incarnation,
+            });
+        }
+
         Ok(())
     }
 }
@@ -194,12 +217,14 @@ impl State {
         let closed = self.close_accepted(theirs.from, &CloseReason::Replaced, |connection| {
             connection.purpose == purpose || connection.hello.starts != theirs.start_count
         });
-        let awaited = closed.into_iter().filter(|connection| {
-            connection.purpose != Purpose::Snapshot || connection.purpose == purpose
-        });
-        let awaited = awaited
+        let awaited = closed
+            .into_iter()
+            .filter(|connection| {
+                connection.purpose != Purpose::Snapshot || connection.purpose == purpose
+            })
             .map(|connection| connection.ended_token.clone())
             .collect();
+
         self.close_outgoing_to_old_process(theirs);
         if let Some(notify) = self.connect_notifiers.get(&theirs.from) {
             notify.notify_one();
@@ -237,10 +262,11 @@ impl State {
     fn check_restart(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
         let node = theirs.from;
         let starts = theirs.start_count;
-        let peer = self.peers.get(&node);
-        let Some(peer) = peer.filter(|peer| peer.incarnation == theirs.incarnation) else {
-            return Ok(());
+        let peer = match self.peers.get(&node) {
+            Some(peer) if peer.incarnation == theirs.incarnation => peer,
+            _ => return Ok(()),
         };
+
         if starts > peer.start_count {
             // Only a new process is checked, because the handshake reports the disk state at process startup.
             return match peer.acknowledged.find_lost_data(theirs.disk_state) {
@@ -254,6 +280,7 @@ impl State {
                 None => Ok(()),
             };
         }
+
         if starts == peer.start_count {
             if theirs.process_nonce == peer.process_nonce {
                 return Ok(());
@@ -264,6 +291,7 @@ impl State {
                 return Err(Refusal::DuplicateNode { node });
             }
         }
+
         Err(Refusal::OldCopy {
             node,
             seen_starts: peer.start_count,
@@ -274,8 +302,7 @@ impl State {
     /// Checks that no other process with the same id is connected, if the data folder of the member is not known yet.
     fn check_duplicate_process(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
         let node = theirs.from;
-        let mut connections = self.connections.values();
-        let is_duplicate = connections.any(|connection| {
+        let is_duplicate = self.connections.values().any(|connection| {
             connection.purpose == Purpose::Main
                 && connection.peer == node
                 && connection.hello.incarnation != theirs.incarnation
@@ -314,6 +341,7 @@ impl State {
         if self.members.contains_key(&node) {
             return Ok(());
         }
+
         let provisional = self.provisional_peers();
         if provisional.len() >= MAX_PROVISIONAL_PEERS && !provisional.contains(&node) {
             return Err(Refusal::TooManyConnections);
@@ -327,7 +355,7 @@ impl State {
 
     /// Records the current process of a peer whose handshake was accepted.
     fn record_process(&mut self, theirs: &HandshakeInfo) -> &mut Peer {
-        let new = || Peer {
+        let peer = self.peers.entry(theirs.from).or_insert_with(|| Peer {
             incarnation: theirs.incarnation,
             start_count: theirs.start_count,
             process_nonce: theirs.process_nonce,
@@ -337,12 +365,13 @@ impl State {
             address: String::new(),
             abilities: None,
             has_lost_data: false,
-        };
-        let peer = self.peers.entry(theirs.from).or_insert_with(new);
+        });
+
         if peer.incarnation != theirs.incarnation {
             peer.incarnation = theirs.incarnation;
             peer.acknowledged = AcknowledgedState::default();
         }
+
         peer.start_count = theirs.start_count;
         peer.process_nonce = theirs.process_nonce;
         peer.is_superseded = false;
@@ -355,8 +384,9 @@ impl State {
     fn mark_data_lost(&mut self, peer: NodeId, refusal: &Refusal) {
         let reason = CloseReason::PeerRefused(refusal.clone());
         if let Some(state) = self.peers.get_mut(&peer)
-            && !std::mem::replace(&mut state.is_superseded, true)
+            && !state.is_superseded
         {
+            state.is_superseded = true;
             state.has_lost_data = true;
             self.close_accepted(peer, &reason, |_| true);
         }

@@ -9,7 +9,6 @@
 //! - The connection is read continuously, so that a disconnect is noticed at once.
 
 use std::collections::VecDeque;
-use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -55,9 +54,15 @@ impl Link {
         address: &str,
         closer: &CloseHandle,
     ) -> Result<Connection, ConnectionError> {
-        let local = &self.local;
-        let limits = &self.limits;
-        connect_peer(self.peer, address, self.purpose, local, limits, closer).await
+        connect_peer(
+            self.peer,
+            address,
+            self.purpose,
+            &self.local,
+            &self.limits,
+            closer,
+        )
+        .await
     }
 
     /// Lets the queue accept frames until the returned guard is dropped.
@@ -89,23 +94,27 @@ impl Link {
                 Ok(frame) => frame,
                 Err(reason) => return reason,
             };
+
             let kind = frame.kind;
             match kind {
-                FrameKind::Pong => match decode_array(kind, &frame.body) {
-                    Ok((number,)) if self.queue.handle_pong(number) => {
-                        registration.record_ping();
-                        continue;
+                FrameKind::Pong => {
+                    let number = match decode_array(kind, &frame.body) {
+                        Ok((number,)) => number,
+                        Err(error) => return DisconnectReason::Malformed(error),
+                    };
+                    if !self.queue.handle_pong(number) {
+                        return DisconnectReason::Malformed(DecodeError::OutOfPlace { kind });
                     }
-                    Ok(_) => {}
-                    Err(error) => return DisconnectReason::Malformed(error),
-                },
-                FrameKind::Refuse => {
-                    return Refusal::decode(&frame)
-                        .map_or_else(DisconnectReason::Malformed, DisconnectReason::Refused);
+                    registration.record_ping();
                 }
-                _ => {}
+                FrameKind::Refuse => {
+                    return match Refusal::decode(&frame) {
+                        Ok(refusal) => DisconnectReason::Refused(refusal),
+                        Err(error) => DisconnectReason::Malformed(error),
+                    };
+                }
+                _ => return DisconnectReason::Malformed(DecodeError::OutOfPlace { kind }),
             }
-            return DisconnectReason::Malformed(DecodeError::OutOfPlace { kind });
         }
     }
 
@@ -116,6 +125,7 @@ impl Link {
         let mut encoder = FrameEncoder::new(&self.limits);
         let mut ticks = tokio::time::interval(self.limits.ping_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             let written = tokio::select! {
                 biased;
@@ -130,6 +140,7 @@ impl Link {
                     self.write_batch(write, &mut batch, &mut buffer).await
                 }
             };
+
             if let Err(reason) = written {
                 return reason;
             }
@@ -169,11 +180,13 @@ impl Link {
         while let Some(frame) = batch.pop_front() {
             #[cfg(test)]
             crate::tests::panic_if_requested(crate::tests::PanicPoint::Write);
+
             let is_short = frame.len() <= MAX_COPIED_LEN;
             if is_short {
                 buffer.extend_from_slice(frame.as_bytes());
                 copied += 1;
             }
+
             let next = batch.front().map_or(MAX_BUFFER_LEN, EncodedFrame::len);
             let next_fits = next <= MAX_COPIED_LEN && buffer.len() + next <= MAX_BUFFER_LEN;
             // A long frame is written in the same call as the buffered short frames before it.
@@ -181,12 +194,15 @@ impl Link {
             if is_short && (next_fits || next_is_long) {
                 continue;
             }
+
             let long: &[u8] = if is_short { &[] } else { frame.as_bytes() };
             let writes = write_two_buffers(write, buffer, long, stall).await?;
-            let frames = mem::take(&mut copied) + usize::from(!is_short);
+
+            let frames = if is_short { copied } else { copied + 1 };
             self.queue
                 .record_batch_stats(frames, buffer.len() + long.len(), writes);
             buffer.clear();
+            copied = 0;
         }
         Ok(())
     }
@@ -200,7 +216,9 @@ pub(super) async fn keep_connected(link: Link, address: String, stop: Cancellati
         let outcome = match link.connect(&address, &closer).await {
             Ok(mut connection) => {
                 tracing::debug!(%address, "opened the connection for votes and heartbeats");
-                let (_open, since) = (link.open_queue(&connection), Instant::now());
+                let _open = link.open_queue(&connection);
+
+                let since = Instant::now();
                 let (Ok(reason) | Err(reason)) =
                     closer.run(link.send_until_closed(&mut connection)).await;
                 if since.elapsed() > MIN_STABLE_DURATION {
@@ -210,6 +228,7 @@ pub(super) async fn keep_connected(link: Link, address: String, stop: Cancellati
             }
             Err(outcome) => outcome,
         };
+
         // A failure of the urgent link is not reported. If the peer is gone, the main link reports that.
         tracing::debug!(
             ?outcome,
@@ -243,6 +262,7 @@ impl Backoff {
     pub(crate) fn next_delay(&mut self) -> Duration {
         let upper = self.current_limit;
         self.current_limit = upper.saturating_mul(2).min(self.max_delay);
+
         let nanos = u64::try_from(upper.as_nanos()).unwrap_or(u64::MAX);
         Duration::from_nanos(random_u64() % nanos.saturating_add(1).max(1))
     }

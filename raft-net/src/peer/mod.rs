@@ -74,6 +74,7 @@ impl PeerConnection {
         let urgent = Arc::new(Queue::new_urgent(peer, &limits));
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
+
         let link = Link {
             purpose: Purpose::Main,
             peer,
@@ -96,6 +97,7 @@ impl PeerConnection {
             connected_at: Cell::new(None),
             lost_at: Cell::new(None),
         };
+
         let actor = Self {
             connector: Some(connector),
             stop: stop.clone(),
@@ -114,6 +116,7 @@ impl Actor for PeerConnection {
             let span = crate::optional_span(
                 || tracing::info_span!("dial", node = %main.local.node(), peer = %main.peer),
             );
+
             let address = ctx.address();
             let task = async move {
                 connector.run().await;
@@ -176,25 +179,31 @@ impl Connector {
         let peer_connected = self.main.local.connect_notifier(self.main.peer);
         let mut backoff = Backoff::new(&self.main.limits);
         let mut repeats = RepeatFilter::default();
+
         loop {
-            if self.connected_at.take().is_none() {
+            let was_connected = self.connected_at.take().is_some();
+            if !was_connected {
                 self.address = self.next_address();
             }
             if !self.address.is_empty() {
                 self.main.queue.record_dial(&self.address);
             }
+
             let closer = CloseHandle::child_of(&self.stop);
             let outcome = catch_panic(self.connect_and_serve(&closer)).await;
             if self.stop.is_cancelled() {
                 return;
             }
             let outcome = outcome.unwrap_or(ConnectionError::Lost(DisconnectReason::Panicked));
+
             // The tracing subscriber can panic while logging. The event is still sent if it does.
             catch_panic(async { self.log_error(&outcome, &mut repeats) }).await;
-            if catch_panic(self.report_error(outcome)).await.is_none() {
+            let reported = catch_panic(self.report_error(outcome)).await;
+            if reported.is_none() {
                 catch_panic(self.report_error(ConnectionError::Lost(DisconnectReason::Panicked)))
                     .await;
             }
+
             let mut delay = backoff.next_delay();
             if let Some(at) = self.connected_at.get() {
                 self.last_connected_address.clone_from(&self.address);
@@ -203,6 +212,7 @@ impl Connector {
                     delay = Duration::ZERO;
                 }
             }
+
             tokio::select! {
                 () = self.stop.cancelled() => return,
                 () = tokio::time::sleep(delay) => {}
@@ -217,30 +227,39 @@ impl Connector {
     /// Returns the next address to try, wrapping around at the end of the list.
     fn next_address(&self) -> String {
         let mut all = self.main.local.addresses(self.main.peer);
-        let last = all.iter().position(|address| *address == self.address);
-        let next = last.map_or(0, |last| (last + 1) % all.len());
         if all.is_empty() {
             return String::new();
         }
+
+        let next = match all.iter().position(|address| *address == self.address) {
+            Some(last) => (last + 1) % all.len(),
+            None => 0,
+        };
         all.swap_remove(next)
     }
 
     /// Connects both links, and returns when the main one has ended.
     async fn connect_and_serve(&self, closer: &CloseHandle) -> ConnectionError {
-        let main = &self.main;
         if self.address.is_empty() {
             return ConnectionError::Unreachable(DialError::NoAddress);
         }
+
+        let main = &self.main;
         let mut connection = match main.connect(&self.address, closer).await {
             Ok(connection) => connection,
             Err(outcome) => return outcome,
         };
+
         let hello = connection.hello.clone();
         let open = main.open_queue(&connection);
         self.connected_at.set(Some(Instant::now()));
         tracing::info!(address = %self.address, incarnation = %hello.incarnation, starts = hello.starts, "connected");
-        let urgent = keep_connected(self.urgent.clone(), self.address.clone(), self.stop.clone());
-        let urgent = AbortOnDropHandle::new(actix_rt::spawn(urgent.in_current_span()));
+
+        let keep_urgent_connected =
+            keep_connected(self.urgent.clone(), self.address.clone(), self.stop.clone());
+        let urgent =
+            AbortOnDropHandle::new(actix_rt::spawn(keep_urgent_connected.in_current_span()));
+
         let peer = main.peer;
         let run = async {
             // The connection stays open even if the recipient has stopped.
@@ -249,7 +268,9 @@ impl Connector {
             main.send_until_closed(&mut connection).await
         };
         let (Ok(reason) | Err(reason)) = closer.run(run).await;
-        drop((open, connection));
+
+        drop(open);
+        drop(connection);
         urgent.abort();
         // The result is always an error, because the task was aborted or has panicked. Either way, the task has ended.
         let _ = urgent.await;
@@ -259,6 +280,7 @@ impl Connector {
     async fn report_error(&self, outcome: ConnectionError) {
         #[cfg(test)]
         crate::tests::panic_if_requested(crate::tests::PanicPoint::Report);
+
         let peer = self.main.peer;
         let event = match outcome {
             ConnectionError::Refused(reason) => {
@@ -285,6 +307,7 @@ impl Connector {
                 },
             },
         };
+
         tokio::select! {
             () = self.stop.cancelled() => {}
             _ = self.event_recipient.send(event) => {}
@@ -294,15 +317,16 @@ impl Connector {
     fn log_error(&self, outcome: &ConnectionError, repeats: &mut RepeatFilter) {
         #[cfg(test)]
         crate::tests::panic_if_requested(crate::tests::PanicPoint::Log);
+
         let address = &self.address;
         let now = Instant::now();
+        let may_be_restarting = self
+            .lost_at
+            .get()
+            .is_some_and(|at| now - at < RESTART_GRACE_PERIOD);
+
         match outcome {
-            ConnectionError::Unreachable(error)
-                if self
-                    .lost_at
-                    .get()
-                    .is_some_and(|at| now - at < RESTART_GRACE_PERIOD) =>
-            {
+            ConnectionError::Unreachable(error) if may_be_restarting => {
                 tracing::debug!(%error, "cannot reach the peer");
             }
             ConnectionError::Unreachable(error) => {

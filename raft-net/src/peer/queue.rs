@@ -80,10 +80,12 @@ impl State {
         stats.queued_bytes -= written;
         stats.bytes += written as u64;
         stats.writes += 1;
+
         if written < frame.len() {
             self.waiting_frames.push_front(frame.remainder(written));
             return false;
         }
+
         stats.queued_frames -= 1;
         stats.frames += 1;
         true
@@ -115,8 +117,10 @@ impl Queue {
 
     /// Whether there is a connection, and the peer answers pings on it.
     pub(super) fn is_responsive(&self, state: &State) -> bool {
-        let silent = |(_, since): (u64, Instant)| since.elapsed() > self.responsive_timeout;
-        state.stats.connected && !state.pending_ping.is_some_and(silent)
+        state.stats.connected
+            && state
+                .pending_ping
+                .is_none_or(|(_, since)| since.elapsed() <= self.responsive_timeout)
     }
 
     /// Sends a frame without blocking. If `write_directly` is set and the queue is empty, the calling thread writes the
@@ -128,15 +132,18 @@ impl Queue {
         write_directly: bool,
     ) -> Result<(), SendError> {
         let in_process = matches!(state.fast_path, FastPath::InProcess(_));
-        if in_process != matches!(frame.encoding, FrameRepr::Unencoded(_)) {
+        let is_unencoded = matches!(frame.encoding, FrameRepr::Unencoded(_));
+        if in_process != is_unencoded {
             // The frame was prepared for an in-process connection but this one is TCP, or vice versa.
             state.stats.dropped_not_connected += 1;
             return Err(SendError::NotConnected { peer: self.peer });
         }
+
         if state.stats.connected && frame.kind.version() > state.peer_max_version {
             state.stats.dropped_not_connected += 1;
             return Err(SendError::NotConnected { peer: self.peer });
         }
+
         self.reserve_capacity(&mut state, frame.len)?;
         match frame.encoding {
             FrameRepr::Encoded(frame) if write_directly => self.write_now(state, frame),
@@ -163,6 +170,7 @@ impl Queue {
         state.waiting_frames.push_back(frame);
         let first = state.waiting_frames.len() == 1;
         drop(state);
+
         if first {
             self.wake_task.notify_one();
         }
@@ -173,11 +181,16 @@ impl Queue {
         let idle = !state.is_writing && state.waiting_frames.is_empty();
         let socket = match &state.fast_path {
             FastPath::Socket(socket) if idle => Arc::clone(socket),
-            _ => return self.enqueue(state, frame),
+            _ => {
+                self.enqueue(state, frame);
+                return;
+            }
         };
+
         state.is_writing = true;
         let connection = state.stats.connects;
         drop(state);
+
         // The connection's task will notice the error, too.
         let written = (&*socket).write(frame.as_bytes()).unwrap_or(0);
         self.finish_direct_write(connection, frame, written);
@@ -200,10 +213,12 @@ impl Queue {
         if state.stats.connects != connection || !state.is_writing {
             return; // The connection was lost, and the frame with it.
         }
+
         state.is_writing = false;
         let is_complete = state.record_written(frame, written);
         let is_needed = state.task_is_waiting || !state.waiting_frames.is_empty();
         drop(state);
+
         if !is_complete || is_needed {
             self.wake_task.notify_one();
         }
@@ -213,15 +228,20 @@ impl Queue {
     fn reserve_capacity(&self, state: &mut State, len: usize) -> Result<(), SendError> {
         let peer = self.peer;
         let stats = &mut state.stats;
+
         if len > self.frame_len_max {
             stats.dropped_too_large += 1;
-            let max = self.frame_len_max;
-            return Err(SendError::TooLarge { peer, len, max });
+            return Err(SendError::TooLarge {
+                peer,
+                len,
+                max: self.frame_len_max,
+            });
         }
         if !stats.connected {
             stats.dropped_not_connected += 1;
             return Err(SendError::NotConnected { peer });
         }
+
         let frames = stats.queued_frames;
         let bytes = stats.queued_bytes;
         if frames >= self.frames_max || bytes + len > self.bytes_max {
@@ -232,6 +252,7 @@ impl Queue {
                 bytes,
             });
         }
+
         stats.queued_frames += 1;
         stats.queued_bytes += len;
         stats.queued_frames_max = stats.queued_frames_max.max(stats.queued_frames);
@@ -262,7 +283,8 @@ impl Queue {
             {
                 let mut state = self.lock_state();
                 if !state.is_writing && wanted(&state) {
-                    (state.is_writing, state.task_is_waiting) = (true, false);
+                    state.is_writing = true;
+                    state.task_is_waiting = false;
                     return;
                 }
                 // The sender's thread wakes this task when it has finished writing.
@@ -291,10 +313,10 @@ impl Queue {
     /// supports.
     pub(crate) fn open(&self, fast_path: FastPath, version_max: u8) -> OpenQueueGuard<'_> {
         let mut state = self.lock_state();
-        (state.fast_path, state.peer_max_version) = (fast_path, version_max);
-        let stats = &mut state.stats;
-        stats.connected = true;
-        stats.connects += 1;
+        state.fast_path = fast_path;
+        state.peer_max_version = version_max;
+        state.stats.connected = true;
+        state.stats.connects += 1;
         OpenQueueGuard(self)
     }
 
@@ -304,6 +326,7 @@ impl Queue {
         if let Some((_, since)) = state.pending_ping {
             return PingAction::Unanswered(since.elapsed());
         }
+
         state.ping_count += 1;
         let number = state.ping_count;
         state.pending_ping = Some((number, Instant::now()));
@@ -333,6 +356,7 @@ impl Queue {
     pub(super) fn stats(&self) -> PeerStats {
         let state = self.lock_state();
         let mut stats = state.stats;
+
         if let Some((_, since)) = state.pending_ping {
             let waits = since.elapsed();
             let known = stats
@@ -392,8 +416,11 @@ impl Drop for OpenQueueGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.lock_state();
         state.waiting_frames = VecDeque::new();
-        (state.is_writing, state.task_is_waiting, state.fast_path) = (false, false, FastPath::None);
+        state.is_writing = false;
+        state.task_is_waiting = false;
+        state.fast_path = FastPath::None;
         state.pending_ping = None;
+
         let stats = &mut state.stats;
         stats.connected = false;
         stats.round_trip = None;
@@ -418,11 +445,13 @@ mod tests {
         let queue = Arc::new(Queue::new(NodeId(2), &Limits::default()));
         let send = || queue.send(queue.lock_state(), encode(&commit_frame(1)).into(), false);
         let version = FrameKind::CommitAdvanced.version();
+
         let older = queue.open(FastPath::None, version - 1);
         let dropped = Err(SendError::NotConnected { peer: NodeId(2) });
         assert_eq!(send(), dropped);
         let stats = queue.stats();
         assert_eq!((stats.queued_frames, stats.dropped_not_connected), (0, 1));
+
         drop(older);
         let _newer = queue.open(FastPath::None, version + 1);
         assert_eq!(send(), Ok(()));
@@ -436,10 +465,12 @@ mod tests {
         queue
             .reserve_capacity(&mut queue.lock_state(), frame.len())
             .unwrap();
+
         queue.lock_state().is_writing = true;
         let mut begin = Box::pin(queue.begin_writing());
         let waits = timeout(Duration::from_millis(10), &mut begin).await;
         assert!(waits.is_err(), "another thread is writing");
+
         queue.finish_direct_write(1, frame.clone(), frame.len());
         let begun = timeout(Duration::from_secs(5), begin).await;
         assert!(begun.is_ok(), "the task was not woken");
@@ -456,6 +487,7 @@ mod tests {
             let frame = Outgoing::within_process(commit_frame(1), content, 1000);
             queue.send(queue.lock_state(), frame, false).unwrap();
         };
+
         let opened = queue.open(FastPath::InProcess(sender.clone()), MAX_VERSION);
         send();
         send();
@@ -463,6 +495,7 @@ mod tests {
         drop(opened);
         let stats = queue.stats();
         assert_eq!((stats.frames, stats.dropped_lost), (1, 1));
+
         let late = receiver.recv().await.unwrap();
         let _opened = queue.open(FastPath::InProcess(sender), MAX_VERSION);
         send();
@@ -470,6 +503,7 @@ mod tests {
         late.receive();
         assert_eq!(queue.stats(), before);
         assert_eq!((before.queued_frames, before.frames), (1, 1));
+
         receiver.recv().await.unwrap().receive();
         let stats = queue.stats();
         assert_eq!(

@@ -119,6 +119,7 @@ impl PeerSender {
                 return urgent.send(state, frame, write_directly);
             }
         }
+
         main.send(main.lock_state(), frame, write_directly)
     }
 
@@ -136,7 +137,9 @@ impl PeerSender {
     /// Returns the statistics of the connections.
     #[must_use]
     pub fn stats(&self) -> PeerStats {
-        let (main, urgent) = (self.0.main.stats(), self.0.urgent.stats());
+        let main = self.0.main.stats();
+        let urgent = self.0.urgent.stats();
+
         PeerStats {
             urgent_connected: urgent.connected,
             queued_frames: main.queued_frames + urgent.queued_frames,

@@ -117,8 +117,9 @@ reasons! {
 
 /// Encodes the fields of a reason. A single field is encoded without an array around it.
 fn encode_details<T: Field>(fields: &T) -> Result<Bytes, EncodeError> {
-    let mut details = Vec::new();
     fields.check(FrameKind::Refuse)?;
+
+    let mut details = Vec::new();
     match T::LEN {
         0 | 1 => fields.put(&mut details)?,
         _ => encode_array(fields, &mut details)?,

@@ -298,8 +298,10 @@ impl fmt::Display for IdList<'_> {
                 let more = self.0.len() - shown;
                 return write!(f, "{{{text} and {more} more}}");
             }
-            let comma = if shown == 0 { "" } else { ", " };
-            text.push_str(comma);
+
+            if shown > 0 {
+                text.push_str(", ");
+            }
             text.push_str(&id.to_string());
         }
         write!(f, "{{{text}}}")

@@ -104,6 +104,7 @@ impl Receiver {
                     230..240 => (choices.next_number()?, len),
                     _ => (next, choices.next_number()?),
                 };
+
                 let len = usize::try_from(len).map_or(0, |len| len.min(1 << 10));
                 let data = Bytes::from(vec![what; len]);
                 self.send(&SnapshotFrame::Chunk { number, data });
@@ -114,6 +115,7 @@ impl Receiver {
                 self.send(&SnapshotFrame::Chunk { number: 0, data });
             }
         }
+
         let kept = Arc::strong_count(&self.sink_counter) - 1 - usize::from(self.transfer.is_some());
         assert!(kept <= self.limits.snapshots_kept_max, "{kept} are kept");
         Some(())
@@ -158,16 +160,19 @@ impl Receiver {
                     return None;
                 };
                 offer.check(self.limits.snapshot_bytes_max).ok()?;
-                let received = self.interrupted.take(self.from, &offer);
-                let received = received.unwrap_or_else(|| PartialSnapshot {
-                    sink: Box::new(Sink {
-                        offer: offer.clone(),
-                        chunk_count: 0,
-                        byte_count: 0,
-                        _sink_counter: Arc::clone(&self.sink_counter),
-                    }),
-                    next: 0,
-                });
+
+                let received =
+                    self.interrupted
+                        .take(self.from, &offer)
+                        .unwrap_or_else(|| PartialSnapshot {
+                            sink: Box::new(Sink {
+                                offer: offer.clone(),
+                                chunk_count: 0,
+                                byte_count: 0,
+                                _sink_counter: Arc::clone(&self.sink_counter),
+                            }),
+                            next: 0,
+                        });
                 self.transfer = Some((offer, received));
             }
             Some((offer, received)) => {
@@ -176,10 +181,11 @@ impl Receiver {
                 assert_eq!(received.next, before + 1);
             }
         }
-        let whole = |(offer, received): &mut (SnapshotOffer, PartialSnapshot)| {
-            received.next >= offer.chunks()
-        };
-        if let Some((_, received)) = self.transfer.take_if(whole) {
+
+        if let Some((offer, received)) = &self.transfer
+            && received.next >= offer.chunks()
+        {
+            let (_, received) = self.transfer.take()?;
             received.sink.finish().ok()?;
         }
         Some(())

@@ -40,19 +40,23 @@ impl PartialSnapshot {
                 "received another frame instead of a chunk",
             ));
         };
+
         let next = self.next;
         if number != next {
             let text = format_args!("received chunk {number} instead of chunk {next}");
             return Err(NotTaken::new(WhyNotTaken::OutOfOrder, text));
         }
+
         let len = data.len();
         let expected = offer.chunk_len(number);
         if len as u64 != expected {
             let text = format_args!("chunk {number} has {len} bytes instead of {expected}");
             return Err(NotTaken::new(WhyNotTaken::WrongLength, text));
         }
-        let written = self.sink.write(&data);
-        written.map_err(|error| NotTaken::new(WhyNotTaken::Failed, error))?;
+
+        self.sink
+            .write(&data)
+            .map_err(|error| NotTaken::new(WhyNotTaken::Failed, error))?;
         self.next += 1;
         Ok(expected)
     }
@@ -98,16 +102,22 @@ impl InterruptedTransfers {
             received,
             expires_at: Instant::now() + self.timeout,
         };
+
         let mut state = self.lock_state();
         if state.is_closed || self.max_transfers == 0 {
             drop(state);
             return; // This drops the transfer after the lock was released.
         }
-        let too_many = state.transfers.len() >= self.max_transfers;
-        let oldest = too_many.then(|| state.transfers.remove(0));
+
+        let oldest = if state.transfers.len() >= self.max_transfers {
+            Some(state.transfers.remove(0))
+        } else {
+            None
+        };
         state.transfers.push(transfer);
         drop(state);
         drop(oldest);
+
         self.transfer_added.notify_one();
     }
 
@@ -121,6 +131,7 @@ impl InterruptedTransfers {
             .position(|transfer| transfer.from == from)?;
         let transfer = state.transfers.remove(at);
         drop(state);
+
         offer
             .can_resume(&transfer.offer)
             .then_some(transfer.received)
@@ -138,6 +149,7 @@ impl InterruptedTransfers {
                 self.transfer_added.notified().await;
                 continue;
             };
+
             sleep_until(expires_at).await;
             if let Some(expired) = self.take_expired(expires_at) {
                 tracing::info!(
@@ -152,11 +164,11 @@ impl InterruptedTransfers {
     /// Removes the oldest transfer if it expires at or before `expires_at`.
     fn take_expired(&self, expires_at: Instant) -> Option<InterruptedTransfer> {
         let mut state = self.lock_state();
-        let expired = state
-            .transfers
-            .first()
-            .is_some_and(|transfer| transfer.expires_at <= expires_at);
-        expired.then(|| state.transfers.remove(0))
+        let oldest = state.transfers.first()?;
+        if oldest.expires_at > expires_at {
+            return None;
+        }
+        Some(state.transfers.remove(0))
     }
 
     /// Discards all transfers. Transfers that are interrupted later are discarded immediately.
@@ -166,6 +178,7 @@ impl InterruptedTransfers {
             state.is_closed = true;
             std::mem::take(&mut state.transfers)
         };
+
         if !all.is_empty() {
             // A panic while a snapshot sink is dropped is ignored.
             let _ = spawn_blocking(move || drop(all)).await;

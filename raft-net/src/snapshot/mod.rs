@@ -79,12 +79,14 @@ impl SnapshotOffer {
             let text = "its message contradicts itself";
             return Err(NotTaken::new(WhyNotTaken::Unsound, text));
         }
+
         let chunk_bytes = self.chunk_bytes;
         let max = SNAPSHOT_CHUNK_LEN_MAX;
         if !(1..=max).contains(&(chunk_bytes as usize)) {
             let text = format_args!("its chunks have {chunk_bytes} bytes instead of 1 to {max}");
             return Err(NotTaken::new(WhyNotTaken::Unsound, text));
         }
+
         let bytes = self.bytes;
         if bytes > bytes_max {
             let text = format_args!("it has {bytes} bytes, but the limit is {bytes_max}");
@@ -95,8 +97,10 @@ impl SnapshotOffer {
 
     /// Whether both offers describe the same file with the same chunk size. The terms can differ.
     fn can_resume(&self, earlier: &Self) -> bool {
-        let what = |offer: &Self| (offer.id, offer.bytes, offer.chunk_bytes);
-        what(self) == what(earlier) && self.message.snapshot == earlier.message.snapshot
+        self.id == earlier.id
+            && self.bytes == earlier.bytes
+            && self.chunk_bytes == earlier.chunk_bytes
+            && self.message.snapshot == earlier.message.snapshot
     }
 }
 

@@ -100,11 +100,13 @@ impl IncomingTransfers {
             mut decoder,
             closer,
         } = incoming;
+
         decoder.set_frame_len_max(MAX_SNAPSHOT_FRAME_LEN);
         let stream = match stream.detach() {
             Ok(stream) => stream,
             Err(error) => return error.into(),
         };
+
         let shared = Arc::clone(self);
         let work = move || async move {
             let reception = Transfer {
@@ -118,6 +120,7 @@ impl IncomingTransfers {
             };
             Ok(reception.run().await)
         };
+
         let (ended, wait) = oneshot::channel();
         let done = move |result: Option<Result<Result<DisconnectReason, DisconnectReason>, _>>| {
             let reason = match result {
@@ -128,6 +131,7 @@ impl IncomingTransfers {
             // During shutdown, the future that waits for this result may already have been dropped.
             let _ = ended.send(reason);
         };
+
         if let Err(error) = spawn_transfer(format!("snap-in-{from}"), work, done) {
             return DisconnectReason::Io(error);
         }
@@ -213,13 +217,17 @@ impl Transfer<'_> {
             }
             Err(ReceiveError::Rejected(not_taken)) => not_taken,
         };
+
         let number = not_taken.why.number();
         *self.shared.stats().not_taken.entry(number).or_default() += 1;
         tracing::warn!(peer = %self.from, %not_taken, "rejected a snapshot");
+
         let frame = SnapshotFrame::Done(Err(not_taken)).encode(&mut self.encoder);
         let refuse = write_final_frame(&mut self.stream, frame, MAX_DRAIN_LEN);
-        let ended = self.closer.run(refuse).await;
-        ended.err().unwrap_or(DisconnectReason::Closed)
+        match self.closer.run(refuse).await {
+            Ok(()) => DisconnectReason::Closed,
+            Err(reason) => reason,
+        }
     }
 
     async fn receive(&mut self) -> Result<(), ReceiveError> {
@@ -228,17 +236,20 @@ impl Transfer<'_> {
             let max = self.shared.limits.snapshots_received_max;
             ReceiveError::rejected(WhyNotTaken::Busy, format_args!("at most {max} at once"))
         })?;
+
         let mut received = self.begin_snapshot(&offer)?;
         tracing::info!(
             peer = %self.from, last = %offer.message.snapshot.last, bytes = offer.bytes,
             chunks = offer.chunks(), from = received.next, "receiving a snapshot"
         );
+
         if let Err(failed) = self.receive_chunks(&offer, &mut received).await {
             if failed.can_be_resumed() {
                 self.shared.interrupted.keep(self.from, offer, received);
             }
             return Err(failed);
         }
+
         received
             .sink
             .finish()
@@ -253,6 +264,7 @@ impl Transfer<'_> {
                 "it does not begin with an offer",
             ));
         };
+
         self.shared.stats().offered += 1;
         offer.check(self.shared.limits.snapshot_bytes_max)?;
         Ok(offer)
@@ -264,8 +276,11 @@ impl Transfer<'_> {
             shared.stats().resumed += 1;
             return Ok(received);
         }
-        let received = shared.receiver.begin(self.from, offer);
-        let sink = received.map_err(|error| ReceiveError::rejected(WhyNotTaken::Failed, error))?;
+
+        let sink = shared
+            .receiver
+            .begin(self.from, offer)
+            .map_err(|error| ReceiveError::rejected(WhyNotTaken::Failed, error))?;
         Ok(PartialSnapshot { sink, next: 0 })
     }
 
@@ -279,14 +294,17 @@ impl Transfer<'_> {
             from: received.next,
         };
         self.send(&wanted).await?;
+
         let read_len = offer.chunk_bytes as usize + FRAME_OVERHEAD_LEN;
         while received.next < offer.chunks() {
             let frame = self.next_frame(read_len).await?;
             let bytes = received.write_chunk(offer, frame)?;
+
             let mut stats = self.shared.stats();
             stats.chunks += 1;
             stats.bytes += bytes;
         }
+
         // This check for trailing data does not wait, so it detects only data that has already arrived.
         let more = self.stream.read(&mut [0]).now_or_never();
         if !self.decoder.buffer_mut().is_empty() || matches!(more, Some(Ok(1..))) {
@@ -305,6 +323,7 @@ impl Transfer<'_> {
             starts: self.start_count,
             message: offer.message,
         });
+
         let limit = self.shared.limits.snapshot_finish_timeout;
         match self.closer.run(timeout(limit, installed)).await? {
             Ok(Ok(true)) => Ok(()),
@@ -326,20 +345,23 @@ impl Transfer<'_> {
             .map_err(std::io::Error::other)?;
         let stall = self.shared.limits.stall_timeout;
         let write = write_two_buffers(&mut self.stream, encoded.as_bytes(), &[], stall);
-        self.closer.run(write).await?.map(drop)
+        self.closer.run(write).await??;
+        Ok(())
     }
 
     /// Waits for the next frame, with the timeout for a chunk. Memory for a whole chunk is reserved at once, because
     /// the sender is a member.
     async fn next_frame(&mut self, read_len: usize) -> Result<SnapshotFrame, ReceiveError> {
         let limit = self.shared.limits.snapshot_chunk_timeout;
-        let stream = &mut self.stream;
-        let decoder = &mut self.decoder;
-        let read = timeout(limit, read_frame(stream, decoder, read_len));
+        let read = timeout(
+            limit,
+            read_frame(&mut self.stream, &mut self.decoder, read_len),
+        );
         let Ok(frame) = self.closer.run(read).await? else {
             let text = format_args!("no complete chunk arrived within {limit:?}");
             return Err(ReceiveError::rejected(WhyNotTaken::Slow, text));
         };
+
         let frame = frame?;
         if frame.kind == FrameKind::Refuse {
             return Err(DisconnectReason::Refused(Refusal::decode(&frame)?).into());
@@ -358,6 +380,7 @@ async fn read_frame(
         if let Some(frame) = decoder.next_raw()? {
             return Ok(frame);
         }
+
         let buffer = decoder.buffer_mut();
         if buffer.len() == buffer.capacity() {
             buffer.reserve(read_len);

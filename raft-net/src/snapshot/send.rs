@@ -150,11 +150,13 @@ impl SnapshotSender {
             stop_token: stop.clone(),
             progress: Arc::clone(&progress),
         };
+
         if stop.is_cancelled() {
             drop(source);
             report.set_result(Err(TransferError::Stopped));
             return transfer;
         }
+
         let snapshot = OutgoingSnapshot {
             peer,
             address,
@@ -169,6 +171,7 @@ impl SnapshotSender {
         let span = crate::optional_span(
             || tracing::info_span!("snapshot", node = %self.local.node(), %peer),
         );
+
         let done = {
             let report = Arc::clone(&report);
             move |result| match result {
@@ -177,6 +180,7 @@ impl SnapshotSender {
                 None => report.set_result(Err(TransferError::Panicked)),
             }
         };
+
         let name = format!("snap-out-{peer}");
         let work = move || snapshot.run(source);
         if let Err(error) = span.in_scope(|| spawn_transfer(name, work, done)) {
@@ -247,10 +251,11 @@ impl ReportOnDrop {
 
 impl Drop for ReportOnDrop {
     fn drop(&mut self) {
-        let arrived = self.result.take();
-        let to = self.to;
-        let arrived = arrived.unwrap_or(Err(TransferError::Panicked));
-        self.recipient.do_send(SnapshotSent { to, arrived });
+        let arrived = self.result.take().unwrap_or(Err(TransferError::Panicked));
+        self.recipient.do_send(SnapshotSent {
+            to: self.to,
+            arrived,
+        });
     }
 }
 
@@ -278,20 +283,20 @@ impl OutgoingSnapshot {
     }
 
     async fn transfer(&mut self, mut source: Box<dyn ChunkSource>) -> Result<(), TransferError> {
-        let encoded = SnapshotFrame::Offer(self.offer.clone()).encode(&mut self.encoder);
-        let offer = encoded.map_err(TransferError::Offer)?;
-        let local = &self.local;
-        let limits = &self.limits;
-        let closer = &self.closer;
-        let connect = connect_peer(
+        let offer = SnapshotFrame::Offer(self.offer.clone())
+            .encode(&mut self.encoder)
+            .map_err(TransferError::Offer)?;
+
+        let connection = connect_peer(
             self.peer,
             &self.address,
             Purpose::Snapshot,
-            local,
-            limits,
-            closer,
-        );
-        let connection = connect.await.map_err(connect_error)?;
+            &self.local,
+            &self.limits,
+            &self.closer,
+        )
+        .await
+        .map_err(connect_error)?;
         // All frames from the receiver are short, so the decoder keeps the frame length limit of the handshake.
         let mut decoder = connection.decoder;
         let _registration = connection.registration;
@@ -301,6 +306,7 @@ impl OutgoingSnapshot {
         let from = self.closer.run(answer).await??;
         self.progress.first_chunk.store(from, Ordering::Relaxed);
         tracing::debug!(address = %self.address, last = %self.offer.message.snapshot.last, bytes = self.offer.bytes, from, "sending a snapshot");
+
         for number in from..self.offer.chunks() {
             let frame = self.read_chunk(&mut *source, number)?;
             let write = self.write_throttled(frame, &mut write);
@@ -312,16 +318,19 @@ impl OutgoingSnapshot {
                     written = write => written.map(Ok),
                 }
             };
+
             match self.closer.run(work).await? {
                 Err(reason) if reason.is_reset() => {
                     let rejection = read_pending_rejection(&mut read, &mut decoder).await;
                     return Err(rejection.unwrap_or_else(|| reason.into()));
                 }
-                written => written??,
+                Err(reason) => return Err(reason.into()),
+                Ok(result) => result?,
             }
             self.progress.sent_chunks.fetch_add(1, Ordering::Relaxed);
         }
         drop(source);
+
         let limit = self.limits.snapshot_finish_timeout;
         let last = timeout(limit, read_answer(&mut read, &mut decoder));
         match self.closer.run(last).await? {
@@ -341,12 +350,12 @@ impl OutgoingSnapshot {
         decoder: &mut FrameDecoder,
     ) -> Result<u64, TransferError> {
         write_two_buffers(write, offer.as_bytes(), &[], self.limits.stall_timeout).await?;
+
         let limit = self.limits.snapshot_chunk_timeout;
-        let answer = timeout(limit, read_answer(read, decoder));
-        match answer
+        let answer = timeout(limit, read_answer(read, decoder))
             .await
-            .map_err(|_| DisconnectReason::Stalled(limit))??
-        {
+            .map_err(|_| DisconnectReason::Stalled(limit))??;
+        match answer {
             ReceiverAnswer::WantsFromChunk(from) if from <= self.offer.chunks() => Ok(from),
             ReceiverAnswer::WantsFromChunk(number) => {
                 let what = "the number of the requested chunk";
@@ -369,8 +378,10 @@ impl OutgoingSnapshot {
             let text = format!("chunk {number} has {len} bytes instead of {expected}");
             return Err(TransferError::Source(text));
         }
-        let encoded = SnapshotFrame::Chunk { number, data }.encode(&mut self.encoder);
-        encoded.map_err(TransferError::Offer)
+
+        SnapshotFrame::Chunk { number, data }
+            .encode(&mut self.encoder)
+            .map_err(TransferError::Offer)
     }
 
     /// Writes a frame at the limited rate, with the timeout for a chunk.
@@ -383,6 +394,7 @@ impl OutgoingSnapshot {
         let mut left: Duration = self.limits.snapshot_chunk_timeout;
         for piece in frame.as_bytes().chunks(self.throttle.max_write_len()) {
             self.throttle.wait_for_capacity(piece.len()).await;
+
             // Time spent waiting for the throttle does not count toward the timeout.
             let began = std::time::Instant::now();
             timeout(left, write_two_buffers(write, piece, &[], stall))
@@ -408,6 +420,7 @@ async fn read_answer(
     if frame.kind == FrameKind::Refuse {
         return Err(TransferError::Refused(Refusal::decode(&frame)?));
     }
+
     match SnapshotFrame::decode(&frame)? {
         SnapshotFrame::Accept { from } => Ok(ReceiverAnswer::WantsFromChunk(from)),
         SnapshotFrame::Done(Ok(())) => Ok(ReceiverAnswer::Installed),

@@ -39,7 +39,10 @@ impl Throttle {
 
     /// Returns the number of bytes that a transfer may write at a time.
     pub(super) fn max_write_len(&self) -> usize {
-        self.bytes_per_s.map_or(usize::MAX, |_| THROTTLED_WRITE_LEN)
+        match self.bytes_per_s {
+            Some(_) => THROTTLED_WRITE_LEN,
+            None => usize::MAX,
+        }
     }
 
     /// Waits until `bytes` can be sent.
@@ -47,6 +50,7 @@ impl Throttle {
         let Some(rate) = self.bytes_per_s else {
             return;
         };
+
         let now = Instant::now();
         let at = self.reserve(rate, bytes, now);
         // Skip the timer if no wait is needed: even for a deadline in the past, it would take a millisecond.

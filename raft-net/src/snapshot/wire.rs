@@ -84,6 +84,7 @@ impl SnapshotFrame {
                 if !(1..=SNAPSHOT_CHUNK_LEN_MAX).contains(&(offer.chunk_bytes as usize)) {
                     return Err(invalid("its chunks are too long, or empty"));
                 }
+
                 encoder.encode_body(FrameKind::SnapshotOffer, offer, 0)
             }
             Self::Accept { from } => encoder.encode_body(FrameKind::SnapshotWanted, &(*from,), 0),

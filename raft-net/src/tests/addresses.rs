@@ -30,6 +30,7 @@ async fn a_peer_is_found_after_it_has_changed_its_port() {
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     two.listener.send(StopListener).await.unwrap();
+
     // The peer restarts at another address, and advertises that address in its hello.
     let again = LocalNode::new(
         NODE_2,
@@ -42,11 +43,13 @@ async fn a_peer_is_found_after_it_has_changed_its_port() {
     let mut moved = Node::new(again);
     assert_ne!(moved.address, two.address);
     moved.local.advertise(moved.address.to_string());
+
     let to_one = moved.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
     assert_eq!(to_two.address(), moved.address.to_string());
     to_two.try_send(encode(&long_frame(7))).unwrap();
     assert_eq!(moved.next_batch().await.frames, [long_frame(7)]);
+
     // Then the peer moves back to the listed address, but does not connect to this node.
     to_one.stop();
     moved.listener.send(StopListener).await.unwrap();
@@ -70,6 +73,7 @@ async fn only_a_refusal_at_the_last_address_indicates_a_dead_process() {
     let two = Node::new(local_node(NODE_2));
     let nobodys = "127.0.0.1:1";
     two.local.advertise(nobodys);
+
     let _to_two = one.dial(NODE_2, two.address);
     let _to_one = two.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
@@ -77,6 +81,7 @@ async fn only_a_refusal_at_the_last_address_indicates_a_dead_process() {
         one.local.addresses(NODE_2).len() >= 2
     })
     .await;
+
     two.listener.send(StopListener).await.unwrap();
     let mut seen = [false; 2];
     while seen != [true; 2] {
@@ -194,6 +199,7 @@ fn only_valid_addresses_are_sent_and_accepted() {
     for good in ["", "host:7001", "[::1]:7001", "10.0.0.1:1", &longest] {
         assert!(is_address(good), "{good}");
     }
+
     let too_long = format!("x{longest}");
     let bad = [
         "host",
@@ -229,10 +235,12 @@ async fn every_socket_is_configured() {
     .await;
     to_two.try_send(encode(&long_frame(1))).unwrap();
     two.next_batch().await;
+
     let ends = CONFIGURED.with_borrow(Clone::clone);
     let accepted = ends.iter().filter(|(ours, _)| *ours == two.address);
     let both = accepted.filter(|(ours, theirs)| ends.contains(&(*theirs, *ours)));
     assert_eq!(both.count(), 2, "{ends:?}");
+
     let Stream::Plain(stream) = dial(&two.address.to_string(), &test_limits())
         .await
         .unwrap()
@@ -241,6 +249,7 @@ async fn every_socket_is_configured() {
     };
     let socket = SockRef::from(&stream);
     assert!(socket.keepalive().unwrap() && stream.nodelay().unwrap());
+
     // Other systems lack some of these options, or cannot report them.
     #[cfg(target_os = "linux")]
     {

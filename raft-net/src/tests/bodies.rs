@@ -45,10 +45,12 @@ fn example_messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
         start: n,
         number: !n,
     };
+
     let read = |index| ReadIndexResponse { term, batch, index };
     let open = |message: OpenMessage, body| (Frame::Raft(message.into()), body);
     let durable = |message: DurableMessage, body| (Frame::Raft(message.into()), body);
     let response = |outcome| DurableMessage::AppendResponse(AppendResponse { term, outcome });
+
     vec![
         open(
             OpenMessage::Heartbeat(Heartbeat {

@@ -112,6 +112,7 @@ fn frames_that_the_receiver_would_reject_are_not_encoded() {
     };
     let mut encoder = FrameEncoder::new(&limits);
     let mut encode = |frame| encoder.encode(&frame);
+
     assert!(matches!(
         encode(long_frame(1000)),
         Err(EncodeError::TooLong { .. })
@@ -124,6 +125,7 @@ fn frames_that_the_receiver_would_reject_are_not_encoded() {
         })
     ));
     assert!(encode(long_frame(970)).is_ok());
+
     let item = Forwarded {
         request: 0,
         data: Bytes::new(),
@@ -132,6 +134,7 @@ fn frames_that_the_receiver_would_reject_are_not_encoded() {
         encode(Frame::Forward(vec![item; ITEMS_MAX + 1])),
         Err(EncodeError::TooManyItems { items }) if items == ITEMS_MAX + 1
     ));
+
     assert!(matches!(
         encode(heartbeat_frame(1 << 63)),
         Err(EncodeError::Number { .. })
@@ -160,6 +163,7 @@ fn frames_that_the_receiver_would_reject_are_not_encoded() {
             Err(EncodeError::Number { .. })
         ));
     }
+
     let mut gap = append_entries(7, log_id(7, 10), 2, 1);
     gap.prev.index = LogIndex(9);
     assert!(matches!(
@@ -168,6 +172,7 @@ fn frames_that_the_receiver_would_reject_are_not_encoded() {
             index: LogIndex(11)
         })
     ));
+
     let mut above = append_entries(7, log_id(7, 10), 2, 1);
     above.term = Term(6);
     assert!(matches!(
@@ -185,6 +190,7 @@ fn payloads_within_the_documented_limit_fit() {
     let max = limits.payload_len_max();
     let mut encoder = FrameEncoder::new(&limits);
     let mut fits = |frame| encoder.encode(&frame).unwrap();
+
     let high = log_id(MAX_NUMBER, MAX_NUMBER - 5000);
     let one = max - ENTRY_OVERHEAD_BYTES;
     fits(append_frame(append_entries(MAX_NUMBER, high, 1, one)));
@@ -200,6 +206,7 @@ fn payloads_within_the_documented_limit_fit() {
         300,
         max / 300 - ENTRY_OVERHEAD_BYTES,
     )));
+
     let data = Bytes::from(vec![0; max]);
     fits(Frame::Forward(vec![Forwarded {
         request: u64::MAX,
@@ -223,6 +230,7 @@ fn each_field_of_the_header_is_checked() {
         frame[at] = byte;
         decode(&frame).unwrap_err()
     };
+
     assert!(matches!(with(0, b'R'), DecodeError::Magic));
     assert!(matches!(
         with(4, 2),
@@ -244,6 +252,7 @@ fn each_field_of_the_header_is_checked() {
     assert!(matches!(with(16, 0xff), DecodeError::TooLong { .. }));
     assert!(matches!(with(20, !good[20]), DecodeError::Checksum { .. }));
     assert!(matches!(with(24, !good[24]), DecodeError::Checksum { .. }));
+
     assert!(matches!(decode(b"GET / HTTP/1.1"), Err(DecodeError::Magic)));
     assert!(matches!(decode(b"r"), Ok(None)));
     assert!(matches!(decode(b"x"), Err(DecodeError::Magic)));
@@ -283,12 +292,14 @@ fn a_body_must_have_the_fields_of_its_kind() {
     assert!(matches!(short, DecodeError::Body { .. }));
     let long = decode(&encode_unchecked(K::Heartbeat, &(1, 2, 3, 4))).unwrap_err();
     assert!(matches!(long, DecodeError::Body { .. }));
+
     let empty = decode(&{
         let mut frame = vec![0; HEADER_LEN];
         Header::write(&mut frame, K::Heartbeat);
         frame
     });
     assert!(matches!(empty, Err(DecodeError::Body { .. })));
+
     let mut trailing = encode_unchecked(K::Heartbeat, &(1, 2, 3));
     trailing.push(0);
     Header::write(&mut trailing, K::Heartbeat);
@@ -297,6 +308,7 @@ fn a_body_must_have_the_fields_of_its_kind() {
         trailing,
         DecodeError::Trailing { kind: K::Heartbeat }
     ));
+
     let outcome = decode(&encode_unchecked(K::Answers, &[(1_u64, 99_u8)])).unwrap_err();
     assert!(matches!(
         outcome,
@@ -315,10 +327,12 @@ fn a_body_must_have_the_fields_of_its_kind() {
     ));
     let why = decode(&encode_unchecked(K::Answers, &[(1_u64, 7_u8, 7_u8)])).unwrap_err();
     assert!(matches!(why, DecodeError::Body { .. }));
+
     for reason in [&b"\xff"[..], &[b'x'; REASON_LEN_MAX + 1]] {
         let body = [(1_u64, 6_u8, 1_u64, 1_u64, serde_bytes::Bytes::new(reason))];
         let refused = decode(&encode_unchecked(K::Answers, &body)).unwrap_err();
         assert!(matches!(refused, DecodeError::Reason { .. }));
+
         let outcome = ForwardOutcome::Refused {
             index: LogIndex(1),
             term: Term(1),
@@ -331,6 +345,7 @@ fn a_body_must_have_the_fields_of_its_kind() {
         let unsaid = FrameEncoder::new(&Limits::default()).encode(&answers);
         assert!(matches!(unsaid, Err(EncodeError::Reason { .. })));
     }
+
     let nested = vec![0x91; 2000];
     let mut frame = vec![0; HEADER_LEN];
     frame.extend(nested);
@@ -349,6 +364,7 @@ fn administrative_frames_have_their_own_limits() {
         request: 1,
         data: Bytes::from(vec![7; len]),
     };
+
     for (kind, max, frame) in [
         (
             K::Manage,
@@ -359,8 +375,10 @@ fn administrative_frames_have_their_own_limits() {
     ] {
         let longest = frame(max);
         assert_eq!(decode(encode(&longest).as_bytes()).unwrap(), Some(longest));
+
         let unsaid = FrameEncoder::new(&Limits::default()).encode(&frame(max + 1));
         assert!(matches!(unsaid, Err(EncodeError::Payload { .. })));
+
         let data = vec![7; max + 1];
         let refused = decode(&encode_unchecked(
             kind,
@@ -384,6 +402,7 @@ fn terms_indexes_and_rounds_are_limited_and_ids_are_not() {
             other => panic!("not refused: {other:?}"),
         }
     }
+
     assert_eq!(rejected_field(K::Heartbeat, &(OUT_OF_RANGE, 0, 0)), "term");
     assert_eq!(rejected_field(K::Heartbeat, &(1, OUT_OF_RANGE, 0)), "index");
     assert_eq!(rejected_field(K::Heartbeat, &(1, 0, OUT_OF_RANGE)), "round");
@@ -396,6 +415,7 @@ fn terms_indexes_and_rounds_are_limited_and_ids_are_not() {
         "index"
     );
     assert_eq!(rejected_field(K::TimeoutNow, &(OUT_OF_RANGE,)), "term");
+
     let read = |term: u64, index: Option<u64>| (term, u64::MAX, u64::MAX, index);
     let response = K::ReadIndexResponse;
     assert_eq!(rejected_field(response, &read(OUT_OF_RANGE, None)), "term");
@@ -412,11 +432,14 @@ fn terms_indexes_and_rounds_are_limited_and_ids_are_not() {
 fn entries_must_be_consecutive_with_valid_terms_and_kinds() {
     let encode_unchecked = |term, prev: LogId, entries: Vec<(u64, u8)>| {
         let data = serde_bytes::Bytes::new(b"");
-        let entries = entries.into_iter().map(|(term, kind)| (term, kind, data));
-        let entries: Vec<_> = entries.collect();
+        let entries: Vec<_> = entries
+            .into_iter()
+            .map(|(term, kind)| (term, kind, data))
+            .collect();
         let body = (term, prev.term.0, prev.index.0, 0, entries);
         decode(&encode_unchecked(FrameKind::AppendEntries, &body))
     };
+
     assert!(encode_unchecked(7, log_id(5, 10), vec![(5, 1), (7, 0), (7, 3)]).is_ok());
     assert!(matches!(
         encode_unchecked(7, log_id(5, 10), vec![(5, 1), (7, 4)]),
@@ -440,6 +463,7 @@ fn entries_must_be_consecutive_with_valid_terms_and_kinds() {
         encode_unchecked(7, log_id(5, MAX_NUMBER), vec![(5, 1)]),
         Err(DecodeError::Number { what: "index", .. })
     ));
+
     assert!(encode_unchecked(7, log_id(5, 0), vec![(5, 1); ITEMS_MAX]).is_ok());
     assert!(matches!(
         encode_unchecked(7, log_id(5, 0), vec![(5, 1); ITEMS_MAX + 1]),

@@ -20,6 +20,7 @@ async fn frames_are_sent_in_both_directions() {
     two.local.advertise("two.example:7002");
     let to_two = one.dial(NODE_2, two.address);
     let to_one = two.dial(NODE_1, one.address);
+
     let hello = one
         .wait_for_event(|event| match event {
             PeerEvent::Connected {
@@ -39,6 +40,7 @@ async fn frames_are_sent_in_both_directions() {
     assert_eq!(hello, expected);
     two.wait_until_connected(NODE_1).await;
     assert!(to_two.is_connected() && to_one.is_connected());
+
     to_two.try_send(encode(&commit_frame(1))).unwrap();
     to_one.try_send(encode(&commit_frame(2))).unwrap();
     let batch = two.next_batch().await;
@@ -64,6 +66,7 @@ async fn frames_of_all_sizes_arrive_in_order() {
     one.limits = wide;
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
+
     let sent: Vec<Frame> = (0..400_usize)
         .map(|i| match i % 7 {
             0 => long_frame(i * 400),
@@ -75,11 +78,13 @@ async fn frames_of_all_sizes_arrive_in_order() {
     for frame in &sent {
         to_two.try_send(encode(frame)).unwrap();
     }
+
     let mut received = Vec::new();
     while received.len() < sent.len() {
         received.extend(two.next_batch().await.frames);
     }
     assert!(received == sent);
+
     let stats = to_two.stats();
     assert_eq!((stats.frames, stats.connects), (400, 1));
     assert!(stats.writes < 400, "{} writes", stats.writes);
@@ -101,16 +106,19 @@ async fn a_batch_is_delivered_after_the_previous_one_was_handled() {
     let mut one = Node::new(local_node(NODE_1));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
+
     let held = two.block_batches().await;
     for term in 1..=7 {
         to_two.try_send(encode(&commit_frame(term))).unwrap();
     }
     let mut received = two.next_batch().await.frames;
+
     // Let all tasks run, so that a second batch would be delivered if it were not held back.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
     assert!(two.inbound.try_recv().is_err());
+
     drop(held);
     while received.len() < 7 {
         let frames = two.next_batch().await.frames;
@@ -126,6 +134,7 @@ async fn a_connection_is_restored_when_the_listener_restarts() {
     let mut two = Node::new(local_node(NODE_2));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
+
     two.listener.send(StopListener).await.unwrap();
     let reset = one
         .wait_for_event(|event| match event {
@@ -138,11 +147,13 @@ async fn a_connection_is_restored_when_the_listener_restarts() {
         })
         .await;
     assert!(reset);
+
     let full = encode(&commit_frame(1));
     assert_eq!(
         to_two.try_send(full.clone()),
         Err(SendError::NotConnected { peer: NODE_2 })
     );
+
     // The connection is refused, which shows that the process has exited and not just disconnected.
     one.wait_for_event(|event| {
         matches!(
@@ -156,10 +167,12 @@ async fn a_connection_is_restored_when_the_listener_restarts() {
         .then_some(())
     })
     .await;
+
     two.reopen_listener();
     one.wait_until_connected(NODE_2).await;
     to_two.try_send(full).unwrap();
     assert_eq!(frames(&two.next_batch().await), &[commit_frame(1)]);
+
     two.restart_listener().await;
     one.wait_until_connected(NODE_2).await;
     assert_eq!(to_two.stats().connects, 3);
@@ -177,11 +190,13 @@ async fn a_peer_that_does_not_read_fills_only_the_queue() {
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     let held = two.block_batches().await;
+
     let too_large = to_two.try_send(encode(&long_frame(300 << 10)));
     assert!(matches!(
         too_large,
         Err(SendError::TooLarge { peer: NODE_2, .. })
     ));
+
     let frame = encode(&long_frame(60 << 10));
     let mut sent = 0;
     let full = loop {
@@ -200,12 +215,14 @@ async fn a_peer_that_does_not_read_fills_only_the_queue() {
     };
     assert!(full <= 256 << 10);
     assert!(to_two.stats().dropped_full > 0);
+
     // Once the peer has read the queued frames, check the limit on the number of frames, too.
     drop(held);
     let mut received = 0;
     while received < sent {
         received += two.next_batch().await.frames.len();
     }
+
     let small = encode(&commit_frame(1));
     for _ in 0..100 {
         to_two.try_send(small.clone()).unwrap();
@@ -270,6 +287,7 @@ async fn the_error_names_an_address_in_use() {
 async fn a_newer_connection_replaces_a_half_open_one() {
     let mut two = Node::new(local_node(NODE_2));
     let mut one = Node::new(local_node(NODE_1));
+
     // The first connection of node 1 stays open. One batch on it is being handled, and more are waiting.
     let held = two.block_batches().await;
     let old = one.dial(NODE_2, two.address);
@@ -277,6 +295,7 @@ async fn a_newer_connection_replaces_a_half_open_one() {
     old.try_send(encode(&commit_frame(1))).unwrap();
     two.next_batch().await;
     old.try_send(encode(&commit_frame(2))).unwrap();
+
     // The same process connects again. The other side has not noticed the end of the first connection.
     let new = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
@@ -294,6 +313,7 @@ async fn a_newer_connection_replaces_a_half_open_one() {
         matches!(event, PeerEvent::Accepted { peer: NODE_1, .. }).then_some(())
     })
     .await;
+
     old.stop();
     drop(held);
     new.try_send(encode(&commit_frame(3))).unwrap();
@@ -312,12 +332,14 @@ async fn connections_that_become_invalid_are_closed() {
             DiskState::default(),
         )
     };
+
     let mut one = Node::new(node_without_cluster(NODE_1));
     let mut two = Node::new(node_without_cluster(NODE_2));
     let _to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
         .await;
+
     let set_members = |one| {
         let members = [(NODE_1, one), (NODE_2, folder_id(NODE_2))]
             .map(|(id, is)| (id, known_member(id, Some(is))));
@@ -327,6 +349,7 @@ async fn connections_that_become_invalid_are_closed() {
     two.local.set_cluster(CLUSTER);
     set_members(folder_id(NODE_1));
     set_members(raft_core::Incarnation(99));
+
     let closed = two
         .wait_for_event(|event| match event {
             PeerEvent::Closed {
@@ -358,6 +381,7 @@ async fn a_restarted_node_is_accepted() {
         let mut one = Node::new(again);
         let to_two = one.dial(NODE_2, two.address);
         one.wait_until_connected(NODE_2).await;
+
         let seen = two
             .wait_for_event(|event| match event {
                 PeerEvent::Accepted {
@@ -368,6 +392,7 @@ async fn a_restarted_node_is_accepted() {
             })
             .await;
         assert_eq!(seen, starts);
+
         to_two.stop();
         to_two.stopped().await;
     }
@@ -399,6 +424,7 @@ async fn a_panic_ends_one_connection_and_is_reported() {
     let to_one = two.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
     two.wait_until_connected(NODE_1).await;
+
     request_panic(PanicPoint::Write);
     to_two.try_send(encode(&commit_frame(1))).unwrap();
     let panicked = one
@@ -409,6 +435,7 @@ async fn a_panic_ends_one_connection_and_is_reported() {
         .await;
     assert!(panicked);
     one.wait_until_connected(NODE_2).await;
+
     request_panic(PanicPoint::Read);
     to_two.try_send(encode(&commit_frame(2))).unwrap();
     two.wait_for_event(|event| match event {
@@ -420,6 +447,7 @@ async fn a_panic_ends_one_connection_and_is_reported() {
     })
     .await;
     one.wait_until_connected(NODE_2).await;
+
     to_two.try_send(encode(&commit_frame(3))).unwrap();
     assert_eq!(frames(&two.next_batch().await), &[commit_frame(3)]);
     assert_eq!(to_two.stats().connects, 3);

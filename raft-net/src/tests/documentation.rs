@@ -28,9 +28,11 @@ fn the_table_lists_exactly_the_existing_frames() {
     let documented = rows
         .iter()
         .map(|row| (row[0].to_owned(), row[1].to_owned()));
-    let exists = FrameKind::ALL.iter();
-    let exists = exists.map(|kind| ((*kind as u8).to_string(), format!("`{kind:?}`")));
+    let exists = FrameKind::ALL
+        .iter()
+        .map(|kind| ((*kind as u8).to_string(), format!("`{kind:?}`")));
     assert_eq!(documented.collect::<Vec<_>>(), exists.collect::<Vec<_>>());
+
     for (row, kind) in rows.iter().zip(FrameKind::ALL) {
         assert_eq!(row.len(), 6, "{row:?}");
         let number = *kind as u8;
@@ -54,10 +56,13 @@ fn the_table_lists_exactly_the_existing_frames() {
 fn the_header_is_as_documented() {
     let frame = encode(&long_frame(1000));
     let bytes = frame.as_bytes();
+
     let mut at = 0;
     for row in table_rows("| offset | bytes | field |") {
-        let (offset, len): (usize, usize) = (row[0].parse().unwrap(), row[1].parse().unwrap());
+        let offset: usize = row[0].parse().unwrap();
+        let len: usize = row[1].parse().unwrap();
         assert_eq!(offset, at, "{row:?}");
+
         let value = bytes[at..at + len]
             .iter()
             .fold(0_u64, |value, byte| value << 8 | u64::from(*byte));
@@ -76,6 +81,7 @@ fn the_header_is_as_documented() {
         assert_eq!(value, expected, "{row:?}");
         at += len;
     }
+
     assert_eq!(at, HEADER_LEN);
 }
 
@@ -86,6 +92,7 @@ fn the_documented_limits_are_the_defaults() {
     let seconds = |time: Duration| format!("{} s", time.as_secs());
     let kib = |bytes: usize| format!("{} KiB", bytes >> 10);
     let mib = |bytes: usize| format!("{} MiB", bytes >> 20);
+
     let expected = [
         (
             "handshake_frame_len_max",
@@ -117,11 +124,13 @@ fn the_documented_limits_are_the_defaults() {
         ("ADDRESS_LEN_MAX", number(ADDRESS_LEN_MAX)),
         ("SNAPSHOT_CHUNK_LEN_MAX", mib(SNAPSHOT_CHUNK_LEN_MAX)),
     ];
+
     let documented = table_rows("| bound | default |");
     let documented = documented
         .iter()
         .map(|row| (row[0].trim_matches('`'), row[1].to_owned()));
     assert_eq!(documented.collect::<Vec<_>>(), expected);
+
     for version in [MIN_VERSION, MAX_VERSION] {
         assert!(WIRE_DOC.contains(&format!("supports protocol version {version}.")));
     }

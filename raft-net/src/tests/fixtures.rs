@@ -60,6 +60,7 @@ pub(super) fn example_frames() -> Vec<(&'static str, Frame)> {
         prev: LogIndex(300),
         hint: log_id(4, 250),
     };
+
     vec![
         (
             "append_entries",
@@ -303,12 +304,14 @@ fn snapshot_frames() -> Vec<(&'static str, SnapshotFrame)> {
         number: 32_767,
         data: Bytes::from_static(b"state"),
     };
+
     let mut all = vec![
         ("snapshot_offer", SnapshotFrame::Offer(offer)),
         ("snapshot_wanted", SnapshotFrame::Accept { from: 1000 }),
         ("snapshot_chunk", chunk),
         ("snapshot_arrived", SnapshotFrame::Done(Ok(()))),
     ];
+
     let rejection_reasons = [
         ("snapshot_unwanted", WhyNotTaken::Unwanted),
         ("snapshot_busy", WhyNotTaken::Busy),
@@ -443,6 +446,7 @@ fn encoded_examples() -> Vec<(&'static str, EncodedFrame)> {
     let limits = Limits::default();
     let mut encoder = FrameEncoder::new(&limits);
     let mut all = Vec::new();
+
     for (name, kind, introduction) in example_handshakes() {
         all.push((name, introduction.encode(kind, &limits).unwrap()));
     }
@@ -469,6 +473,7 @@ fn encoded_examples() -> Vec<(&'static str, EncodedFrame)> {
     for (name, frame) in snapshot_frames() {
         all.push((name, frame.encode(&mut encoder).unwrap()));
     }
+
     all
 }
 
@@ -495,11 +500,13 @@ fn every_frozen_frame_decodes_to_its_value() {
         assert!(decoder.buffer_mut().is_empty());
         frame
     };
+
     for (name, kind, introduction) in example_handshakes() {
         let frame = read(name);
         assert_eq!(frame.kind, kind);
         assert_eq!(HandshakeInfo::decode(&frame).unwrap(), introduction);
     }
+
     for (name, kind, number) in number_only_frames() {
         let frame = read(name);
         assert_eq!(frame.kind, kind);
@@ -509,19 +516,23 @@ fn every_frozen_frame_decodes_to_its_value() {
         );
         assert!(Frame::take(frame.kind, &frame.body).is_err(), "{name}");
     }
+
     for (name, kind, data) in example_inquiries() {
         let frame = read(name);
         assert_eq!(frame.kind, kind);
         assert_eq!(inquiry::decode_inquiry_frame(&frame).unwrap(), data);
         assert!(Frame::take(frame.kind, &frame.body).is_err(), "{name}");
     }
+
     for (name, _, refusal) in refusals() {
         assert_eq!(Refusal::decode(&read(name)).unwrap(), refusal, "{name}");
     }
+
     for (name, frame) in example_frames() {
         let raw = read(name);
         assert_eq!(Frame::take(raw.kind, &raw.body).unwrap(), frame, "{name}");
     }
+
     for (name, frame) in snapshot_frames() {
         let raw = read(name);
         assert_eq!(SnapshotFrame::decode(&raw).unwrap(), frame, "{name}");

@@ -50,6 +50,7 @@ async fn a_replayed_handshake_is_refused() {
         .await
         .unwrap();
     assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
+
     for kind in [
         FrameKind::Hello,
         FrameKind::UrgentHello,
@@ -65,6 +66,7 @@ async fn a_replayed_handshake_is_refused() {
         let _ = recorded
             .write_all(encode(&commit_frame(9)).as_bytes())
             .await;
+
         let sent = two
             .wait_for_event(|event| match event {
                 PeerEvent::Turned { peer, reason, .. } => Some((*peer, reason.clone())),
@@ -73,6 +75,7 @@ async fn a_replayed_handshake_is_refused() {
             .await;
         assert_eq!(sent, (Some(NODE_1), Refusal::Replayed));
     }
+
     // The connection of the real peer still works.
     live.write_all(encode(&commit_frame(2)).as_bytes())
         .await
@@ -87,8 +90,9 @@ async fn a_replayed_handshake_is_refused() {
 async fn a_refusal_instead_of_a_hello_is_invalid() {
     let mut two = Node::new(local_node(NODE_2));
     let mut stream = TcpStream::connect(two.address).await.unwrap();
-    let refusal = Refusal::UnknownNode { node: NODE_1 }.encode(&test_limits());
-    let refusal = refusal.unwrap();
+    let refusal = Refusal::UnknownNode { node: NODE_1 }
+        .encode(&test_limits())
+        .unwrap();
     stream.write_all(refusal.as_bytes()).await.unwrap();
     let sent = two
         .wait_for_event(|event| match event {
@@ -137,6 +141,7 @@ async fn unknown_hosts_cannot_block_a_peer() {
         ..test_limits()
     };
     let mut two = Node::with_limits(local_node(NODE_2), narrow);
+
     let mut others = Vec::new();
     for _ in 0..20 {
         others.push(TcpStream::connect(two.address).await.unwrap());
@@ -150,11 +155,13 @@ async fn unknown_hosts_cannot_block_a_peer() {
         })
         .await;
     assert_eq!(sent, Refusal::TooManyConnections);
+
     let mut one = Node::new(local_node(NODE_1));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     to_two.try_send(encode(&commit_frame(1))).unwrap();
     assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
+
     for _ in 0..20 {
         others.push(TcpStream::connect(two.address).await.unwrap());
     }
@@ -167,6 +174,7 @@ async fn unknown_hosts_cannot_block_a_peer() {
         Refusal::decode(&frame).unwrap(),
         Refusal::TooManyConnections
     );
+
     to_two.try_send(encode(&commit_frame(2))).unwrap();
     assert_eq!(two.next_batch().await.frames, [commit_frame(2)]);
     assert_eq!(to_two.stats().connects, 1);
@@ -183,9 +191,11 @@ async fn other_processes_on_a_peers_host_cannot_block_the_peer() {
     for _ in 0..2 {
         others.push(TcpStream::connect(two.address).await.unwrap());
     }
+
     let one = local_node(NODE_1);
     let mut main = connect_as(&two, &one, FrameKind::Hello).await;
     let _urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
+
     let mut decoder = FrameDecoder::new(&Limits::default());
     let mut refusal = async |other: &mut TcpStream| {
         let frame = in_time(read_frame(other, &mut decoder)).await.unwrap();
@@ -194,9 +204,11 @@ async fn other_processes_on_a_peers_host_cannot_block_the_peer() {
     for other in &mut others {
         assert_eq!(refusal(other).await, Refusal::TooManyConnections);
     }
+
     // Both connections allowed for this address are now established, so there is no room for another one.
     let mut other = TcpStream::connect(two.address).await.unwrap();
     assert_eq!(refusal(&mut other).await, Refusal::TooManyConnections);
+
     main.write_all(encode(&commit_frame(1)).as_bytes())
         .await
         .unwrap();
@@ -208,15 +220,19 @@ async fn the_accepting_side_sends_only_pongs_and_refusals() {
     let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut one = Node::new(local_node(NODE_1));
     let _sender = one.dial(NODE_2, socket.local_addr().unwrap());
+
     let (mut stream, _) = in_time(socket.accept()).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     in_time(read_frame(&mut stream, &mut decoder))
         .await
         .unwrap();
-    let welcome = local_node(NODE_2).handshake_info(NODE_1);
-    let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
+    let welcome = local_node(NODE_2)
+        .handshake_info(NODE_1)
+        .encode(FrameKind::Welcome, &test_limits())
+        .unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
     one.wait_until_connected(NODE_2).await;
+
     stream
         .write_all(encode(&commit_frame(9)).as_bytes())
         .await

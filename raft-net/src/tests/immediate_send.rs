@@ -25,8 +25,8 @@ async fn receive_commit_frames(node: &mut Node, count: usize) -> Vec<Frame> {
     let mut commits = Vec::new();
     let long = long_frame(60 << 10);
     while commits.len() < count {
-        let frames = node.next_batch().await.frames.into_iter();
-        commits.extend(frames.filter(|frame| *frame != long));
+        let frames = node.next_batch().await.frames;
+        commits.extend(frames.into_iter().filter(|frame| *frame != long));
     }
     commits
 }
@@ -65,10 +65,12 @@ async fn a_partly_written_frame_is_completed_first() {
         to_two.stats().round_trip.is_some()
     })
     .await;
+
     // The test's timer and the ping timer fire together, and the test runs first. So the connection's task finds both a
     // partly written frame and a ping that is due.
     let block = async { thread::sleep(one.limits.ping_interval) };
     tokio::join!(tokio::time::sleep(Duration::from_millis(50)), block);
+
     // While a batch is not handled, the buffers of the sockets fill up.
     let held = two.block_batches().await;
     let mut sent = 0;
@@ -81,6 +83,7 @@ async fn a_partly_written_frame_is_completed_first() {
     }
     let stats = to_two.stats();
     assert!(stats.queued_bytes > 0 && stats.frames > 0);
+
     drop(held);
     let all: Vec<_> = (1..=sent).map(commit_frame).collect();
     assert_eq!(receive_commit_frames(&mut two, all.len()).await, all);
@@ -92,6 +95,7 @@ async fn a_partly_written_frame_is_completed_first() {
 async fn frames_from_many_threads_arrive_whole_and_in_order() {
     const FRAMES_PER_THREAD: u64 = 2_000;
     let (_one, mut two, to_two) = connected_nodes().await;
+
     let threads: Vec<_> = (0..4)
         .map(|thread| {
             let to_two = to_two.clone();
@@ -110,10 +114,12 @@ async fn frames_from_many_threads_arrive_whole_and_in_order() {
             })
         })
         .collect();
+
     let received = receive_commit_frames(&mut two, 4 * FRAMES_PER_THREAD as usize).await;
     for thread in threads {
         thread.join().unwrap();
     }
+
     let mut last = [0, 1, 2, 3].map(|thread| thread * FRAMES_PER_THREAD);
     for frame in received {
         let of_thread = last
@@ -143,16 +149,19 @@ async fn sending_continues_while_connections_are_lost() {
             }
         })
     };
+
     for _ in 0..5 {
         two.restart_listener().await;
         one.wait_until_connected(NODE_2).await;
     }
     ended.store(true, Ordering::Relaxed);
     sending.join().unwrap();
+
     wait_until("an empty queue", async || to_two.stats().queued_frames == 0).await;
     to_two.try_send_now(encode(&commit_frame(2))).unwrap();
     let received = async { while !two.next_batch().await.frames.contains(&commit_frame(2)) {} };
     tokio::time::timeout(TEST_TIMEOUT, received).await.unwrap();
+
     let stats = to_two.stats();
     assert_eq!(
         (stats.queued_frames, stats.queued_bytes),

@@ -25,6 +25,7 @@ async fn frames_arrive_on_both_connections_and_a_stopped_node_is_noticed() {
     let to_two = one.connect(NODE_2);
     one.wait_until_connected(NODE_2).await;
     assert_eq!(to_two.address(), ADDRESS);
+
     let mut encoder = FrameEncoder::new(&test_limits());
     for frame in [long_frame(7), long_frame(1 << 20), heartbeat_frame(1)] {
         let whole = encoder.encode_for(&to_two, frame.clone()).unwrap();
@@ -33,11 +34,13 @@ async fn frames_arrive_on_both_connections_and_a_stopped_node_is_noticed() {
     }
     assert_eq!(to_two.stats().queued_frames, 0);
     assert_eq!(to_two.stats().queued_bytes, 0);
+
     for frame in [long_frame(7), heartbeat_frame(1)] {
         let refused = to_two.try_send(encode(&frame));
         assert_eq!(refused, Err(SendError::NotConnected { peer: NODE_2 }));
     }
     assert_eq!(to_two.stats().dropped_not_connected, 2);
+
     two.listener.send(StopListener).await.unwrap();
     one.wait_for_event(|event| matches!(event, PeerEvent::Lost { reset: true, .. }).then_some(()))
         .await;
@@ -45,6 +48,7 @@ async fn frames_arrive_on_both_connections_and_a_stopped_node_is_noticed() {
         matches!(event, PeerEvent::Unreachable { refused: true, .. }).then_some(())
     })
     .await;
+
     let _again = node_listening_at(two.local.clone(), ADDRESS);
     one.wait_until_connected(NODE_2).await;
 }

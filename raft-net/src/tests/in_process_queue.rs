@@ -54,6 +54,7 @@ async fn frames_count_as_queued_until_received() {
     };
     let (_one, mut two, to_two) = connected_nodes("memory/frames:2", narrow).await;
     let held = block_receiver(&to_two, &mut two).await;
+
     for term in 2..10 {
         send(&to_two, commit_frame(term)).unwrap();
     }
@@ -69,6 +70,7 @@ async fn frames_count_as_queued_until_received() {
         ),
         "{full:?}"
     );
+
     // The urgent connection has its own queue. Its first frame is received, and waits until the batch of the main
     // connection was handled.
     send(&to_two, heartbeat_frame(1)).unwrap();
@@ -81,12 +83,14 @@ async fn frames_count_as_queued_until_received() {
         matches!(full, SendError::Full { frames: 2, .. }),
         "{full:?}"
     );
+
     let stats = to_two.stats();
     assert_eq!(
         (stats.queued_frames, stats.dropped_full),
         (FRAME_COUNT + 2, 2)
     );
     assert_eq!((stats.frames, stats.urgent_frames), (2, 1));
+
     drop(held);
     let mut came = Vec::new();
     while came.len() < FRAME_COUNT + 2 {
@@ -96,6 +100,7 @@ async fn frames_count_as_queued_until_received() {
     let (urgent, others): (Vec<_>, Vec<_>) = came.into_iter().partition(is_urgent);
     assert_eq!(urgent, [2, 3].map(heartbeat_frame));
     assert!(others.into_iter().eq((2..10).map(commit_frame)));
+
     let stats = to_two.stats();
     assert_eq!((stats.queued_frames, stats.queued_bytes), (0, 0));
     send(&to_two, commit_frame(11)).unwrap();
@@ -111,6 +116,7 @@ async fn bytes_count_as_queued_until_received() {
     };
     let (_one, mut two, to_two) = connected_nodes("memory/bytes:2", narrow).await;
     let held = block_receiver(&to_two, &mut two).await;
+
     let mut sent = 0;
     let full = loop {
         match send(&to_two, long_frame(100 << 10)) {
@@ -128,8 +134,10 @@ async fn bytes_count_as_queued_until_received() {
         (1000 << 10..=MAX_QUEUE_BYTES).contains(&stats.queued_bytes),
         "{stats:?}"
     );
+
     let never = send(&to_two, long_frame(MAX_QUEUE_BYTES)).unwrap_err();
     assert!(matches!(never, SendError::TooLarge { .. }), "{never:?}");
+
     drop(held);
     wait_for_stats(&to_two, "all taken", |stats| stats.queued_frames == 0).await;
     let stats = to_two.stats();
@@ -229,6 +237,7 @@ fn outcome_strategy() -> impl Strategy<Value = ForwardOutcome> {
             Just(Bytes::from_static(b"\xff"))
         ]
     };
+
     prop_oneof![
         (place(), payload_strategy(0_usize..400)).prop_map(|((index, term), response)| {
             ForwardOutcome::Committed {
@@ -263,6 +272,7 @@ fn append_strategy() -> impl Strategy<Value = Frame> {
     let entry = (0_u64..2, 0_u64..40, payload_strategy(0_usize..300))
         .prop_map(|(rise, gap, data)| (rise, u64::from(gap == 0), data));
     let entries = prop::collection::vec(entry, 0..12);
+
     (
         number_strategy(),
         number_strategy(),
@@ -281,6 +291,7 @@ fn append_strategy() -> impl Strategy<Value = Frame> {
                     Entry::new(Term(term), LogIndex(index), EntryKind::Command, data)
                 })
                 .collect();
+
             let message = AppendEntries {
                 term: Term(prev_term.saturating_add(above)),
                 prev: LogId::new(Term(prev_term), LogIndex(prev_index)),
@@ -296,12 +307,13 @@ fn frame_strategy() -> impl Strategy<Value = Frame> {
         let item = (any::<u64>(), payload_strategy(0_usize..600));
         item.prop_map(|(request, data)| Forwarded { request, data })
     };
-    let answer = (any::<u64>(), outcome_strategy());
-    let answer = answer.prop_map(|(request, outcome)| Answer { request, outcome });
+    let answer = (any::<u64>(), outcome_strategy())
+        .prop_map(|(request, outcome)| Answer { request, outcome });
     let short = Forwarded {
         request: u64::MAX,
         data: Bytes::new(),
     };
+
     prop_oneof![
         prop::collection::vec(forwarded(), 0..8).prop_map(Frame::Forward),
         (ITEMS_MAX - 1..ITEMS_MAX + 2)

@@ -312,8 +312,11 @@ async fn invalid_answers_are_rejected_without_large_allocations() {
     let too_long = encode_unchecked(FrameKind::VisitAnswer, &[serde_bytes::Bytes::new(&data)]);
     let mut claims = too_long.clone();
     claims[16..20].copy_from_slice(&u32::MAX.to_be_bytes());
-    let welcome = local_node(NODE_2).handshake_info(NODE_1);
-    let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
+    let welcome = local_node(NODE_2)
+        .handshake_info(NODE_1)
+        .encode(FrameKind::Welcome, &test_limits())
+        .unwrap();
+
     for (bytes, name) in [
         (too_long, "payload"),
         (claims, "too_long"),
@@ -336,8 +339,7 @@ async fn invalid_answers_are_rejected_without_large_allocations() {
 #[actix_rt::test]
 async fn waiting_for_an_answer_has_a_timeout() {
     for half in [&b""[..], &b"rAFt\0\x0a\0\0"[..]] {
-        let address = fake_node(half.to_vec(), false).await;
-        let address = address.to_string();
+        let address = fake_node(half.to_vec(), false).await.to_string();
         let answer = inquire(&address, Bytes::new(), None, &short_timeouts()).await;
         let stalled = |error: &InquiryError| {
             matches!(

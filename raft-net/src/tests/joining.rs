@@ -85,8 +85,10 @@ async fn a_joining_node_receives_inquiries_and_learns_its_expected_id() {
     let mut one = Node::new(local_node(NODE_1));
     let _to_three = one.dial(NODE_3, joiner.address);
     assert_eq!(wait_for_refusal(&mut one).await, Refusal::Joining);
-    let dialled = tokio::time::timeout(TEST_TIMEOUT, joiner.connection_attempts.recv()).await;
-    let dialled = dialled.unwrap().unwrap();
+    let dialled = tokio::time::timeout(TEST_TIMEOUT, joiner.connection_attempts.recv())
+        .await
+        .unwrap()
+        .unwrap();
     let expected = ConnectionAttempt {
         from: NODE_1,
         to: NODE_3,
@@ -106,16 +108,20 @@ async fn the_socket_stays_open_after_joining() {
     let mut one = Node::new(local_node(NODE_1));
     let to_three = one.dial(NODE_3, joiner.address);
     assert_eq!(wait_for_refusal(&mut one).await, Refusal::Joining);
+
     // This connection is accepted before the inquiry's connection. It is still in its handshake when the listener
     // stops.
     let mut other = TcpStream::connect(joiner.address).await.unwrap();
     joiner.answer_inquiry(None).await.unwrap();
-    let bound = tokio::time::timeout(TEST_TIMEOUT, joiner.listener.stop()).await;
-    let bound = bound.expect("it stops");
+
+    let bound = tokio::time::timeout(TEST_TIMEOUT, joiner.listener.stop())
+        .await
+        .expect("it stops");
     assert_eq!(bound.local_addr(), joiner.address);
     let ended = tokio::time::timeout(TEST_TIMEOUT, other.read(&mut [0])).await;
     assert!(!matches!(ended.expect("it is cut"), Ok(1..)));
     assert!(in_time(joiner.inquiries.recv()).await.is_none());
+
     // New connections wait in the backlog of the socket.
     let mut early = TcpStream::connect(joiner.address).await.unwrap();
     early.write_all(b"what?").await.unwrap();
@@ -123,6 +129,7 @@ async fn the_socket_stays_open_after_joining() {
     one.wait_until_connected(NODE_3).await;
     to_three.try_send(encode(&commit_frame(1))).unwrap();
     assert_eq!(three.next_batch().await.frames, [commit_frame(1)]);
+
     let mut decoder = FrameDecoder::new(&Limits::default());
     let frame = in_time(read_frame(&mut early, &mut decoder)).await.unwrap();
     let refusal = Refusal::decode(&frame).unwrap();
@@ -151,6 +158,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
         ..test_limits()
     };
     let mut joiner = Joiner::new(None, narrow);
+
     let mut others = Vec::new();
     for _ in 0..20 {
         others.push(TcpStream::connect(joiner.address).await.unwrap());
@@ -163,9 +171,10 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
     };
     assert_eq!(refusal(0).await, Refusal::TooManyConnections);
     assert_eq!(refusal(19).await, Refusal::Slow { limit_ms: 3000 });
+
     // More nodes connect than the channel can hold, and the channel is not read.
-    let hello = local_node(NODE_1).handshake_info(NODE_3);
-    let hello = hello
+    let hello = local_node(NODE_1)
+        .handshake_info(NODE_3)
         .encode(crate::FrameKind::Hello, &test_limits())
         .unwrap();
     for _ in 0..20 {
@@ -188,6 +197,7 @@ async fn with_tls_unencrypted_connections_are_refused() {
     let own = pki.write_files(NODE_3, &CertificateSpec::for_names(&["new.example"]));
     let own = Tls::load(own, Some(name)).unwrap();
     let mut joiner = Joiner::new(Some(own), test_limits());
+
     let leader = pki.tls(NODE_1);
     assert_eq!(
         joiner.answer_inquiry(Some(&leader)).await.unwrap(),
@@ -201,6 +211,7 @@ async fn with_tls_unencrypted_connections_are_refused() {
             "{refused:?}"
         );
     }
+
     // This member knows the name in the certificate of the joining node.
     let mut one = tls_node(NODE_1, &leader);
     let mut members = super::members_with_folders();

@@ -92,6 +92,7 @@ fn empty_items_need_little_memory() {
             ITEMS_MAX
         ]),
     ];
+
     for frame in all {
         let decoded = decode_within_budget("empty items", &frame_bytes(&encode(&frame)));
         assert!(decoded == Ok(frame));
@@ -147,6 +148,7 @@ fn invalid_frames_need_little_memory() {
         ),
         ("a text for a frame", encode_unchecked(K::Digest, &text), ""),
     ];
+
     for (what, frame, says) in all {
         let error = decode_within_budget(what, &frame).unwrap_err();
         assert!(error.contains(says), "{what}: {error}");
@@ -181,6 +183,7 @@ fn an_oversized_configuration_needs_little_memory() {
         1_u32,
     );
     let frame = encode_unchecked(FrameKind::SnapshotOffer, &body);
+
     let raw = decoder_with_input(&frame).next_raw().unwrap().unwrap();
     let (peak, decoded) = measure_peak_memory(|| SnapshotFrame::decode(&raw).map(drop));
     assert!(
@@ -204,6 +207,7 @@ fn a_payload_does_not_keep_other_frames_in_memory() {
     for len in [1, 10 << 10, 64 << 10] {
         let data = Bytes::from(vec![7; len]);
         let short = encode(&Frame::Forward(vec![Forwarded { request: 1, data }]));
+
         let mut kept = None;
         let cost = measure(|| {
             let mut decoder = FrameDecoder::new(&Limits::default());
@@ -215,6 +219,7 @@ fn a_payload_does_not_keep_other_frames_in_memory() {
             };
             kept = Some(items);
         });
+
         let bound = (short.len() * 16).max(1024);
         assert!(
             cost.bytes_current <= bound as i64 + 1024,

@@ -264,6 +264,7 @@ impl Node {
         let (arrived, arrived_told) = unbounded_channel();
         let (sent, sent_told) = unbounded_channel();
         let (inquiries, inquiries_told) = unbounded_channel();
+
         let batch_permits = Arc::new(Semaphore::new(1));
         let snapshot_store = Arc::new(SnapshotStore::default());
         let collector = EventCollector {
@@ -278,6 +279,7 @@ impl Node {
         .start();
         let (address, listener) =
             start_listener(bound, &local, &limits, &collector, &snapshot_store);
+
         Self {
             local,
             limits,

@@ -266,10 +266,12 @@ async fn a_provisional_peer_can_use_any_certificate_from_the_ca() {
     let mut two = Node::new(two);
     let mut four = node_with_tls_name(&pki, new_node_4(), "fourth.example");
     four.local.advertise(four.address.to_string());
+
     let to_two = four.dial(NODE_2, two.address);
     two.wait_for_accept(NODE_4).await;
     let to_four = two.connect(NODE_4);
     two.wait_until_connected(NODE_4).await;
+
     // The entry that adds the member is appended but not committed, so the member's TLS name is not enforced yet.
     let local = two.local.clone();
     let set_members = |tls_name: Option<&str>| {
@@ -280,11 +282,13 @@ async fn a_provisional_peer_can_use_any_certificate_from_the_ca() {
     };
     set_members(None);
     set_members(Some("fourth.example"));
+
     to_two.try_send(encode(&commit_frame(7))).unwrap();
     assert_eq!(two.next_batch().await.frames, [commit_frame(7)]);
     to_four.try_send(encode(&commit_frame(8))).unwrap();
     assert_eq!(four.next_batch().await.frames, [commit_frame(8)]);
     assert_eq!((to_two.stats().connects, to_four.stats().connects), (1, 1));
+
     // If the member has a different TLS name, the connected peer cannot be that member.
     set_members(Some("another.example"));
     let certificate = |ours| Refusal::Certificate {

@@ -155,6 +155,7 @@ async fn a_connected_node_is_notified_of_its_removal() {
             DiskState::default(),
         )
     };
+
     let mut two = Node::new(local(NODE_2));
     let mut four = Node::new(local(four));
     let id = four.local.node();
@@ -162,15 +163,18 @@ async fn a_connected_node_is_notified_of_its_removal() {
     let dialled = two.dial(id, four.address);
     four.wait_until_connected(NODE_2).await;
     two.wait_until_connected(id).await;
+
     assert!(two.local.witness(id, 1, claim(1, 1)));
     two.local.set_members(members_with_folders(), id);
     assert!(!two.local.witness(id, 1, claim(1, 2)));
+
     assert_eq!(four.next_refusal().await, Refusal::Removed { node: id });
-    let lost = two.wait_for_event(|event| match event {
-        PeerEvent::Lost { peer, reason, .. } if *peer == id => Some(reason.to_string()),
-        _ => None,
-    });
-    let lost = lost.await;
+    let lost = two
+        .wait_for_event(|event| match event {
+            PeerEvent::Lost { peer, reason, .. } if *peer == id => Some(reason.to_string()),
+            _ => None,
+        })
+        .await;
     assert!(lost.contains("cannot be used again"), "{lost}");
     dialled.stop();
 }
@@ -290,6 +294,7 @@ fn the_member_list_in_a_handshake_is_limited() {
         decoder.feed(frame.as_bytes());
         HandshakeInfo::decode(&decoder.next_raw().unwrap().unwrap())
     };
+
     let full = listing(u64::MAX - 256..u64::MAX);
     let frame = full.encode(FrameKind::Hello, &test_limits()).unwrap();
     assert_eq!(decoded(&frame).unwrap(), full);
@@ -297,6 +302,7 @@ fn the_member_list_in_a_handshake_is_limited() {
         listing(0..257).encode(FrameKind::Hello, &test_limits()),
         Err(EncodeError::TooManyMembers { members: 257 })
     ));
+
     let small = Limits {
         handshake_frame_len_max: frame.len() - 1,
         ..test_limits()
@@ -305,6 +311,7 @@ fn the_member_list_in_a_handshake_is_limited() {
         full.encode(FrameKind::Hello, &small),
         Err(EncodeError::IntroductionTooLong { members: 256, .. })
     ));
+
     // Simulate a sender that does not check the limit and lists one member too many.
     let mut bytes = listing(0..256)
         .encode(FrameKind::Hello, &test_limits())
@@ -318,6 +325,7 @@ fn the_member_list_in_a_handshake_is_limited() {
     bytes[at + 2] = 1;
     bytes.insert(at + 3, 0);
     Header::write(&mut bytes, FrameKind::Hello);
+
     let mut decoder = FrameDecoder::for_handshake(&test_limits());
     decoder.feed(&bytes);
     let error = HandshakeInfo::decode(&decoder.next_raw().unwrap().unwrap()).unwrap_err();

@@ -264,12 +264,14 @@ async fn resetting_proxy(to: SocketAddr, lens: Vec<usize>) -> SocketAddr {
 /// Opens a snapshot connection from `from` to `node`, and completes the handshake.
 pub(super) async fn connect_as(from: &LocalNode, node: &Node) -> TcpStream {
     let mut stream = TcpStream::connect(node.address).await.unwrap();
-    let hello = from.handshake_info(node.local.node());
-    let hello = hello.encode(crate::FrameKind::SnapshotHello, &test_limits());
+    let hello = from
+        .handshake_info(node.local.node())
+        .encode(crate::FrameKind::SnapshotHello, &test_limits());
     stream.write_all(hello.unwrap().as_bytes()).await.unwrap();
     let mut decoder = crate::FrameDecoder::for_handshake(&test_limits());
-    let frame = crate::handshake::read_frame(&mut stream, &mut decoder).await;
-    let frame = frame.unwrap();
+    let frame = crate::handshake::read_frame(&mut stream, &mut decoder)
+        .await
+        .unwrap();
     assert_eq!(frame.kind, crate::FrameKind::Welcome);
     let nonce = crate::handshake::HandshakeInfo::decode(&frame)
         .unwrap()

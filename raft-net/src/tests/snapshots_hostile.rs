@@ -78,6 +78,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
     use WhyNotTaken as W;
     let one = local_node(NODE_1);
     let two = Node::new(local_node(NODE_2));
+
     let len = CHUNK_BYTES as u64;
     let both = |first: Vec<u8>, second: Vec<u8>| [first, second].concat();
     let absurd = invalid_offer(|offer| offer.bytes = u64::MAX);
@@ -101,6 +102,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
             serde_bytes::Bytes::new(&vec![0; SNAPSHOT_CHUNK_LEN_MAX + 200]),
         ),
     );
+
     let cases = [
         ("absurd length", absurd, W::TooLarge, 0),
         ("empty chunks", no_chunks, W::Unsound, 0),
@@ -183,6 +185,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
             1,
         ),
     ];
+
     let mut begun = 0;
     for (name, bytes, expected, sinks) in cases {
         let counted = |stats: &crate::ReceptionStats| {
@@ -190,10 +193,12 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
             counted.copied().unwrap_or_default()
         };
         let before = counted(&two.reception_stats().await);
+
         let mut stream = connect_as(&one, &two).await;
         stream.write_all(&bytes).await.unwrap();
         let refused = last_answer(&mut stream).await.unwrap_err();
         assert_eq!(refused.why, expected, "{name}: {refused}");
+
         begun += sinks;
         let folder = &two.snapshot_store;
         assert_eq!(folder.begun_count.load(Ordering::SeqCst), begun, "{name}");
@@ -211,6 +216,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
             .unwrap()
             .is_empty()
     );
+
     // The node still accepts a valid snapshot afterwards.
     let mut stream = connect_as(&one, &two).await;
     let good = both(encoded_offer(10), encoded_chunk(0, 10));
@@ -279,8 +285,10 @@ async fn accept_as_receiver(socket: &TcpListener, local: &LocalNode, wanted: u64
         .await
         .unwrap();
     assert_eq!(hello.kind, FrameKind::SnapshotHello);
-    let welcome = local.handshake_info(NODE_1);
-    let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
+    let welcome = local
+        .handshake_info(NODE_1)
+        .encode(FrameKind::Welcome, &test_limits())
+        .unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
     let confirm = in_time(read_frame(&mut stream, &mut decoder))
         .await
@@ -341,6 +349,7 @@ async fn an_invalid_answer_ends_the_transfer() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     let sender = one.snapshot_sender();
+
     one.offer_snapshot(&sender, NODE_2, address, 10);
     let _beyond = accept_as_receiver(&socket, &two, 2).await;
     let beyond = one.next_transfer_result().await;
@@ -351,6 +360,7 @@ async fn an_invalid_answer_ends_the_transfer() {
         ),
         "{beyond:?}"
     );
+
     // The receiver confirms the snapshot before it was sent.
     one.offer_snapshot(&sender, NODE_2, address, 64 << 20);
     let mut early = accept_as_receiver(&socket, &two, 0).await;

@@ -219,6 +219,7 @@ async fn frames_of_all_sizes_arrive_in_order() {
     let to_one = two.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
     two.wait_until_connected(NODE_1).await;
+
     let sent: Vec<_> = (0..200_usize)
         .map(|i| match i % 7 {
             0 => long_frame(i * 400),
@@ -230,11 +231,13 @@ async fn frames_of_all_sizes_arrive_in_order() {
     for frame in &sent {
         to_two.try_send(encode(frame)).unwrap();
     }
+
     let mut received = Vec::new();
     while received.len() < sent.len() {
         received.extend(two.next_batch().await.frames);
     }
     assert!(received == sent);
+
     to_one.try_send(encode(&heartbeat_frame(2))).unwrap();
     assert_eq!(one.next_batch().await.frames, [heartbeat_frame(2)]);
     let stats = two.listener.send(GetListenerStats).await.unwrap();
@@ -249,10 +252,12 @@ async fn a_snapshot_is_encrypted() {
     let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
     let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
     let (address, received) = recording_proxy(two.address).await;
+
     let to_two = one.dial(NODE_2, address);
     one.wait_until_connected(NODE_2).await;
     to_two.try_send(encode(&long_frame(100_000))).unwrap();
     assert_eq!(two.next_batch().await.frames, [long_frame(100_000)]);
+
     let sender = one.snapshot_sender();
     one.offer_snapshot(&sender, NODE_2, address, BYTES);
     one.next_transfer_result().await.unwrap();
@@ -263,6 +268,7 @@ async fn a_snapshot_is_encrypted() {
         two.reception_stats().await.chunks,
         BYTES.div_ceil(CHUNK_BYTES as u64)
     );
+
     let received = received.lock().unwrap();
     assert!(received.len() as u64 > BYTES + 100_000);
     // Search for a long prefix of the frame header: a shorter one would sometimes occur in the ciphertext by chance.

@@ -103,8 +103,10 @@ async fn provoke_alert(
         .await
         .unwrap();
     // The client sends its hello at once, like a node.
-    let hello = local_node(NODE_1).handshake_info(NODE_2);
-    let hello = hello.encode(FrameKind::Hello, &test_limits()).unwrap();
+    let hello = local_node(NODE_1)
+        .handshake_info(NODE_2)
+        .encode(FrameKind::Hello, &test_limits())
+        .unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
     let error = stream.read(&mut [0; 64]).await.unwrap_err();
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -132,6 +134,7 @@ async fn listener_stats(node: &Node) -> ListenerStats {
 async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
     let pki = Pki::new();
     let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
+
     let good = pki.issue_certificate(&CertificateSpec::for_names(&["node-1"]));
     let early = CertificateSpec {
         not_before_secs: 3600,
@@ -146,6 +149,7 @@ async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
         pki.issue_certificate(&CertificateSpec::for_names(&["node-1"]))
             .1,
     );
+
     for (certificate_and_key, alerted, number) in [
         (
             Some(pki.issue_certificate(&expired)),
@@ -177,6 +181,7 @@ async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
         assert_eq!(refusal.number(), number, "{refusal}");
         assert_eq!(listener_stats(&two).await.refused[&number], 1);
     }
+
     assert_eq!(listener_stats(&two).await.accepted, 0);
     assert!(two.inbound.try_recv().is_err());
 }
@@ -185,6 +190,7 @@ async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
 async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
     let pki = Pki::new();
     let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
+
     let good = pki.issue_certificate(&CertificateSpec::for_names(&["node-2"]));
     let early = CertificateSpec {
         not_before_secs: 3600,
@@ -195,6 +201,7 @@ async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
         pki.issue_certificate(&CertificateSpec::for_names(&["node-2"]))
             .1,
     );
+
     for (certificate_and_key, number) in [(pki.issue_certificate(&early), 17), (stolen, 20)] {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
@@ -202,10 +209,12 @@ async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
             .unwrap()
             .with_no_client_auth()
             .with_cert_resolver(certificate_with_key(&certificate_and_key));
+
         let sender = one.dial(NODE_2, socket.local_addr().unwrap());
         let (stream, _) = in_time(socket.accept()).await.unwrap();
         let error = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
         assert!(error.unwrap_err().to_string().contains("alert"));
+
         let refused = one.wait_for_event(|event| match event {
             PeerEvent::Refused { reason, .. } => Some(reason.clone()),
             _ => None,
@@ -225,6 +234,7 @@ async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
 async fn a_forged_unencrypted_refusal_is_ignored() {
     let pki = Pki::new();
     let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
+
     for (said, believed) in [
         (Refusal::DuplicateNode { node: NODE_1 }, false),
         (Refusal::UnknownNode { node: NODE_1 }, false),
@@ -236,6 +246,7 @@ async fn a_forged_unencrypted_refusal_is_ignored() {
         let (mut stream, _) = in_time(socket.accept()).await.unwrap();
         let frame = said.encode(&test_limits()).unwrap();
         stream.write_all(frame.as_bytes()).await.unwrap();
+
         let received = one.wait_for_event(|event| match event {
             PeerEvent::Refused { reason, .. } => Some(Ok(reason.clone())),
             PeerEvent::Unreachable { reason, .. } => Some(Err(reason.to_string())),

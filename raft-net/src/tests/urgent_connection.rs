@@ -63,6 +63,7 @@ async fn a_heartbeat_does_not_wait_for_large_frames() {
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     wait_for_both_connections(&to_two).await;
+
     // While a batch is not handled, the buffers of the sockets fill up, and then the queue.
     let _held = two.block_batches().await;
     let frame = encode(&long_frame(60 << 10));
@@ -79,8 +80,10 @@ async fn a_heartbeat_does_not_wait_for_large_frames() {
         }
     }
     assert_ne!(two.next_batch().await.frames, [heartbeat_frame(1)]);
+
     to_two.try_send(encode(&heartbeat_frame(1))).unwrap();
     assert_eq!(two.next_batch().await.frames, [heartbeat_frame(1)]);
+
     // The first heartbeat is not handled either, but the next ones are still sent.
     to_two.try_send(encode(&heartbeat_frame(2))).unwrap();
     to_two.try_send(encode(&heartbeat_frame(3))).unwrap();
@@ -143,15 +146,18 @@ async fn an_unresponsive_urgent_connection_is_bypassed() {
     };
     let mut one = Node::with_limits(local_node(NODE_1), patient);
     let to_two = one.dial(NODE_2, socket.local_addr().unwrap());
+
     let two = local_node(NODE_2);
     let (mut main, mut decoder) = accept_handshake_as(&two, &socket).await;
     one.wait_until_connected(NODE_2).await;
+
     // After the handshake, the fake peer answers nothing.
     let (mut silent, mut silent_decoder) = accept_handshake_as(&two, &socket).await;
     let ping = in_time(read_frame(&mut silent, &mut silent_decoder))
         .await
         .unwrap();
     assert_eq!(ping.kind, FrameKind::Ping);
+
     tokio::time::sleep(short_timeouts().ping_interval * 4).await;
     to_two.try_send(encode(&heartbeat_frame(2))).unwrap();
     let received = async {
@@ -249,10 +255,12 @@ async fn a_disconnect_is_reported_after_the_last_urgent_frame() {
     let one = local_node(NODE_1);
     let main = connect_as(&two, &one, FrameKind::Hello).await;
     let mut urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
+
     let held = two.block_batches().await;
     let beat = encode(&heartbeat_frame(1));
     urgent.write_all(beat.as_bytes()).await.unwrap();
     two.next_batch().await;
+
     // The process dies while its last heartbeat is being handled.
     let since = Instant::now();
     drop((main, urgent));
@@ -271,6 +279,7 @@ async fn a_disconnect_is_reported_after_the_last_urgent_frame() {
         Err(_) => two.wait_for_disconnect().await,
     };
     assert!(reason.is_reset(), "{reason}");
+
     // The urgent connection stays open this time, so the close is reported after a timeout.
     let main = connect_as(&two, &one, FrameKind::Hello).await;
     let _urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
@@ -313,8 +322,10 @@ async fn accept_handshake_as(two: &LocalNode, socket: &TcpListener) -> (TcpStrea
     in_time(read_frame(&mut stream, &mut decoder))
         .await
         .unwrap();
-    let welcome = two.handshake_info(NODE_1);
-    let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
+    let welcome = two
+        .handshake_info(NODE_1)
+        .encode(FrameKind::Welcome, &test_limits())
+        .unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
     let confirm = in_time(read_frame(&mut stream, &mut decoder))
         .await

@@ -123,6 +123,7 @@ async fn a_node_of_a_later_version_is_accepted() {
     let mut extra = vec![0; 8];
     TEST_ABILITIES.encode(&mut extra);
     extra.extend([0xff; 100]);
+
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     let hello = FirstReleaseHandshake::encode(&future, FrameKind::Hello, &extra);
     stream.write_all(&hello).await.unwrap();
@@ -134,13 +135,16 @@ async fn a_node_of_a_later_version_is_accepted() {
     send_confirm(&mut stream, welcome.extra.nonce, &test_limits())
         .await
         .unwrap();
+
     let known = encode(&commit_frame(1));
     stream.write_all(known.as_bytes()).await.unwrap();
     assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
     assert_eq!(two.local.abilities_of(NODE_1), Some(TEST_ABILITIES));
+
     // Node 2 has announced in the handshake that it supports only versions up to `MAX_VERSION`.
     let mut unknown = known.as_bytes().to_vec();
-    (unknown[4], unknown[5]) = (MAX_VERSION + 1, 200);
+    unknown[4] = MAX_VERSION + 1;
+    unknown[5] = 200;
     stream.write_all(&unknown).await.unwrap();
     let reason = two.wait_for_event(|event| match event {
         PeerEvent::Closed { reason, .. } => Some(reason.to_string()),
@@ -161,11 +165,13 @@ async fn a_node_can_connect_to_a_first_release_peer() {
     let released = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sender = one.dial(NODE_2, released.local_addr().unwrap());
     let (mut stream, _) = in_time(released.accept()).await.unwrap();
+
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Hello as u8);
     let hello = FirstReleaseHandshake::decode(&body);
     assert_eq!(hello.version_min, 1, "the only version that it has");
     assert_eq!(hello.nonce(), 0);
+
     let welcome = HandshakeInfo {
         version_min: 1,
         version_max: 1,
@@ -173,12 +179,14 @@ async fn a_node_can_connect_to_a_first_release_peer() {
     };
     let welcome = FirstReleaseHandshake::encode(&welcome, FrameKind::Welcome, &NONCE.to_be_bytes());
     stream.write_all(&welcome).await.unwrap();
+
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Confirm as u8);
     let (confirmed,): (u64,) = rmp_serde::from_slice(&body).unwrap();
     assert_eq!(confirmed, NONCE);
     one.wait_until_connected(NODE_2).await;
     assert_eq!(one.local.abilities_of(NODE_2), Some(Abilities::default()));
+
     for frame in [commit_frame(1), heartbeat_frame(1)] {
         sender.try_send(encode(&frame)).unwrap();
         let kind = loop {

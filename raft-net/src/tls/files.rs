@@ -158,6 +158,7 @@ impl LoadedFiles {
         let in_ca = |problem| (TlsFile::Ca, problem);
         let in_cert = |problem| (TlsFile::Cert, problem);
         let refused = |error: Error| in_cert(certificate_problem(&error));
+
         let cas = parse_certificates(&content.ca_pem).map_err(in_ca)?;
         let roots = Arc::new(trust(&cas).map_err(in_ca)?);
         let chain = parse_certificates(&content.cert_pem).map_err(in_cert)?;
@@ -169,6 +170,7 @@ impl LoadedFiles {
         let servers = ServerVerifier::new(&roots, &provider).map_err(|error| unusable(&error))?;
         let any_server = servers.without_name_check();
         let clients = ClientVerifier::new(&roots, &provider).map_err(|error| unusable(&error))?;
+
         let (leaf, rest) = chain
             .split_first()
             .ok_or_else(|| in_cert(TlsFileProblem::NoCertificate))?;
@@ -178,8 +180,10 @@ impl LoadedFiles {
             None => any_server.verify_server_cert(leaf, rest, &any.0, &[], now()),
         };
         verified.map_err(refused)?;
-        let verified = clients.verify_client_cert(leaf, rest, now());
-        verified.map_err(refused)?;
+        clients
+            .verify_client_cert(leaf, rest, now())
+            .map_err(refused)?;
+
         let validity = ValidityPeriod::from_chain(leaf, rest, &clients);
         let verifier: Arc<dyn ClientCertVerifier> = Arc::new(clients);
 
@@ -229,6 +233,7 @@ fn load_cert_and_key(
             error => TlsFileProblem::NotPem(error.to_string()),
         })
     })?;
+
     let own =
         CertifiedKey::from_der(chain.to_vec(), key, provider).map_err(|error| match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
@@ -269,8 +274,9 @@ fn server(
 }
 
 fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileProblem> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let certificates = certificates.map_err(|error| TlsFileProblem::NotPem(error.to_string()))?;
+    let certificates = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| TlsFileProblem::NotPem(error.to_string()))?;
     if certificates.is_empty() {
         return Err(TlsFileProblem::NoCertificate);
     }
@@ -287,10 +293,9 @@ impl TlsFiles {
     }
 
     fn error(&self, file: TlsFile, problem: TlsFileProblem) -> TlsFileError {
-        let path = self.path(file).to_owned();
         TlsFileError {
             file,
-            path,
+            path: self.path(file).to_owned(),
             problem,
         }
     }
@@ -301,23 +306,31 @@ fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
         io::ErrorKind::NotFound => TlsFileProblem::Missing,
         _ => TlsFileProblem::Unreadable(error),
     };
+
     // Opening anything other than a regular file, such as a pipe, could block forever.
     let metadata = std::fs::metadata(path).map_err(unreadable)?;
     if !metadata.is_file() {
         let error = io::Error::new(io::ErrorKind::InvalidInput, "it is not a file");
         return Err(TlsFileProblem::Unreadable(error));
     }
-    if let (TlsFile::Key, Some(mode)) = (file, crate::platform::exposed_mode(&metadata)) {
+    if file == TlsFile::Key
+        && let Some(mode) = crate::platform::exposed_mode(&metadata)
+    {
         return Err(TlsFileProblem::Exposed { mode });
     }
+
     let mut bytes = Vec::new();
     let opened = File::open(path).map_err(unreadable)?;
-    let read = opened.take(MAX_FILE_LEN + 1).read_to_end(&mut bytes);
-    let len = read.map_err(unreadable)? as u64;
+    let len = opened
+        .take(MAX_FILE_LEN + 1)
+        .read_to_end(&mut bytes)
+        .map_err(unreadable)? as u64;
     if len > MAX_FILE_LEN {
-        let len = metadata.len();
-        return Err(TlsFileProblem::TooLong { len });
+        return Err(TlsFileProblem::TooLong {
+            len: metadata.len(),
+        });
     }
+
     if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         let what = "it is encoded as UTF-16: save it as ASCII or UTF-8";
         return Err(TlsFileProblem::NotPem(what.to_owned()));

@@ -95,6 +95,7 @@ impl Tls {
             watch_state: Mutex::default(),
             handshake_turn: AssertUnwindSafe::default(),
         }));
+
         tls.warn_about_expiry();
         Ok(tls)
     }
@@ -143,6 +144,7 @@ impl Tls {
             let _turn = self.0.handshake_turn.lock().await;
             tokio::task::yield_now().await;
         };
+
         let mut turn = pin!(wait_for_turn());
         let mut handshake = pin!(handshake);
         poll_fn(|context| {
@@ -166,12 +168,14 @@ impl Tls {
         let Stream::Plain(socket) = stream else {
             return Err(HandshakeError::Ended(DisconnectReason::NotTls));
         };
+
         let own = self.loaded_files();
         let client = match name {
             Some(_) => &own.client_config,
             None => &own.any_name_client_config,
         };
         let connector = TlsConnector::from(Arc::clone(client));
+
         let TlsName(name) = name.unwrap_or_else(TlsName::placeholder);
         let connected = connector.connect(name, HandshakeSocket::new(socket));
         match connected.into_fallible().await {
@@ -193,6 +197,7 @@ impl Tls {
         let Some(mut socket) = socket.into_inner() else {
             return TlsHandshakeError::Failed(error.into());
         };
+
         let inner = error.get_ref();
         let is_tls = inner
             .is_some_and(|inner| inner.is::<rustls::Error>() || inner.is::<HandshakeTooLong>());
@@ -209,6 +214,7 @@ impl Tls {
                 error => error,
             });
         }
+
         if inner.is_some_and(|inner| inner.is::<NotTls>()) {
             return TlsHandshakeError::Plaintext(socket);
         }
@@ -260,17 +266,20 @@ impl TrustCheck {
         if Arc::ptr_eq(&current, &self.files) {
             return Ok(());
         }
-        let chain = chain.and_then(<[_]>::split_first);
-        let verify = |(leaf, rest)| {
-            current
+
+        let is_trusted = match chain {
+            Some([leaf, rest @ ..]) => current
                 .verifier
                 .verify_client_cert(leaf, rest, self.connected_at)
+                .is_ok(),
+            _ => false,
         };
-        if chain.is_none_or(|chain| verify(chain).is_err()) {
+        if !is_trusted {
             return Err(io::Error::other(
                 "the certificate that the other node used for it is from a CA that is no longer in the CA file",
             ));
         }
+
         self.files = current;
         Ok(())
     }
@@ -318,6 +327,7 @@ impl TlsName {
             ours: false,
             problem,
         };
+
         let certificate = certificate.ok_or_else(|| refused(CertificateProblem::Missing))?;
         ParsedCertificate::try_from(certificate)
             .and_then(|certificate| rustls::client::verify_server_name(&certificate, &self.0))

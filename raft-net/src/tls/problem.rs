@@ -66,12 +66,14 @@ impl CertificateProblem {
     /// Converts the rustls error with which this node has rejected a certificate.
     pub(crate) fn from_tls_error(error: &Error) -> Self {
         use CertificateError as E;
+
         let Error::InvalidCertificate(wrong) = error else {
             return match error {
                 Error::NoCertificatesPresented => Self::Missing,
                 error => Self::other_problem(error),
             };
         };
+
         match wrong {
             E::ExpiredContext { not_after, .. } => Self::Expired {
                 not_after: from_unix_seconds(not_after.as_secs()),
@@ -83,11 +85,16 @@ impl CertificateProblem {
                 expected,
                 presented,
             } => {
-                let mut names = presented.iter().take(MAX_NAMES).map(|name| {
-                    // rustls formats names as `DnsName("node-1")`.
-                    name.split('"').nth(1).unwrap_or(name).to_owned()
-                });
-                let names = names.by_ref().collect::<Vec<_>>().join(", ");
+                let names = presented
+                    .iter()
+                    .take(MAX_NAMES)
+                    .map(|name| {
+                        // rustls formats names as `DnsName("node-1")`.
+                        name.split('"').nth(1).unwrap_or(name).to_owned()
+                    })
+                    .collect::<Vec<_>>()
+                    .join(", ");
+
                 let expected = expected.to_str();
                 let text = match presented.len() {
                     0 => format!("{expected}, nor any other"),
@@ -117,6 +124,7 @@ impl CertificateProblem {
                     not_after,
                     ..
                 } = own.validity;
+
                 let age = now.duration_since(not_before).unwrap_or_default();
                 let left = not_after.duration_since(now).unwrap_or_default();
                 if age < left {
@@ -164,6 +172,7 @@ pub(crate) fn attach_refusal(error: io::Error, own: &LoadedFiles) -> io::Error {
         }
         _ => None,
     };
+
     match refusal {
         Some((ours, problem)) => {
             io::Error::new(error.kind(), Refusal::Certificate { ours, problem })

@@ -98,10 +98,10 @@ pub(super) fn ca_validity(
 
 /// Returns the Unix time at which `certificate` becomes valid, if that is later than 0.
 fn begin_of(certificate: &CertificateDer<'_>, verifier: &dyn ClientCertVerifier) -> Option<u64> {
-    match verifier
+    let error = verifier
         .verify_client_cert(certificate, &[], unix_time(0))
-        .err()?
-    {
+        .err()?;
+    match error {
         Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
             Some(not_before.as_secs())
         }
@@ -111,10 +111,10 @@ fn begin_of(certificate: &CertificateDer<'_>, verifier: &dyn ClientCertVerifier)
 
 /// Returns the Unix time at which `certificate` expires.
 fn end_of(certificate: &CertificateDer<'_>, verifier: &dyn ClientCertVerifier) -> Option<u64> {
-    match verifier
+    let error = verifier
         .verify_client_cert(certificate, &[], unix_time(u64::MAX))
-        .err()?
-    {
+        .err()?;
+    match error {
         Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
             Some(not_after.as_secs())
         }

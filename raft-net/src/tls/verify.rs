@@ -35,14 +35,13 @@ impl ServerVerifier {
         roots: &Arc<RootCertStore>,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
-        let roots = Arc::clone(roots);
-        let provider = Arc::clone(provider);
-        WebPkiServerVerifier::builder_with_provider(roots, provider)
-            .build()
-            .map(|verifier| Self {
-                verifier,
-                accepts_any_name: false,
-            })
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
+                .build()?;
+        Ok(Self {
+            verifier,
+            accepts_any_name: false,
+        })
     }
 
     /// Returns a copy of this verifier that does not check the name in the certificate.
@@ -59,9 +58,7 @@ impl ClientVerifier {
         roots: &Arc<RootCertStore>,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
-        let roots = Arc::clone(roots);
-        let provider = Arc::clone(provider);
-        WebPkiClientVerifier::builder_with_provider(roots, provider)
+        WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
             .build()
             .map(Self)
     }
@@ -85,14 +82,15 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verifier = &self.verifier;
-        match verifier.verify_server_cert(
+        let verified = self.verifier.verify_server_cert(
             end_entity,
             intermediates,
             server_name,
             ocsp_response,
             now,
-        ) {
+        );
+
+        match verified {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if self.accepts_any_name => Ok(ServerCertVerified::assertion()),

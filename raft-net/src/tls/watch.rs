@@ -44,17 +44,19 @@ impl Tls {
         let changed = self
             .load_if_changed()
             .inspect_err(|error| self.report_failure(error))?;
-        let any = changed.is_some();
-        if let Some(loaded) = changed {
-            self.replace_files(loaded);
-        }
-        Ok(any)
+        let Some(loaded) = changed else {
+            return Ok(false);
+        };
+
+        self.replace_files(loaded);
+        Ok(true)
     }
 
     /// Checks the TLS files for changes at a regular interval, and reloads them. Never returns.
     pub(crate) async fn watch_files(&self) -> Infallible {
         let mut ticks = tokio::time::interval(FILE_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             ticks.tick().await;
             let tls = self.clone();
@@ -74,17 +76,19 @@ impl Tls {
             Err(error) => {
                 let text = error.to_string();
                 let mut watch_state = self.watch_state();
-                let reported = match watch_state.last_error.take() {
-                    Some((last, reported)) if last == text => Some(reported),
-                    _ => None,
+                let (is_repeated, was_reported) = match &watch_state.last_error {
+                    Some((last, reported)) if *last == text => (true, *reported),
+                    _ => (false, false),
                 };
-                watch_state.last_error = Some((text, reported.is_some()));
+                watch_state.last_error = Some((text, is_repeated));
                 drop(watch_state);
-                if reported == Some(false) {
+
+                if is_repeated && !was_reported {
                     self.report_failure(&error);
                 }
             }
         }
+
         self.warn_about_expiry();
     }
 
@@ -100,6 +104,7 @@ impl Tls {
     fn replace_files(&self, loaded: LoadedFiles) {
         let until = format_rfc3339_seconds(loaded.validity.not_after);
         *unpoisoned(self.0.loaded_files.write()) = Arc::new(loaded);
+
         let mut watch_state = self.watch_state();
         watch_state.reload_count += 1;
         watch_state.expiry_warned_at = None;
@@ -125,15 +130,18 @@ impl Tls {
         let left = not_after
             .duration_since(SystemTime::now())
             .unwrap_or_default();
+
         let mut watch_state = self.watch_state();
-        if left > EXPIRY_WARNING_PERIOD
-            || watch_state
-                .expiry_warned_at
-                .is_some_and(|last| last.elapsed() < DAY)
+        if left > EXPIRY_WARNING_PERIOD {
+            return;
+        }
+        if let Some(last) = watch_state.expiry_warned_at
+            && last.elapsed() < DAY
         {
             return;
         }
         watch_state.expiry_warned_at = Some(Instant::now());
+
         let until = format_rfc3339_seconds(not_after);
         let which = match first_to_expire.kind {
             CertificateKind::Intermediate => {

@@ -106,10 +106,12 @@ impl InProcessListener {
         if !is_within_process(address) || !is_address(address) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         let mut listeners = listeners();
         if listeners.contains_key(address) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
+
         let (sender, incoming) = mpsc::channel(BACKLOG);
         listeners.insert(address.to_owned(), sender);
         Ok(Self {
@@ -136,10 +138,12 @@ pub(crate) async fn connect(address: &str) -> io::Result<Pipe> {
     let [near_route, far_route] = RouteEnd::pair(address)?;
     let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
     let listener = listeners().get(address).cloned().ok_or_else(refused)?;
+
     let (near, far) = duplex(MAX_PIPE_LEN);
     let (sender, receiver) = mpsc::unbounded_channel();
     let near = Pipe::new(near, Frames::Sender(sender), near_route);
     let far = Pipe::new(far, Frames::Receiver(receiver), far_route);
+
     listener.send(far).await.map_err(|_| refused())?;
     Ok(near)
 }
@@ -166,11 +170,13 @@ mod tests {
         const ADDRESS: &str = "memory/one-at-a-time:1";
         let refused = connect(ADDRESS).await;
         assert_eq!(error_kind(refused), io::ErrorKind::ConnectionRefused);
+
         let listener = InProcessListener::bind(ADDRESS).unwrap();
         assert_eq!(
             error_kind(InProcessListener::bind(ADDRESS)),
             io::ErrorKind::AddrInUse
         );
+
         let mut waiting = connect(ADDRESS).await.unwrap();
         drop(listener);
         assert_eq!(
@@ -178,9 +184,11 @@ mod tests {
             0,
             "it was not accepted"
         );
+
         let refused = connect(ADDRESS).await;
         assert_eq!(error_kind(refused), io::ErrorKind::ConnectionRefused);
         drop(InProcessListener::bind(ADDRESS).unwrap());
+
         for nonsense in ["memory/x", "memory/x:0", "memory/a b:1", "x:1"] {
             assert_eq!(
                 error_kind(InProcessListener::bind(nonsense)),
@@ -197,10 +205,12 @@ mod tests {
         for _ in 0..BACKLOG {
             accepted.push(connect(ADDRESS).await.unwrap());
         }
+
         let mut next = Box::pin(connect(ADDRESS));
         assert!(next.as_mut().now_or_never().is_none());
         listener.accept().await.unwrap();
         next.await.unwrap();
+
         let mut never = Box::pin(connect(ADDRESS));
         assert!(never.as_mut().now_or_never().is_none());
         drop(listener);

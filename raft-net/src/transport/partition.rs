@@ -44,22 +44,24 @@ impl RouteEnd {
         if cut_off.contains(address) || cut_off.contains(&dialler) {
             return Err(io::ErrorKind::HostUnreachable.into());
         }
+
         let route = Arc::new(Route {
             addresses: [dialler, address.to_owned()],
             ..Route::default()
         });
         routes.retain(|route| route.strong_count() > 0);
         routes.push(Arc::downgrade(&route));
+
         Ok([0, 1].map(|end| Self(Arc::clone(&route), end)))
     }
 
     /// Fails if the connection was cut. Otherwise, the task is woken when that happens.
     pub(super) fn check(&self, cx: &Context<'_>) -> io::Result<()> {
         self.0.wakers[self.1].register(cx.waker());
-        match self.0.is_cut.load(Ordering::SeqCst) {
-            true => Err(io::ErrorKind::HostUnreachable.into()),
-            false => Ok(()),
+        if self.0.is_cut.load(Ordering::SeqCst) {
+            return Err(io::ErrorKind::HostUnreachable.into());
         }
+        Ok(())
     }
 }
 
@@ -75,11 +77,14 @@ pub fn set_cut_off(address: &str, is_cut_off: bool) {
         cut_off.remove(address);
         return;
     }
+
     cut_off.insert(address.to_owned());
     for route in routes.iter().filter_map(Weak::upgrade) {
         if route.addresses.iter().any(|end| end == address) {
             route.is_cut.store(true, Ordering::SeqCst);
-            route.wakers.iter().for_each(AtomicWaker::wake);
+            for waker in &route.wakers {
+                waker.wake();
+            }
         }
     }
 }
@@ -101,7 +106,9 @@ mod tests {
             let near = dial_from(addresses[from].to_owned(), connect(addresses[to])).await?;
             io::Result::Ok([near, listeners[to].accept().await?].map(Stream::InProcess))
         };
-        let (outgoing, incoming) = (open(0, 1).await.unwrap(), open(1, 0).await.unwrap());
+
+        let outgoing = open(0, 1).await.unwrap();
+        let incoming = open(1, 0).await.unwrap();
         let [mut near, mut far] = open(1, 2).await.unwrap();
         let read = |mut end: Stream| actix_rt::spawn(async move { (end.read_u8().await, end) });
         let reads: Vec<_> = outgoing.into_iter().chain(incoming).map(read).collect();

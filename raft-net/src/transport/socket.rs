@@ -19,12 +19,14 @@ pub(crate) fn configure_socket(stream: &Stream, limits: &Limits) -> io::Result<(
         return Ok(());
     };
     let socket = SockRef::from(stream);
+
     // Space the keepalive probes so that three unanswered probes take the second half of `stall_timeout`.
     let probe = (limits.stall_timeout / 6).max(Duration::from_secs(1));
     let keepalive = TcpKeepalive::new()
         .with_time((limits.stall_timeout / 2).max(Duration::from_secs(1)))
         .with_interval(probe)
         .with_retries(3);
+
     let results = [
         stream.set_nodelay(true),
         socket.set_tcp_keepalive(&keepalive),
@@ -34,6 +36,7 @@ pub(crate) fn configure_socket(stream: &Stream, limits: &Limits) -> io::Result<(
     for error in results.into_iter().filter_map(Result::err) {
         tracing::debug!(%error, "cannot set a socket option");
     }
+
     platform::suppress_sigpipe(&socket)?;
     #[cfg(test)]
     crate::tests::record_configured(stream);
@@ -86,7 +89,7 @@ pub(crate) async fn write_two_buffers(
     stall_timeout: Duration,
 ) -> Result<u64, DisconnectReason> {
     let mut writes = 0;
-    while !(first.is_empty() && second.is_empty()) {
+    while !first.is_empty() || !second.is_empty() {
         let slices = [IoSlice::new(first), IoSlice::new(second)];
         let slices = if first.is_empty() {
             &slices[1..]
@@ -100,10 +103,12 @@ pub(crate) async fn write_two_buffers(
             return Err(DisconnectReason::Closed);
         }
         writes += 1;
+
         let of_first = written.min(first.len());
         first = &first[of_first..];
         second = &second[written - of_first..];
     }
+
     timeout(stall_timeout, stream.flush())
         .await
         .map_err(|_| DisconnectReason::Stalled(stall_timeout))??;

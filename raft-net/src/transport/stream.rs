@@ -100,6 +100,7 @@ impl DetachedStream {
             Self::Socket(socket, tls) => (TcpStream::from_std(socket)?, tls),
             Self::InProcess(pipe) => return Ok(Stream::InProcess(pipe)),
         };
+
         Ok(match tls {
             None => Stream::Plain(socket),
             Some(mut tls) => {
@@ -210,8 +211,8 @@ impl HandshakeSocket {
     }
 
     fn socket(self: Pin<&mut Self>) -> io::Result<Pin<&mut TcpStream>> {
-        let socket = self.get_mut().socket.as_mut();
-        Ok(Pin::new(socket.ok_or_else(detached_error)?))
+        let socket = self.get_mut().socket.as_mut().ok_or_else(detached_error)?;
+        Ok(Pin::new(socket))
     }
 
     /// Reads at most `remaining` bytes, and fails if the peer's first byte does not begin a TLS handshake.
@@ -225,6 +226,7 @@ impl HandshakeSocket {
         if remaining == 0 {
             return Poll::Ready(Err(io::Error::other(HandshakeTooLong)));
         }
+
         if remaining == MAX_HANDSHAKE_LEN {
             let mut first = [0];
             let peeked = ready!(socket.poll_peek(cx, &mut ReadBuf::new(&mut first)))?;
@@ -232,6 +234,7 @@ impl HandshakeSocket {
                 return Poll::Ready(Err(io::Error::other(NotTls)));
             }
         }
+
         let mut piece = buf.take(remaining);
         ready!(Pin::new(socket).poll_read(cx, &mut piece))?;
         let read = piece.filled().len();

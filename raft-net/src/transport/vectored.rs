@@ -50,14 +50,16 @@ mod tests {
             let name =
                 "transport::vectored::tests::writing_to_a_closed_connection_raises_no_sigpipe";
             let mut child = Command::new(std::env::current_exe().unwrap());
-            let child = child.args(["--exact", name]).env(CHILD_ENV_VAR, "1");
+            child.args(["--exact", name]).env(CHILD_ENV_VAR, "1");
             let _running = crate::util::lock(&crate::tests::CHILD_PROCESS_LOCK);
             let output = child.output().unwrap();
             assert!(output.status.success(), "{output:?}");
             return;
         }
+
         let mut raised = signal(SignalKind::pipe()).unwrap();
         let mut later = signal(SignalKind::user_defined1()).unwrap();
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for secured in [false, true] {
             let mut socket = TcpStream::connect(listener.local_addr().unwrap())
@@ -65,6 +67,7 @@ mod tests {
                 .unwrap();
             // Shut down the socket, so that the next write fails at once, as it would after a connection reset.
             socket.shutdown().await.unwrap();
+
             let failed = if secured {
                 let mut metered = crate::transport::stream::HandshakeSocket::new(socket);
                 metered
@@ -79,6 +82,7 @@ mod tests {
             };
             assert!(failed);
         }
+
         // Send `SIGUSR1` to this process. Signals are handled in order, so once it arrives, any earlier `SIGPIPE` has
         // arrived too.
         let own = std::process::id().to_string();

@@ -103,8 +103,10 @@ async fn a_copy_that_exits_during_its_handshake_is_not_recorded() {
     let original = register(&two.local, &process(1));
     original.record_ping();
     let mut copy = TcpStream::connect(two.address).await.unwrap();
-    let hello = process(2).handshake_info(NODE_2);
-    let hello = hello.encode(FrameKind::Hello, &two.limits).unwrap();
+    let hello = process(2)
+        .handshake_info(NODE_2)
+        .encode(FrameKind::Hello, &two.limits)
+        .unwrap();
     copy.write_all(hello.as_bytes()).await.unwrap();
     copy.shutdown().await.unwrap();
     let answer = timeout(TEST_TIMEOUT, copy.read(&mut [0])).await;

@@ -31,6 +31,7 @@ async fn a_peer_without_a_common_version_is_refused() {
     let hello = from_the_future
         .encode(FrameKind::Hello, &test_limits())
         .unwrap();
+
     let received = refusal_for(&two, hello.as_bytes()).await;
     let expected = Refusal::Version {
         theirs_min: 1,
@@ -39,6 +40,7 @@ async fn a_peer_without_a_common_version_is_refused() {
         ours_max: 3,
     };
     assert_eq!(received, expected);
+
     let expected = Refusal::Version {
         theirs_min: 2,
         theirs_max: 3,
@@ -61,6 +63,7 @@ async fn a_peer_that_also_supports_a_later_version_is_accepted() {
     let hello = newer.encode(FrameKind::Hello, &test_limits()).unwrap();
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
+
     let mut decoder = FrameDecoder::new(&Limits::default());
     let frame = in_time(read_frame(&mut stream, &mut decoder))
         .await
@@ -71,12 +74,14 @@ async fn a_peer_that_also_supports_a_later_version_is_accepted() {
     send_confirm(&mut stream, ours.extra.nonce, &test_limits())
         .await
         .unwrap();
+
     // The nodes use the newest protocol version that they both support.
     let commit = crate::tests::commit_frame(1);
     let mut bytes = crate::tests::encode(&commit).as_bytes().to_vec();
     assert_eq!(bytes[4], 1);
     stream.write_all(&bytes).await.unwrap();
     assert_eq!(two.next_batch().await.frames, [commit]);
+
     bytes[4] = 2;
     stream.write_all(&bytes).await.unwrap();
     let reason = two
@@ -101,6 +106,7 @@ async fn invalid_handshakes_are_refused() {
     };
     assert!(what.contains("does not follow this protocol"), "{what}");
     assert_eq!(two.next_refused_connection().await, (None, received));
+
     // Send a valid frame that is too long for a handshake.
     let mut long = local_node(NODE_1)
         .handshake_info(NODE_2)
@@ -113,17 +119,21 @@ async fn invalid_handshakes_are_refused() {
         received.to_string().contains("the limit is 4096"),
         "{received}"
     );
+
     // Next, test a hello that advertises an invalid address.
     let hello = local_node(NODE_1);
     hello.advertise("host:7001");
-    let hello = hello.handshake_info(NODE_2);
-    let hello = hello.encode(FrameKind::Hello, &test_limits()).unwrap();
+    let hello = hello
+        .handshake_info(NODE_2)
+        .encode(FrameKind::Hello, &test_limits())
+        .unwrap();
     let mut bytes = hello.as_bytes().to_vec();
     let at = bytes.windows(9).position(|at| at == b"host:7001");
     bytes[at.unwrap() + 4] = b' ';
     Header::write(&mut bytes, FrameKind::Hello);
     let received = refusal_for(&two, &bytes).await;
     assert!(received.to_string().contains("host:port"), "{received}");
+
     // Send a valid frame that does not belong to a handshake.
     long = crate::tests::encode(&crate::tests::commit_frame(1));
     let received = refusal_for(&two, long.as_bytes()).await;
@@ -166,6 +176,7 @@ async fn a_slow_handshake_is_refused() {
         two.next_refused_connection().await.1,
         Refusal::Slow { limit_ms: 50 }
     );
+
     // The connecting node has a timeout, too.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut one = Node::with_limits(local_node(NODE_1), quick);

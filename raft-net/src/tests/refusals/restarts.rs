@@ -103,11 +103,13 @@ async fn a_duplicate_of_a_connected_peer_is_refused() {
             DiskState::default(),
         )
     };
+
     let mut two = Node::new(members_without_folders(NODE_2, folder_id(NODE_2)));
     let mut one = Node::new(members_without_folders(NODE_1, folder_id(NODE_1)));
     let mut twin = Node::new(members_without_folders(NODE_1, Incarnation(7)));
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
+
     let _twins = twin.dial(NODE_2, two.address);
     assert_eq!(
         twin.next_refusal().await,
@@ -119,6 +121,7 @@ async fn a_duplicate_of_a_connected_peer_is_refused() {
         (Some(NODE_1), Refusal::DuplicateNode { node: NODE_1 })
     );
     assert!(to_two.is_connected());
+
     // Until the cluster has formed, a node with another folder can replace the first one.
     to_two.stop();
     to_two.stopped().await;
@@ -137,11 +140,13 @@ async fn an_old_copy_of_a_folder_is_refused() {
             DiskState::default(),
         )
     };
+
     let mut two = Node::new(local_node(NODE_2));
     let mut newest = Node::new(started(5));
     let to_two = newest.dial(NODE_2, two.address);
     newest.wait_until_connected(NODE_2).await;
     to_two.stop();
+
     let mut old = Node::new(started(4));
     let _sender = old.dial(NODE_2, two.address);
     let expected = Refusal::OldCopy {
@@ -228,11 +233,13 @@ async fn both_sides_validate_by_the_same_rules() {
             DiskState::default(),
         )
     };
+
     let mut one = Node::new(local_node(NODE_1));
     let mut newest = Node::new(started(5));
     let to_one = newest.dial(NODE_1, one.address);
     newest.wait_until_connected(NODE_1).await;
     to_one.stop();
+
     let mut old = Node::new(started(4));
     let to_two = one.dial(NODE_2, old.address);
     let expected = Refusal::OldCopy {
@@ -242,6 +249,7 @@ async fn both_sides_validate_by_the_same_rules() {
     };
     assert_eq!(one.next_refusal().await, expected);
     assert!(!to_two.is_connected());
+
     let received = old
         .wait_for_event(|event| match event {
             PeerEvent::Closed { reason, .. } => Some(reason.to_string()),

@@ -14,21 +14,27 @@ async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
     one.wait_until_connected(NODE_2).await;
     two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
         .await;
+
     let sender = one.snapshot_sender();
     let returned = one.offer_snapshot(&sender, NODE_2, two.address, SNAPSHOT_BYTES);
     wait_until("a write begins", async || {
         store.written_chunks.load(Ordering::SeqCst) > 0
     })
     .await;
+
     for frame in [heartbeat_frame(1), commit_frame(1)] {
         to_two.try_send(encode(&frame)).unwrap();
         assert_eq!(two.next_batch().await.frames, [frame]);
     }
+
     store.blocks_writes.store(false, Ordering::SeqCst);
-    let ended = timeout(TEST_TIMEOUT, one.sent_snapshots.recv()).await;
-    let ended = ended.unwrap().unwrap();
+    let ended = timeout(TEST_TIMEOUT, one.sent_snapshots.recv())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(ended.to, NODE_2);
     ended.arrived.unwrap();
+
     assert!(
         two.snapshot_store.finished_snapshots.lock().unwrap()[..]
             == [snapshot_content(0..SNAPSHOT_BYTES)]
@@ -36,11 +42,13 @@ async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
     let arrived = two.arrived_snapshots.try_recv().unwrap();
     let expected = (NODE_1, 1, offer(SNAPSHOT_BYTES).message);
     assert_eq!((arrived.from, arrived.starts, arrived.message), expected);
+
     // The main connection still exists, and no other connection was reported.
     assert_eq!(to_two.stats().connects, 1);
     assert!(one.events.try_recv().is_err() && two.events.try_recv().is_err());
     assert!(returned.peak_bytes.load(Ordering::SeqCst) <= CHUNK_BYTES as i64);
     assert!(returned.is_source_dropped.load(Ordering::SeqCst));
+
     let stats = two.reception_stats().await;
     let expected = ReceptionStats {
         offered: 1,
@@ -63,6 +71,7 @@ async fn an_interrupted_transfer_is_resumed() {
         1000, 400_000, 65_536, 66_500, 250_000, 30_000, 131_500, 333_333,
     ];
     let address = resetting_proxy(two.address, lens.clone()).await;
+
     let sender = one.snapshot_sender();
     let mut returned_out = 0;
     for broken in 0..=INTERRUPTION_COUNT {
@@ -74,6 +83,7 @@ async fn an_interrupted_transfer_is_resumed() {
             Ok(()) if broken == INTERRUPTION_COUNT => {}
             other => panic!("{other:?} after {broken} breaks; {lens:?}"),
         }
+
         // The receiver can notice the lost connection later than the sender.
         let expected = (broken + 1).min(INTERRUPTION_COUNT) as u64;
         wait_until("the receiver to notice", async || {
@@ -81,6 +91,7 @@ async fn an_interrupted_transfer_is_resumed() {
         })
         .await;
     }
+
     assert!(
         two.snapshot_store.finished_snapshots.lock().unwrap()[..]
             == [snapshot_content(0..SNAPSHOT_BYTES)]
@@ -115,12 +126,14 @@ async fn resuming_requires_the_same_file_and_has_a_timeout() {
     let broken = vec![300 << 10, 300 << 10];
     let address = resetting_proxy(two.address, broken).await;
     let sender = one.snapshot_sender();
+
     one.offer_snapshot(&sender, NODE_2, address, 1 << 20);
     one.next_transfer_result().await.unwrap_err();
     wait_until("it is kept", async || {
         two.snapshot_store.written_chunks.load(Ordering::SeqCst) > 0
     })
     .await;
+
     // A file with a different length counts as a different file.
     one.offer_snapshot(&sender, NODE_2, address, (1 << 20) - 1);
     one.next_transfer_result().await.unwrap_err();
@@ -132,6 +145,7 @@ async fn resuming_requires_the_same_file_and_has_a_timeout() {
         two.snapshot_store.abandoned_count.load(Ordering::SeqCst) == 2
     })
     .await;
+
     one.offer_snapshot(&sender, NODE_2, address, 1 << 20);
     one.next_transfer_result().await.unwrap();
     let stats = two.reception_stats().await;
@@ -204,10 +218,12 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
             DiskState::default(),
         )
     };
+
     let mut one = Node::new(members(NODE_1));
     let two = Node::new(members(NODE_2));
     let mut three = Node::new(members(NODE_3));
     let mut four = Node::new(members(four));
+
     two.snapshot_store
         .blocks_writes
         .store(true, Ordering::SeqCst);
@@ -222,11 +238,13 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
         two.snapshot_store.begun_count.load(Ordering::SeqCst) == 2
     })
     .await;
+
     four.offer_snapshot(&senders[2], NODE_2, two.address, 10);
     assert_eq!(
         expect_rejection(four.next_transfer_result().await).why,
         WhyNotTaken::Busy
     );
+
     two.snapshot_store
         .blocks_writes
         .store(false, Ordering::SeqCst);
@@ -234,6 +252,7 @@ async fn the_number_of_simultaneous_transfers_is_limited() {
     three.next_transfer_result().await.unwrap();
     four.offer_snapshot(&senders[2], NODE_2, two.address, 10);
     four.next_transfer_result().await.unwrap();
+
     let mut finished = two
         .snapshot_store
         .finished_snapshots
@@ -251,18 +270,21 @@ async fn a_new_transfer_of_the_same_file_continues_the_running_one() {
     // At this rate, the first transfer would take ten seconds.
     let write_delay_ms = &two.snapshot_store.write_delay_ms;
     write_delay_ms.store(300, Ordering::SeqCst);
+
     let sender = one.snapshot_sender();
     one.offer_snapshot(&sender, NODE_2, two.address, 2 << 20);
     wait_until("it runs", async || {
         two.snapshot_store.written_chunks.load(Ordering::SeqCst) > 3
     })
     .await;
+
     one.offer_snapshot(&sender, NODE_2, two.address, 2 << 20);
     wait_until("the second offer", async || {
         two.reception_stats().await.offered == 2
     })
     .await;
     write_delay_ms.store(0, Ordering::SeqCst);
+
     // Either transfer can report first.
     let ends = [
         one.next_transfer_result().await,
@@ -283,19 +305,25 @@ async fn a_slow_disk_delays_the_sender_and_memory_stays_bounded() {
     two.snapshot_store
         .write_delay_ms
         .store(300, Ordering::SeqCst);
+
     let sender = one.snapshot_sender();
     let returned = one.offer_snapshot(&sender, NODE_2, two.address, 256 << 20);
     let mut before = u64::MAX;
     loop {
         sleep(Duration::from_millis(100)).await;
         let now = returned.chunks_read.load(Ordering::SeqCst);
-        if now > 0 && now == std::mem::replace(&mut before, now) {
-            break;
+        if now > 0 {
+            if now == before {
+                break;
+            }
+            before = now;
         }
     }
+
     let sent = returned.chunks_read.load(Ordering::SeqCst) * CHUNK_BYTES as u64;
     assert!(sent < 32 << 20, "{sent} bytes are on their way");
     assert!(returned.peak_bytes.load(Ordering::SeqCst) <= CHUNK_BYTES as i64);
+
     sender.stop();
     sender.stopped().await;
     assert!(matches!(
@@ -395,11 +423,13 @@ async fn stopping_at_any_point_releases_all_resources() {
         )
     };
     let all = || count_threads("-71") + count_threads("-72");
+
     for round in 0..24 {
         let mut near = Node::new(members(71));
         let far = Node::new(members(72));
         far.snapshot_store.write_delay_ms.store(1, Ordering::SeqCst);
         let sender = near.snapshot_sender();
+
         let blocks_writes = &far.snapshot_store.blocks_writes;
         blocks_writes.store(round == 0, Ordering::SeqCst);
         let returned = near.offer_snapshot(&sender, two, far.address, 4 << 20);
@@ -408,6 +438,7 @@ async fn stopping_at_any_point_releases_all_resources() {
             blocks_writes.store(false, Ordering::SeqCst);
         }
         sleep(Duration::from_micros(round * 2500)).await;
+
         // Alternate which side is stopped first.
         if round % 2 == 0 {
             sender.stop();
@@ -421,6 +452,7 @@ async fn stopping_at_any_point_releases_all_resources() {
             "the result is reported once"
         );
         assert!(returned.is_source_dropped.load(Ordering::SeqCst));
+
         sender.stop();
         sender.stopped().await;
         if round % 2 == 0 {
@@ -431,6 +463,7 @@ async fn stopping_at_any_point_releases_all_resources() {
         let ended = folder.abandoned_count.load(Ordering::SeqCst)
             + folder.finished_snapshots.lock().unwrap().len() as u64;
         assert_eq!(folder.begun_count.load(Ordering::SeqCst), ended);
+
         // Transfers that start after the stop end immediately.
         near.offer_snapshot(&sender, two, far.address, 10);
         assert!(matches!(

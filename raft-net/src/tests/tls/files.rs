@@ -32,10 +32,12 @@ fn valid_files_are_reloaded_and_invalid_ones_are_reported_once() {
     let tls = pki.tls(NODE_1);
     let files = pki.file_paths(NODE_1);
     let reloads = || (tls.stats().reloads, tls.stats().reloads_failed);
+
     // Files with the same contents are not reloaded.
     assert!(!tls.reload().unwrap());
     tls.check_files();
     assert_eq!(reloads(), (0, 0));
+
     // Replace the certificate, but not yet its key. If the mismatch persists, it is reported once.
     let wanted = CertificateSpec {
         not_after_secs: 7 * SECONDS_PER_DAY,
@@ -48,6 +50,7 @@ fn valid_files_are_reloaded_and_invalid_ones_are_reported_once() {
         tls.check_files();
         assert_eq!(reloads(), (0, failed));
     }
+
     let error = tls.reload().unwrap_err();
     assert!(
         matches!(error.problem, TlsFileProblem::KeyMismatch),
@@ -55,10 +58,12 @@ fn valid_files_are_reloaded_and_invalid_ones_are_reported_once() {
     );
     assert_eq!(reloads(), (0, 2));
     assert_eq!(tls.stats().not_after, not_after);
+
     write_key(&files.key, &key);
     tls.check_files();
     assert_eq!(reloads(), (1, 2));
     assert!(tls.stats().not_after < not_after);
+
     // Simulate a file that is missing for a moment while it is being replaced.
     fs::remove_file(&files.cert).unwrap();
     tls.check_files();
@@ -91,6 +96,7 @@ fn a_chain_expires_when_any_certificate_expires() {
 fn a_renewed_intermediate_extends_the_chain() {
     let pki = Pki::new();
     let (below, _) = pki.create_intermediate(SECONDS_PER_DAY);
+
     // Each case lists the validity periods of the intermediate certificates, and the expected days until expiry.
     for (intermediates, days) in [
         ([(-9, -2), (-3, 100)], 99),
@@ -107,10 +113,13 @@ fn a_renewed_intermediate_extends_the_chain() {
                 &pki.certify_intermediate(&below, from * SECONDS_PER_DAY, to * SECONDS_PER_DAY);
         }
         fs::write(&files.cert, chain).unwrap();
+
         let not_after = load_tls(NODE_1, files).unwrap().stats().not_after;
-        let left = not_after.duration_since(SystemTime::now());
-        let left = left.unwrap_or_default().as_secs() as i64 / SECONDS_PER_DAY;
-        assert_eq!(left, days, "{intermediates:?}");
+        let left = not_after
+            .duration_since(SystemTime::now())
+            .unwrap_or_default();
+        let days_left = left.as_secs() as i64 / SECONDS_PER_DAY;
+        assert_eq!(days_left, days, "{intermediates:?}");
     }
 }
 
@@ -123,6 +132,7 @@ async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
     let tls_two = old.tls(NODE_2);
     let mut one = tls_node(NODE_1, &tls_one);
     let mut two = tls_node(NODE_2, &tls_two);
+
     let to_two = one.dial(NODE_2, two.address);
     let to_one = two.dial(NODE_1, one.address);
     one.wait_until_connected(NODE_2).await;
@@ -132,12 +142,14 @@ async fn replacing_the_ca_closes_the_connections_of_old_certificates() {
         urgent(&to_one) && urgent(&to_two)
     })
     .await;
+
     let files = old.file_paths(NODE_1);
     let replacements = new.write_files(NODE_1, &CertificateSpec::for_names(&["node-1"]));
     fs::copy(replacements.ca, files.ca).unwrap();
     fs::copy(replacements.cert, files.cert).unwrap();
     fs::copy(replacements.key, files.key).unwrap();
     tls_one.reload().unwrap();
+
     // The error is ignored: the call fails if the connection is already closed.
     let _ = to_one.try_send(encode(&heartbeat_frame(1)));
     let closed = |event: &PeerEvent| matches!(event, PeerEvent::Closed { .. }).then_some(());
@@ -163,12 +175,15 @@ async fn connections_stay_open_while_their_ca_is_trusted() {
         ..CertificateSpec::for_names(&["node-1"])
     };
     let tls_one = load_tls(NODE_1, old.write_files(NODE_1, &short)).unwrap();
+
     let mut one = tls_node(NODE_1, &tls_one);
     let mut two = tls_node(NODE_2, &tls_two);
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
+
     let left = tls_one.stats().not_after.duration_since(SystemTime::now());
     tokio::time::sleep(left.unwrap_or_default() + Duration::from_secs(1)).await;
+
     old.write_files(NODE_1, &CertificateSpec::for_names(&["node-1"]));
     let ca = |pki: &Pki| fs::read(pki.file_paths(NODE_1).ca).unwrap();
     let files = old.file_paths(NODE_2);
@@ -178,6 +193,7 @@ async fn connections_stay_open_while_their_ca_is_trusted() {
     fs::write(&files.cert, cert).unwrap();
     tls_one.reload().unwrap();
     tls_two.reload().unwrap();
+
     to_two.try_send(encode(&heartbeat_frame(1))).unwrap();
     assert_eq!(two.next_batch().await.frames, [heartbeat_frame(1)]);
     assert_eq!(to_two.stats().connects, 1);
