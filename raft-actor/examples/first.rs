@@ -11,9 +11,15 @@ fn main() {
 }
 
 async fn run_node() -> Result<(), Box<dyn std::error::Error>> {
-    let number = std::env::args().nth(1).and_then(|n| n.parse().ok());
-    let number = number.ok_or("expected a number: 1, 2 or 3")?;
-    let base: u64 = std::env::args().nth(2).map_or(Ok(7000), |n| n.parse())?;
+    let number = std::env::args()
+        .nth(1)
+        .and_then(|n| n.parse().ok())
+        .ok_or("expected a number: 1, 2 or 3")?;
+    let base: u64 = match std::env::args().nth(2) {
+        Some(base) => base.parse()?,
+        None => 7000,
+    };
+
     let address = |n: u64| format!("127.0.0.1:{}", base + n);
     let config = Config::at(address(number)).cluster([1, 2, 3].map(address));
 

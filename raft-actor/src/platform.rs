@@ -24,6 +24,7 @@ pub(crate) fn time_since_boot() -> Duration {
         target_os = "openbsd"
     )))]
     let time = clock_gettime(ClockId::Monotonic);
+
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or(0))
 }
@@ -59,16 +60,20 @@ pub fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
 pub fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
     use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
 
-    let mut signals = (ctrl_c()?, ctrl_break()?, ctrl_close()?, ctrl_shutdown()?);
+    let mut interrupt = ctrl_c()?;
+    let mut break_key = ctrl_break()?;
+    let mut close = ctrl_close()?;
+    let mut shutdown = ctrl_shutdown()?;
+
     Ok(async move {
         tokio::select! {
-            _ = signals.0.recv() => {}
-            _ = signals.1.recv() => {}
-            _ = signals.2.recv() => {}
-            _ = signals.3.recv() => {}
+            _ = interrupt.recv() => {}
+            _ = break_key.recv() => {}
+            _ = close.recv() => {}
+            _ = shutdown.recv() => {}
         }
         // Without a listener, a further signal would end the process.
-        std::mem::forget(signals);
+        std::mem::forget((interrupt, break_key, close, shutdown));
     })
 }
 

@@ -17,6 +17,7 @@ pub(crate) fn static_text<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<&'static str, D::Error> {
     static LEAKED_STRINGS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+
     let text = String::deserialize(deserializer)?;
     let mut texts = raft_net::lock(&LEAKED_STRINGS);
     if let Some(known) = texts.get(text.as_str()) {
@@ -25,6 +26,7 @@ pub(crate) fn static_text<'de, D: Deserializer<'de>>(
     if texts.len() >= MAX_LEAKED_STRINGS || text.len() > MAX_LEAKED_STRING_BYTES {
         return Ok("something that this program does not know");
     }
+
     let text: &'static str = text.leak();
     texts.insert(text);
     Ok(text)
@@ -134,6 +136,7 @@ mod tests {
             term: Term(2),
             response: "yes".into(),
         });
+
         for failure in [
             NodeFailure::PartStopped("the storage"),
             NodeFailure::Removed {
@@ -158,6 +161,7 @@ mod tests {
                 why: Some(NotReady::Failed(failure)),
             });
         }
+
         let stats = PeerStats {
             round_trip: Some(RoundTrip {
                 last: Duration::from_millis(1),
@@ -178,9 +182,11 @@ mod tests {
             peer: NodeId(1),
             refusal: Box::new(refusal),
         };
+
         let json = serde_json::to_string(&failure).unwrap();
         let read: NodeFailure = serde_json::from_str(&json).unwrap();
         assert_eq!(read.to_string(), failure.to_string());
+
         let NodeFailure::Refused { refusal, .. } = read else {
             panic!("{read:?}");
         };

@@ -105,10 +105,13 @@ impl fmt::Debug for Signals {
 #[must_use]
 pub fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
     use NodeFailure::{LostAcknowledged, OldCopy, Refused, Removed};
+
     let start = error
-        .downcast_ref()
+        .downcast_ref::<StartError>()
         .or(error.downcast_ref::<Box<StartError>>().map(Box::as_ref));
-    match (start, error.downcast_ref()) {
+    let failure = error.downcast_ref::<NodeFailure>();
+
+    match (start, failure) {
         (Some(StartError::Departed { .. } | StartError::Node(Removed { .. })), _) => 3.into(),
         (_, Some(Removed { .. })) => 3.into(),
         (Some(_), _) | (_, Some(Refused { .. } | LostAcknowledged { .. } | OldCopy { .. })) => {

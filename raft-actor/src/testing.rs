@@ -208,12 +208,15 @@ impl TestCluster {
                 for id in self.nodes.keys().copied() {
                     match self.check_leader(id).await {
                         Ok(()) => return id,
-                        Err(problem) => problems.insert(id, format!("; node {id}: {problem}")),
-                    };
+                        Err(problem) => {
+                            problems.insert(id, format!("; node {id}: {problem}"));
+                        }
+                    }
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
+
         with_timeout(search).await.ok_or_else(|| {
             let problems: String = problems.into_values().collect();
             TestClusterError::TimedOut(format!("a leader{problems}"))
@@ -225,21 +228,26 @@ impl TestCluster {
         if self.disconnected.contains(&id) {
             return Err("disconnected".to_owned());
         }
+
         let raft = self.node(id);
         let Ok(leadership) = raft.addr().send(WatchLeadership).await else {
             return Err("not running".to_owned());
         };
+
         let state = *leadership.0.borrow();
         if let LeaderState::Leading(_) = state {
             // A leader that has lost its majority or was replaced may not know that yet.
             let read = ReadIndex::new().timeout(MIN_ELECTION_TIMEOUT * 4);
-            if matches!(raft.addr().send(read).await, Ok(Ok(_))) && *leadership.0.borrow() == state
-            {
+            let is_confirmed = matches!(raft.addr().send(read).await, Ok(Ok(_)));
+            if is_confirmed && *leadership.0.borrow() == state {
                 return Ok(());
             }
         }
-        let why = raft.health().await.ok().and_then(|health| health.why);
-        Err(why.map_or("not a confirmed leader".to_owned(), |why| why.to_string()))
+
+        match raft.health().await.ok().and_then(|health| health.why) {
+            Some(why) => Err(why.to_string()),
+            None => Err("not a confirmed leader".to_owned()),
+        }
     }
 
     /// Stops a node at once, as if its process had died: it neither finishes its proposals nor hands over the
@@ -253,6 +261,7 @@ impl TestCluster {
         let Some(raft) = self.nodes.get(&id) else {
             return Ok(());
         };
+
         match kill(raft).await {
             Err(why @ (NodeFailure::CloseTimedOut(_) | NodeFailure::StateMachineBusy(_))) => {
                 Err(TestClusterError::Stop(id, why))
@@ -268,8 +277,12 @@ impl TestCluster {
     /// The node cannot be stopped or started.
     pub async fn restart(&mut self, id: NodeId) -> Result<(), TestClusterError> {
         self.kill(id).await?;
-        let config = self.config(id).heartbeat_interval(MIN_ELECTION_TIMEOUT / 5);
-        let config = config.election_timeout(MIN_ELECTION_TIMEOUT, MIN_ELECTION_TIMEOUT * 2);
+
+        let config = self
+            .config(id)
+            .heartbeat_interval(MIN_ELECTION_TIMEOUT / 5)
+            .election_timeout(MIN_ELECTION_TIMEOUT, MIN_ELECTION_TIMEOUT * 2);
+
         let start = (self.start_node)(id, (self.configure)(config));
         let raft = with_timeout(start)
             .await
@@ -312,6 +325,7 @@ impl Drop for TestCluster {
         thread::scope(|scope| {
             scope.spawn(|| block_on(join_all(self.nodes.values().map(kill))));
         });
+
         for id in self.disconnected.clone() {
             self.reconnect(id);
         }

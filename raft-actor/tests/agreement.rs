@@ -55,8 +55,11 @@ impl StateMachine for Counter {
 
 /// Returns the value of the gauge `raft_replicas_differ` on each node.
 fn replicas_differ_gauges(snapshotter: &Snapshotter) -> Vec<f64> {
-    let recorded = snapshotter.snapshot().into_vec().into_iter();
-    let gauges = recorded.filter(|(key, ..)| key.key().name() == "raft_replicas_differ");
+    let gauges = snapshotter
+        .snapshot()
+        .into_vec()
+        .into_iter()
+        .filter(|(key, ..)| key.key().name() == "raft_replicas_differ");
     let value = |value| match value {
         DebugValue::Gauge(value) => value.0,
         other => panic!("{other:?}"),
@@ -74,14 +77,10 @@ async fn each_node_reports_when_all_replicas_differ() {
     let is_broken = Arc::new(AtomicBool::new(false));
     let cluster = Cluster::new(3);
     let addresses = [1, 2, 3].map(|id| cluster.host(id).address.clone());
-    let machine = |node| {
-        let command_count = 0;
-        let is_broken = Arc::clone(&is_broken);
-        Counter {
-            command_count,
-            node_id: node,
-            is_broken,
-        }
+    let machine = |node| Counter {
+        command_count: 0,
+        node_id: node,
+        is_broken: Arc::clone(&is_broken),
     };
     let mut nodes =
         [1, 2, 3].map(|id| RaftActor::spawn_with(cluster.config(id), machine(id)).unwrap());

@@ -76,13 +76,21 @@ impl MetricsPage {
 
     /// Checks that the buckets of each histogram are cumulative, and that the last bucket counts all observations.
     fn check_histograms(&self) {
-        let kinds = self.descriptions.iter();
-        for (name, _) in kinds.filter(|(_, (kind, _))| kind == "histogram") {
+        let histograms = self
+            .descriptions
+            .iter()
+            .filter(|(_, (kind, _))| kind == "histogram");
+        for (name, _) in histograms {
             let mut buckets = Vec::new();
             for ((sample, labels), count) in &self.values {
                 if *sample == format!("{name}_bucket") {
-                    let limit = labels.iter().find_map(|label| label.strip_prefix("le=\""));
-                    let limit: f64 = limit.unwrap().trim_end_matches('"').parse().unwrap();
+                    let limit: f64 = labels
+                        .iter()
+                        .find_map(|label| label.strip_prefix("le=\""))
+                        .unwrap()
+                        .trim_end_matches('"')
+                        .parse()
+                        .unwrap();
                     buckets.push((limit, *count));
                 }
             }
@@ -101,8 +109,8 @@ impl MetricsPage {
 
     /// Returns the sum over all series of the metric `name`.
     fn sum_of(&self, name: &str) -> f64 {
-        let values = self.values.iter();
-        values
+        self.values
+            .iter()
             .filter(|((found, _), _)| found == name)
             .map(|(_, value)| value)
             .sum()
@@ -219,10 +227,14 @@ async fn assert_removed_member_gauges_are_nan(exporters: &[&dyn Fn() -> String])
         for render in exporters {
             wait_for("the gauges of node 3", async || {
                 let page = MetricsPage::parse(&render(), 1);
-                let gauges = page.values.iter().filter(|((name, labels), _)| {
-                    labels.contains(&"peer=\"3\"".to_owned()) && !name.ends_with("_total")
-                });
-                let gauges: Vec<_> = gauges.map(|(_, value)| *value).collect();
+                let gauges: Vec<_> = page
+                    .values
+                    .iter()
+                    .filter(|((name, labels), _)| {
+                        labels.contains(&"peer=\"3\"".to_owned()) && !name.ends_with("_total")
+                    })
+                    .map(|(_, value)| *value)
+                    .collect();
                 (!gauges.is_empty() && expected(&gauges)).then_some(())
             })
             .await;

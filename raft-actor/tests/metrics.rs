@@ -48,8 +48,9 @@ async fn every_documented_metric_is_emitted_and_no_other() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     recorder.install().unwrap();
-    let cluster = Cluster::plain(3).configure(|config| config.max_pending_proposals(1, 1 << 20));
-    let cluster = cluster.start();
+    let cluster = Cluster::plain(3)
+        .configure(|config| config.max_pending_proposals(1, 1 << 20))
+        .start();
     Collector::of(&cluster[1]).await;
     for node in cluster.nodes() {
         for _ in 0..10 {

@@ -75,6 +75,7 @@ impl Actor for RaftActor {
         // `ProposalQueue` has limits, so the mailbox needs none. A bounded mailbox would not refuse messages. It would
         // only make senders wait, at the cost of two allocations for every proposal.
         ctx.set_mailbox_capacity(0);
+
         self.watch_system(ctx);
         raft_storage::run_periodically(ctx, LIVENESS_CHECK_INTERVAL, |actor, _| {
             actor.check_node_alive();
@@ -90,11 +91,13 @@ impl RaftActor {
         if self.node.connected() || !self.queue.is_open() {
             return;
         }
+
         let failure = NodeFailure::PartStopped("the node's actor");
         tracing::error!(node = %self.last_status.id, "the node has failed: {failure}");
         self.published_state.publish_failure(failure.clone());
         self.queue.fail(failure);
         drop(self.queue.take_all());
+
         let parts = self.components.clone();
         actix_rt::spawn(async move {
             if let Err(error) = parts.stop_all(StopMode::Abrupt).await {
@@ -164,8 +167,12 @@ impl Handler<GetHealthWarnings> for RaftActor {
 
     fn handle(&mut self, _: GetHealthWarnings, _: &mut Self::Context) -> Self::Result {
         let state = &self.published_state;
-        let warnings = state.health().live.then(|| state.warnings.borrow().clone());
-        Box::pin(std::future::ready(warnings.unwrap_or_default()))
+        let warnings = if state.health().live {
+            state.warnings.borrow().clone()
+        } else {
+            Vec::new()
+        };
+        Box::pin(std::future::ready(warnings))
     }
 }
 
@@ -287,15 +294,20 @@ mod tests {
         let mut views = raft.send(crate::Watch).await.unwrap();
         let is_ready = async || raft.send(GetHealth).await.unwrap().ready;
         test_support::asynchronous::wait_until("readiness", is_ready).await;
+
         raft.do_send(PanicRequest);
         let failed = |view: &crate::NodeView| matches!(view.phase, Phase::Failed(_));
-        let seen = tokio::time::timeout(test_support::TIMEOUT, views.wait_for(failed));
-        seen.await.expect("the failure was not shown").unwrap();
+        tokio::time::timeout(test_support::TIMEOUT, views.wait_for(failed))
+            .await
+            .expect("the failure was not shown")
+            .unwrap();
+
         let health = raft.send(GetHealth).await.unwrap();
         assert!(
             !health.live && !health.ready && health.leader.is_none(),
             "{health:?}"
         );
+
         raft.send(crate::Shutdown).await.unwrap().unwrap_err();
     }
 }

@@ -83,9 +83,13 @@ impl Handler<OpenBackup> for RaftActor {
         let dir = self.node.send(GetDataFolder);
         let actor = ctx.address();
         let node = self.node.clone();
+
         Box::pin(async move {
-            let dir = dir.await.map_err(|_| ReadError::NodeEnded)?;
-            let dir = dir.ok_or(BackupError::NoDataFolder)?;
+            let dir = dir
+                .await
+                .map_err(|_| ReadError::NodeEnded)?
+                .ok_or(BackupError::NoDataFolder)?;
+
             // A node applies only entries that are synced to its own disk.
             let applied = actor.send(ReadIndex::new().consistency(message.consistency));
             let index = if message.consistency == Consistency::Stale {
@@ -96,15 +100,19 @@ impl Handler<OpenBackup> for RaftActor {
             } else {
                 applied.await.unwrap_or(Err(ReadError::NodeEnded))?
             };
+
             let (sender, prepared) = oneshot::channel();
             let reply = Reply::for_caller(sender, || Err(SnapshotError::NodeEnded));
             node.do_send(Event::PrepareBackup(index, reply));
             // Even if the snapshot has failed or the node has ended, the folder may have the whole state.
             let prepared = prepared.await;
+
             let (sender, opened) = oneshot::channel();
-            let thread = std::thread::Builder::new().name("raft-backup".to_owned());
-            let started = thread.spawn(move || drop(sender.send(BackupStream::open(&dir))));
-            started.map_err(|_| ReadError::Busy)?;
+            std::thread::Builder::new()
+                .name("raft-backup".to_owned())
+                .spawn(move || drop(sender.send(BackupStream::open(&dir))))
+                .map_err(|_| ReadError::Busy)?;
+
             let opened = opened.await.map_err(|_| ReadError::NodeEnded)?;
             opened.map_err(|error| match (error, prepared) {
                 (OfflineError::Checkpoint { .. }, Ok(Err(error @ SnapshotError::Write(_)))) => {
@@ -132,7 +140,9 @@ impl Raft {
     /// # Errors
     /// [`BackupError`]. You can always repeat the request.
     pub async fn open_backup(&self, consistency: Consistency) -> Result<BackupStream, BackupError> {
-        let sent = self.addr().send(OpenBackup::new(consistency)).await;
-        sent.unwrap_or(Err(ReadError::NodeEnded.into()))
+        self.addr()
+            .send(OpenBackup::new(consistency))
+            .await
+            .unwrap_or(Err(ReadError::NodeEnded.into()))
     }
 }

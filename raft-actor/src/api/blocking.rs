@@ -14,13 +14,15 @@ use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 ///
 /// Never wait for a proposal or a read inside a state machine, because both need the thread that this function blocks.
 pub fn block_on<F: Future>(future: F) -> F::Output {
-    let is_single_thread = |it: Handle| it.runtime_flavor() == RuntimeFlavor::CurrentThread;
-    let blocks_runtime =
-        System::is_registered() && Handle::try_current().is_ok_and(is_single_thread);
-    let _entered = blocks_runtime
-        .then(background_runtime)
-        .flatten()
-        .map(Handle::enter);
+    let blocks_runtime = System::is_registered()
+        && Handle::try_current()
+            .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::CurrentThread);
+    let _entered = if blocks_runtime {
+        background_runtime().map(Handle::enter)
+    } else {
+        None
+    };
+
     // Otherwise, tokio would make the future yield to the blocked runtime after some operations, and never wake it.
     futures_executor::block_on(tokio::task::unconstrained(future))
 }
@@ -28,6 +30,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 /// Returns a runtime with a thread of its own, or `None` if the process lacks the resources for it.
 fn background_runtime() -> Option<&'static Handle> {
     static RUNTIME: OnceLock<Option<Handle>> = OnceLock::new();
+
     let start = || {
         let (send, started) = std::sync::mpsc::channel();
         let run = move || {
@@ -35,8 +38,12 @@ fn background_runtime() -> Option<&'static Handle> {
             send.send(runtime.handle().clone()).ok()?;
             runtime.block_on(std::future::pending::<Option<()>>())
         };
-        let thread = std::thread::Builder::new().name("raft-block-on".to_owned());
-        thread.spawn(run).ok().and_then(|_| started.recv().ok())
+
+        std::thread::Builder::new()
+            .name("raft-block-on".to_owned())
+            .spawn(run)
+            .ok()?;
+        started.recv().ok()
     };
     RUNTIME.get_or_init(start).as_ref()
 }

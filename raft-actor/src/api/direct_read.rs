@@ -35,12 +35,14 @@ impl Raft {
         if !self.shared.has_database {
             return Ok(None);
         }
+
         let is_stale = consistency == Consistency::Stale;
         let reads = &self.shared.memory.direct_reads;
         let handle = |sees_own_writes| reads.handle(sees_own_writes)?.downcast().ok();
-        if let Some(handle) = is_stale.then(|| handle(true)).flatten() {
+        if is_stale && let Some(handle) = handle(true) {
             return Ok(Some(handle));
         }
+
         let waited = self.addr().send(AwaitDatabase(consistency)).await;
         match waited.unwrap_or(Err(ReadError::NodeEnded)) {
             Err(ReadError::TimedOut { .. }) if is_stale => reads.stop_waiting_for_own_writes(),

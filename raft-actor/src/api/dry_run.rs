@@ -80,9 +80,12 @@ impl DryRun {
     #[must_use]
     pub fn preferred_over(&self, leader: NodeId) -> Option<NodeId> {
         let priority = |id| self.configuration.priority(id);
-        let voters = self.configuration.voters.iter().copied();
-        let preferred = voters.filter(|id| priority(*id) > priority(leader) && self.is_fit(*id));
-        preferred.max_by_key(|id| (priority(*id), self.is_healthy(*id)))
+        self.configuration
+            .voters
+            .iter()
+            .copied()
+            .filter(|id| priority(*id) > priority(leader) && self.is_fit(*id))
+            .max_by_key(|id| (priority(*id), self.is_healthy(*id)))
     }
 
     /// Returns how many voters can fail.
@@ -96,9 +99,9 @@ impl DryRun {
     /// # Errors
     /// The error with which the leader would refuse the change.
     pub fn change(&self, change: &ChangeMembership) -> Result<Self, MembershipError> {
-        let steps = validate_steps(&change.steps, &self.configuration)?;
+        let steps = Change::Auto(validate_steps(&change.steps, &self.configuration)?);
         let mut next = self.clone();
-        let steps = Change::Auto(steps);
+
         // The only voter first promotes a learner to replace it.
         if next.configuration.voters.len() == 1
             && apply(&next.configuration, &steps) == Err(ChangeError::NoVoters)
@@ -110,12 +113,16 @@ impl DryRun {
         {
             next.complete(vec![MemberChange::AddVoter(id)])?;
         }
+
         let target = apply(&next.configuration, &steps)?;
         let refusal =
             healthy_majority_error(&next.configuration, &target, |id| self.is_healthy(id));
-        if let Some(refusal) = refusal.filter(|_| !change.forced) {
+        if let Some(refusal) = refusal
+            && !change.forced
+        {
             return Err(refusal);
         }
+
         next.complete(change.steps.clone())?;
         next.promote(|id| change.steps.contains(&MemberChange::Join(id)))
     }
@@ -128,6 +135,7 @@ impl DryRun {
     pub fn invite(&self, invite: &Invite) -> Result<Self, MembershipError> {
         let mut next = self.clone();
         let id = self.configuration.next_id();
+
         // A member that runs at this address is the invited node. One that does not is replaced by it.
         let same = self
             .members
@@ -136,17 +144,21 @@ impl DryRun {
         if same.is_some_and(|member| member.connected) {
             return Ok(next);
         }
-        let join = match invite.stays_learner {
-            true => MemberChange::AddLearner(id),
-            false => MemberChange::Join(id),
+
+        let join = if invite.stays_learner {
+            MemberChange::AddLearner(id)
+        } else {
+            MemberChange::Join(id)
         };
         let member = Member {
             address: invite.address.clone(),
             ..Member::default()
         };
         let mut steps = vec![join, MemberChange::Describe(id, member)];
-        let replaced = invite.replaced_member.or(same.map(|member| member.id));
-        steps.extend(replaced.map(MemberChange::Remove));
+        if let Some(replaced) = invite.replaced_member.or(same.map(|member| member.id)) {
+            steps.push(MemberChange::Remove(replaced));
+        }
+
         next.complete(steps)?;
         next.promote(|_| false)
     }
@@ -200,8 +212,14 @@ impl DryRun {
     fn promote(mut self, is_requested: impl Fn(NodeId) -> bool) -> Result<Self, MembershipError> {
         loop {
             let is_ready = |id| self.is_healthy(id);
-            let mut voters = self.configuration.voters.iter();
-            let failed = || voters.find(|id| !is_ready(**id)).copied();
+            let failed = || {
+                self.configuration
+                    .voters
+                    .iter()
+                    .copied()
+                    .find(|id| !is_ready(*id))
+            };
+
             match self
                 .configuration
                 .next_promotion(is_ready, &is_requested, failed)
@@ -220,36 +238,43 @@ impl Handler<BeginDryRun> for RaftActor {
         let node = ctx.address();
         let since = Instant::now();
         let unfit_to_lead = self.published_state.unfit_to_lead.borrow().clone();
+
         Box::pin(async move {
             while since.elapsed() < DEFAULT_TIMEOUT {
                 let ended = |_| MembershipError::NodeEnded;
                 let members = node.send(GetMembers).await.map_err(ended)??;
                 // The leader's answer lacks a part of the configuration, such as which learners are permanent.
                 let own = node.send(GetStatus).await.map_err(ended)?;
+
                 let is_settled =
                     members.committed && !members.joint && !own.configuration.is_joint();
-                if let Some(tolerance) = members
-                    .tolerance
-                    .filter(|_| is_settled && own.commit >= members.index)
+                if is_settled
+                    && own.commit >= members.index
+                    && let Some(tolerance) = members.tolerance
                 {
                     // The leader gives reasons only for voters.
                     let unhealthy = members
                         .members
                         .iter()
-                        .filter(|member| member.healthy != Some(true));
-                    let unhealthy = unhealthy.map(|member| (member.id, UnhealthyReason::Silent));
+                        .filter(|member| member.healthy != Some(true))
+                        .map(|member| (member.id, UnhealthyReason::Silent))
+                        .chain(tolerance.why)
+                        .collect();
                     return Ok(DryRun {
                         leader: members.leader,
                         configuration: own.configuration,
-                        unhealthy: unhealthy.chain(tolerance.why).collect(),
+                        unhealthy,
                         members: members.members,
                         unfit_to_lead,
                     });
                 }
+
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let waited = since.elapsed();
-            Err(MembershipError::TimedOut { waited })
+
+            Err(MembershipError::TimedOut {
+                waited: since.elapsed(),
+            })
         })
     }
 }
@@ -260,7 +285,9 @@ impl Raft {
     /// # Errors
     /// [`MembershipError::NoLeader`] or [`MembershipError::TimedOut`]; see [`BeginDryRun`].
     pub async fn dry_run(&self) -> Result<DryRun, MembershipError> {
-        let sent = self.addr().send(BeginDryRun).await;
-        sent.unwrap_or(Err(MembershipError::NodeEnded))
+        self.addr()
+            .send(BeginDryRun)
+            .await
+            .unwrap_or(Err(MembershipError::NodeEnded))
     }
 }

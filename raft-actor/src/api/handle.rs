@@ -373,9 +373,9 @@ impl Raft {
     ) -> Vec<Result<Committed, ProposeError>> {
         let proposals: Vec<Propose> = commands.into_iter().map(Into::into).collect();
         let count = proposals.len();
-        let batch = ProposeBatch(proposals);
-        let outcomes = self.send_proposal(None, |node| node.send(batch)).await;
-        outcomes.unwrap_or_else(|error| vec![Err(error); count])
+        self.send_proposal(None, |node| node.send(ProposeBatch(proposals)))
+            .await
+            .unwrap_or_else(|error| vec![Err(error); count])
     }
 
     /// Opens a session, in which each proposal has a sequence number and is applied only once, even if the client
@@ -484,8 +484,10 @@ impl Raft {
     /// # Errors
     /// [`ReadError`]. You can always repeat the request.
     pub async fn read_index(&self) -> Result<LogIndex, ReadError> {
-        let sent = self.addr().send(ReadIndex::new()).await;
-        sent.unwrap_or(Err(ReadError::NodeEnded))
+        self.addr()
+            .send(ReadIndex::new())
+            .await
+            .unwrap_or(Err(ReadError::NodeEnded))
     }
 
     /// Subscribes to committed commands, starting at `from`.
@@ -528,8 +530,10 @@ impl Raft {
     /// [`SubscribeError::CursorInUse`] if a subscription uses the cursor, [`SubscribeError::Cursor`] if the disk
     /// failed, and [`SubscribeError::NodeEnded`].
     pub async fn forget_cursor(&self, name: impl Into<String>) -> Result<(), SubscribeError> {
-        let sent = self.addr().send(ForgetCursor(name.into())).await;
-        sent.unwrap_or(Err(SubscribeError::NodeEnded))
+        self.addr()
+            .send(ForgetCursor(name.into()))
+            .await
+            .unwrap_or(Err(SubscribeError::NodeEnded))
     }
 
     /// Returns the status of this node and what it knows about the cluster. This also works after the node has failed.
@@ -553,8 +557,10 @@ impl Raft {
     /// # Errors
     /// [`NodeEnded`] after a shutdown.
     pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, NodeEnded> {
-        let sent = self.addr().send(GetHealthWarnings).await;
-        sent.map_err(|_| NodeEnded)
+        self.addr()
+            .send(GetHealthWarnings)
+            .await
+            .map_err(|_| NodeEnded)
     }
 
     /// Returns why this node does not know a leader and what to do about it, or `None` if it knows one; see
@@ -584,8 +590,10 @@ impl Raft {
     /// # Errors
     /// [`SnapshotError`]. The log then keeps its entries.
     pub async fn take_snapshot(&self) -> Result<LogId, SnapshotError> {
-        let sent = self.addr().send(TakeSnapshot).await;
-        sent.unwrap_or(Err(SnapshotError::NodeEnded))
+        self.addr()
+            .send(TakeSnapshot)
+            .await
+            .unwrap_or(Err(SnapshotError::NodeEnded))
     }
 
     /// Stops the node and waits until its data folder and address can be used again; see [`Shutdown`](crate::Shutdown).
@@ -618,8 +626,11 @@ impl Raft {
         // it has delivered the actor's response.
         let (sender, result) = oneshot::channel();
         self.addr().do_send(LeaveWithChannel(sender));
-        let left = result.await.unwrap_or(Err(MembershipError::NodeEnded));
-        left.inspect_err(|error| self.shared.unconfirmed.reopen_after_failed_leave(error))
+
+        result
+            .await
+            .unwrap_or(Err(MembershipError::NodeEnded))
+            .inspect_err(|error| self.shared.unconfirmed.reopen_after_failed_leave(error))
     }
 
     /// Returns the versions of the state machine and of the library that the cluster uses, and which members prevent a
@@ -666,9 +677,11 @@ impl Raft {
         if !self.addr().connected() {
             return Err(ProposeError::ShuttingDown);
         }
-        let cause = UnknownCause::NodeEnded;
-        let sent = send(self.addr()).await;
-        sent.map_err(|_| ProposeError::Unknown { cause, id })
+
+        send(self.addr()).await.map_err(|_| ProposeError::Unknown {
+            cause: UnknownCause::NodeEnded,
+            id,
+        })
     }
 }
 

@@ -19,8 +19,10 @@ impl Raft {
         name: impl Into<String>,
         value: impl Into<String>,
     ) -> Result<(), LabelError> {
-        let sent = self.addr().send(SetLabel::new(name, value)).await;
-        sent.unwrap_or(Err(LabelError::NodeEnded))
+        self.addr()
+            .send(SetLabel::new(name, value))
+            .await
+            .unwrap_or(Err(LabelError::NodeEnded))
     }
 
     /// Returns a receiver that always holds the leader and the labels of all members, and can wait for changes. Every

@@ -82,8 +82,10 @@ impl Raft {
         &self,
         change: ChangeMembership,
     ) -> Result<MembershipChanged, MembershipError> {
-        let sent = self.addr().send(change).await;
-        sent.unwrap_or(Err(MembershipError::NodeEnded))
+        self.addr()
+            .send(change)
+            .await
+            .unwrap_or(Err(MembershipError::NodeEnded))
     }
 
     /// Transfers the leadership to `to`, or to the most suitable voter if `to` is `None`, and returns the new leader;
@@ -98,8 +100,10 @@ impl Raft {
         to: impl Into<Option<NodeId>>,
     ) -> Result<NodeId, MembershipError> {
         let transfer = TransferLeadership { to: to.into() };
-        let sent = self.addr().send(transfer).await;
-        sent.unwrap_or(Err(MembershipError::NodeEnded))
+        self.addr()
+            .send(transfer)
+            .await
+            .unwrap_or(Err(MembershipError::NodeEnded))
     }
 
     /// Returns the members of the cluster, as the leader sees them, and how many of them can fail; see [`GetMembers`].
@@ -108,7 +112,9 @@ impl Raft {
     /// [`MembershipError::NoLeader`] if no leader is found within 10 s, and [`MembershipError::TimedOut`] if the leader
     /// does not answer within this time.
     pub async fn members(&self) -> Result<Members, MembershipError> {
-        let sent = self.addr().send(GetMembers).await;
-        sent.unwrap_or(Err(MembershipError::NodeEnded))
+        self.addr()
+            .send(GetMembers)
+            .await
+            .unwrap_or(Err(MembershipError::NodeEnded))
     }
 }

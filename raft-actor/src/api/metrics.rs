@@ -39,8 +39,11 @@ impl Raft {
     /// [text format]: https://prometheus.io/docs/instrumenting/exposition_formats/
     #[must_use]
     pub fn metrics(&self) -> String {
-        let metrics = self.shared.metrics.as_ref().map(Registry::render);
-        metrics.unwrap_or_default()
+        self.shared
+            .metrics
+            .as_ref()
+            .map(Registry::render)
+            .unwrap_or_default()
     }
 }
 

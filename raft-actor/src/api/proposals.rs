@@ -36,6 +36,7 @@ impl FailureLog {
                 Err(error @ ProposeError::Refused { .. }) => (&refused, error),
                 Err(error) => (&failed, error),
             };
+
             // The text is quoted, because the reason of a refusal can contain a user's input.
             let error = error.to_string();
             warning.log(
@@ -46,6 +47,7 @@ impl FailureLog {
                 ),
             );
         });
+
         let log_each = Arc::clone(&log);
         Self {
             single: Observer::new(move |outcome| log(outcome)),
@@ -85,11 +87,10 @@ impl Handler<Propose> for RaftActor {
         if self.has_database {
             message.escape_prefix();
         }
-        let reply = self.queue.propose(message, Instant::now);
-        LoggedReply(
-            notify_node_of_proposal(self, reply),
-            Rc::clone(&self.failure_log),
-        )
+
+        let queued = self.queue.propose(message, Instant::now);
+        let reply = notify_node_of_proposal(self, queued);
+        LoggedReply(reply, Rc::clone(&self.failure_log))
     }
 }
 
@@ -100,11 +101,10 @@ impl Handler<ProposeBatch> for RaftActor {
         if self.has_database {
             batch.0.iter_mut().for_each(Propose::escape_prefix);
         }
-        let reply = self.queue.propose_batch(batch, Instant::now);
-        LoggedReply(
-            notify_node_of_proposal(self, reply),
-            Rc::clone(&self.failure_log),
-        )
+
+        let queued = self.queue.propose_batch(batch, Instant::now);
+        let reply = notify_node_of_proposal(self, queued);
+        LoggedReply(reply, Rc::clone(&self.failure_log))
     }
 }
 

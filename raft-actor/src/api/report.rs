@@ -30,8 +30,10 @@ impl Raft {
     /// # Errors
     /// [`NodeEnded`] if the node was shut down.
     pub async fn report(&self) -> Result<ClusterReport, NodeEnded> {
-        let sent = self.addr().send(GetReport::cluster()).await;
-        sent.unwrap_or(Err(NodeEnded))
+        self.addr()
+            .send(GetReport::cluster())
+            .await
+            .unwrap_or(Err(NodeEnded))
     }
 
     /// Returns a [report](Self::report) without asking the peers. Their details are missing, or those of earlier
@@ -40,8 +42,10 @@ impl Raft {
     /// # Errors
     /// [`NodeEnded`] if the node was shut down.
     pub async fn local_report(&self) -> Result<ClusterReport, NodeEnded> {
-        let sent = self.addr().send(GetReport::local()).await;
-        sent.unwrap_or(Err(NodeEnded))
+        self.addr()
+            .send(GetReport::local())
+            .await
+            .unwrap_or(Err(NodeEnded))
     }
 
     /// Sets the [label](Self::set_label) `url`, which the reports of all members also show in this node's details. A

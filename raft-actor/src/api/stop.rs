@@ -140,14 +140,16 @@ impl Handler<Leave> for RaftActor {
         let node = self.node.clone();
         let unconfirmed = self.unconfirmed.clone();
         let actor = ctx.address();
+
         Box::pin(async move {
             let left = match unconfirmed.drain_before_leaving().await {
                 Ok(()) => node
                     .send(message)
                     .await
                     .unwrap_or(Err(MembershipError::NodeEnded)),
-                late => late,
+                Err(error) => Err(error),
             };
+
             match &left {
                 Ok(()) => actor.do_send(StopActors),
                 Err(error) => unconfirmed.reopen_after_failed_leave(error),
@@ -164,16 +166,20 @@ impl Handler<LeaveWithChannel> for RaftActor {
         let node = self.node.clone();
         let unconfirmed = self.unconfirmed.clone();
         let mut views = self.published_state.subscribe();
+
         actix_rt::spawn(async move {
             match unconfirmed.drain_before_leaving().await {
                 Ok(()) => drop(node.send(message).await),
-                late => drop(message.0.send(late)),
+                Err(error) => drop(message.0.send(Err(error))),
             }
+
             // If the node did not leave the cluster, accept commands again. This task does so because the caller may
             // have stopped waiting.
-            let after = views.wait_for(|view| view.phase != Phase::Leaving).await;
-            if after.is_ok_and(|view| matches!(view.phase, Phase::Running | Phase::Forming { .. }))
-            {
+            let has_stayed = views
+                .wait_for(|view| view.phase != Phase::Leaving)
+                .await
+                .is_ok_and(|view| matches!(view.phase, Phase::Running | Phase::Forming { .. }));
+            if has_stayed {
                 unconfirmed.reopen();
             }
         });

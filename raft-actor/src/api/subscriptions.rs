@@ -23,8 +23,10 @@ impl Raft {
     /// # Errors
     /// [`NodeEnded`] after a shutdown.
     pub async fn applied_log(&self) -> Result<AppliedLog, NodeEnded> {
-        let sent = self.addr().send(GetAppliedLog).await;
-        sent.unwrap_or(Err(NodeEnded))
+        self.addr()
+            .send(GetAppliedLog)
+            .await
+            .unwrap_or(Err(NodeEnded))
     }
 }
 
@@ -45,14 +47,18 @@ impl Handler<Subscribe> for RaftActor {
         let sent = self.delivery.send(message);
         let node = ctx.address().downgrade();
         let stop_failures = self.memory.stop_failures.clone();
+
         Box::pin(async move {
             let answer = sent.await.unwrap_or(Err(SubscribeError::NodeEnded));
-            if let (Err(error), Some(warning)) = (&answer, warning) {
+            if let Err(error) = &answer
+                && let Some(warning) = warning
+            {
                 warning.log(
                     Instant::now(),
                     format_args!("an actor could not subscribe: {error}"),
                 );
             }
+
             let mut subscription = answer.inspect_err(|_| stop_failures.record())?;
             subscription.node = Some(node.recipient());
             Ok(subscription)
@@ -66,6 +72,7 @@ impl Handler<CatchUp> for RaftActor {
     fn handle(&mut self, CatchUp(control): CatchUp, ctx: &mut Self::Context) -> Self::Result {
         let read_index = ctx.address().send(ReadIndex::new());
         let timeout = self.read_limiter.timeout;
+
         CancellableWait::new(async move {
             let needed = match read_index.await {
                 Ok(Err(ReadError::NodeEnded)) | Err(_) => {
@@ -73,12 +80,14 @@ impl Handler<CatchUp> for RaftActor {
                 }
                 Ok(read_index) => read_index?,
             };
+
             let mut position = control.watch_handled().ok_or(ReadError::Busy)?;
             loop {
                 let handled = *position.borrow_and_update();
                 if handled >= needed {
                     return Ok(needed);
                 }
+
                 if tokio::time::timeout(timeout, position.changed())
                     .await
                     .is_err()

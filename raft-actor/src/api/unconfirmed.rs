@@ -42,8 +42,11 @@ impl UnconfirmedCommands {
     /// Counts a new command as pending and returns `true`. Returns `false` instead if the node is about to end.
     pub(crate) fn try_accept(&self) -> bool {
         self.counts.send_if_modified(|counts| {
-            counts.pending_count += usize::from(!counts.is_closed);
-            !counts.is_closed
+            if counts.is_closed {
+                return false;
+            }
+            counts.pending_count += 1;
+            true
         })
     }
 
@@ -51,7 +54,9 @@ impl UnconfirmedCommands {
     pub(crate) fn record_outcome(&self, is_committed: bool) {
         self.counts.send_modify(|counts| {
             counts.pending_count -= 1;
-            counts.failed_count += usize::from(!is_committed);
+            if !is_committed {
+                counts.failed_count += 1;
+            }
         });
     }
 
@@ -76,13 +81,15 @@ impl UnconfirmedCommands {
     /// Refuses further commands, and waits for the pending ones.
     pub(crate) async fn drain(&self) -> Result<(), MembershipError> {
         self.close();
+
         let mut counts = self.counts.subscribe();
-        let waited = self.drain_timeout;
         let drained = counts.wait_for(|counts| counts.pending_count == 0);
-        let drained = tokio::time::timeout(waited, drained).await;
-        drained
-            .map(drop)
-            .map_err(|_| MembershipError::TimedOut { waited })
+        match tokio::time::timeout(self.drain_timeout, drained).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(MembershipError::TimedOut {
+                waited: self.drain_timeout,
+            }),
+        }
     }
 
     /// The first step of leaving the cluster. [`reopen`](Self::reopen) undoes it.

@@ -211,8 +211,11 @@ impl ConfigArgs {
     #[doc(hidden)]
     #[must_use]
     pub fn source_of_flag(&self, long: &str) -> SettingSource {
-        let mut flags = self.file_values.iter().flat_map(|file| &file.flags);
-        match flags.find(|flag| flag.long == long) {
+        let in_file = self
+            .file_values
+            .as_ref()
+            .and_then(|file| file.flags.iter().find(|flag| flag.long == long));
+        match in_file {
             Some(flag) => flag.origin.clone(),
             None => SettingSource::Flag(long.to_owned()),
         }
@@ -237,17 +240,22 @@ impl ConfigArgs {
         environment: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Config, ConfigArgsError> {
         SettingSyntax::use_flags(!self.flag_prefix.is_empty());
-        let flag = |name: &str| SettingSource::Flag(prefixed_flag(self.flag_prefix, name));
+
+        let by_flag = |name: &str| {
+            let origin = SettingSource::Flag(prefixed_flag(self.flag_prefix, name));
+            let value = self.flag_values.get(name)?;
+            Some((origin, value.clone()))
+        };
         let variable_of = |name: &str| find_variable(name, &environment);
+
         let mut file = match (&self.file_values, self.find_file(&environment)) {
             (Some(values), _) => values.clone(),
             (None, Some((origin, path))) => file::read(origin, Path::new(&path), &[])?,
             (None, None) => FileValues::default(),
         };
+
         let mut origins = BTreeMap::new();
         for setting in SETTINGS {
-            let name = setting.name;
-            let by_flag = |name| Some((flag(name), self.flag_values.get(name)?.clone()));
             let given = if let Some(given) = find_value(setting, by_flag)? {
                 Some(given)
             } else if let Some((origin, value)) = find_value(setting, variable_of)? {
@@ -264,26 +272,32 @@ impl ConfigArgs {
             let Some((origin, value)) = given else {
                 continue;
             };
+
             (setting.set)(&mut config, value.trim()).map_err(|problem| ConfigArgsError::Value {
                 origin: origin.clone(),
                 problem,
             })?;
-            origins.insert(name, origin);
+            origins.insert(setting.name, origin);
         }
-        config.is_margin_given |= origins.contains_key("snapshot_margin_entries");
-        for (setting, missing) in [
-            (
-                "at",
-                config.start_mode != StartMode::Spawn && config.at.is_none(),
-            ),
-            ("id", config.id.is_none() && config.at.is_none()),
-            ("peers", config.peers.is_empty() && config.at.is_none()),
-            ("data", matches!(config.store, Store::NotConfigured)),
-        ] {
-            if missing {
-                return Err(ConfigArgsError::Missing { setting });
+        if origins.contains_key("snapshot_margin_entries") {
+            config.is_margin_given = true;
+        }
+
+        if config.at.is_none() {
+            if config.start_mode != StartMode::Spawn {
+                return Err(ConfigArgsError::Missing { setting: "at" });
+            }
+            if config.id.is_none() {
+                return Err(ConfigArgsError::Missing { setting: "id" });
+            }
+            if config.peers.is_empty() {
+                return Err(ConfigArgsError::Missing { setting: "peers" });
             }
         }
+        if matches!(config.store, Store::NotConfigured) {
+            return Err(ConfigArgsError::Missing { setting: "data" });
+        }
+
         match config.validate() {
             Ok(_) => Ok(config),
             Err(error) => {

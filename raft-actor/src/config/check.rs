@@ -84,28 +84,36 @@ impl Config {
     /// Checks every setting, and returns a map from each peer's id to its address.
     pub(crate) fn validate(&self) -> Result<BTreeMap<NodeId, String>, ConfigError> {
         let peers = self.validate_peers()?;
-        let own = [("advertise", &self.advertise), ("at", &self.at)];
-        for (setting, address) in own {
+
+        for (setting, address) in [("advertise", &self.advertise), ("at", &self.at)] {
             if let Some(address) = address
                 && !self.is_valid_address(address, setting == "at")
             {
-                let address = address.clone();
-                return Err(ConfigError::OwnAddress { setting, address });
+                return Err(ConfigError::OwnAddress {
+                    setting,
+                    address: address.clone(),
+                });
             }
         }
+
         if let Some(name) = &self.own_tls_name
             && TlsName::new(name.clone()).is_err()
         {
-            let name = name.clone();
-            return Err(ConfigError::OwnTlsName { name });
+            return Err(ConfigError::OwnTlsName { name: name.clone() });
         }
-        let bytes = labels::size_bytes(&self.labels);
-        let max = labels::MAX_LABEL_BYTES;
-        let why = "the labels are sent to every member ten times a second";
-        let labels = SettingRange::new("labels", bytes, SettingValue::Bytes, 0, max, why);
+
+        let labels = SettingRange::new(
+            "labels",
+            labels::size_bytes(&self.labels),
+            SettingValue::Bytes,
+            0,
+            labels::MAX_LABEL_BYTES,
+            "the labels are sent to every member ten times a second",
+        );
         for range in self.ranges().into_iter().chain([labels]) {
             range.check_in_range()?;
         }
+
         if self.validate_tls()?.is_some() {
             self.check_tls_addresses()?;
         }
@@ -126,8 +134,7 @@ impl Config {
     fn check_tls_addresses(&self) -> Result<(), ConfigError> {
         let peers = self.peers.iter().map(|(_, address)| address);
         let own = [&self.listen, &self.at].into_iter().flatten();
-        let mut inside = peers.chain(own).filter(|at| is_within_process(at));
-        match inside.next().cloned() {
+        match peers.chain(own).find(|at| is_within_process(at)).cloned() {
             None => Ok(()),
             Some(address) => Err(ConfigError::TlsWithinProcess { address }),
         }
@@ -153,8 +160,12 @@ impl Config {
                 });
             }
         }
+
         for (id, address) in &peers {
-            if let Some((other, _)) = peers.iter().find(|(other, a)| *other < id && *a == address) {
+            let duplicate = peers
+                .iter()
+                .find(|(other, other_address)| *other < id && *other_address == address);
+            if let Some((other, _)) = duplicate {
                 return Err(ConfigError::DuplicateAddress {
                     address: address.clone(),
                     first: *other,
@@ -162,11 +173,13 @@ impl Config {
                 });
             }
         }
+
+        let must_be_listed = self.at.is_none() || !peers.is_empty();
         match self.id {
-            Some(id) if !peers.contains_key(&id) && (self.at.is_none() || !peers.is_empty()) => {
-                let listed = peers.keys().copied().collect();
-                Err(ConfigError::NotListed { id, listed })
-            }
+            Some(id) if must_be_listed && !peers.contains_key(&id) => Err(ConfigError::NotListed {
+                id,
+                listed: peers.keys().copied().collect(),
+            }),
             Some(id) if id.0 == 0 => Err(ConfigError::NodeIdZero),
             None if self.at.is_none() => Err(ConfigError::NotSaid),
             _ => Ok(peers),
@@ -203,22 +216,22 @@ impl fmt::Display for SettingValue {
         match self {
             Self::Count(count) => write!(f, "{count}"),
             Self::Bytes(bytes) => {
-                let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-                let whole = |(shift, _): &(u32, &str)| *bytes > 0 && bytes % (1 << shift) == 0;
-                match units.iter().find(|unit| whole(unit)) {
-                    Some((shift, unit)) => write!(f, "{}{unit}", bytes >> shift),
-                    None => write!(f, "{bytes}B"),
+                for (shift, unit) in [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")] {
+                    if *bytes > 0 && bytes.is_multiple_of(1 << shift) {
+                        return write!(f, "{}{unit}", bytes >> shift);
+                    }
                 }
+                write!(f, "{bytes}B")
             }
             Self::Time(time) => {
-                let units = [(24 * 60 * 60, "d"), (60 * 60, "h"), (60, "min")];
-                let s = time.as_secs();
-                let whole =
-                    |(unit, _): &(u64, &str)| s > 0 && time.subsec_nanos() == 0 && s % unit == 0;
-                match units.iter().find(|unit| whole(unit)) {
-                    Some((seconds, unit)) => write!(f, "{}{unit}", s / seconds),
-                    None => write!(f, "{time:?}"),
+                let seconds = time.as_secs();
+                let is_whole_seconds = seconds > 0 && time.subsec_nanos() == 0;
+                for (unit_seconds, unit) in [(24 * 60 * 60, "d"), (60 * 60, "h"), (60, "min")] {
+                    if is_whole_seconds && seconds.is_multiple_of(unit_seconds) {
+                        return write!(f, "{}{unit}", seconds / unit_seconds);
+                    }
                 }
+                write!(f, "{time:?}")
             }
         }
     }

@@ -202,8 +202,12 @@ impl Config {
     #[must_use]
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         // A trailing separator in a list results in an empty address.
-        let addresses = addresses.into_iter().map(Into::into);
-        self.start_mode = StartMode::List(addresses.filter(|at: &String| !at.is_empty()).collect());
+        let addresses = addresses
+            .into_iter()
+            .map(Into::into)
+            .filter(|at: &String| !at.is_empty())
+            .collect();
+        self.start_mode = StartMode::List(addresses);
         self
     }
 
@@ -440,6 +444,7 @@ impl Config {
             })?;
             names.insert(*node, name);
         }
+
         // If two nodes had the same name, either node could use its certificate to impersonate the other.
         let mut all = names.clone();
         for (id, _) in &self.peers {
@@ -457,39 +462,42 @@ impl Config {
                 });
             }
         }
-        let ca = &self.tls_ca;
-        let cert = &self.tls_cert;
-        let key = &self.tls_key;
-        let given = [("tls_ca", ca), ("tls_cert", cert), ("tls_key", key)];
-        match (ca, cert, key) {
-            (Some(ca), Some(cert), Some(key)) => {
-                let ca = ca.clone();
-                let cert = cert.clone();
-                let key = key.clone();
-                Ok(Some((TlsFiles { ca, cert, key }, names)))
-            }
-            (None, None, None) => Ok(None),
-            _ => {
-                let name = |is_set| {
-                    let found = given.iter().find(|(_, path)| path.is_some() == is_set);
-                    found.map_or("", |(name, _)| *name)
-                };
-                Err(ConfigError::TlsIncomplete {
-                    given: name(true),
-                    missing: name(false),
-                })
-            }
+
+        if let Some(ca) = &self.tls_ca
+            && let Some(cert) = &self.tls_cert
+            && let Some(key) = &self.tls_key
+        {
+            let files = TlsFiles {
+                ca: ca.clone(),
+                cert: cert.clone(),
+                key: key.clone(),
+            };
+            return Ok(Some((files, names)));
         }
+
+        let settings = [
+            ("tls_ca", &self.tls_ca),
+            ("tls_cert", &self.tls_cert),
+            ("tls_key", &self.tls_key),
+        ];
+        if let Some(&(given, _)) = settings.iter().find(|(_, path)| path.is_some())
+            && let Some(&(missing, _)) = settings.iter().find(|(_, path)| path.is_none())
+        {
+            return Err(ConfigError::TlsIncomplete { given, missing });
+        }
+        Ok(None)
     }
 
     /// The address that this node announces to other nodes.
     pub(crate) fn advertised_address(&self) -> Option<String> {
-        let listed = || {
-            let own = self.peers.iter().find(|(id, _)| Some(*id) == self.id);
-            own.map(|(_, address)| address.clone())
-        };
-        let announced = self.advertise.clone().or_else(|| self.at.clone());
-        announced.or_else(listed)
+        if let Some(address) = self.advertise.as_ref().or(self.at.as_ref()) {
+            return Some(address.clone());
+        }
+
+        self.peers
+            .iter()
+            .find(|(id, _)| Some(*id) == self.id)
+            .map(|(_, address)| address.clone())
     }
 
     /// The maximum length of a frame between peers, in bytes. It allows for a batch of entries that exceeds the batch

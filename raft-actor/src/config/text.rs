@@ -21,6 +21,7 @@ pub(super) fn decode_utf_8(bytes: Vec<u8>) -> io::Result<String> {
         Some(rest) => rest.to_vec(),
         None => bytes,
     };
+
     // Detect UTF-16 even without a byte order mark: in mostly ASCII text, every other byte is 0.
     let is_utf_16 = matches!(
         bytes[..],
@@ -31,12 +32,14 @@ pub(super) fn decode_utf_8(bytes: Vec<u8>) -> io::Result<String> {
             "it is encoded as UTF-16: save it as UTF-8".to_owned(),
         ));
     }
+
     String::from_utf8(bytes).map_err(|error| {
         let valid = error.utf8_error().valid_up_to();
         let breaks = error.as_bytes()[..valid]
             .iter()
-            .filter(|byte| **byte == b'\n');
-        let line = 1 + breaks.count();
+            .filter(|byte| **byte == b'\n')
+            .count();
+        let line = 1 + breaks;
         wrong(format!(
             "line {line} is not encoded as UTF-8: save the file as UTF-8"
         ))
@@ -93,6 +96,7 @@ pub(super) fn parse_path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
     if !path.to_string_lossy().starts_with(['~', '$']) || path.exists() {
         return Ok(path.to_owned());
     }
+
     match (path.strip_prefix("~"), std::env::home_dir()) {
         (Ok(rest), Some(home)) => Ok(home.join(rest)),
         _ => Err(format!(
@@ -130,9 +134,13 @@ pub(super) fn parse_start_mode(text: &str) -> Result<StartMode, String> {
         )),
     };
     let parse_list = |list: &str| -> Result<_, String> {
-        let addresses = list.trim_end_matches(',').split(',');
-        addresses.map(str::trim).map(parse_address).collect()
+        list.trim_end_matches(',')
+            .split(',')
+            .map(str::trim)
+            .map(parse_address)
+            .collect()
     };
+
     match (text, text.strip_prefix("join=")) {
         ("lead", _) => Ok(StartMode::Lead),
         ("join", _) => Ok(StartMode::Join(Vec::new())),
@@ -151,12 +159,13 @@ pub(super) fn parse_peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
             if item.is_empty() {
                 return Err(wrong("it is empty, but must be ID=HOST:PORT"));
             }
+
             let (id, address) = item
                 .split_once('=')
                 .ok_or_else(|| wrong("it has no '=', but must be ID=HOST:PORT"))?;
-            let id = id.trim();
+            let id = parse_number(id.trim()).map_err(|error| wrong(&format!("its id, {error}")))?;
+
             let address = address.trim();
-            let id = parse_number(id).map_err(|error| wrong(&format!("its id, {error}")))?;
             let (host, port) = address
                 .rsplit_once(':')
                 .ok_or_else(|| wrong("its address is not HOST:PORT"))?;
@@ -200,6 +209,7 @@ mod tests {
             read(format!("\u{feff}{text}").as_bytes()).as_deref(),
             Ok(text)
         );
+
         let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
         let marked = [&[0xff, 0xfe], &little[..]].concat();
@@ -207,6 +217,7 @@ mod tests {
             let error = read(&bytes).unwrap_err();
             assert_eq!(error, "it is encoded as UTF-16: save it as UTF-8");
         }
+
         let latin_1 = read(b"id = 1\n# Stra\xdfe\n").unwrap_err();
         assert_eq!(
             latin_1,
@@ -270,6 +281,7 @@ mod tests {
                 "{wrong}"
             );
         }
+
         // A duration without a unit is rejected, because it could mean seconds or milliseconds.
         for wrong in ["", "10", "10 parsecs", "-1s"] {
             assert!(
@@ -289,6 +301,7 @@ mod tests {
             read.into_iter()
                 .eq(expected.map(|(id, name)| (NodeId(id), name.to_owned())))
         );
+
         for (list, expected) in [
             ("a.example", "it has no '='"),
             ("1=a,x=b", "item 2 (\"x=b\"): its id, \"x\" is not a number"),

@@ -26,9 +26,10 @@ pub(crate) enum SettingSyntax {
 impl SettingSyntax {
     /// Returns whether error messages in this process refer to settings by method or by flag.
     pub(crate) fn current() -> Self {
-        match USES_FLAGS.load(Ordering::Relaxed) {
-            true => Self::CommandLineFlags,
-            false => Self::ConfigMethods,
+        if USES_FLAGS.load(Ordering::Relaxed) {
+            Self::CommandLineFlags
+        } else {
+            Self::ConfigMethods
         }
     }
 
@@ -42,9 +43,10 @@ impl SettingSyntax {
 
     /// The prefix of this application's flags, which can be empty.
     pub(crate) fn flag_prefix() -> &'static str {
-        match USES_FLAG_PREFIX.load(Ordering::Relaxed) {
-            true => FLAG_PREFIX,
-            false => "",
+        if USES_FLAG_PREFIX.load(Ordering::Relaxed) {
+            FLAG_PREFIX
+        } else {
+            ""
         }
     }
 
@@ -79,6 +81,7 @@ impl SettingSyntax {
         if problem != AddressProblem::Unspecified {
             return text;
         }
+
         let example =
             self.format_assignment(setting, &format!("10.0.0.2:{}", port_of_address(address)));
         let listen = self.format_listen_on_all(address);
@@ -95,6 +98,7 @@ impl SettingSyntax {
         if problem != AddressProblem::Unspecified {
             return text;
         }
+
         let port = port_of_address(address);
         let listen = self.format_listen_on_all(address);
         format!(
@@ -113,6 +117,7 @@ impl SettingSyntax {
                 format!("--{prefix}insecure"),
             ),
         };
+
         format!(
             "{address} can be reached from other hosts, and without TLS anyone who reaches it can read everything and pose as a \
              node: set up TLS with {tls}, or use {insecure} if everyone in the network is trusted"
@@ -145,6 +150,7 @@ impl SettingSyntax {
             Self::ConfigMethods => "`Config::cluster`".to_owned(),
             Self::CommandLineFlags => format!("`--{}cluster-start`", Self::flag_prefix()),
         };
+
         format!(
             "the data folder does not belong to a cluster yet. If this node has run before, check the path of the folder. \
              Otherwise, list the addresses of all nodes in {list}, join a cluster with {join}, or create a new cluster \
@@ -157,8 +163,10 @@ impl SettingSyntax {
         let ListenError::Bind { address, source } = error else {
             return error;
         };
-        let inner = source.get_ref();
-        let lookup = inner.and_then(|inner| inner.downcast_ref::<LookupError>());
+
+        let lookup = source
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<LookupError>());
         let source = match lookup {
             Some(LookupError::Unknown { .. }) => {
                 let listen = self.format_listen_on_all(&address);

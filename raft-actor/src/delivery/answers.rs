@@ -48,14 +48,13 @@ impl AnswerBatch {
         {
             proposal.is_duplicate = true;
             if let ReplyTo::Peer { node, request } = proposal.waiter.to {
-                let request = request | DUPLICATE_BIT;
-                let outcome = ForwardOutcome::Unknown;
-                self.peer_answers
-                    .entry(node)
-                    .or_default()
-                    .push(Answer { request, outcome });
+                self.peer_answers.entry(node).or_default().push(Answer {
+                    request: request | DUPLICATE_BIT,
+                    outcome: ForwardOutcome::Unknown,
+                });
             }
         }
+
         self.resolve(proposal, settled);
     }
 

@@ -26,7 +26,8 @@ use crate::{NodeEnded, SubscriptionEnd, UpdateBatch};
 /// ```
 /// # use raft_actor::{LogIndex, Raft, Update};
 /// # async fn example(raft: Raft) -> anyhow::Result<()> {
-/// let (log, mut position) = (raft.applied_log().await?, LogIndex::ZERO);
+/// let log = raft.applied_log().await?;
+/// let mut position = LogIndex::ZERO;
 /// loop {
 ///     log.wait_for_entry_after(position).await?;
 ///     let (updates, last) = log.read_after(position, 64 << 10).await?;
@@ -59,10 +60,11 @@ impl AppliedLog {
     /// [`NodeEnded`] if the node ends first.
     pub async fn wait_for_entry_after(&self, index: LogIndex) -> Result<(), NodeEnded> {
         let mut progress = self.progress.clone();
-        let applied = progress
+        progress
             .wait_for(|applied| applied.deliverable() > index)
-            .await;
-        applied.map(drop).map_err(|_| NodeEnded)
+            .await
+            .map_err(|_| NodeEnded)?;
+        Ok(())
     }
 
     /// Returns the updates of the next entries after `index`, and the index after which the next read continues. There
@@ -74,8 +76,10 @@ impl AppliedLog {
     /// [`SubscriptionEnd::Compacted`] if the next entry is neither in the log nor in memory, and
     /// [`SubscriptionEnd::NodeEnded`].
     pub async fn read_after(&self, index: LogIndex, max_bytes: usize) -> ReadResult {
-        let sent = self.delivery.send(ReadAfter(index, max_bytes.max(1))).await;
-        sent.unwrap_or(Err(SubscriptionEnd::NodeEnded))
+        self.delivery
+            .send(ReadAfter(index, max_bytes.max(1)))
+            .await
+            .unwrap_or(Err(SubscriptionEnd::NodeEnded))
     }
 }
 
@@ -89,9 +93,10 @@ impl Handler<GetAppliedLog> for Delivery {
     type Result = Result<AppliedLog, NodeEnded>;
 
     fn handle(&mut self, _: GetAppliedLog, ctx: &mut Self::Context) -> Self::Result {
-        let delivery = ctx.address();
-        let progress = self.applier.ports.progress.subscribe();
-        Ok(AppliedLog { delivery, progress })
+        Ok(AppliedLog {
+            delivery: ctx.address(),
+            progress: self.applier.ports.progress.subscribe(),
+        })
     }
 }
 
@@ -129,7 +134,10 @@ async fn read_after(
         let from = after.next();
         let through = applied.min(LogIndex(after.0 + MAX_BATCH_EVENTS as u64));
         let keep = |entry: &Entry| entries.push(entry.clone());
-        (log.recent.borrow()).read(from, through, usize::MAX, bytes_max, keep);
+        log.recent
+            .borrow()
+            .read(from, through, usize::MAX, bytes_max, keep);
+
         if entries.is_empty() {
             let _reading = log.log_read_permits.acquire().await;
             let read = ReadEntries {
@@ -138,6 +146,7 @@ async fn read_after(
                 bytes_max,
             };
             entries = log.read(read).await?;
+
             // The ledger knows which commands were skipped only from the start of the log on.
             let (first, _) = log.log_start.get();
             if from < first {
@@ -145,12 +154,16 @@ async fn read_after(
             }
         }
     }
-    let (replica, mut records, mut commands) = (log.replica.borrow(), Vec::new(), Vec::new());
+
+    let replica = log.replica.borrow();
+    let mut records = Vec::new();
+    let mut commands = Vec::new();
     for entry in &entries {
         let command = to_delivered(&replica, entry, true);
         record_updates(&mut records, &replica, entry, command.is_some(), true);
         commands.extend(command);
     }
+
     let last = entries.last().map_or(after, |entry| entry.id.index);
     Ok((to_update_batch(records.into(), Arc::new(commands)), last))
 }

@@ -90,8 +90,10 @@ pub(crate) trait ApplierPorts {
         index: LogIndex,
         state: SavedState<'_>,
     ) -> std::io::Result<()> {
-        let data_dir = request.data_dir.as_deref();
-        data_dir.map_or(Ok(()), |dir| set_aside::save(dir, index, state))
+        match &request.data_dir {
+            Some(data_dir) => set_aside::save(data_dir, index, state),
+            None => Ok(()),
+        }
     }
 }
 
@@ -187,6 +189,7 @@ impl<P: ApplierPorts> Applier<P> {
             has_ended: false,
             shares_caller_thread,
         };
+
         applier.memory.add_warning_source(&applier.warnings);
         applier.publish_database();
         applier
@@ -213,7 +216,8 @@ impl<P: ApplierPorts> Applier<P> {
             ToDelivery::Apply(apply) => self.handle_apply(apply),
             ToDelivery::LeadershipChanged { is_leader } => self.is_leader = is_leader,
             ToDelivery::PeersChanged { links, voters } => {
-                (self.peer_links, self.voters) = (links, voters)
+                self.peer_links = links;
+                self.voters = voters;
             }
             ToDelivery::NewLogStart(log) => self.set_log_start(log.first, log.snapshot),
             // Once the applier has stopped, all other messages are dropped. The caller of a dropped read receives
@@ -254,6 +258,7 @@ impl<P: ApplierPorts> Applier<P> {
             }
             Apply::Restore(meta) => self.restore(&meta),
         }
+
         // If a call to `resume` is scheduled, leave the work to it. It runs after the queued messages, so a series of
         // commits does not delay those messages. With a database, the applier always waits for `resume`, so that the
         // queued commits share one transaction.
@@ -276,8 +281,10 @@ impl<P: ApplierPorts> Applier<P> {
         // If the application is too old for the stored state, the state machine was never restored, so a snapshot of it
         // would not match the applied entries.
         if !self.replica.borrow().has_current_state() {
-            return self.ports.send_to_node(FromDelivery::CaptureUnsupported);
+            self.ports.send_to_node(FromDelivery::CaptureUnsupported);
+            return;
         }
+
         let captured = self.replica.borrow_mut().capture_state();
         match captured {
             Ok(captured) => self
@@ -290,12 +297,14 @@ impl<P: ApplierPorts> Applier<P> {
     /// Answers all waiting callers when the node ends.
     pub(crate) fn shut_down(&mut self) {
         self.has_ended = true;
+
         let mut answers = self.new_answers();
         for proposal in self.memory.proposals.lock().take(|_| true) {
             let error = proposal.unknown_outcome_error(UnknownCause::NodeEnded);
             answers.answer_proposal(proposal, Err(error));
         }
         self.send_answers(answers);
+
         self.waiting_reads = WaitingReads::default();
         self.memory.direct_reads.end();
         self.replica.borrow_mut().close();
@@ -349,10 +358,10 @@ impl<P: ApplierPorts> Applier<P> {
             self.waiting_reads = WaitingReads::default();
             return;
         }
-        let ports = &mut self.ports;
+
         let (again, has_more) = self
             .waiting_reads
-            .run_ready_reads(&self.replica.borrow(), || ports.time_since_boot());
+            .run_ready_reads(&self.replica.borrow(), || self.ports.time_since_boot());
         if !again.is_empty() {
             self.ports.send_to_node(FromDelivery::StaleReads(again));
         }
@@ -362,7 +371,8 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     pub(super) fn resume_later(&mut self) {
-        if !std::mem::replace(&mut self.is_resume_scheduled, true) {
+        if !self.is_resume_scheduled {
+            self.is_resume_scheduled = true;
             self.ports.resume_later();
         }
     }
@@ -373,6 +383,7 @@ impl<P: ApplierPorts> Applier<P> {
         if settled.is_empty() {
             return;
         }
+
         let mut answers = self.new_answers();
         let is_outvoted = self.replica.borrow().is_outvoted();
         let mut waiting = self.memory.proposals.lock();
@@ -390,6 +401,7 @@ impl<P: ApplierPorts> Applier<P> {
             }
         }
         drop(waiting);
+
         self.send_answers(answers);
     }
 
@@ -411,16 +423,20 @@ impl<P: ApplierPorts> Applier<P> {
         if self.has_ended {
             return;
         }
+
         self.report_damage();
         if self.ports.log().is_snapshot_wanted.take() {
             self.ports.send_to_node(FromDelivery::SnapshotWanted);
         }
+
         let now = self.ports.now();
         self.look_up_watched(now);
         self.exchange_digests(now);
+
         let problem = self.replica.borrow_mut().timer_problem();
         let log_time_ms = self.published_progress.log_time_ms;
         self.timer_watch.update(problem, now, log_time_ms);
+
         let warnings = [
             self.digests.warning(),
             self.timer_watch.warning,
@@ -432,9 +448,10 @@ impl<P: ApplierPorts> Applier<P> {
     /// The size of the database's content, if the state machine reports it.
     pub(crate) fn database_bytes(&self) -> Option<u64> {
         let mut replica = self.replica.borrow_mut();
-        replica
-            .call_machine(|machine| machine.disk_hook()?.content_bytes())
-            .ok()??
+        match replica.call_machine(|machine| machine.disk_hook()?.content_bytes()) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) | Err(_) => None,
+        }
     }
 
     /// Sends peers the outcomes of their forwarded proposals, and returns unfinished proposals to the node.
@@ -443,6 +460,7 @@ impl<P: ApplierPorts> Applier<P> {
             let link = self.peer_links.get(&id).ok_or(SendFailure::NotConnected)?;
             self.ports.send(link, frame)
         });
+
         if !answers.returned.is_empty() {
             self.ports
                 .send_to_node(FromDelivery::Returned(answers.returned));

@@ -74,8 +74,13 @@ impl BatchMemory {
             *last = long.index.prev();
         }
         events.shrink_to_fit();
-        let short = events.iter().filter(|event| !is_long(event));
-        let mut copies = BytesMut::with_capacity(short.map(|event| event.command.len()).sum());
+
+        let short_bytes = events
+            .iter()
+            .filter(|event| !is_long(event))
+            .map(|event| event.command.len())
+            .sum();
+        let mut copies = BytesMut::with_capacity(short_bytes);
         let mut bytes = other_bytes + size_of_val(events.as_slice());
         for event in events {
             bytes += event.command.len();
@@ -86,13 +91,18 @@ impl BatchMemory {
                 copies.split().freeze()
             };
         }
+
+        if bytes <= SMALL_BATCH_BYTES {
+            return None;
+        }
+
         // The batch may be smaller than the reservation, or exceed it by the size of the last entry.
-        let reserved = reserved.filter(|_| bytes > SMALL_BATCH_BYTES)?;
-        Some(reserved.resize(bytes))
+        reserved.map(|permit| permit.resize(bytes))
     }
 
     fn share_long_command(&mut self, event: &Delivered) -> Bytes {
         self.long_commands.retain(|_, long| long.strong_count() > 0);
+
         let known = self.long_commands.get(&event.index).and_then(Weak::upgrade);
         let long = known.unwrap_or_else(|| Arc::new(Bytes::copy_from_slice(&event.command)));
         self.long_commands

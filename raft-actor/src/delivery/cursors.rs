@@ -71,6 +71,7 @@ impl Cursors {
         memory: Arc<SharedMemory>,
     ) -> Self {
         *lock(&memory.cursors) = cursors.values().copied().collect();
+
         let state = |(name, at): (String, LogIndex)| {
             let state = CursorState {
                 cursor: Rc::default(),
@@ -107,6 +108,7 @@ impl Cursors {
                 "there are already {MAX_CURSORS} cursors, which is the limit"
             )));
         }
+
         let state = self.cursors.entry(name.to_owned()).or_default();
         if Rc::strong_count(&state.cursor) > 1 {
             return Err(SubscribeError::CursorInUse(name.to_owned()));
@@ -123,6 +125,7 @@ impl Cursors {
         if self.cursors.remove(&name).is_none() {
             return Box::pin(std::future::ready(Ok(())));
         }
+
         // A new address puts the message into the mailbox even if that is full, so no later save overtakes it.
         let sent = self.storage.clone().send(MetadataUpdate {
             cursors: [(name.clone(), None)].into(),
@@ -145,10 +148,8 @@ impl Cursors {
         let mut take_changes = BTreeMap::new();
         for (name, state) in &mut self.cursors {
             let at = state.cursor.position.get();
-            if state
-                .saved_position
-                .map_or(at > LogIndex::ZERO, |on_disk| on_disk != at)
-            {
+            let has_moved = at != state.saved_position.unwrap_or(LogIndex::ZERO);
+            if has_moved {
                 state.saved_position = Some(at);
                 take_changes.insert(name.clone(), Some(at));
             }
@@ -177,6 +178,7 @@ impl Cursors {
         if now.saturating_duration_since(self.saved_at) < SAVE_INTERVAL {
             return;
         }
+
         self.saved_at = now;
         *lock(&self.memory.cursors) = self
             .cursors

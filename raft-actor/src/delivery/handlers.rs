@@ -57,6 +57,7 @@ impl Handler<StopApplying> for Delivery {
         self.run_deferred(ctx);
         // Save now too, because an actor that shares this thread can block it until the storage is closed.
         self.cursors.save();
+
         let last = self.applier.published_progress.deliverable();
         MessageResult((last, self.subscriptions.of_actors()))
     }

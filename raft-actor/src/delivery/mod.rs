@@ -196,17 +196,16 @@ impl Delivery {
             encoder: parts.encoder,
             deferred_actions: DeferredActions::default(),
         };
-        let memory = parts.memory;
-        let snapshots = parts.snapshots;
+
         let shares_caller_thread = thread == Thread::SharedWithNode;
         Self {
-            cursors: Cursors::new(parts.cursors, parts.storage, Arc::clone(&memory)),
+            cursors: Cursors::new(parts.cursors, parts.storage, Arc::clone(&parts.memory)),
             applier: Applier::new(
                 parts.id,
                 &parts.metrics,
                 replica,
-                memory,
-                snapshots,
+                parts.memory,
+                parts.snapshots,
                 shares_caller_thread,
                 actors,
             ),
@@ -230,12 +229,14 @@ impl Delivery {
                 }
             }));
         }
+
         if next.should_retry_later {
             ctx.run_later(PERIODIC_TASK_INTERVAL, |delivery, ctx| {
                 delivery.applier.apply_committed();
                 delivery.run_deferred(ctx);
             });
         }
+
         if next.should_resume {
             // Yield, so that the applier continues only after up to 256 waiting messages and the other tasks of this
             // thread, which may include the node. Otherwise, `ResumeApplying` would be handled before those tasks.
@@ -267,18 +268,18 @@ impl Delivery {
         if self.applier.ports.node.connected() {
             return false;
         }
-        self.node_gone_since
-            .get_or_insert_with(Instant::now)
-            .elapsed()
-            >= NODE_GONE_TIMEOUT
+
+        let gone_since = self.node_gone_since.get_or_insert_with(Instant::now);
+        gone_since.elapsed() >= NODE_GONE_TIMEOUT
     }
 
     fn update_metrics(&mut self) {
         let applied = self.applier.applied_index();
         let lag = self.subscriptions.reports(applied).map(|it| it.lag).max();
         let sessions = self.applier.replica.borrow().ledger.session_count();
-        let metrics = &self.applier.metrics;
-        metrics.update_gauges(sessions, self.subscriptions.len(), lag.unwrap_or(0));
+        self.applier
+            .metrics
+            .update_gauges(sessions, self.subscriptions.len(), lag.unwrap_or(0));
     }
 }
 

@@ -29,6 +29,7 @@ impl WaitingReads {
         if self.0.is_empty() || !replica.has_current_state() {
             return (Vec::new(), false);
         }
+
         let applied = replica.last_applied().index;
         let began = time_since_boot();
         let mut now = began;
@@ -47,6 +48,7 @@ impl WaitingReads {
                 }
             }
         }
+
         self.0.retain(|ready| !lock(&ready.jobs).is_empty());
         (again, self.0.iter().any(is_due))
     }
@@ -69,13 +71,16 @@ mod tests {
     #[test]
     fn reads_do_not_run_if_the_snapshot_version_is_unsupported() {
         let mut newer = Replica::new(None);
-        let library = 0;
-        let machine = 1;
-        let switch = Versions { library, machine }.to_switch(0);
+        let versions = Versions {
+            library: 0,
+            machine: 1,
+        };
+        let switch = versions.to_switch(0);
         let entry = Entry::new(Term(1), LogIndex(1), EntryKind::Command, switch);
         newer
             .apply(&entry, &mut crate::delivery::replica::Batch::InMemory)
             .unwrap();
+
         let last = newer.last_applied();
         let meta = SnapshotMeta {
             last,
@@ -85,6 +90,7 @@ mod tests {
         let snapshots = opened.store.snapshots();
         let captured = newer.capture_state().unwrap();
         captured.write(snapshots.as_ref(), &meta).unwrap();
+
         let mut replica = Replica::new(None);
         assert!(replica.restore(snapshots.as_ref(), last).is_ok());
 

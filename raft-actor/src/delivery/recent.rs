@@ -66,6 +66,7 @@ impl RecentEntries {
         if range.is_empty() {
             return;
         }
+
         let bytes = entries[range.clone()].iter().map(Entry::size_bytes).sum();
         let run = EntryRun {
             entries: Arc::clone(entries),
@@ -77,6 +78,7 @@ impl RecentEntries {
         {
             self.clear();
         }
+
         self.total_bytes += bytes;
         self.runs.push_back(run);
         while self.total_bytes > self.max_bytes
@@ -106,10 +108,15 @@ impl RecentEntries {
         if self.runs.get(at).is_none_or(|run| run.first() > from) {
             return;
         }
-        let entries = self.runs.range(at..).flat_map(EntryRun::entries);
-        let entries = entries.skip_while(|entry| entry.id.index < from);
+
+        let entries = self
+            .runs
+            .range(at..)
+            .flat_map(EntryRun::entries)
+            .skip_while(|entry| entry.id.index < from)
+            .take(max_count);
         let mut bytes = 0;
-        for entry in entries.take(max_count) {
+        for entry in entries {
             if entry.id.index > through || bytes >= max_bytes {
                 break;
             }
@@ -133,10 +140,15 @@ mod tests {
 
     fn read_indexes(recent: &RecentEntries, from: u64, through: u64) -> Vec<u64> {
         let mut indexes = Vec::new();
-        let to = usize::MAX;
-        recent.read(LogIndex(from), LogIndex(through), 100, to, |entry| {
-            indexes.push(entry.id.index.0);
-        });
+        recent.read(
+            LogIndex(from),
+            LogIndex(through),
+            100,
+            usize::MAX,
+            |entry| {
+                indexes.push(entry.id.index.0);
+            },
+        );
         indexes
     }
 
@@ -153,6 +165,7 @@ mod tests {
         assert_eq!(read_indexes(&recent, 3, 6), [3, 4, 5, 6]);
         assert_eq!(read_indexes(&recent, 4, 5), [4, 5]);
         assert_eq!(read_indexes(&recent, 7, 9), [0u64; 0]);
+
         // The most recently added entries are kept even if they exceed the size limit.
         recent.extend(&entries_between(7, 20), 0..14);
         assert_eq!(read_indexes(&recent, 6, 20), [0u64; 0]);
@@ -164,6 +177,7 @@ mod tests {
         let mut recent = RecentEntries::new(1 << 20);
         recent.extend(&entries_between(1, 3), 0..3);
         recent.extend(&entries_between(4, 6), 0..3);
+
         let size = entries_between(1, 1)[0].size_bytes();
         for (count, bytes, expected) in [
             (3, usize::MAX, &[2, 3, 4][..]),
@@ -172,9 +186,8 @@ mod tests {
             (0, usize::MAX, &[]),
         ] {
             let mut indexes = Vec::new();
-            let to = LogIndex(6);
-            recent.read(LogIndex(2), to, count, bytes, |e| {
-                indexes.push(e.id.index.0);
+            recent.read(LogIndex(2), LogIndex(6), count, bytes, |entry| {
+                indexes.push(entry.id.index.0);
             });
             assert_eq!(indexes, expected, "{count} {bytes}");
         }

@@ -34,18 +34,20 @@ pub(super) fn to_delivered(replica: &Replica, entry: &Entry, replay: bool) -> Op
     if entry.kind != EntryKind::Command || replica.ledger.is_suppressed(index) {
         return None;
     }
-    let (Request::Plain { command } | Request::InSession { command, .. }) =
-        Request::decode_borrowed(&entry.data).ok()?.1
-    else {
+
+    let (_, request) = Request::decode_borrowed(&entry.data).ok()?;
+    let (Request::Plain { command } | Request::InSession { command, .. }) = request else {
         return None;
     };
+
     Some(Delivered {
         index,
         term: entry.id.term,
         replay,
-        command: match replica.has_variants() {
-            true => without_mark(entry.data.slice_ref(command)),
-            false => entry.data.slice_ref(command),
+        command: if replica.has_variants() {
+            without_mark(entry.data.slice_ref(command))
+        } else {
+            entry.data.slice_ref(command)
         },
     })
 }
@@ -61,14 +63,14 @@ pub(super) fn record_updates(
     if entry.kind != EntryKind::Command {
         return;
     }
+
     let ledger = &replica.ledger;
     let index = entry.id.index;
-    let term = entry.id.term;
     let mut push = |timestamp_ms, kind| {
         let log_time_ms = ledger.log_time_at(index, timestamp_ms);
         let at = EntryContext {
             index,
-            term,
+            term: entry.id.term,
             log_time_ms,
         };
         let unix_time_ms = ledger.unix_time_at(index, log_time_ms);
@@ -79,6 +81,7 @@ pub(super) fn record_updates(
             kind,
         });
     };
+
     if let Some((timestamp_ms, to)) = VersionSwitch::decode(&entry.data) {
         push(timestamp_ms, UpdateKind::VersionSwitch(to));
     } else if let Ok((timestamp_ms, _)) = Request::decode_borrowed(&entry.data) {

@@ -51,6 +51,7 @@ impl Task {
         let Some(reason) = reason(&subscriber) else {
             return true;
         };
+
         self.handle.abort();
         subscriber.end(reason);
         if subscriber.was_cursor_interrupted.get() {
@@ -91,8 +92,12 @@ impl Subscriptions {
         let has_cursor = |task: &Task| task.cursor_name.as_deref() == Some(name);
         let reason = |holder: &SubscriberState| {
             let is_replaced = successor.is_some_and(|to| to.is_same(&holder.destination));
-            abandonment(holder).or(is_replaced.then_some(SubscriptionEnd::Cancelled))
+            match abandonment(holder) {
+                None if is_replaced => Some(SubscriptionEnd::Cancelled),
+                reason => reason,
+            }
         };
+
         self.tasks
             .retain(|task| !has_cursor(task) || task.end_if(reason));
         !self.tasks.iter().any(has_cursor)
@@ -100,9 +105,14 @@ impl Subscriptions {
 
     /// Returns the subscriptions that a clean shutdown waits for.
     pub(super) fn of_actors(&self) -> Vec<SubscriptionControl> {
-        let subscribers = self.tasks.iter().filter_map(|it| it.subscriber.upgrade());
-        let actors = subscribers.filter(|it| it.control.has_actor() && abandonment(it).is_none());
-        actors.map(|it| it.control.clone()).collect()
+        self.tasks
+            .iter()
+            .filter_map(|task| task.subscriber.upgrade())
+            .filter(|subscriber| {
+                subscriber.control.has_actor() && abandonment(subscriber).is_none()
+            })
+            .map(|subscriber| subscriber.control.clone())
+            .collect()
     }
 
     pub(super) fn reports(&self, applied: LogIndex) -> impl Iterator<Item = SubscriberReport> {
@@ -124,9 +134,12 @@ impl Subscriptions {
 /// Returns why the application no longer needs a subscription, or `None` if it still does.
 fn abandonment(subscriber: &SubscriberState) -> Option<SubscriptionEnd> {
     if subscriber.control.cancellation.is_cancelled() {
-        return Some(SubscriptionEnd::Cancelled);
+        Some(SubscriptionEnd::Cancelled)
+    } else if !subscriber.destination.is_connected() {
+        Some(SubscriptionEnd::SubscriberGone)
+    } else {
+        None
     }
-    (!subscriber.destination.is_connected()).then_some(SubscriptionEnd::SubscriberGone)
 }
 
 /// Logs the end of a subscription that the application still needs.
@@ -143,6 +156,7 @@ fn warn_of_end(
         }
         end => end.to_string(),
     };
+
     let next = subscriber.position().next();
     warning.log(
         Instant::now(),
@@ -160,6 +174,7 @@ impl Handler<Subscribe> for Delivery {
         if self.release_cursor_for(&message) {
             return ActorResponse::reply(self.subscribe(message, ctx));
         }
+
         let delay = tokio::time::sleep(CURSOR_RELEASE_DELAY).into_actor(self);
         ActorResponse::r#async(delay.map(|(), delivery, ctx| {
             delivery.release_cursor_for(&message);
@@ -175,6 +190,7 @@ impl Handler<ForgetCursor> for Delivery {
         if self.subscriptions.release_cursor(&name, None) {
             return Box::pin(self.cursors.delete(name).into_actor(self));
         }
+
         let delay = tokio::time::sleep(CURSOR_RELEASE_DELAY).into_actor(self);
         Box::pin(delay.then(|(), delivery, _| {
             delivery.subscriptions.release_cursor(&name, None);
@@ -203,6 +219,7 @@ impl Delivery {
         if self.applier.has_ended {
             return Err(SubscribeError::NodeEnded);
         }
+
         let (next, cursor, cursor_name) = match message.start {
             Position::Start => (LogIndex(1), None, None),
             Position::Index(LogIndex::ZERO) => return Err(SubscribeError::IndexZero),
@@ -213,11 +230,13 @@ impl Delivery {
                 (cursor.position.get().next(), Some(cursor), Some(name))
             }
         };
+
         let (first, _) = self.log().log_start.get();
         let wants_updates = matches!(message.subscriber, Destination::Updates(_));
         if next < first && message.compacted.is_none() && !wants_updates {
             return Err(SubscribeError::Compacted { first });
         }
+
         let ending = message.control;
         let state = SubscriberState::new(message.subscriber, ending.clone(), next, cursor);
         let progress = self.applier.ports.progress.subscribe();
@@ -238,6 +257,7 @@ impl Delivery {
                 Err(failure) => delivery.do_send(LogReadFailed(failure)),
             }
         });
+
         self.subscriptions.tasks.push(Task {
             handle,
             cursor_name,

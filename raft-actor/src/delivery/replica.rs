@@ -75,11 +75,11 @@ pub(super) enum Stall {
 impl Replica {
     /// Creates a replica that has applied nothing. Without a state machine, commands only go to subscribers.
     pub(crate) fn new(mut machine: Option<Box<dyn Machine>>) -> Self {
+        let has_database = machine
+            .as_mut()
+            .is_some_and(|machine| machine.disk_hook().is_some());
         Self {
-            journal: machine
-                .as_mut()
-                .and_then(|m| m.disk_hook())
-                .map(|_| Journal::default()),
+            journal: has_database.then(Journal::default),
             supported: Versions {
                 library: LIBRARY_VERSION,
                 machine: machine.as_ref().map_or(0, |m| m.supported_version()),
@@ -111,9 +111,8 @@ impl Replica {
             && machine.is_persistent()
         {
             let persisted = call_catching_panic(|| machine.load_persisted())
-                .map_err(RecoverError::MachineStorage)?;
-            let persisted =
-                persisted.map_err(|error| RecoverError::MachineStorage(error.to_string()))?;
+                .map_err(RecoverError::MachineStorage)?
+                .map_err(|error| RecoverError::MachineStorage(error.to_string()))?;
             if let Some(persisted) = persisted {
                 is_initial = false;
                 let ledger = Ledger::decode(&persisted)
@@ -128,6 +127,7 @@ impl Replica {
                 }
             }
         }
+
         match snapshot {
             Some(last) if is_initial && startup::can_replace_damaged_snapshot(store, last) => {
                 self.rebuild(store, last)
@@ -142,8 +142,8 @@ impl Replica {
     /// Tells the state machine which of its versions the cluster currently uses.
     fn notify_version(&mut self) -> Result<(), String> {
         let version = self.ledger.versions().machine;
-        self.call_machine(|machine| machine.version_changed(version, version))
-            .map(drop)
+        self.call_machine(|machine| machine.version_changed(version, version))?;
+        Ok(())
     }
 
     /// Calls the state machine, if there is one, with the current versions. A panic becomes an error.
@@ -155,9 +155,11 @@ impl Replica {
         let Some(machine) = self.machine.as_deref_mut() else {
             return Ok(None);
         };
+
         let call = || (call(machine), machine.next_deadline());
         let (result, deadline_ms) =
             call_catching_panic(|| codec::with_library_version(library, call))?;
+
         // A database reports its deadline in a transaction.
         if self.journal.is_none() {
             self.deadline_ms = deadline_ms;
@@ -189,8 +191,9 @@ impl Replica {
         // Set the state machine's version both before and after restoring: it may be needed to decode the state, and
         // restoring may overwrite it.
         self.notify_version()?;
-        let restored = self.call_machine(|machine| machine.restore(from))?;
-        restored.transpose().map_err(|error| error.to_string())?;
+        if let Some(Err(error)) = self.call_machine(|machine| machine.restore(from))? {
+            return Err(error.to_string());
+        }
         self.notify_version()
     }
 
@@ -217,6 +220,7 @@ impl Replica {
                 );
             }
         }
+
         self.ledger = opened.ledger;
         self.snapshot_cluster_id = opened.cluster.or(self.snapshot_cluster_id);
         let versions = self.ledger.versions();
@@ -224,10 +228,12 @@ impl Replica {
             self.stall_until_upgrade(Stall::StateNotRestored, versions);
             return Ok(());
         }
+
         // Only an operator's decision lets a running program get past a command that it lacks.
         if self.notes.is_rebuilding && self.upgrade_stall == Stall::BeforeVariant {
             self.upgrade_stall = Stall::NotStalled;
         }
+
         if let Some(mut reading) = opened.machine_reader {
             self.restore_machine(&mut reading)?;
         }
@@ -268,9 +274,14 @@ impl Replica {
             let error = self.machine.as_mut()?.disk_hook()?.deadline_error();
             return error.map(TimerProblem::NoDeadline);
         };
-        let refusal = self.timer_error.clone();
-        let problem = refusal.map_or(TimerProblem::StaysDue, TimerProblem::Refused);
-        self.ledger.is_timer_overdue(deadline_ms).then_some(problem)
+
+        if !self.ledger.is_timer_overdue(deadline_ms) {
+            return None;
+        }
+        match &self.timer_error {
+            Some(refusal) => Some(TimerProblem::Refused(refusal.clone())),
+            None => Some(TimerProblem::StaysDue),
+        }
     }
 
     pub(crate) fn database_warning(&mut self) -> Option<crate::HealthWarning> {
@@ -348,6 +359,7 @@ impl Replica {
         if !matches!(step, ApplyStep::Run { .. }) && entry.id > self.last_at_start {
             self.warn_if_time_stepped_back(entry, previous_time_ms);
         }
+
         let at = EntryContext {
             index,
             term: entry.id.term,
@@ -362,6 +374,7 @@ impl Replica {
             self.ledger
                 .record_timer(index, deadline_ms, self.deadline_ms, is_refused);
         }
+
         match step {
             ApplyStep::InternalEntry => Ok(None),
             ApplyStep::ReportOutcome(settlement) => Ok(Some(settlement)),
@@ -370,6 +383,7 @@ impl Replica {
                 if !matches!(batch, Batch::Replaying(_)) {
                     tracing::info!(%index, "the cluster has switched to {to}");
                 }
+
                 // From version 3 on, the library's rules can change what a database reports as its next deadline.
                 let needs_deadline =
                     self.journal.is_some() && previous.library != to.library && to.library >= 3;
@@ -387,9 +401,8 @@ impl Replica {
             ApplyStep::Run { command } => {
                 let command = entry.data.slice_ref(command);
                 let answer = self.call(batch, index, MachineCall::Apply(at, &command))?;
-                if answer
-                    .as_ref()
-                    .is_err_and(|error| !error.was_command_applied())
+                if let Err(error) = &answer
+                    && !error.was_command_applied()
                 {
                     self.ledger.record_refusal(index);
                 }
@@ -401,9 +414,12 @@ impl Replica {
 
     #[cold]
     fn warn_if_time_stepped_back(&self, entry: &Entry, previous_ms: Option<u64>) {
-        if let Some(reading) = ClockReading::parse(&entry.data)
-            && let Some(previous_ms) = previous_ms
-            && let log_time_ms = self.ledger.log_time_ms().max(reading.log_time_ms)
+        let Some(reading) = ClockReading::parse(&entry.data) else {
+            return;
+        };
+
+        let log_time_ms = self.ledger.log_time_ms().max(reading.log_time_ms);
+        if let Some(previous_ms) = previous_ms
             && let Some(now_ms) = self.ledger.unix_time_at(entry.id.index, log_time_ms)
             && now_ms < previous_ms
         {
@@ -424,11 +440,15 @@ impl Replica {
         call: MachineCall<'_>,
     ) -> Result<Result<Bytes, ApplyError>, NodeFailure> {
         let library = self.ledger.versions().library;
-        let deadline_ms = &mut self.deadline_ms;
-        let run = || batch.call(self.machine.as_deref_mut(), call, deadline_ms);
-        let run = || with_unix_time(self.ledger.unix_time_ms(), run);
-        let result = call_catching_panic(|| codec::with_library_version(library, run));
+        let result = call_catching_panic(|| {
+            codec::with_library_version(library, || {
+                with_unix_time(self.ledger.unix_time_ms(), || {
+                    batch.call(self.machine.as_deref_mut(), call, &mut self.deadline_ms)
+                })
+            })
+        });
         self.ledger.track_deadline(self.deadline_ms);
+
         match result {
             Err(message) => Err(NodeFailure::StateMachinePanicked { index, message }),
             Ok(Err(error)) if error.is_fatal => {
@@ -445,17 +465,18 @@ impl Replica {
     /// # Errors
     /// The state machine could not save its state.
     fn persist(&mut self) -> Result<(), NodeFailure> {
-        let index = self.last_applied().index;
         if !self.machine.as_ref().is_some_and(|m| m.is_persistent()) {
             return Ok(());
         }
+
+        let index = self.last_applied().index;
         let ledger = self.ledger.encode();
-        let persisted = self.call_machine(|machine| machine.persist(index, &ledger));
-        let persisted = persisted
-            .and_then(|persisted| persisted.transpose().map_err(|error| error.to_string()));
-        persisted
-            .map(drop)
-            .map_err(|message| NodeFailure::StateMachine { index, message })
+        let message = match self.call_machine(|machine| machine.persist(index, &ledger)) {
+            Ok(None | Some(Ok(()))) => return Ok(()),
+            Ok(Some(Err(error))) => error.to_string(),
+            Err(panic) => panic,
+        };
+        Err(NodeFailure::StateMachine { index, message })
     }
 
     /// Captures the current state for a snapshot.
@@ -471,6 +492,7 @@ impl Replica {
             writer: DropOnLargeStack(Some(stack::with_large_stack(|| machine.snapshot()))),
             check: snapshot_check_of(machine, version),
         });
+
         Ok(CapturedState {
             kind: SnapshotKind::Full,
             machine: machine.map_err(|message| NodeFailure::StateMachine { index, message })?,

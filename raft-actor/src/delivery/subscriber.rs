@@ -80,6 +80,7 @@ impl SubscriberState {
         if let Some(due) = due {
             tokio::time::sleep_until(due).await;
         }
+
         if let Some(cursor) = &*self.cursor.borrow() {
             cursor.record_attempt();
         }
@@ -105,9 +106,11 @@ impl SubscriberState {
         last: LogIndex,
     ) {
         match &self.destination {
-            Destination::Updates(to) => match records.filter(|records| !records.is_empty()) {
-                Some(records) => self.send(to, to_update_batch(records, events), last),
-                None => self.set_position(last),
+            Destination::Updates(to) => match records {
+                Some(records) if !records.is_empty() => {
+                    self.send(to, to_update_batch(records, events), last)
+                }
+                _ => self.set_position(last),
             },
             Destination::Commands(_) if events.is_empty() => self.set_position(last),
             Destination::Commands(Subscriber::Batched(to)) => {
@@ -158,6 +161,7 @@ impl SubscriberState {
                 if !matches!(Pin::new(&mut request.result).output_mut(), Some(Ok(()))) {
                     return Poll::Ready(Err(SubscriptionEnd::SubscriberGone));
                 }
+
                 self.set_position(request.position);
                 unfinished.pop_front();
             }
@@ -174,7 +178,9 @@ impl SubscriberState {
         }
 
         // Oldest first, an actor on another thread could skip one event and still handle the next.
-        self.unfinished.take().into_iter().rev().for_each(drop);
+        for request in self.unfinished.take().into_iter().rev() {
+            drop(request);
+        }
         self.cursor.take();
         self.control.set_end_reason(reason);
     }

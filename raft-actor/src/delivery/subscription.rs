@@ -90,12 +90,8 @@ impl SubscriptionLog {
     /// that stay unreadable result in [`StorageError::Closed`], so that the reader turns to another node.
     pub(super) async fn read(&self, read: ReadEntries) -> Result<Vec<Entry>, StorageError> {
         for _ in 0..MAX_READ_ATTEMPTS {
-            match self
-                .log_reader
-                .send(read)
-                .await
-                .unwrap_or(Err(StorageError::Closed))
-            {
+            let response = self.log_reader.send(read).await;
+            match response.unwrap_or(Err(StorageError::Closed)) {
                 Err(error) if is_damage(&error) && !self.replica.borrow().has_machine() => break,
                 Err(error) if is_unreadable(&error) => sleep(READ_RETRY_DELAY).await,
                 result => return result,
@@ -149,6 +145,7 @@ impl Drop for Subscription {
         if subscriptions.get() < 2 {
             self.log.shared_batch.take();
         }
+
         self.subscriber.end(SubscriptionEnd::NodeEnded);
     }
 }
@@ -182,16 +179,13 @@ impl Subscription {
         compacted: Option<Recipient<Compacted>>,
     ) -> Self {
         log.subscription_count.update(|count| count + 1);
+
+        let applied = log.replica.borrow().last_applied().index;
         Self {
             subscriber: Rc::clone(subscriber),
             compaction_recipient: compacted,
             next_index: subscriber.position().next(),
-            replays_through: log
-                .replica
-                .borrow()
-                .last_applied()
-                .index
-                .max(log.last_index_at_start),
+            replays_through: applied.max(log.last_index_at_start),
             progress,
             log: Rc::clone(log),
             memory_permit: None,
@@ -214,6 +208,7 @@ impl Subscription {
             stop = self.deliver_until_stopped() => stop,
             () = cancelled.cancelled() => StopReason::End(SubscriptionEnd::Cancelled),
         };
+
         match stop {
             StopReason::End(end) => {
                 self.subscriber.end(end);
@@ -255,10 +250,12 @@ impl Subscription {
             }
             self.finish_batch().await?;
         }
-        let more = self
-            .progress
-            .wait_for(|progress| progress.deliverable() >= next);
-        more.await.map_err(|_| SubscriptionEnd::NodeEnded)?;
+
+        self.progress
+            .wait_for(|progress| progress.deliverable() >= next)
+            .await
+            .map_err(|_| SubscriptionEnd::NodeEnded)?;
+
         if let Some(request) = self.first_request_signal.take()
             && self.log.has_many_subscriptions()
         {
@@ -267,6 +264,7 @@ impl Subscription {
         if !self.has_handled_batch {
             self.subscriber.pace_first_batch().await;
         }
+
         // The callers of the applied proposals were just answered, and may propose again at once. The task yields
         // to give those proposals priority. But the runtime may run dozens of other tasks first, and each can apply
         // many entries, so this task also resumes as soon as more entries are applied. If the node has ended, the
@@ -279,12 +277,14 @@ impl Subscription {
         if through < next {
             return Ok(()); // The node was outvoted in the meantime.
         }
+
         match self.read_batch(through).await? {
             NextBatch::Entries(batch) => {
                 let batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;
                 let last = batch.last_index;
                 self.memory_permit = batch.memory_permit;
                 self.next_index = last.next();
+
                 self.subscriber
                     .send_batch(batch.events, batch.records, last);
                 if !self.subscriber.has_unfinished() {
@@ -299,7 +299,8 @@ impl Subscription {
     /// Waits until the subscriber has handled everything that was sent to it.
     async fn finish_batch(&mut self) -> Result<(), SubscriptionEnd> {
         self.subscriber.wait_until_handled().await?;
-        (self.memory_permit, self.has_handled_batch) = (None, true);
+        self.memory_permit = None;
+        self.has_handled_batch = true;
         Ok(())
     }
 
@@ -312,6 +313,7 @@ impl Subscription {
             _ if self.subscriber.has_cursor() => (MAX_CURSOR_BATCH_EVENTS, MAX_SHORT_BATCH_BYTES),
             _ => (MAX_BATCH_EVENTS, MAX_BATCH_BYTES),
         };
+
         if !self.log.has_many_subscriptions() {
             return (max_count, bytes_max, None);
         }
@@ -323,7 +325,8 @@ impl Subscription {
 
     /// Reads the next batch, from memory or from the log.
     async fn read_batch(&self, through: LogIndex) -> Result<NextBatch, StopReason> {
-        let is_compacted = self.next_index < self.log.log_start.get().0;
+        let (first, _) = self.log.log_start.get();
+        let is_compacted = self.next_index < first;
         if (!is_compacted || self.next_index > self.replays_through)
             && let Some(batch) = self.read_recent(through)
         {
@@ -332,6 +335,7 @@ impl Subscription {
         if is_compacted {
             return Ok(NextBatch::Compacted);
         }
+
         let _reading = self.log.log_read_permits.acquire().await;
         let (max_count, bytes_max, reserved) = self.batch_limits();
         let through = through.min(LogIndex(self.next_index.0 + max_count as u64 - 1));
@@ -340,6 +344,7 @@ impl Subscription {
             through,
             bytes_max,
         };
+
         match self.log.read(read).await {
             // The log may have been compacted during the read. The node then no longer knows which commands before the
             // new start of the log were skipped, for example as duplicates.
@@ -364,23 +369,26 @@ impl Subscription {
 
     /// Returns the next batch if its entries are still in memory.
     fn read_recent(&self, through: LogIndex) -> Option<Batch> {
-        let shares = !matches!(
+        let is_unbatched = matches!(
             self.subscriber.destination,
             Destination::Commands(Subscriber::Single(_))
-        ) && !self.subscriber.has_cursor()
+        );
+        let shares = !is_unbatched
+            && !self.subscriber.has_cursor()
             && self.next_index > self.replays_through
             && self.log.subscription_count.get() > 1;
+
         let mut shared = self.log.shared_batch.borrow_mut();
-        if let Some(ready) = shared
-            .as_ref()
-            .filter(|ready| ready.first_index == self.next_index)
-            && shares
+        if shares
+            && let Some(ready) = shared.as_ref()
+            && ready.first_index == self.next_index
             && (ready.records.is_some() || !self.wants_updates())
         {
             // The shared batch starts at the same index and was built earlier, so it cannot end after `through`.
             debug_assert!(ready.last_index <= through);
             return Some(ready.clone());
         }
+
         let (max_count, bytes_max, reserved) = self.batch_limits();
         let count = (through.0 + 1 - self.next_index.0).min(max_count as u64);
         let batch = self.build_batch(count, reserved, |consume| {
@@ -407,9 +415,11 @@ impl Subscription {
         let mut last_index = None;
         let mut records = self.wants_updates().then(Vec::new);
         each(&mut |entry| {
-            if last_index.replace(entry.id.index).is_none() {
+            if last_index.is_none() {
                 events.reserve(count.min(MAX_BATCH_EVENTS));
             }
+            last_index = Some(entry.id.index);
+
             let replay = entry.id.index <= self.replays_through;
             let event = to_delivered(&replica, entry, replay);
             if let Some(records) = &mut records {
@@ -420,6 +430,7 @@ impl Subscription {
             }
         });
         let mut last_index = last_index?;
+
         let mut memory_permit = None;
         if self.log.has_many_subscriptions() {
             let mut memory = self.log.batch_memory.borrow_mut();
@@ -428,16 +439,16 @@ impl Subscription {
                 .prepare_batch(&mut events, &mut last_index, record_bytes, reserved)
                 .map(Rc::new);
         }
+
         // If a long command was left for the next batch, a timer at the same entry is left, too.
         let records = records.map(|records| {
-            records[..records.partition_point(|record| record.at.index <= last_index)].into()
+            let end = records.partition_point(|record| record.at.index <= last_index);
+            records[..end].into()
         });
-        let first_index = self.next_index;
-        let events = Arc::new(events);
         Some(Batch {
-            first_index,
+            first_index: self.next_index,
             last_index,
-            events,
+            events: Arc::new(events),
             records,
             memory_permit,
         })

@@ -205,6 +205,7 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
         [LONG_TIMEOUT; 3].map(|timeout| pending_proposal(&budget, timeout));
     add_appended_proposals(1, 2, vec![first.0, second.0]);
     add_appended_proposals(3, 3, vec![third.0]);
+
     delivery
         .send(apply_message([
             commit_of_range(1, 1, 1),
@@ -214,6 +215,7 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
         .await
         .unwrap();
     assert_eq!(committed_index(third.1.await.unwrap()), 3);
+
     // The two superseded proposals are returned to the node, which decides whether to resend them.
     wait_until("two reports to the node", async || {
         node.0.lock().unwrap().len() == 2
@@ -222,6 +224,7 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
     let returned = std::mem::take(&mut *node.0.lock().unwrap());
     let superseded = |returned: &Returned| matches!(returned, Returned::Superseded(_));
     assert!(returned.len() == 2 && returned.iter().all(superseded));
+
     drop(returned);
     assert!(first.1.await.unwrap().is_err() && second.1.await.unwrap().is_err());
 }
@@ -274,7 +277,8 @@ async fn only_the_single_copy_of_a_duplicate_is_a_repeat() {
     ] {
         let mut proposal = pending_proposal(&budget, LONG_TIMEOUT).0;
         let flag = Arc::<AtomicBool>::default();
-        (proposal.copy_count, proposal.repeat_flag) = (copies, Some(Arc::clone(&flag)));
+        proposal.copy_count = copies;
+        proposal.repeat_flag = Some(Arc::clone(&flag));
         let outcome = EntryOutcome::Applied {
             applied_at: at(5),
             response: Ok(Bytes::new()),

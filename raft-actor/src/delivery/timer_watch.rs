@@ -41,9 +41,12 @@ impl TimerWatch {
     }
 
     pub(super) fn update(&mut self, problem: Option<TimerProblem>, now: Instant, log_time_ms: u64) {
-        self.since = problem
-            .as_ref()
-            .and(self.since.or(Some((now, log_time_ms))));
+        if problem.is_none() {
+            self.since = None;
+        } else if self.since.is_none() {
+            self.since = Some((now, log_time_ms));
+        }
+
         let has_lasted = self.since.is_some_and(|(since, since_ms)| {
             // A node that applies nothing may only have missed the call that succeeded.
             let applied = Duration::from_millis(log_time_ms.saturating_sub(since_ms));
@@ -51,12 +54,15 @@ impl TimerWatch {
                 || matches!(problem, Some(TimerProblem::NoDeadline(_)));
             is_current && now >= since + WARNING_DELAY
         });
-        let warning = problem
-            .filter(|_| has_lasted)
-            .map(|problem| HealthWarning::TimerFails {
+        let warning = match problem {
+            Some(problem) if has_lasted => Some(HealthWarning::TimerFails {
                 error: ErrorText::new(&problem.to_string()),
-            });
-        match (std::mem::replace(&mut self.warning, warning), warning) {
+            }),
+            _ => None,
+        };
+
+        let previous = std::mem::replace(&mut self.warning, warning);
+        match (previous, warning) {
             (None, Some(warning)) => tracing::warn!("{warning}"),
             (Some(_), None) => tracing::info!("the timer works again"),
             _ => return,

@@ -87,8 +87,11 @@ fn format_answers(asked: &[(String, String)]) -> String {
     if asked.is_empty() {
         return "no address of a member was given, and no member has added this node".to_owned();
     }
-    let answers = asked.iter().map(|(node, what)| format!("{node}: {what}"));
-    let mut answers: Vec<_> = answers.collect();
+
+    let mut answers: Vec<_> = asked
+        .iter()
+        .map(|(node, what)| format!("{node}: {what}"))
+        .collect();
     if all_wait_to_join(asked) {
         answers.push(NO_LEADER_ADVICE.to_owned());
     }
@@ -104,11 +107,12 @@ mod tests {
         let message = |answers: &[&str]| {
             let asked = answers
                 .iter()
-                .map(|what| ("a:1".to_owned(), (*what).to_owned()));
+                .map(|what| ("a:1".to_owned(), (*what).to_owned()))
+                .collect();
             let waited = Duration::from_secs(1);
-            let asked = asked.collect();
             JoinError::TimedOut { waited, asked }.to_string()
         };
+
         let leads = format!("{LEADER_AT_PREFIX}b:1");
         for (answers, has_advice) in [
             (&[ANSWER_JOINING, ANSWER_JOINING][..], true),

@@ -20,20 +20,26 @@ impl<P: Ports> Group<P> {
         if self.fail_if_old_copy(&event) {
             return;
         }
+
         match event {
             PeerEvent::Connected { peer: id, hello } => {
                 self.disk_loss_check.mark_verified_by(id);
                 let Some(peer) = self.view.peers.get_mut(&id) else {
                     return;
                 };
-                (peer.connected, peer.disconnect_reason) = (true, None);
+
+                peer.connected = true;
+                peer.disconnect_reason = None;
                 peer.abilities = self.ports.abilities_of(id).unwrap_or_default();
                 peer.is_first_release = !peer.abilities.has(Abilities::VERSION_SWITCH);
-                (peer.refuses, peer.reports_removal) = (false, false);
+                peer.refuses = false;
+                peer.reports_removal = false;
                 peer.exit_detector.on_connected();
+
                 self.send_report(id);
                 self.send_replica_status_to(id);
                 self.record_connected(id);
+
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {
                     forming.add_peer(id, hello.incarnation);
                     self.form_cluster();
@@ -46,11 +52,13 @@ impl<P: Ports> Group<P> {
             } => {
                 tracing::info!(%peer, "lost the connection to node {peer}: {reason}");
                 self.mark_disconnected(peer, reason.to_string());
+
                 self.router.on_connection_lost(peer, &self.view);
                 self.leader_requests
                     .on_connection_lost(peer, self.view.now.instant);
                 self.step(raft_core::Input::PeerUnreachable(peer));
                 self.update_exit_evidence(peer, |departure| departure.on_connection_lost(reset));
+
                 if let DisconnectReason::Refused(refusal) = reason {
                     self.fail_if_refusal_is_proof(peer, &refusal);
                 }
@@ -74,11 +82,13 @@ impl<P: Ports> Group<P> {
             PeerEvent::Accepted { peer, .. } => {
                 self.router.on_connection_accepted(peer);
                 self.add_provisional_peer(peer);
+
                 // Record the peer's abilities now: this node may be unable to connect to the peer, but must still
                 // decode the reports that the peer sends.
                 if let Some(known) = self.view.peers.get_mut(&peer) {
                     known.abilities = self.ports.abilities_of(peer).unwrap_or_default();
                 }
+
                 self.update_exit_evidence(peer, PeerExitDetector::on_inbound_accepted);
             }
             PeerEvent::Closed { peer, reason } => {
@@ -103,6 +113,7 @@ impl<P: Ports> Group<P> {
         let Some(peer) = self.view.peers.get_mut(&id) else {
             return;
         };
+
         happened(&mut peer.exit_detector);
         if peer.exit_detector.has_process_ended() && self.view.config.early_campaign {
             tracing::debug!(peer = %id, "the process of node {id} has ended");
@@ -112,6 +123,7 @@ impl<P: Ports> Group<P> {
 
     fn mark_disconnected(&mut self, id: NodeId, trouble: String) {
         self.record_disconnected(id, &trouble);
+
         if let Some(peer) = self.view.peers.get_mut(&id) {
             peer.connected = false;
             if peer.disconnect_reason.as_ref() != Some(&trouble)
@@ -132,7 +144,9 @@ impl<P: Ports> Group<P> {
         if self.view.peers.get(&peer).is_none_or(|p| p.is_provisional) {
             return;
         }
+
         self.fail_if_disk_lost_data(peer, refusal);
+
         // Copies of nodes can accept each other and elect a leader before they reach an original node. They then report
         // the original as a copy. So a node at its recorded address ignores that report if the peer has moved, or if
         // the peer has accepted this process before.
@@ -140,9 +154,10 @@ impl<P: Ports> Group<P> {
         let recorded = members.and_then(|members| members.about.get(&peer));
         let addresses = self.ports.local().addresses(peer);
         let has_peer_moved =
-            recorded.is_some_and(|it| addresses.iter().any(|at| *at != it.address));
+            recorded.is_some_and(|member| addresses.iter().any(|at| *at != member.address));
         let may_be_copy = self.refusals.has_moved
-            || !has_peer_moved && !self.disk_loss_check.is_verified_by(peer);
+            || (!has_peer_moved && !self.disk_loss_check.is_verified_by(peer));
+
         if may_be_copy && *refusal == (Refusal::CopyOfRunningNode { node: self.view.id }) {
             let refusal = Box::new(refusal.clone());
             self.fail(NodeFailure::Refused { peer, refusal });
@@ -158,26 +173,34 @@ impl<P: Ports> Group<P> {
             peer.refuses = is_permanent;
             peer.reports_removal = refusal == Refusal::Removed { node: self.view.id };
         }
+
         // After a restart, the commit index is not known yet, so the node dials every node that appears in its log
         // since the snapshot. Former members do not answer, so they must not count toward the majority.
-        let last = self.view.raft().map(Raft::configuration);
-        let last = last.filter(|configuration| configuration.contains(self.view.id));
+        let last = self
+            .view
+            .raft()
+            .map(Raft::configuration)
+            .filter(|configuration| configuration.contains(self.view.id));
         let counts = |id: &NodeId| last.is_none_or(|configuration| configuration.contains(*id));
         let members = || {
-            let counted = self.view.peers.iter().filter(|(id, _)| counts(id));
-            counted
+            self.view
+                .peers
+                .iter()
+                .filter(|(id, peer)| counts(id) && !peer.is_provisional)
                 .map(|(_, peer)| peer)
-                .filter(|peer| !peer.is_provisional)
         };
+
         let refusing = members().filter(|peer| peer.refuses).count();
         let others = members().count();
         if others == 0 {
             return;
         }
-        let majority = raft_core::quorum::majority(others + 1).min(others);
+
         if self.stop_if_removed(&refusal) {
             return;
         }
+
+        let majority = raft_core::quorum::majority(others + 1).min(others);
         if is_permanent && !self.view.has_known_leader && refusing >= majority {
             let refusal = Box::new(refusal);
             self.fail(NodeFailure::Refused { peer: id, refusal });
@@ -189,6 +212,7 @@ impl<P: Ports> Group<P> {
         let members = self.view.raft().map(Raft::configuration);
         let recorded = members.and_then(|members| members.about.get(&self.view.id));
         self.refusals.has_moved = recorded.is_some_and(|own| own.address != self.view.own_address);
+
         match &self.view.life {
             Lifecycle::Forming { forming, .. } => {
                 for id in forming.missing_peers().collect::<Vec<_>>() {
@@ -197,6 +221,7 @@ impl<P: Ports> Group<P> {
             }
             _ => self.update_peers(),
         }
+
         self.disk_loss_check
             .add_pending_peers(self.view.peers.keys().copied());
     }
@@ -217,13 +242,17 @@ impl<P: Ports> Group<P> {
         let Some(raft) = self.view.life.raft() else {
             return;
         };
+
         let index = raft.configuration_index();
         let status = ConfigurationStatus {
             index,
             is_committed: index <= raft.commit(),
         };
-        let same = self.view.known_members.last_configuration.replace(status) == Some(status);
-        let changed = std::mem::take(&mut self.view.known_members.may_have_changed) || !same;
+        let known = &mut self.view.known_members;
+        let changed = known.may_have_changed || known.last_configuration != Some(status);
+        known.last_configuration = Some(status);
+        known.may_have_changed = false;
+
         // A removed member stays connected until it has received the entry that removes it. No event signals that
         // moment, so it is checked on every call.
         let members = || {
@@ -236,13 +265,13 @@ impl<P: Ports> Group<P> {
         if !changed && !departing() {
             return;
         }
+
         let Some(wanted) = self.wanted_peers() else {
             return;
         };
-        if !changed && members().map(|(id, _)| id).eq(&wanted) {
-            return;
+        if changed || !members().map(|(id, _)| id).eq(&wanted) {
+            self.update_connections(&wanted);
         }
-        self.update_connections(&wanted);
     }
 
     /// Connects to the `wanted` nodes, and disconnects from all others. Provisional peers (nodes that have connected
@@ -251,6 +280,7 @@ impl<P: Ports> Group<P> {
         let Some(raft) = self.view.raft() else {
             return;
         };
+
         let mut all = wanted.clone();
         all.insert(self.view.id);
         let (mut known, highest) = self.view.known_members.known_members_of(raft, &all);
@@ -264,6 +294,7 @@ impl<P: Ports> Group<P> {
             }
         }
         self.ports.local().set_members(known, highest);
+
         let gone: Vec<_> = self
             .view
             .peers
@@ -275,12 +306,14 @@ impl<P: Ports> Group<P> {
             tracing::info!(peer = %id, "node {id} is no longer a member");
             self.disconnect_from(id);
         }
+
         for id in wanted {
             match self.view.peers.get_mut(id) {
                 Some(peer) => peer.is_provisional = false,
                 None => self.connect_to(*id, false),
             }
         }
+
         self.publish_labels();
         self.send_peers_to_applier();
     }
@@ -299,6 +332,7 @@ impl<P: Ports> Group<P> {
         let Some(peer) = self.view.peers.remove(&id) else {
             return;
         };
+
         self.ports.disconnect(id, &peer.link);
         self.disk_loss_check.stop_waiting_for(id);
         self.router.remove_peer(id);
@@ -311,9 +345,14 @@ impl<P: Ports> Group<P> {
         let Some(members) = self.view.raft().map(Raft::configuration) else {
             return;
         };
+
         let voters = &members.voters | &members.voters_outgoing;
-        let links = self.view.peers.iter();
-        let links = links.map(|(id, peer)| (*id, peer.link.clone())).collect();
+        let links = self
+            .view
+            .peers
+            .iter()
+            .map(|(id, peer)| (*id, peer.link.clone()))
+            .collect();
         self.ports
             .deliver(crate::shared::message::ToDelivery::PeersChanged { links, voters });
     }
@@ -323,6 +362,7 @@ impl<P: Ports> Group<P> {
         if self.view.peers.contains_key(&id) || self.view.raft().is_none() {
             return;
         }
+
         if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
             tracing::debug!(peer = %id, suppressed, "node {id} of this cluster is not in this node's log yet");
         }

@@ -88,6 +88,7 @@ impl<P: Ports> Group<P> {
         if !is_current {
             tracing::debug!(peer = %from, starts, "ignored messages of an earlier process of node {from}");
         }
+
         is_current && self.disk_loss_check.is_finished(self.view.now.instant)
     }
 
@@ -124,10 +125,11 @@ impl<P: Ports> Group<P> {
             if self.disk_loss_check.is_verified_by(peer) {
                 // This peer has already checked the disk and found no loss. If its refusal counted now, one member
                 // could stop every other node at any time.
-                return self
-                    .refusals
+                self.refusals
                     .on_refusal(peer, refusal, self.view.now.instant);
+                return;
             }
+
             let refusal = Box::new(refusal.clone());
             self.fail(NodeFailure::LostAcknowledged { peer, refusal });
         }
@@ -151,6 +153,7 @@ fn highest_durable_claim(raft: &Raft, from: NodeId, frames: &[Frame]) -> Option<
             message: message.clone(),
         };
         raft.validate(&envelope).ok()?;
+
         let Message::Durable(message) = &envelope.message else {
             return None;
         };
@@ -166,5 +169,6 @@ fn highest_durable_claim(raft: &Raft, from: NodeId, frames: &[Frame]) -> Option<
         };
         (through <= raft.last().index).then_some(Claim { term, through })
     };
+
     frames.iter().filter_map(claim).max()
 }

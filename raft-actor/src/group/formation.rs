@@ -53,6 +53,7 @@ impl ClusterFormation {
                 .map(|(id, folder)| (id.0, bytes(folder.0)))
                 .collect(),
         };
+
         // Encoding plain numbers into memory cannot fail. If it did, all nodes would refuse the resulting empty entry.
         rmp_serde::to_vec(&encoded)
             .map(Bytes::from)
@@ -64,11 +65,16 @@ impl ClusterFormation {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let encoded: EncodedFormation = rmp_serde::from_slice(bytes).ok()?;
+        if encoded.version != ENCODING_VERSION {
+            return None;
+        }
+
         let number = |bytes: serde_bytes::ByteArray<16>| u128::from_be_bytes(bytes.into_array());
-        let members = encoded.members.into_iter();
-        (encoded.version == ENCODING_VERSION).then(|| Self {
+        Some(Self {
             cluster: ClusterId(number(encoded.cluster)),
-            members: members
+            members: encoded
+                .members
+                .into_iter()
                 .map(|(id, folder)| (NodeId(id), Incarnation(number(folder))))
                 .collect(),
         })
@@ -116,10 +122,8 @@ impl FormationState {
 
     /// Returns the ids of all data folders, or `None` until every peer has answered.
     pub(crate) fn folder_ids(&self) -> Option<BTreeMap<NodeId, Incarnation>> {
-        self.missing_peers()
-            .next()
-            .is_none()
-            .then(|| self.data_folder_ids.clone())
+        let is_complete = self.missing_peers().next().is_none();
+        is_complete.then(|| self.data_folder_ids.clone())
     }
 }
 
@@ -133,6 +137,7 @@ impl<P: Ports> Group<P> {
         if forming.is_saving {
             return;
         }
+
         let mut own = Abilities::default();
         own.set_cluster_name(&self.view.config.cluster_name);
         for (id, peer) in &mut self.view.peers {
@@ -145,22 +150,27 @@ impl<P: Ports> Group<P> {
                 peer.disconnect_reason = Some(why.to_owned());
             }
         }
+
         let Some(members) = forming.folder_ids() else {
             return;
         };
         forming.is_saving = true;
+
         let known = initial_configuration(members, &self.view.known_members.configured_addresses);
         let highest = known.highest_id();
         self.view.known_members.recorded = known.clone();
         self.ports
             .local()
             .set_members(self.view.known_members.initial_members(), highest);
+
         let update = MetadataUpdate {
             known: Some(known),
             ..MetadataUpdate::default()
         };
-        let then = AfterMetadataWrite::StartRaft;
-        self.ports.start(Task::Record { update, then });
+        self.ports.start(Task::Record {
+            update,
+            then: AfterMetadataWrite::StartRaft,
+        });
     }
 
     /// Starts Raft, now that the list of members is durable. From now on, this node votes and acknowledges entries.
@@ -171,11 +181,13 @@ impl<P: Ports> Group<P> {
         else {
             return;
         };
+
         let recovered = std::mem::take(recovered);
         let cluster = *cluster;
         let known = &self.view.known_members.recorded;
         tracing::info!(nodes = known.voters.len(), "all listed nodes have answered");
         self.clock.start();
+
         match create_protocol(&mut self.view.core_config, known, recovered, cluster) {
             Ok(raft) => {
                 self.view.life = Lifecycle::Running(Box::new(raft));
@@ -206,15 +218,19 @@ impl<P: Ports> Group<P> {
 
     /// Reads the cluster id from the first log entry, which has just been committed.
     pub(crate) fn on_first_entry_committed(&mut self, entry: &raft_core::Entry) {
-        let formation = (entry.kind == EntryKind::Birth)
-            .then(|| ClusterFormation::decode(&entry.data))
-            .flatten();
+        let formation = match entry.kind {
+            EntryKind::Birth => ClusterFormation::decode(&entry.data),
+            _ => None,
+        };
         let Some(ClusterFormation { cluster, members }) = formation else {
-            return self.fail(NodeFailure::Birth(entry.id.index));
+            self.fail(NodeFailure::Birth(entry.id.index));
+            return;
         };
         if self.view.known_members.recorded.folders() != members {
-            return self.fail(NodeFailure::OtherBirth { cluster });
+            self.fail(NodeFailure::OtherBirth { cluster });
+            return;
         }
+
         tracing::info!(%cluster, nodes = members.len(), "formed a new cluster");
         self.set_cluster_id(cluster);
     }
@@ -222,12 +238,15 @@ impl<P: Ports> Group<P> {
     fn set_cluster_id(&mut self, cluster: ClusterId) {
         self.view.cluster = Some(cluster);
         self.ports.local().set_cluster(cluster);
+
         let update = MetadataUpdate {
             cluster: Some(cluster),
             ..MetadataUpdate::default()
         };
-        let then = AfterMetadataWrite::DoNothing;
-        self.ports.start(Task::Record { update, then });
+        self.ports.start(Task::Record {
+            update,
+            then: AfterMetadataWrite::DoNothing,
+        });
     }
 
     /// Handles the cluster id in a restored snapshot. The first log entry, which also contains the id, may have been
@@ -243,14 +262,17 @@ impl<P: Ports> Group<P> {
     /// Starts reading the first entry from the log. This is needed if the entry was committed before this process
     /// started.
     pub(crate) fn read_first_entry(&mut self) {
-        if !std::mem::replace(&mut self.view.is_reading_first_entry, true) {
-            let read = ReadEntries {
-                from: LogIndex(1),
-                through: LogIndex(1),
-                bytes_max: 1,
-            };
-            self.ports.start(Task::ReadLog(None, read));
+        if self.view.is_reading_first_entry {
+            return;
         }
+        self.view.is_reading_first_entry = true;
+
+        let read = ReadEntries {
+            from: LogIndex(1),
+            through: LogIndex(1),
+            bytes_max: 1,
+        };
+        self.ports.start(Task::ReadLog(None, read));
     }
 
     pub(crate) fn on_first_entry_read(
@@ -286,8 +308,10 @@ pub(crate) fn create_protocol(
             cluster,
             members: known.folders(),
         };
-        (config.initial, config.birth) = (known.clone(), Some(formation.encode()));
+        config.initial = known.clone();
+        config.birth = Some(formation.encode());
     }
+
     Raft::new(config.clone(), recovered).map_err(NodeFailure::Config)
 }
 
@@ -321,9 +345,11 @@ mod tests {
         forming.add_peer(ids[1], Incarnation(20));
         assert_eq!(forming.missing_peers().collect::<Vec<_>>(), [ids[2]]);
         assert_eq!(forming.folder_ids(), None);
+
         forming.remove_peer(ids[1]);
         forming.add_peer(ids[2], Incarnation(30));
         assert_eq!(forming.folder_ids(), None);
+
         forming.add_peer(ids[1], Incarnation(21));
         assert_eq!(forming.folder_ids().unwrap()[&ids[1]], Incarnation(21));
     }

@@ -33,10 +33,11 @@ pub(crate) struct HealthMonitor {
 type Pending<T> = Option<(T, u32)>;
 
 fn count_check<T: Copy + PartialEq>(pending: &mut Pending<T>, current: Option<T>) {
-    let earlier = pending
-        .filter(|it| Some(it.0) == current)
-        .map_or(0, |it| it.1);
-    *pending = current.map(|it| (it, earlier.saturating_add(1)));
+    let earlier = match *pending {
+        Some((operation, checks)) if current == Some(operation) => checks,
+        _ => 0,
+    };
+    *pending = current.map(|operation| (operation, earlier.saturating_add(1)));
 }
 
 /// Sorts the certificate that expires first to the front. The expiry of the CA stops nothing, so it comes last.
@@ -54,8 +55,10 @@ impl<P: Ports> Group<P> {
         let view = &self.view;
         let health = &mut self.health;
         let shared = &self.observer.shared;
+
         let index = self.memory.beginning_index();
         count_check(&mut health.beginning, (index > 0).then_some(index));
+
         let oldest = self.observer.pending_writes.front().copied();
         count_check(&mut health.oldest_write, oldest);
         if let Some(((_, since), SLOW_CHECKS)) = health.oldest_write {
@@ -64,18 +67,23 @@ impl<P: Ports> Group<P> {
                 "this node's disk has not finished a write: until it does, the node acknowledges nothing"
             );
         }
+
         let folder = view.config.data_folder();
         let addresses = |id| view.peer_addresses(id, self.ports.local().addresses(id));
         *shared.missing_leader.borrow_mut() = health.leaderless.check(view, folder, addresses);
         shared.is_outnumbered.set(self.search.is_outnumbered(view));
         shared.unfit_to_lead.replace(self.unfit_to_lead());
+
         self.publish_warnings();
         self.log_tolerance();
     }
 
     /// Collects the warnings, publishes them for the handle and in the metrics, and returns them.
     pub(crate) fn publish_warnings(&self) -> Vec<HealthWarning> {
-        let is_locked = self.health.beginning.is_some_and(|it| it.1 > SLOW_CHECKS);
+        let is_locked = self
+            .health
+            .beginning
+            .is_some_and(|(_, checks)| checks > SLOW_CHECKS);
         let space = self.view.space.status(self.ports.applied().index);
         let own = [
             is_locked.then_some(HealthWarning::DatabaseLocked),
@@ -88,6 +96,7 @@ impl<P: Ports> Group<P> {
             space.and_then(|(_, warning)| warning),
             self.keep_log_warning(),
         ];
+
         let mut warnings: Vec<_> = own
             .into_iter()
             .chain(self.view.space.log_warnings())
@@ -98,7 +107,9 @@ impl<P: Ports> Group<P> {
         warnings.sort_by_key(|it| (it.urgency(), it.kind(), certificate_order(it)));
         warnings.dedup_by_key(|it| it.kind());
 
-        self.observer.metrics.update_space(space.map(|it| it.0));
+        self.observer
+            .metrics
+            .update_space(space.map(|(space, _)| space));
         self.observer.metrics.update_warnings(&warnings);
         let previous = self.observer.shared.warnings.replace(warnings.clone());
 
@@ -113,8 +124,11 @@ impl<P: Ports> Group<P> {
 
     fn certificate_warnings(&self) -> impl Iterator<Item = HealthWarning> {
         let now = UNIX_EPOCH + Duration::from_millis(self.view.now.unix_time_ms);
-        let certificates = self.ports.local().certificates().into_iter();
-        certificates.filter_map(move |certificate| HealthWarning::of_certificate(certificate, now))
+        self.ports
+            .local()
+            .certificates()
+            .into_iter()
+            .filter_map(move |certificate| HealthWarning::of_certificate(certificate, now))
     }
 
     fn log_tolerance(&mut self) {

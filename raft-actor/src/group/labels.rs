@@ -23,10 +23,13 @@ impl<P: Ports> Group<P> {
     pub(crate) fn set_label(&mut self, SetLabel(name, value): SetLabel) -> Result<(), LabelError> {
         let mut labels = self.reporter.labels.clone().unwrap_or_default();
         set(&mut labels, name, value);
-        match size_bytes(&labels) {
-            bytes if bytes > MAX_LABEL_BYTES => return Err(LabelError::TooLarge(bytes)),
-            _ => self.reporter.labels = Some(labels),
+
+        let bytes = size_bytes(&labels);
+        if bytes > MAX_LABEL_BYTES {
+            return Err(LabelError::TooLarge(bytes));
         }
+
+        self.reporter.labels = Some(labels);
         self.publish_labels();
         Ok(())
     }
@@ -47,13 +50,15 @@ impl<P: Ports> Group<P> {
 
     /// Handles the bytes that follow the fields of a peer's status report.
     pub(crate) fn receive_labels(&mut self, from: NodeId, data: &[u8]) {
-        let labels = rmp_serde::from_slice(data).ok();
-        let labels = labels.filter(|labels| size_bytes(labels) <= MAX_LABEL_BYTES);
-        let labels = Some(labels.unwrap_or_default());
+        let labels: Labels = rmp_serde::from_slice(data)
+            .ok()
+            .filter(|labels| size_bytes(labels) <= MAX_LABEL_BYTES)
+            .unwrap_or_default();
+
         if let Some(peer) = self.view.peers.get_mut(&from)
-            && peer.record.labels != labels
+            && peer.record.labels.as_ref() != Some(&labels)
         {
-            peer.record.labels = labels;
+            peer.record.labels = Some(labels);
             self.publish_labels();
         }
     }
@@ -69,22 +74,30 @@ impl<P: Ports> Group<P> {
                 }
                 Some(labels)
             }
-            None => (id == self.view.id).then(|| self.reporter.labels.clone().unwrap_or_default()),
+            None if id == self.view.id => Some(self.reporter.labels.clone().unwrap_or_default()),
+            None => None,
         }
     }
 
     /// Called when labels, the leader or the members may have changed.
     pub(crate) fn publish_labels(&self) {
         let leader = self.view.leader();
-        let peers = self.view.peers.iter();
-        let peers = peers.filter(|(id, peer)| !peer.is_provisional || leader == Some(**id));
-        let ids = peers.map(|(id, _)| *id).chain([self.view.id]);
-        let members: BTreeMap<_, _> = ids
+        let members: BTreeMap<_, _> = self
+            .view
+            .peers
+            .iter()
+            .filter(|(id, peer)| !peer.is_provisional || leader == Some(**id))
+            .map(|(id, _)| *id)
+            .chain([self.view.id])
             .filter_map(|id| Some((id, self.labels_of(id)?)))
             .collect();
         let leader = leader.filter(|id| members.contains_key(id));
         let new = ClusterLabels { leader, members };
-        let shared = &self.observer.shared.labels;
-        shared.send_if_modified(|old| std::mem::replace(old, new) != *old);
+
+        self.observer.shared.labels.send_if_modified(|old| {
+            let differs = *old != new;
+            *old = new;
+            differs
+        });
     }
 }

@@ -47,32 +47,37 @@ impl LeaderlessMonitor {
         };
         let configuration = raft.configuration();
         let voters = &configuration.voters | &configuration.voters_outgoing;
+
         let limit = view.offline_timeout().max(MIN_PING_TIMEOUT);
         let answers = |peer: &Peer<L>| {
             let round_trip = peer.link.stats().round_trip;
             peer.connected && round_trip.is_none_or(|trip| trip.last < limit)
         };
-        let is_missing = |id: &NodeId| {
-            let peer = view.peers.get(id);
-            *id != view.id && !peer.is_some_and(answers)
-        };
+        let is_missing = |id: &NodeId| *id != view.id && !view.peers.get(id).is_some_and(answers);
         let missing: BTreeSet<_> = voters.iter().copied().filter(is_missing).collect();
         self.set_missing_voters(&missing, now);
+
         if raft.leader().is_some() || voters.is_empty() {
-            (self.leaderless_since, self.next_log_at) = (None, None);
+            self.leaderless_since = None;
+            self.next_log_at = None;
             return None;
         }
         let since = *self.leaderless_since.get_or_insert(now);
+
         let is_quorum_lost = is_quorum_lost(configuration, &missing);
-        let mut left = &voters - &missing;
-        left.insert(view.id);
-        let left = Vec::from_iter(left);
         let refuses = |id: &NodeId| view.peers.get(id).is_some_and(|peer| peer.refuses);
         let refused_by: Vec<_> = missing.iter().copied().filter(refuses).collect();
         let may_recover = is_quorum_lost && refused_by.is_empty();
-        let folder = folder.filter(|_| may_recover);
-        let missing = self.missing_voters.iter();
-        let missing = missing.map(|(id, since)| MissingVoter {
+
+        let mut left = &voters - &missing;
+        left.insert(view.id);
+        let left: Vec<_> = left.into_iter().collect();
+        let recover = match folder {
+            Some(folder) if may_recover => Some(recovery_command(folder, &left)),
+            _ => None,
+        };
+
+        let missing = self.missing_voters.iter().map(|(id, since)| MissingVoter {
             id: *id,
             address: peer_addresses(*id).into_iter().next().unwrap_or_default(),
             lasted: now - *since,
@@ -86,9 +91,10 @@ impl LeaderlessMonitor {
             voters: voters.into_iter().collect(),
             missing: missing.collect(),
             is_quorum_lost,
-            recover: folder.map(|folder| recovery_command(folder, &left)),
+            recover,
             refused_by,
         };
+
         if self.should_log(since, now) {
             tracing::warn!("{explained}");
         }
@@ -127,10 +133,12 @@ fn is_quorum_lost(configuration: &Configuration, missing: &BTreeSet<NodeId>) -> 
 fn recovery_command(folder: &Path, left: &[NodeId]) -> String {
     let folder = folder.display().to_string();
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:@%".contains(char);
-    let folder = match folder.chars().all(is_plain) {
-        true => folder,
-        false => format!("'{}'", folder.replace('\'', r"'\''")),
+    let folder = if folder.chars().all(is_plain) {
+        folder
+    } else {
+        format!("'{}'", folder.replace('\'', r"'\''"))
     };
+
     let left: Vec<_> = left.iter().map(NodeId::to_string).collect();
     format!("raftctl recover {folder} --voters {}", left.join(","))
 }
@@ -162,6 +170,7 @@ mod tests {
                 "{voters} {missing:?}"
             );
         }
+
         // In a joint configuration, each half needs its own majority.
         let steps = [2, 3].map(|id| MemberChange::AddVoter(NodeId(id))).to_vec();
         let joint = apply(&Configuration::of([NodeId(1)]), &Change::Auto(steps)).unwrap();
@@ -192,6 +201,7 @@ mod tests {
              missing voters again. Only if their data is lost for good, stop the remaining nodes, and run this on the data folder of each: \
              `raftctl recover data/1 --voters 1`"
         );
+
         leader.refused_by = vec![NodeId(2)];
         let text = leader.to_string();
         assert!(text.ends_with(
@@ -199,14 +209,17 @@ mod tests {
              let it `join` again with an empty folder"
         ));
         assert!(!text.contains("recover"), "{text}");
+
         leader.refused_by.clear();
-        (leader.is_quorum_lost, leader.recover) = (false, None);
+        leader.is_quorum_lost = false;
+        leader.recover = None;
         leader.missing.truncate(1);
         assert!(
             leader
                 .to_string()
                 .ends_with("for 35 s (connection refused)")
         );
+
         leader.missing.clear();
         assert!(leader.to_string().ends_with("is connected to all 3 voters"));
     }
@@ -228,6 +241,7 @@ mod tests {
             watchdog.should_log(begin, now)
         });
         assert_eq!(due, [false, false, true, false, false, true]);
+
         watchdog.set_missing_voters(&node_set(&[2, 3]), begin);
         let later = begin + FIRST_LOG_DELAY;
         watchdog.set_missing_voters(&node_set(&[2, 4]), later);

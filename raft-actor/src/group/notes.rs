@@ -30,17 +30,19 @@ impl<P: Ports> Group<P> {
             Some(index) => self.notes.0.insert(name.to_owned(), index),
             None => self.notes.0.remove(name),
         };
-        if before != index {
-            let update = MetadataUpdate {
-                cursors: [(name.to_owned(), index)].into(),
-                ..MetadataUpdate::default()
-            };
-            self.ports.start(Task::Record {
-                update,
-                then: AfterMetadataWrite::DoNothing,
-            });
-            self.publish_notes();
+        if before == index {
+            return;
         }
+
+        let update = MetadataUpdate {
+            cursors: [(name.to_owned(), index)].into(),
+            ..MetadataUpdate::default()
+        };
+        self.ports.start(Task::Record {
+            update,
+            then: AfterMetadataWrite::DoNothing,
+        });
+        self.publish_notes();
     }
 
     /// Notes that the transaction up to `last` has failed, so that the next start applies its entries one by one.
@@ -50,10 +52,8 @@ impl<P: Ports> Group<P> {
 
     /// Deletes the note about a failed transaction once its entries are applied. Called on every tick.
     pub(crate) fn clear_failed_batch(&mut self) {
-        if self
-            .notes
-            .get(FAILED_BATCH)
-            .is_some_and(|last| last <= self.ports.applied().index)
+        if let Some(last) = self.notes.get(FAILED_BATCH)
+            && last <= self.ports.applied().index
         {
             self.set_note(FAILED_BATCH, None);
         }

@@ -72,8 +72,10 @@ impl PublishedState {
         let mut health = Health::from_view(&self.view.borrow(), self.apply_lag_entries.get());
         let is_running = matches!(health.why, None | Some(NotReady::Lagging { .. }));
         if is_running && self.is_outnumbered.get() {
-            let waiting_for = Vec::new();
-            (health.ready, health.why) = (false, Some(NotReady::Forming { waiting_for }));
+            health.ready = false;
+            health.why = Some(NotReady::Forming {
+                waiting_for: Vec::new(),
+            });
         }
         health
     }
@@ -165,8 +167,12 @@ impl StatusPublisher {
     pub(crate) fn on_writes_started(&mut self, persists: &[Persist], now: Instant) {
         let Some(last) = persists.last() else { return };
         self.pending_writes.push_back((last.write, now));
-        let entries = persists.iter().flat_map(|persist| persist.append.iter());
-        let bytes = entries.map(|entry| entry.size_bytes() as u64).sum();
+
+        let bytes = persists
+            .iter()
+            .flat_map(|persist| persist.append.iter())
+            .map(|entry| entry.size_bytes() as u64)
+            .sum();
         self.metrics.node.appended_bytes.increment(bytes);
     }
 
@@ -175,10 +181,13 @@ impl StatusPublisher {
         let done = self
             .pending_writes
             .partition_point(|(write, _)| *write <= through);
-        let Some((_, oldest)) = self.pending_writes.front().copied().filter(|_| done > 0) else {
+        if done == 0 {
             return;
-        };
+        }
+
+        let (_, oldest) = self.pending_writes[0];
         self.pending_writes.drain(..done);
+
         let took = since.saturating_duration_since(oldest);
         let writes = u32::try_from(done).unwrap_or(u32::MAX);
         self.metrics.node.write_batch_size.record_size(writes);
@@ -213,10 +222,12 @@ impl<P: Ports> Group<P> {
     pub(super) fn publish_status(&mut self) {
         let now = self.view.now.since_boot;
         self.view.serving.progress = self.ports.applied();
+
         let view = &self.view;
-        let raft = self.view.raft();
         let lagging = (!view.can_serve(view.id)).then(|| view.unapplied_count(view.id));
         self.observer.shared.apply_lag_entries.set(lagging);
+
+        let raft = view.raft();
         let view_key = ViewFingerprint {
             phase: std::mem::discriminant(&self.view.life),
             role: raft.map_or(Role::Follower, Raft::role),
@@ -238,12 +249,14 @@ impl<P: Ports> Group<P> {
                 self.observer.metrics.node.leader_changes.increment(1);
             }
         }
+
         let previous = self.observer.leader_state;
         let state = self.view.leader_state(previous, view_key.is_leaving);
         if state != previous {
             self.observer.leader_state = state;
             self.observer.shared.leader_state.send_replace(state);
         }
+
         if now >= self.observer.next_sample_at {
             self.observer.next_sample_at = now + SAMPLE_INTERVAL;
             self.check_health();
@@ -257,15 +270,22 @@ impl<P: Ports> Group<P> {
         let status = self.view.raft().map(Raft::status);
         let leading = status.as_ref().filter(|status| status.role == Role::Leader);
         let tolerance = leading.and_then(|status| self.view.failure_tolerance_from(status));
-        let peers = self.view.peers.iter().map(|(id, peer)| {
-            let lag = leading.and_then(|status| {
-                let follower = status.peers.iter().find(|follower| follower.id == *id)?;
-                Some(status.last.index.0.saturating_sub(follower.matched.0))
-            });
-            let healthy = leading.map(|status| self.view.unhealthy_reason(*id, status).is_none());
-            (*id, peer.link.stats(), lag.unwrap_or(0), healthy)
-        });
-        let peers: Vec<_> = peers.collect();
+
+        let peers: Vec<_> = self
+            .view
+            .peers
+            .iter()
+            .map(|(id, peer)| {
+                let lag = leading.and_then(|status| {
+                    let follower = status.peers.iter().find(|follower| follower.id == *id)?;
+                    Some(status.last.index.0.saturating_sub(follower.matched.0))
+                });
+                let healthy =
+                    leading.map(|status| self.view.unhealthy_reason(*id, status).is_none());
+                (*id, peer.link.stats(), lag.unwrap_or(0), healthy)
+            })
+            .collect();
+
         let applied = self.ports.applied().index.0;
         let waiting = self.queue.waiting_count();
         let metrics = &mut self.observer.metrics;
@@ -275,6 +295,7 @@ impl<P: Ports> Group<P> {
             .unapplied_bytes
             .set(self.memory.unapplied_bytes() as f64);
         metrics.update_tls_metrics(self.ports.local().tls_stats());
+
         if let Some(status) = &status {
             metrics.update_membership(&status.configuration, leading.is_some(), tolerance.as_ref());
         }
@@ -320,6 +341,7 @@ impl<P: Ports> Group<P> {
         let applied = self.ports.applied().index;
         let index = |field: fn(&Status) -> LogIndex| core.as_ref().map_or(LogIndex::ZERO, field);
         let commit = index(|core| core.commit);
+
         NodeStatus {
             id: self.view.id,
             incarnation: self.view.incarnation,

@@ -44,6 +44,7 @@ impl<P: Ports> Group<P> {
             PeerEvent::Accepted { peer, .. } | PeerEvent::Closed { peer, .. } => *peer,
             _ => return false,
         };
+
         let is_old = self
             .view
             .raft()
@@ -65,10 +66,16 @@ pub(crate) fn describe_only_member(
     recovered: &mut Recovered,
 ) {
     let in_log = recovered.configurations.last_mut().map(|(_, last)| last);
-    let in_snapshot = recovered.snapshot.as_mut();
-    let in_snapshot = in_snapshot.map(|it| Arc::make_mut(&mut it.configuration));
+    let in_snapshot = recovered
+        .snapshot
+        .as_mut()
+        .map(|snapshot| Arc::make_mut(&mut snapshot.configuration));
     let newest_first = [in_log, in_snapshot, known].into_iter().flatten();
-    for configuration in newest_first.take_while(|it| it.members() == [id].into()) {
+
+    for configuration in newest_first {
+        if configuration.members() != [id].into() {
+            break;
+        }
         if let Some(own) = configuration.about.get_mut(&id) {
             if let Some(address) = config.advertised_address() {
                 own.address = address;

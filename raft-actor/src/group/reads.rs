@@ -94,6 +94,7 @@ impl ReadLimiter {
         let Some(permit) = self.budget.try_reserve(0) else {
             return (DeferredReply::ready(run(Err(ReadError::Busy))), None);
         };
+
         let (reply, answer) = deferred_reply(on_drop);
         let answer = ReadReply {
             reply: Some(answer),
@@ -138,25 +139,22 @@ impl ReadLimiter {
     pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> AcceptedRead<LogIndex> {
         let ended = || Err(ReadError::NodeEnded);
         self.new_job(read.consistency, read.timeout, now, ended, |replica| {
-            Ok(replica?
-                .ok_or(ReadError::NoSuchMachine)?
-                .ledger
-                .last_applied()
-                .index)
+            let replica = replica?.ok_or(ReadError::NoSuchMachine)?;
+            Ok(replica.ledger.last_applied().index)
         })
     }
 
     pub(crate) fn direct(&self, consistency: Consistency, now: Instant) -> AcceptedRead<()> {
         let timeout = (consistency == Consistency::Stale).then_some(MAX_WAIT_FOR_OWN_WRITES);
         let ended = || Err(ReadError::NodeEnded);
-        let (reply, job) = self.new_job(consistency, timeout, now, ended, |it| it.map(drop));
-        (
-            reply,
-            job.map(|job| ReadJob {
-                is_direct: true,
-                ..job
-            }),
-        )
+        let (reply, mut job) = self.new_job(consistency, timeout, now, ended, |replica| {
+            replica.map(drop)
+        });
+
+        if let Some(job) = &mut job {
+            job.is_direct = true;
+        }
+        (reply, job)
     }
 
     pub(crate) fn resolve(
@@ -167,6 +165,7 @@ impl ReadLimiter {
         if id.sequence == 0 {
             return (DeferredReply::ready(Err(ProposeError::SequenceZero)), None);
         }
+
         let look_up = move |replica: Result<Option<ReadState<'_>>, ReadError>| match replica {
             Ok(Some(replica)) => match replica.ledger.lookup(id) {
                 Lookup::NoOutcomeYet => Ok(None),
@@ -212,10 +211,9 @@ impl PendingReads {
 
     /// Removes and returns the reads with the given ids. Reads that have already timed out are skipped.
     fn take_confirmed(&mut self, reads: Vec<ReadId>) -> Vec<ReadJob> {
-        let confirming = &mut self.confirming;
         reads
             .into_iter()
-            .filter_map(|read| confirming.remove(&read))
+            .filter_map(|read| self.confirming.remove(&read))
             .flatten()
             .collect()
     }
@@ -235,20 +233,24 @@ impl PendingReads {
     /// timeout of their own continue to wait.
     fn fail_expired(&mut self, now: Instant, is_forming: bool) -> Vec<ReadJob> {
         let is_late = |job: &mut ReadJob| {
-            job.deadline <= now && !(is_forming && job.timeout_starts_after_formation)
+            let awaits_formation = is_forming && job.timeout_starts_after_formation;
+            job.deadline <= now && !awaits_formation
         };
         let mut late: Vec<_> = self.awaiting_retry.extract_if(.., is_late).collect();
         self.confirming.retain(|_, jobs| {
             late.extend(jobs.extract_if(.., is_late));
             !jobs.is_empty()
         });
+
         self.awaiting_apply.retain(|reads| reads.expire(now));
         for job in late {
             job.time_out(now);
         }
-        match is_forming {
-            true => Vec::new(),
-            false => std::mem::take(&mut self.awaiting_retry),
+
+        if is_forming {
+            Vec::new()
+        } else {
+            std::mem::take(&mut self.awaiting_retry)
         }
     }
 
@@ -257,7 +259,8 @@ impl PendingReads {
         let waiting = self.awaiting_retry.iter_mut().chain(&mut self.queued);
         for job in waiting.filter(|job| job.timeout_starts_after_formation) {
             let timeout = job.deadline.saturating_duration_since(job.requested_at);
-            (job.requested_at, job.deadline) = (now, now + timeout);
+            job.requested_at = now;
+            job.deadline = now + timeout;
         }
     }
 
@@ -293,13 +296,17 @@ impl<P: Ports> Group<P> {
         if jobs.is_empty() {
             return;
         }
+
         let error = match &self.view.life {
             Lifecycle::Running(_) => {
                 let read = self.pending_reads.begin_confirming(jobs);
                 self.step(Input::ReadIndex(read));
                 return;
             }
-            Lifecycle::Forming { .. } => return self.pending_reads.awaiting_retry.extend(jobs),
+            Lifecycle::Forming { .. } => {
+                self.pending_reads.awaiting_retry.extend(jobs);
+                return;
+            }
             Lifecycle::Draining { .. } | Lifecycle::Closing => ReadError::NodeEnded,
             Lifecycle::Failed { why, .. } => ReadError::Failed(why.clone()),
         };
@@ -311,8 +318,10 @@ impl<P: Ports> Group<P> {
     /// Passes reads that Raft has confirmed to the actor that applies commands.
     pub(crate) fn on_read_ready(&mut self, ready: ReadReady) {
         let mut jobs = self.pending_reads.take_confirmed(ready.reads);
-        let lease = |ticks| self.clock.began().saturating_add(ticks_to_duration(ticks));
-        let until = ready.lease_until_ticks.map(lease);
+        let until = ready
+            .lease_until_ticks
+            .map(|ticks| self.clock.began().saturating_add(ticks_to_duration(ticks)));
+
         // The clock was read after these reads had arrived, so this check covers a pause of the process.
         if until.is_none_or(|until| self.view.now.since_boot < until) {
             jobs = self.deliver_direct_reads(ready.index, jobs);
@@ -320,12 +329,13 @@ impl<P: Ports> Group<P> {
             let direct = jobs.extract_if(.., |job| job.is_direct);
             self.pending_reads.awaiting_retry.extend(direct);
         }
+
         self.deliver_reads(ready.index, until, jobs);
     }
 
     /// Lets the direct reads among `jobs` wait for `index`, and returns the others.
     fn deliver_direct_reads(&mut self, index: LogIndex, mut jobs: Vec<ReadJob>) -> Vec<ReadJob> {
-        let direct = Vec::from_iter(jobs.extract_if(.., |job| job.is_direct));
+        let direct: Vec<_> = jobs.extract_if(.., |job| job.is_direct).collect();
         if !direct.is_empty() {
             let ready = ConfirmedReads::new(index, None, direct);
             self.pending_reads
@@ -340,6 +350,7 @@ impl<P: Ports> Group<P> {
         if jobs.is_empty() {
             return;
         }
+
         let mut ready = ConfirmedReads::new(index, until, jobs);
         ready.log_time_ms = self.view.log_clock.read(self.view.now.instant).ms;
         self.pending_reads
@@ -435,8 +446,10 @@ mod tests {
             (confirming.1, ReadTimeoutReason::NoLeader),
             (applying.1, ReadTimeoutReason::Behind),
         ] {
-            let waited = TIMEOUT;
-            let timed_out = ReadError::TimedOut { waited, why };
+            let timed_out = ReadError::TimedOut {
+                waited: TIMEOUT,
+                why,
+            };
             assert_eq!(caller.try_recv(), Ok(Some(timed_out)));
         }
     }

@@ -31,6 +31,7 @@ impl RefusalTracker {
             log_limiter: LogRateLimiter::default(),
             has_moved: false,
         };
+
         for reason in InvalidMessage::ALL {
             refused.counter("message", reason.name());
         }
@@ -42,6 +43,7 @@ impl RefusalTracker {
             refused.counter("frame", name);
         }
         refused.counter("connection", "broken");
+
         // `lost_acknowledged` is the only refusal that can contradict a peer's earlier handshake, so no other refusal
         // needs a counter.
         refused.counter("refusal", "lost_acknowledged");
@@ -51,6 +53,7 @@ impl RefusalTracker {
     /// Counts and logs a message that the protocol has refused.
     pub(crate) fn on_invalid(&mut self, from: NodeId, reason: InvalidMessage, now: Instant) {
         self.counter("message", reason.name()).increment(1);
+
         let Some(suppressed) = self.allow_log_line(now) else {
             return;
         };
@@ -78,6 +81,7 @@ impl RefusalTracker {
                 .raise_to(*times);
         }
         self.counter("connection", "broken").raise_to(stats.broken);
+
         for (name, times) in &stats.malformed {
             self.counter("frame", name).raise_to(*times);
         }
@@ -89,8 +93,9 @@ impl RefusalTracker {
 
     fn counter(&mut self, what: &'static str, reason: &'static str) -> &Counter {
         let labels = [("what", what), ("reason", reason)];
-        let new = || self.metrics.counter("raft_refused_total", &labels);
-        self.counters.entry((what, reason)).or_insert_with(new)
+        self.counters
+            .entry((what, reason))
+            .or_insert_with(|| self.metrics.counter("raft_refused_total", &labels))
     }
 
     /// Applies the rate limit for log lines. Returns `None` if no line may be logged now, and otherwise the number of
@@ -112,6 +117,7 @@ mod tests {
         let now = Instant::now();
         let lines = (0..10_000).filter(|_| refused.allow_log_line(now).is_some());
         assert_eq!(lines.count(), 10);
+
         let later = now + Duration::from_secs(10);
         assert_eq!(refused.allow_log_line(later), Some(9_990));
     }

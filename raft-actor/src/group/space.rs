@@ -53,10 +53,12 @@ struct MonitorState {
 impl MonitorState {
     /// Counts a measurement, and returns whether the node still recovers from a full disk.
     fn count_recovery(&mut self, folder: &FolderSpace) -> bool {
-        let is_full = self.log_warnings[1].is_some() && folder.reserve_bytes == 0;
-        let left = self.recovery_left.unwrap_or(RECOVERY_MEASUREMENTS);
-        self.recovery_left = Some(if is_full { left.saturating_sub(1) } else { 0 });
-        self.recovery_left > Some(0)
+        let [_, log_fills_disk] = &self.log_warnings;
+        let is_full = log_fills_disk.is_some() && folder.reserve_bytes == 0;
+        let before = self.recovery_left.unwrap_or(RECOVERY_MEASUREMENTS);
+        let left = if is_full { before.saturating_sub(1) } else { 0 };
+        self.recovery_left = Some(left);
+        left > 0
     }
 }
 
@@ -66,7 +68,7 @@ impl SpaceMonitor {
         Self {
             folder: config.data_folder().map(Into::into),
             snapshot_space: state.snapshot_space,
-            fixed_margin_bytes: fixed_bytes.filter(|_| state.has_machine),
+            fixed_margin_bytes: if state.has_machine { fixed_bytes } else { None },
             margin_settings: config.margin_settings(),
             ..Self::default()
         }
@@ -83,6 +85,7 @@ impl SpaceMonitor {
         let Some(folder) = self.measure().filter(|it| !it.has_partial_snapshot) else {
             return;
         };
+
         let bytes = self
             .snapshot_space
             .map(|space| space(folder.database_bytes));
@@ -91,6 +94,7 @@ impl SpaceMonitor {
             // The next checkpoint deletes a full snapshot.
             space.needed_bytes = space.needed_bytes.saturating_sub(folder.snapshot_bytes);
         }
+
         lock(&self.state).own = Some(space);
         self.update_log_room(&folder, space.needed_bytes);
         self.update_reserve(&folder);
@@ -100,6 +104,7 @@ impl SpaceMonitor {
         let usable = folder.free_bytes + folder.log_bytes;
         // A node that is far from having room for a snapshot needs its log all the more.
         let room_bytes = usable - snapshot_bytes.min(usable / 2);
+
         // A third is for the growth between two snapshots, and for the store's own files.
         let too_large = self
             .fixed_margin_bytes
@@ -116,6 +121,7 @@ impl SpaceMonitor {
                 free_bytes,
             }),
         ];
+
         lock(&self.state).log_room_bytes = Some(room_bytes);
         let previous = std::mem::replace(&mut lock(&self.state).log_warnings, warnings);
         for change in previous.into_iter().zip(warnings) {
@@ -135,7 +141,8 @@ impl SpaceMonitor {
             return;
         }
         if !self.needs_reserve() {
-            return FolderSpace::release_reserve(dir, None);
+            FolderSpace::release_reserve(dir, None);
+            return;
         }
 
         let offered = lock(&self.state).offered;
@@ -160,16 +167,22 @@ impl SpaceMonitor {
         let _measuring = lock(&self.measuring);
         let space = self.measure().map(|folder| {
             // The new database replaces the old one, and is assumed to be as large as the snapshot.
-            let growth = self
-                .snapshot_space
-                .map(|_| bytes.saturating_sub(folder.database_bytes));
-            Space::new(bytes.saturating_add(growth.unwrap_or(0)), &folder)
+            let growth = if self.snapshot_space.is_some() {
+                bytes.saturating_sub(folder.database_bytes)
+            } else {
+                0
+            };
+            Space::new(bytes.saturating_add(growth), &folder)
         });
         lock(&self.state).offered = space.map(|space| (last, space));
-        match space.zip(self.folder.as_deref()) {
-            Some((space, _)) if space.missing_bytes().is_some() => return Err(space),
-            Some((space, dir)) => FolderSpace::make_room(dir, space.needed_bytes),
-            None => {}
+
+        if let Some(space) = space
+            && let Some(dir) = self.folder.as_deref()
+        {
+            if space.missing_bytes().is_some() {
+                return Err(space);
+            }
+            FolderSpace::make_room(dir, space.needed_bytes);
         }
         Ok(())
     }
@@ -178,13 +191,20 @@ impl SpaceMonitor {
     /// leader's snapshot, the result describes that snapshot until `applied` reaches its last entry.
     pub(crate) fn status(&self, applied: LogIndex) -> Option<(Space, Option<HealthWarning>)> {
         let mut state = lock(&self.state);
-        state.offered.take_if(|(last, _)| *last <= applied);
-        let refused = state.offered.filter(|it| it.1.missing_bytes().is_some());
-        let space = refused.map(|(_, space)| space).or(state.own)?;
+        if state.offered.is_some_and(|(last, _)| last <= applied) {
+            state.offered = None;
+        }
+
+        let refused = state
+            .offered
+            .map(|(_, space)| space)
+            .filter(|space| space.missing_bytes().is_some());
+        let space = refused.or(state.own)?;
         let Space {
             needed_bytes,
             free_bytes,
         } = space;
+
         let is_low = free_bytes < needed_bytes.saturating_add(needed_bytes / 4);
         let warning = match refused {
             Some(_) => Some(HealthWarning::SnapshotRefused {
@@ -217,7 +237,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let monitor = SpaceMonitor::default();
         let mut folder = FolderSpace::measure(dir.path()).unwrap();
-        (folder.free_bytes, folder.log_bytes) = (70, 30);
+        folder.free_bytes = 70;
+        folder.log_bytes = 30;
+
         let rooms = [0, 20, 90].map(|snapshot_bytes| {
             monitor.update_log_room(&folder, snapshot_bytes);
             monitor.log_room_bytes()
@@ -237,6 +259,7 @@ mod tests {
         folder.free_bytes = 12 << 20;
         monitor.update_log_room(&folder, 0);
         monitor.check_offer(LogIndex(9), 1).unwrap();
+
         let has_reserve = [8, 9].map(|applied| {
             monitor.status(LogIndex(applied));
             monitor.update_reserve(&folder);
@@ -254,7 +277,9 @@ mod tests {
                 ..SpaceMonitor::default()
             };
             let mut folder = monitor.measure().unwrap();
-            (folder.free_bytes, folder.log_bytes) = (4 << 20, first_log_mib << 20);
+            folder.free_bytes = 4 << 20;
+            folder.log_bytes = first_log_mib << 20;
+
             let created_at = (1..100).find(|_| {
                 monitor.update_log_room(&folder, 0);
                 monitor.update_reserve(&folder);

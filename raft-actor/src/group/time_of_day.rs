@@ -41,13 +41,16 @@ impl<P: Ports> Group<P> {
         let Some(term) = self.view.raft().map(|raft| raft.term()) else {
             return false;
         };
-        if let Some((_, offset_ms)) = self.system_clock.written.filter(|it| it.0 == term) {
+        if let Some((written_in, offset_ms)) = self.system_clock.written
+            && written_in == term
+        {
             return offset_ms.abs_diff(reading.offset_ms()) >= MAX_DRIFT_MS;
         }
+
         // The unapplied entries of earlier leaders may switch the version. If they do not, all nodes skip the entry.
         let applied = self.ports.applied();
-        applied.versions.library >= TIME_OF_DAY_VERSION
-            || applied.term < term && !self.view.log_clock.is_unused()
+        let may_switch = applied.term < term && !self.view.log_clock.is_unused();
+        applied.versions.library >= TIME_OF_DAY_VERSION || may_switch
     }
 
     /// Appends encoded requests, after a clock entry if one is due. The result describes only the requests.
@@ -56,6 +59,7 @@ impl<P: Ports> Group<P> {
         if !self.is_reading_due(reading) {
             return self.step(Input::Propose(requests));
         }
+
         requests.insert(0, reading.to_entry());
         let mut proposed = self.append_with_reading(requests, reading);
         if let Some(Proposed::Appended {
@@ -64,7 +68,8 @@ impl<P: Ports> Group<P> {
             ..
         }) = &mut proposed
         {
-            (*first_index, *entry_count) = (first_index.next(), *entry_count - 1);
+            *first_index = first_index.next();
+            *entry_count -= 1;
         }
         proposed
     }
@@ -72,11 +77,11 @@ impl<P: Ports> Group<P> {
     /// Appends the entry that switches the cluster to `versions`.
     pub(crate) fn append_switch(&mut self, versions: Versions) -> Option<Proposed> {
         let reading = self.read_clock();
-        match versions.library >= TIME_OF_DAY_VERSION {
-            true => self.append_with_reading(vec![reading.to_switch(versions)], reading),
-            false => self.step(Input::Propose(vec![
-                versions.to_switch(reading.log_time_ms),
-            ])),
+        if versions.library >= TIME_OF_DAY_VERSION {
+            self.append_with_reading(vec![reading.to_switch(versions)], reading)
+        } else {
+            let entry = versions.to_switch(reading.log_time_ms);
+            self.step(Input::Propose(vec![entry]))
         }
     }
 
@@ -94,19 +99,27 @@ impl<P: Ports> Group<P> {
 
     /// Compares this node's system clock with those of its peers. Called with every tick.
     pub(crate) fn check_system_clock(&mut self) {
-        let now = self.view.now;
+        let now = self.view.now.instant;
         let state = &mut self.system_clock;
-        let peers = self.view.peers.keys();
-        let differences = peers.filter_map(|id| self.view.clock_difference_ms(*id));
+
+        let differences = self
+            .view
+            .peers
+            .keys()
+            .filter_map(|id| self.view.clock_difference_ms(*id));
         let Some(ahead_ms) = find_clock_error_ms(differences) else {
-            (state.differs_since, state.warning) = (None, None);
+            state.differs_since = None;
+            state.warning = None;
             return;
         };
-        if now.instant >= *state.differs_since.get_or_insert(now.instant) + MIN_DIFFERENCE_TIME {
+
+        let since = *state.differs_since.get_or_insert(now);
+        if now >= since + MIN_DIFFERENCE_TIME {
             let warning = HealthWarning::WrongClock { ahead_ms };
-            if state.warning.replace(warning).is_none() {
+            if state.warning.is_none() {
                 tracing::warn!("{warning}");
             }
+            state.warning = Some(warning);
         }
     }
 }
@@ -117,9 +130,11 @@ fn find_clock_error_ms(differences: impl Iterator<Item = i64> + Clone) -> Option
         .clone()
         .filter(|ms| ms.unsigned_abs() >= MAX_CLOCK_ERROR_MS);
     let is_majority = 2 * large.clone().count() > differences.count();
-    large
-        .min_by_key(|ms| ms.unsigned_abs())
-        .filter(|_| is_majority)
+    if !is_majority {
+        return None;
+    }
+
+    large.min_by_key(|ms| ms.unsigned_abs())
 }
 
 #[cfg(test)]
@@ -149,22 +164,25 @@ mod tests {
         let term = leader.raft().unwrap().term();
         let mut node = crate::simulation::Node::from_view(&mut leader);
         let earlier = Term(term.0 - 1);
-        let (log, index) = (
-            MemoryDisk::new().open(None).unwrap().store.reader(),
-            LogIndex(5),
-        );
+
+        let log = MemoryDisk::new().open(None).unwrap().store.reader();
+        let index = LogIndex(5);
         let used = ApplyProgress {
             index,
             ..ApplyProgress::default()
         };
         node.group().view.log_clock = LogClock::recover(&*log, &used, index).unwrap();
+
         for (library, applied_term, written_in, expected) in [
             (3, term, Some(term), false),
             (3, term, Some(earlier), true),
             (2, term, None, false),
             (2, earlier, None, true),
         ] {
-            node.set_progress(|it| (it.versions.library, it.term) = (library, applied_term));
+            node.set_progress(|progress| {
+                progress.versions.library = library;
+                progress.term = applied_term;
+            });
             let reading = node.group().read_clock();
             node.group().system_clock.written = written_in.map(|term| (term, reading.offset_ms()));
             assert_eq!(

@@ -28,20 +28,28 @@ impl<P: Ports> Group<P> {
         let Some(due_ms) = applied.timer_due_ms else {
             return;
         };
+
         let is_current = self
             .view
             .raft()
             .is_some_and(|raft| raft.term() == applied.term);
-        let is_pending = self.timer.last_entry > Some(LogId::new(applied.term, applied.index));
+        let last_applied = LogId::new(applied.term, applied.index);
+        let is_pending = self
+            .timer
+            .last_entry
+            .is_some_and(|entry| entry > last_applied);
         if !self.view.leads() || !is_current || is_pending {
             return;
         }
+
         let now_ms = self.log_time_ms();
         if now_ms < due_ms {
             return;
         }
+
         if applied.versions.library < RECORDS_VERSION {
-            if !std::mem::replace(&mut self.timer.has_warned, true) {
+            if !self.timer.has_warned {
+                self.timer.has_warned = true;
                 tracing::warn!(
                     "a deadline of the state machine is due, but timers need version {RECORDS_VERSION} of the library: \
                      upgrade all members, and run `raftctl upgrade` if `automatic_upgrade` is off"
@@ -49,6 +57,7 @@ impl<P: Ports> Group<P> {
             }
             return;
         }
+
         self.timer.last_entry = self.write_empty_entry(TIMER_SESSION);
     }
 }

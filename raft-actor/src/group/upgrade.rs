@@ -63,7 +63,9 @@ impl UpgradeState {
 
     /// Records which versions are in use. Returns whether they have changed.
     pub(crate) fn set_used_versions(&mut self, versions: Versions) -> bool {
-        std::mem::replace(&mut self.used_versions, versions) != versions
+        let has_changed = self.used_versions != versions;
+        self.used_versions = versions;
+        has_changed
     }
 
     /// Whether the cluster has switched to newer versions, after which nodes that run the library's first release
@@ -79,30 +81,43 @@ impl UpgradeState {
         progress: &ApplyProgress,
     ) -> Option<Versions> {
         let is_behind = progress.supported != progress.versions && !progress.is_waiting_for_upgrade;
-        let raft = view.raft().filter(|_| is_behind && view.leads())?;
+        if !is_behind || !view.leads() {
+            return None;
+        }
+        let raft = view.raft()?;
+        let is_unused = view.log_clock.is_unused();
+
         // Until this leader has applied the entries of earlier leaders, it does not know whether they switched
         // versions.
-        let is_new = view.log_clock.is_unused() && progress.term < raft.term();
+        let is_new = is_unused && progress.term < raft.term();
         if !is_new && (progress.term < raft.term() || raft.change_is_under_way()) {
             return None;
         }
-        let limit = match (self.is_automatic, view.log_clock.is_unused()) {
-            (true, is_unused) if is_unused || !self.is_held => progress.supported,
+
+        let may_upgrade = is_unused || !self.is_held;
+        let needs_timers = self.starts_with_timers && (is_unused || self.has_founded);
+        let limit = if self.is_automatic && may_upgrade {
+            progress.supported
+        } else if !self.is_automatic && needs_timers {
             // Timers need this version, and a new cluster has no earlier release to roll back to.
-            (false, is_unused) if self.starts_with_timers && (is_unused || self.has_founded) => {
-                Versions {
-                    library: RECORDS_VERSION,
-                    machine: 0,
-                }
+            Versions {
+                library: RECORDS_VERSION,
+                machine: 0,
             }
-            _ => return None,
+        } else {
+            return None;
         };
-        let members = raft.configuration().members().into_iter();
-        let others = members.filter(|id| *id != view.id);
-        let supported = others.map(|id| supported_by(id, view, is_new));
-        let all = supported.fold(limit, Versions::min);
+
+        let all = raft
+            .configuration()
+            .members()
+            .into_iter()
+            .filter(|id| *id != view.id)
+            .map(|id| supported_by(id, view, is_new))
+            .fold(limit, Versions::min);
         let to = progress.versions.max(all);
-        (to != progress.versions && self.last_switch != Some((raft.term(), to))).then_some(to)
+        let is_due = to != progress.versions && self.last_switch != Some((raft.term(), to));
+        is_due.then_some(to)
     }
 
     /// Returns the library version for which to encode a command that is proposed now. Returns `None` while the log may
@@ -117,11 +132,13 @@ impl UpgradeState {
         if applied >= NESTED_OPTIONS_VERSION {
             return Some(applied);
         }
+
         let term = view.raft()?.term();
         let leader = view.leader()?;
         if let Some(peer) = view.peers.get(&leader).filter(|peer| peer.reports()) {
             return Some(applied.max(peer.report()?.library?));
         }
+
         let switches = self
             .last_switch
             .is_some_and(|(of, to)| of == term && to.library > applied);
@@ -138,7 +155,10 @@ impl<P: Ports> Group<P> {
         if self.version_upgrade.set_used_versions(progress.versions) {
             self.disconnect_old_peers();
         }
-        self.version_upgrade.has_founded |= self.view.leads() && self.view.log_clock.is_unused();
+        if self.view.leads() && self.view.log_clock.is_unused() {
+            self.version_upgrade.has_founded = true;
+        }
+
         let Some(to) = self.version_upgrade.next_due(&self.view, &progress) else {
             return;
         };
@@ -163,14 +183,16 @@ impl<P: Ports> Group<P> {
     /// Whether this node leads, and its log may have an unapplied switch to a newer version of the state machine.
     pub(crate) fn may_have_unapplied_switch(&self) -> bool {
         let view = &self.view;
-        let applied = &self.view.serving.progress;
+        if !view.is_switch_pending() || !view.leads() {
+            return false;
+        }
+
+        let applied = &view.serving.progress;
         let is_unapplied = |(term, to): (Term, Versions)| {
             term == applied.term && to.machine > applied.versions.machine
         };
-        view.is_switch_pending()
-            && view.leads()
-            && (view.raft().is_some_and(|raft| applied.term < raft.term())
-                || self.version_upgrade.last_switch.is_some_and(is_unapplied))
+        let may_have_earlier_entries = view.raft().is_some_and(|raft| applied.term < raft.term());
+        may_have_earlier_entries || self.version_upgrade.last_switch.is_some_and(is_unapplied)
     }
 
     /// Stops sending to peers that run the library's first release, once the cluster has switched versions.
@@ -178,9 +200,14 @@ impl<P: Ports> Group<P> {
         if !self.version_upgrade.has_switched() {
             return;
         }
-        let peers = self.view.peers.iter();
-        let old = peers.filter(|(_, peer)| peer.connected && peer.is_first_release);
-        let old: Vec<NodeId> = old.map(|(id, _)| *id).collect();
+
+        let old: Vec<NodeId> = self
+            .view
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.connected && peer.is_first_release)
+            .map(|(id, _)| *id)
+            .collect();
         for id in old {
             self.disconnect_old_peer(id);
         }
@@ -197,8 +224,10 @@ impl<P: Ports> Group<P> {
     pub(crate) fn disconnect_old_peer(&mut self, id: NodeId) {
         let why = "its program is too old for the version that the cluster uses: start it with the newer program";
         tracing::error!(peer = %id, "sending nothing more to node {id}: {why}");
+
         if let Some(peer) = self.view.peers.get_mut(&id) {
-            (peer.connected, peer.disconnect_reason) = (false, Some(why.to_owned()));
+            peer.connected = false;
+            peer.disconnect_reason = Some(why.to_owned());
         }
         self.observer.invalidate_view();
     }
@@ -210,30 +239,37 @@ impl<P: Ports> Group<P> {
         if progress.is_waiting_for_upgrade {
             return Some(HealthWarning::ProgramTooOld);
         }
+
         let is_behind = progress.supported != progress.versions;
         // A node that replays its log may not have reached the switch yet.
         let is_current = self.view.raft()?.term() == progress.term && self.view.leader().is_some();
         if self.version_upgrade.is_automatic || !is_behind || !is_current {
             return None;
         }
+
         let fires_timers = progress.versions.library >= RECORDS_VERSION;
         let has_waiting_timer = !fires_timers && progress.timer_due_ms.is_some();
-        (has_waiting_timer || self.version_status().missing.is_empty())
-            .then_some(HealthWarning::UpgradeNotAllowed { fires_timers })
+        let should_warn = has_waiting_timer || self.version_status().missing.is_empty();
+        should_warn.then_some(HealthWarning::UpgradeNotAllowed { fires_timers })
     }
 
     pub(crate) fn version_status(&self) -> VersionStatus {
         let view = &self.view;
         let progress = self.ports.applied();
         let members = view.raft().map(|raft| raft.configuration().members());
-        let others = members.into_iter().flatten().filter(|id| *id != view.id);
-        let is_missing = |id: &NodeId| !supported_by(*id, view, false).supports(progress.supported);
+        let missing = members
+            .into_iter()
+            .flatten()
+            .filter(|id| *id != view.id)
+            .filter(|id| !supported_by(*id, view, false).supports(progress.supported))
+            .collect();
+
         VersionStatus {
             machine: progress.versions.machine,
             library: progress.versions.library,
             supported_machine: progress.supported.machine,
             supported_library: progress.supported.library,
-            missing: others.filter(is_missing).collect(),
+            missing,
             automatic: self.version_upgrade.is_automatic,
             waits_for_program: progress.is_waiting_for_upgrade,
         }
@@ -245,6 +281,7 @@ pub(crate) fn has_version_switch(message: &Message) -> bool {
     let Message::Open(OpenMessage::AppendEntries(append)) = message else {
         return false;
     };
+
     let is_switch = |entry: &Entry| {
         entry.kind == EntryKind::Command && VersionSwitch::decode(&entry.data).is_some()
     };
@@ -254,17 +291,22 @@ pub(crate) fn has_version_switch(message: &Message) -> bool {
 /// Returns the versions that a peer supports. A disconnected peer may come back with an older release, so it counts as
 /// supporting only the initial versions, unless `even_offline` is set.
 fn supported_by<L>(id: NodeId, view: &GroupView<L>, even_offline: bool) -> Versions {
-    let peer = view.peers.get(&id).filter(|p| p.connected || even_offline);
-    peer.map_or_else(Versions::default, |peer| Versions::of(peer.abilities))
+    match view.peers.get(&id) {
+        Some(peer) if peer.connected || even_offline => Versions::of(peer.abilities),
+        _ => Versions::default(),
+    }
 }
 
 impl Versions {
     /// Returns the versions that a node supports, given the abilities from its handshake. Nodes with library version 1
     /// do not send that number, so it is inferred from the `VERSION_SWITCH` feature.
     pub(crate) fn of(abilities: Abilities) -> Self {
-        let implied = u32::from(abilities.has(Abilities::VERSION_SWITCH));
+        let library = match abilities.library_version {
+            0 if abilities.has(Abilities::VERSION_SWITCH) => 1,
+            version => version,
+        };
         Self {
-            library: abilities.library_version.max(implied),
+            library,
             machine: abilities.machine_version,
         }
     }
@@ -277,7 +319,8 @@ impl Versions {
             | Abilities::REPORTS
             | Abilities::COMPARISONS
             | Abilities::KEEPS_DISPUTED_STATE;
-        (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
+        abilities.library_version = self.library;
+        abilities.machine_version = self.machine;
     }
 }
 
@@ -304,6 +347,7 @@ mod tests {
             NEWER_VERSIONS.add_to_abilities(&mut peer.abilities);
         }
         set_connected(&mut leader, true);
+
         let progress = ApplyProgress {
             index: LogIndex(1),
             log_time_ms: 1,
@@ -314,6 +358,7 @@ mod tests {
         let opened = crate::MemoryDisk::new().open(Some(leader.id)).unwrap();
         let log = opened.store.reader();
         leader.log_clock = LogClock::recover(&*log, &progress, progress.index).unwrap();
+
         let upgrade = UpgradeState::new(&crate::Config::new(leader.id));
         assert_eq!(upgrade.next_due(&leader, &progress), Some(NEWER_VERSIONS));
         (leader, progress, upgrade)
@@ -339,11 +384,13 @@ mod tests {
         let mut node = crate::simulation::Node::from_view(&mut leader);
         let group = node.group();
         group.view.serving.progress = progress;
+
         // A switch of an earlier term was lost, or it would be applied by now.
         for (term, holds) in [(Term(0), false), (progress.term, true)] {
             group.version_upgrade.last_switch = Some((term, NEWER_VERSIONS));
             assert_eq!(group.may_have_unapplied_switch(), holds);
         }
+
         // An earlier leader may have appended a switch.
         group.version_upgrade.last_switch = None;
         group.view.serving.progress.term = Term(0);
@@ -359,6 +406,7 @@ mod tests {
             let mut node = crate::simulation::Node::from_view(&mut leader);
             node.set_progress(|it| *it = progress);
             let _caller = node.propose(std::time::Duration::ZERO, crate::Propose::new("a"));
+
             let group = node.group();
             group.view.serving.progress = progress;
             group.view.variants = Some(crate::simulation::Variants {
@@ -367,6 +415,7 @@ mod tests {
             });
             group.version_upgrade.last_switch =
                 is_switching.then_some((progress.term, NEWER_VERSIONS));
+
             let last = group.view.last_entry();
             group.flush_proposals();
             group.view.last_entry() > last
@@ -386,6 +435,7 @@ mod tests {
     fn commands_are_not_encoded_while_a_version_switch_is_pending() {
         let (mut leader, mut progress, mut upgrade) = leader_ready_to_upgrade();
         assert_eq!(upgrade.encoding_version(&leader, &progress), None);
+
         // The version switch that this node appended in an earlier term was lost, and now a member is missing.
         upgrade.last_switch = Some((Term(0), NEWER_VERSIONS));
         set_connected(&mut leader, false);
@@ -422,28 +472,28 @@ mod tests {
         };
         let upgrade = UpgradeState::new(&crate::Config::new(leader.id));
         assert_eq!(upgrade.next_due(&leader, &progress), Some(supported));
+
         // Once the leader has applied an entry of its term, commands may precede the version switch in the log.
         progress.term = leader.raft().unwrap().term();
         assert_eq!(upgrade.next_due(&leader, &progress), None);
-        leader
-            .peers
-            .values_mut()
-            .for_each(|peer| peer.connected = true);
+
+        set_connected(&mut leader, true);
         assert_eq!(upgrade.next_due(&leader, &progress), Some(supported));
     }
 
     #[test]
     fn a_version_switch_is_found_at_any_position_in_a_message() {
-        let switch = Versions {
+        let versions = Versions {
             library: 1,
             machine: 0,
         };
-        let switch = switch.to_switch(5);
+        let switch = versions.to_switch(5);
         let plain = crate::ledger::Request::Plain {
             command: Bytes::from_static(b"x"),
         };
         let mut command = Vec::new();
         plain.encode_into(5, &mut command);
+
         let message = |data: &[&Bytes]| {
             let entries = data.iter().zip(1..).map(|(data, index)| {
                 Entry::new(
@@ -460,6 +510,7 @@ mod tests {
                 commit: LogIndex(0),
             }))
         };
+
         let command = Bytes::from(command);
         assert!(!has_version_switch(&message(&[])));
         assert!(!has_version_switch(&message(&[&command, &command])));

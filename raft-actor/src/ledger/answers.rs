@@ -40,8 +40,10 @@ const MIN_SLOTS: usize = 4_096;
 type StoredResponse = Result<Arc<[u8]>, Arc<str>>;
 
 fn response_len(kept: &StoredResponse) -> usize {
-    kept.as_ref()
-        .map_or_else(|refusal| refusal.len(), |response| response.len())
+    match kept {
+        Ok(response) => response.len(),
+        Err(refusal) => refusal.len(),
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -55,15 +57,17 @@ pub(super) struct Responses {
 
 impl Responses {
     pub(super) fn get(&self, index: LogIndex) -> Option<MachineResponse> {
-        let kept = self.slots[self.position(index)?].1.as_ref()?;
-        Some(kept.clone().map(Bytes::from_owner))
+        let (_, kept) = &self.slots[self.position(index)?];
+        let response = kept.clone()?;
+        Some(response.map(Bytes::from_owner))
     }
 
     fn position(&self, index: LogIndex) -> Option<usize> {
-        if self.slots.front()?.0 == index {
+        let &(oldest, _) = self.slots.front()?;
+        if oldest == index {
             return Some(0);
         }
-        self.slots.binary_search_by_key(&index, |slot| slot.0).ok()
+        self.slots.binary_search_by_key(&index, |(at, _)| *at).ok()
     }
 
     /// Stores the response to the entry at `index`, which must be the highest so far. Evicts the oldest responses if
@@ -73,11 +77,13 @@ impl Responses {
         if cost > MAX_STORED_RESPONSE_BYTES {
             return;
         }
+
         while self.memory_bytes + cost > MAX_STORED_RESPONSE_BYTES
             && let Some(&(oldest, _)) = self.slots.front()
         {
             self.remove(oldest);
         }
+
         self.memory_bytes += cost;
         let own = match answer {
             Ok(response) => Ok(Arc::from(&response[..])),
@@ -88,19 +94,26 @@ impl Responses {
 
     /// Drops a response that no client will ask for.
     pub(super) fn remove(&mut self, index: LogIndex) {
-        let Some(released) = self.position(index).and_then(|at| self.slots[at].1.take()) else {
+        let Some(position) = self.position(index) else {
             return;
         };
+        let (_, kept) = &mut self.slots[position];
+        let Some(released) = kept.take() else {
+            return;
+        };
+
         self.memory_bytes -= response_len(&released) + RESPONSE_OVERHEAD_BYTES;
         self.empty_slots += 1;
-        while self.slots.front().is_some_and(|slot| slot.1.is_none()) {
+
+        while let Some((_, None)) = self.slots.front() {
             self.slots.pop_front();
             self.empty_slots -= 1;
         }
         if self.empty_slots > self.slots.len() / 4 {
-            self.slots.retain(|slot| slot.1.is_some());
+            self.slots.retain(|(_, kept)| kept.is_some());
             self.empty_slots = 0;
         }
+
         if self.slots.capacity() > MIN_SLOTS.max(4 * self.slots.len()) {
             self.slots.shrink_to(MIN_SLOTS.max(2 * self.slots.len()));
         }
@@ -132,6 +145,7 @@ mod tests {
             }
             assert!(responses.slots.len() <= 16, "{index}");
         }
+
         for index in 1..=10_000 {
             let expected = (index == 1 || index > 9_990).then(|| response(index));
             assert_eq!(responses.get(LogIndex(index)), expected, "{index}");

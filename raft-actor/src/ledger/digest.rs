@@ -61,6 +61,7 @@ pub(super) fn next_digest(
     let [a, b, c, d, e] = DIGEST_FACTORS;
     let times = |number: u64, factor: u128| u128::from(number).wrapping_mul(factor);
     let outcome = u64::from(entry.kind as u8) << 8 | u64::from(outcome_tag as u8);
+
     let mut sum = before
         .wrapping_add(entry.data_hash)
         .wrapping_add(times(entry.id.index.0, a))
@@ -115,6 +116,7 @@ mod tests {
             kind: EntryKind::Command,
             data_hash: hash(data),
         };
+
         let first = next_digest(0, &head(3, 7, b"abc"), OutcomeTag::Applied, b"yes");
         assert_eq!(first, 0xcd61_2f04_4354_3deb_eda9_4047_d580_e708);
         let second = next_digest(first, &head(4, 8, b""), OutcomeTag::Refused, b"");
@@ -136,9 +138,8 @@ mod tests {
                     ] {
                         for data_hash in [0, 1, 1 << 64, 1 << 127] {
                             for answer in ["", "a", "b"] {
-                                let id = LogId::new(Term(term), LogIndex(index));
                                 let head = HashedEntry {
-                                    id,
+                                    id: LogId::new(Term(term), LogIndex(index)),
                                     kind,
                                     data_hash,
                                 };
@@ -149,19 +150,18 @@ mod tests {
                 }
             }
         }
+
         let count = digests.len();
         for index in 0..100 {
-            let id = LogId::new(Term(3), LogIndex(index));
-            let kind = EntryKind::Command;
-            let data_hash = u128::from(index) << 77;
             let head = HashedEntry {
-                id,
-                kind,
-                data_hash,
+                id: LogId::new(Term(3), LogIndex(index)),
+                kind: EntryKind::Command,
+                data_hash: u128::from(index) << 77,
             };
             for digest in &mut digests {
                 *digest = next_digest(*digest, &head, OutcomeTag::Applied, b"yes");
             }
+
             let different: std::collections::BTreeSet<_> = digests.iter().collect();
             assert_eq!(different.len(), count, "behind entry {index}");
         }
@@ -169,19 +169,16 @@ mod tests {
 
     #[test]
     fn the_order_of_entries_changes_the_digest() {
-        let head = |index, data_hash| {
-            let id = LogId::new(Term(1), LogIndex(index));
-            let kind = EntryKind::Command;
-            HashedEntry {
-                id,
-                kind,
-                data_hash,
-            }
+        let head = |index, data_hash| HashedEntry {
+            id: LogId::new(Term(1), LogIndex(index)),
+            kind: EntryKind::Command,
+            data_hash,
         };
         let both = |first, second| {
             let digest = next_digest(0, &head(1, first), OutcomeTag::Applied, &[]);
             next_digest(digest, &head(2, second), OutcomeTag::Applied, &[])
         };
+
         assert_ne!(both(hash(b"a"), hash(b"b")), both(hash(b"b"), hash(b"a")));
     }
 }

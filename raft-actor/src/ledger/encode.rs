@@ -85,6 +85,7 @@ impl Ledger {
     /// Encodes the ledger. Must not be called while a command is being applied.
     pub(crate) fn encode(&self) -> Vec<u8> {
         debug_assert!(self.running.is_none(), "encoded while a command runs");
+
         let sessions = &self.sessions;
         let mut to = Vec::with_capacity(
             81 + 16 * self.suppressed_indexes.ranges.len()
@@ -92,6 +93,7 @@ impl Ledger {
                 + 17 * sessions.outcome_count
                 + sessions.responses.memory_bytes(),
         );
+
         if self.versions == Versions::default() {
             to.push(FORMAT_INITIAL);
         } else {
@@ -99,23 +101,29 @@ impl Ledger {
             to.put_u32(self.versions.library);
             to.put_u32(self.versions.machine);
         }
+
         encode_log_id(&mut to, self.last_applied);
         to.put_u64(self.log_time_ms);
         to.put_u128(self.digest);
+
         to.put_u64(self.suppressed_indexes.first_tracked.0);
         to.put_u64(self.suppressed_indexes.ranges.len() as u64);
         for (first, last) in &self.suppressed_indexes.ranges {
             to.put_u64(first.0);
             to.put_u64(last.0);
         }
-        let has_records = self.versions.library >= RECORDS_VERSION;
-        to.put_u64(sessions.iter().len() as u64 + u64::from(has_records));
-        if has_records {
+
+        let session_count = sessions.iter().len() as u64;
+        if self.versions.library >= RECORDS_VERSION {
+            to.put_u64(session_count + 1);
             let records = self.encode_records();
             to.extend(records_session(self.versions));
             to.put_u64(records.len() as u64);
             to.extend(records);
+        } else {
+            to.put_u64(session_count);
         }
+
         for (id, session) in sessions.iter() {
             to.put_u64(id.0);
             self.encode_session(&mut to, session);
@@ -127,16 +135,19 @@ impl Ledger {
         let mut to = Vec::new();
         encode_index_set(&mut to, &self.refused_indexes);
         encode_index_set(&mut to, &self.timer_indexes);
+
         to.put_u64(self.time_floors.len() as u64);
         for (index, time_ms) in &self.time_floors {
             to.put_u64(index.0);
             to.put_u64(*time_ms);
         }
+
         to.push(self.overdue_timer.is_some().into());
         if let Some((deadline_ms, retry_ms)) = self.overdue_timer {
             to.put_u64(deadline_ms);
             to.put_u64(retry_ms);
         }
+
         if self.versions.library >= TIME_OF_DAY_VERSION {
             to.put_u64(self.timer_backoff_ms);
             to.put_u64(self.clock_offsets.len() as u64);
@@ -152,21 +163,24 @@ impl Ledger {
     fn decode_records(&mut self, mut from: Reader) -> Result<(), CorruptLedger> {
         self.refused_indexes = from.read_index_set(self.last_applied.index, true)?;
         self.timer_indexes = from.read_index_set(self.last_applied.index, true)?;
+
         for _ in 0..from.read_u64("a time floor")? {
             let index = LogIndex(from.read_u64("a time floor")?);
             let time_ms = from.read_u64("a time floor")?;
-            let before = self.time_floors.back().copied().unwrap_or_default();
-            let is_increasing = index > before.0 && time_ms > before.1;
+            let (before_index, before_ms) = self.time_floors.back().copied().unwrap_or_default();
+            let is_increasing = index > before_index && time_ms > before_ms;
             if !is_increasing || index > self.last_applied.index || time_ms > self.log_time_ms {
                 return Err(CorruptLedger::Impossible("a time floor out of order"));
             }
             self.time_floors.push_back((index, time_ms));
         }
+
         self.overdue_timer = match from.read_u8("a timer")? {
             0 => None,
             1 => Some((from.read_u64("a timer")?, from.read_u64("a timer")?)),
             _ => return Err(CorruptLedger::Impossible("an invalid timer")),
         };
+
         if self.versions.library < TIME_OF_DAY_VERSION {
             return from.finish();
         }
@@ -174,9 +188,13 @@ impl Ledger {
         if self.timer_backoff_ms > MAX_BACKOFF_MS {
             return Err(CorruptLedger::Impossible("an invalid timer"));
         }
+
         for _ in 0..from.read_u64("a clock offset")? {
             let first = LogIndex(from.read_u64("a clock offset")?);
-            let is_increasing = self.clock_offsets.back().is_none_or(|it| it.first < first);
+            let is_increasing = self
+                .clock_offsets
+                .back()
+                .is_none_or(|before| before.first < first);
             if !is_increasing || first > self.last_applied.index {
                 return Err(CorruptLedger::Impossible("a clock offset out of order"));
             }
@@ -193,6 +211,7 @@ impl Ledger {
         to.put_u64(session.timeout_ms);
         to.put_u64(session.last_used_ms);
         to.put_u64(session.outcome_window.lowest_pending);
+
         to.put_u64(session.outcome_window.outcomes.len() as u64);
         for outcome in &session.outcome_window.outcomes {
             match *outcome {
@@ -210,7 +229,8 @@ impl Ledger {
                         None => OUTCOME_RESPONSE_DROPPED,
                     });
                     encode_log_id(to, log_id);
-                    if let (true, Some(answer)) = (has_reply, kept) {
+
+                    if has_reply && let Some(answer) = kept {
                         let bytes = answers::response_bytes(&answer);
                         to.put_u64(bytes.len() as u64);
                         to.extend(bytes);
@@ -232,6 +252,7 @@ impl Ledger {
             FORMAT_VERSIONED => from.read_versions()?,
             newer => return Err(CorruptLedger::UnsupportedFormat(newer)),
         };
+
         let last_applied = from.read_log_id("the applied entry")?;
         let log_time_ms = from.read_u64("the log time")?;
         if log_time_ms > MAX_TIME_MS {
@@ -239,40 +260,48 @@ impl Ledger {
         }
         let digest = u128::from_be_bytes(from.array("the digest")?);
         let suppressed_indexes = from.read_index_set(last_applied.index, false)?;
-        let mut sessions = Sessions::default();
-        let mut answers = Vec::new();
-        let mut before = 0;
+
         let mut session_count = from.read_u64("the number of sessions")?;
         let mut records = None;
         if let Some(rest) = from.0.strip_prefix(&records_session(versions)[..])
             && versions.library >= RECORDS_VERSION
             && session_count > 0
         {
-            (from.0, session_count) = (rest, session_count - 1);
+            from.0 = rest;
+            session_count -= 1;
             records = Some(Reader(from.read_bytes("the records")?));
         }
+
+        let mut sessions = Sessions::default();
+        let mut answers = Vec::new();
+        let mut before = 0;
         for read in 0..session_count {
             if read >= MAX_SESSIONS as u64 {
                 return Err(CorruptLedger::Impossible("too many sessions"));
             }
+
             let id = from.read_u64("a session's id")?;
             if id <= before || id > last_applied.index.0 {
                 return Err(CorruptLedger::Impossible("a session out of order"));
             }
             before = id;
+
             let timeout_ms = from.read_u64("a session's timeout")?;
             let active_ms = from.read_u64("a session's time")?;
             if active_ms > log_time_ms || active_ms.saturating_add(timeout_ms) <= log_time_ms {
                 return Err(CorruptLedger::Impossible("a session that has expired"));
             }
+
             let window = from.read_outcome_window(last_applied.index, &mut answers)?;
             sessions.insert(SessionId(id), timeout_ms, active_ms, window);
             if sessions.outcome_count > MAX_OUTCOMES + MAX_SESSIONS * GUARANTEED_OUTCOMES {
                 return Err(CorruptLedger::Impossible("too many outcomes"));
             }
         }
+
         answers.sort_by_key(|(index, _)| *index);
         store_responses(&mut sessions, &answers)?;
+
         let mut ledger = Self {
             last_applied,
             log_time_ms,
@@ -288,7 +317,9 @@ impl Ledger {
                 .refused_indexes
                 .forget_before(last_applied.index.next()),
         }
-        from.finish().map(|()| ledger)
+
+        from.finish()?;
+        Ok(ledger)
     }
 }
 
@@ -319,9 +350,9 @@ fn store_responses(
         }
         kept.insert(*index, answer);
     }
-    let dropped = answers.iter().filter(|(_, answer)| answer.is_none());
-    for (index, _) in dropped {
-        if kept.get(*index).is_some() {
+
+    for (index, answer) in answers {
+        if answer.is_none() && kept.get(*index).is_some() {
             return Err(twice);
         }
     }
@@ -330,7 +361,12 @@ fn store_responses(
 
 /// Returns the encoded session that holds the records, up to the length of its response. It never expires.
 fn records_session(versions: Versions) -> Vec<u8> {
-    let lowest_pending = 1 + u64::from(versions.library >= TIME_OF_DAY_VERSION);
+    let lowest_pending = if versions.library >= TIME_OF_DAY_VERSION {
+        2
+    } else {
+        1
+    };
+
     let mut to = [1, u64::MAX, 0, lowest_pending, 1]
         .map(u64::to_be_bytes)
         .concat();
@@ -348,8 +384,10 @@ fn encode_index_set(to: &mut Vec<u8>, set: &IndexSet) {
         }
         to.push(number as u8);
     };
+
     put(set.first_tracked.0);
     put(set.ranges.len() as u64);
+
     let mut min_start = set.first_tracked.0.max(1);
     for (first, last) in &set.ranges {
         put(first.0 - min_start);
@@ -442,14 +480,18 @@ impl<'a> Reader<'a> {
         applied: LogIndex,
         is_compact: bool,
     ) -> Result<IndexSet, CorruptLedger> {
-        let mut read = |base: LogIndex| match is_compact {
-            true => self
-                .read_leb128("a set of indexes")
-                .map(|offset| base.0.saturating_add(offset)),
-            false => self.read_u64("a set of indexes"),
+        let mut read = |base: LogIndex| {
+            if is_compact {
+                self.read_leb128("a set of indexes")
+                    .map(|offset| base.0.saturating_add(offset))
+            } else {
+                self.read_u64("a set of indexes")
+            }
         };
+
         let mut set = IndexSet::new();
         set.first_tracked = LogIndex(read(LogIndex::ZERO)?);
+
         // The lowest index at which the next range may begin. Adjacent ranges would have been merged into one.
         let mut min_start = set.first_tracked.max(LogIndex(1));
         for _ in 0..read(LogIndex::ZERO)? {
@@ -475,6 +517,7 @@ impl<'a> Reader<'a> {
         if window.lowest_pending == 0 || len > WINDOW {
             return Err(CorruptLedger::Impossible("a session's window"));
         }
+
         for _ in 0..len {
             let outcome = self.read_outcome(answers)?;
             if let Some(
@@ -486,6 +529,7 @@ impl<'a> Reader<'a> {
             }
             window.outcomes.push_back(outcome);
         }
+
         if window.outcomes.back().is_some_and(Option::is_none) {
             return Err(CorruptLedger::Impossible("a session's window"));
         }
@@ -500,6 +544,7 @@ impl<'a> Reader<'a> {
         if tag == OUTCOME_UNKNOWN {
             return Ok(None);
         }
+
         let log_id = self.read_log_id("an outcome")?;
         let has_reply = tag != OUTCOME_EMPTY_RESPONSE;
         let outcome = match tag {

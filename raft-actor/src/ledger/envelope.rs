@@ -84,6 +84,7 @@ impl<C: AsRef<[u8]>> Request<C> {
         let mut put = |at: usize, number: u64| {
             fields[at..at + 8].copy_from_slice(&number.to_be_bytes());
         };
+
         put(1, time_ms);
         let (tag, command) = match self {
             Self::Plain { command } => (TAG_PLAIN, command.as_ref()),
@@ -109,6 +110,7 @@ impl<C: AsRef<[u8]>> Request<C> {
             }
         };
         fields[0] = tag;
+
         let len = self.encoded_len() - command.len();
         to.extend_from_slice(&fields[..len]);
         to.extend_from_slice(command);
@@ -154,17 +156,17 @@ impl<'d> Request<&'d [u8]> {
         if time_ms > MAX_TIME_MS {
             return Err(MalformedEnvelope);
         }
+
         let request = match tag {
             TAG_PLAIN => Request::Plain {
                 command: std::mem::take(&mut rest),
             },
             TAG_IN_SESSION => {
                 let (id, lowest_pending) = read_proposal_fields(&mut rest)?;
-                let command = std::mem::take(&mut rest);
                 Request::InSession {
                     id,
                     lowest_pending,
-                    command,
+                    command: std::mem::take(&mut rest),
                 }
             }
             TAG_OPEN_SESSION => match read_u64(&mut rest)? {
@@ -181,9 +183,11 @@ impl<'d> Request<&'d [u8]> {
             }
             _ => return Err(MalformedEnvelope),
         };
-        rest.is_empty()
-            .then_some((time_ms, request))
-            .ok_or(MalformedEnvelope)
+
+        if !rest.is_empty() {
+            return Err(MalformedEnvelope);
+        }
+        Ok((time_ms, request))
     }
 }
 

@@ -32,11 +32,13 @@ pub fn ledger(data: &[u8]) {
             ledger
         }
     };
+
     while let Some(what) = choices.read_byte() {
         let Some(data) = generate_envelope(what, &mut choices) else {
             return;
         };
         check_round_trip(&data);
+
         let term = ledger.last_applied().term;
         let index = ledger.last_applied().index;
         if index >= LogIndex::LIMIT {
@@ -79,12 +81,14 @@ fn generate_envelope(what: u8, choices: &mut FuzzInput<'_>) -> Option<Bytes> {
     if what % 8 == 7 {
         return choices.read_bytes().map(Bytes::copy_from_slice);
     }
+
     let time_ms = choices.read_number()?;
     let session = SessionId(choices.read_number()?);
     let mut id = || {
         let sequence = choices.read_number()?.max(1);
         Some((ProposalId { session, sequence }, choices.read_number()?))
     };
+
     let request = match what % 8 {
         0 => Request::Plain {
             command: Bytes::from_static(b"plain"),
@@ -107,6 +111,7 @@ fn generate_envelope(what: u8, choices: &mut FuzzInput<'_>) -> Option<Bytes> {
             Request::Cancel { id, lowest_pending }
         }
     };
+
     let mut data = Vec::new();
     request.encode_into(time_ms, &mut data);
     assert_eq!(data.len(), request.encoded_len());

@@ -28,6 +28,7 @@ impl IndexSet {
         if index < self.first_tracked {
             return;
         }
+
         match self.ranges.back_mut() {
             Some((_, last)) if last.next() == index => *last = index,
             _ => self.ranges.push_back((index, index)),
@@ -44,10 +45,9 @@ impl IndexSet {
     /// Stops tracking the entries before `first`.
     pub(super) fn forget_before(&mut self, first: LogIndex) {
         self.first_tracked = self.first_tracked.max(first);
-        while self
-            .ranges
-            .front()
-            .is_some_and(|(_, last)| *last < self.first_tracked)
+
+        while let Some((_, last)) = self.ranges.front()
+            && *last < self.first_tracked
         {
             self.ranges.pop_front();
         }

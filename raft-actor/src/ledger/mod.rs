@@ -269,8 +269,12 @@ impl Ledger {
     /// Returns the log time at the applied entry `index`, whose timestamp is `timestamp_ms`.
     pub(crate) fn log_time_at(&self, index: LogIndex, timestamp_ms: u64) -> u64 {
         let floors = &self.time_floors;
-        let floor = floors.partition_point(|(from, _)| *from <= index);
-        let floor_ms = floor.checked_sub(1).map_or(0, |at| floors[at].1);
+        let count = floors.partition_point(|(from, _)| *from <= index);
+        if count == 0 {
+            return timestamp_ms;
+        }
+
+        let (_, floor_ms) = floors[count - 1];
         timestamp_ms.max(floor_ms)
     }
 
@@ -307,11 +311,13 @@ impl Ledger {
                 entry: entry.id,
             });
         }
+
         let head = HashedEntry::from_entry(entry);
         if entry.kind != EntryKind::Command {
             self.finish_entry(&head, OutcomeTag::NoCommand, &[]);
             return Ok(ApplyStep::InternalEntry);
         }
+
         if let Some((time_ms, to)) = Versions::from_switch_entry(entry) {
             let previous = self.versions;
             self.versions = previous.max(to);
@@ -320,13 +326,16 @@ impl Ledger {
                 self.refused_indexes.forget_before(entry.id.index);
                 self.time_floors.clear();
             }
+
             if let Some(reading) = ClockReading::parse(&entry.data) {
                 self.set_clock(reading);
             }
             self.advance_time(time_ms);
+
             self.finish_entry(&head, OutcomeTag::VersionSwitched, &[]);
             return Ok(ApplyStep::VersionSwitched { previous });
         }
+
         let settlement = match Request::decode_borrowed(&entry.data) {
             Err(MalformedEnvelope) => {
                 // A clock entry is no request. It has the same outcome as on the releases that do not know it.
@@ -346,6 +355,7 @@ impl Ledger {
                 }
             }
         };
+
         self.finish_entry(&head, settlement.outcome_tag(), &[]);
         Ok(ApplyStep::ReportOutcome(settlement))
     }
@@ -355,6 +365,7 @@ impl Ledger {
         if time_ms < self.log_time_ms && self.log_time_at(index, 0) < self.log_time_ms {
             self.time_floors.push_back((index, self.log_time_ms));
         }
+
         self.log_time_ms = self.log_time_ms.max(time_ms);
         self.sessions.expire(self.log_time_ms);
     }
@@ -373,16 +384,17 @@ impl Ledger {
                 lowest_pending,
                 command,
             } => {
-                let has_reply = false;
                 let outcome = RecordedOutcome::Applied {
                     log_id: at,
-                    has_reply,
+                    has_reply: false,
                 };
-                let settled = self.sessions.record(id, lowest_pending, now_ms, outcome);
-                if settled.is_err() {
-                    self.suppressed_indexes.push(at.index);
+                match self.sessions.record(id, lowest_pending, now_ms, outcome) {
+                    Ok(()) => Ok((command, Some(id))),
+                    Err(known) => {
+                        self.suppressed_indexes.push(at.index);
+                        Err(known)
+                    }
                 }
-                settled.map(|()| (command, Some(id)))
             }
             Request::OpenSession { timeout_ms } => {
                 let session = SessionId(at.index.0);
@@ -391,11 +403,8 @@ impl Ledger {
             Request::Close { session } => Err(self.sessions.close(session)),
             Request::Cancel { id, lowest_pending } => {
                 let outcome = RecordedOutcome::Cancelled { log_id: at };
-                let settled = self.sessions.record(id, lowest_pending, now_ms, outcome);
-                Err(settled.map_or_else(
-                    |known| known,
-                    |()| EntryOutcome::Cancelled { cancelled_at: at },
-                ))
+                self.sessions.record(id, lowest_pending, now_ms, outcome)?;
+                Err(EntryOutcome::Cancelled { cancelled_at: at })
             }
         }
     }
@@ -415,15 +424,18 @@ impl Ledger {
                 last_applied: self.last_applied,
             });
         };
+
         if let Some(id) = id {
             self.sessions.record_response(id, head.id, &response);
         }
+
         let outcome_tag = if response.is_ok() {
             OutcomeTag::Applied
         } else {
             OutcomeTag::Refused
         };
         self.finish_entry(&head, outcome_tag, answers::response_bytes(&response));
+
         Ok(EntryOutcome::Applied {
             applied_at: head.id,
             response,
@@ -462,8 +474,10 @@ impl Ledger {
     /// Whether the state machine has refused the command at `index`. `None` if this is not known, which can happen for
     /// entries from before [`RECORDS_VERSION`].
     pub(crate) fn is_refused(&self, index: LogIndex) -> Option<bool> {
-        let refused = &self.refused_indexes;
-        (index >= refused.first_tracked).then(|| refused.contains(index))
+        if index < self.refused_indexes.first_tracked {
+            return None;
+        }
+        Some(self.refused_indexes.contains(index))
     }
 
     /// Forgets what happened to the entries before `first`, the new start of the log.
@@ -471,19 +485,29 @@ impl Ledger {
         self.suppressed_indexes.forget_before(first);
         self.refused_indexes.forget_before(first);
         self.timer_indexes.forget_before(first);
+
         // The last floor up to `first` can still apply to later entries.
         let count = self.time_floors.partition_point(|(from, _)| *from <= first);
         self.time_floors.drain(..count.saturating_sub(1));
-        let count = self.clock_offsets.partition_point(|it| it.first <= first);
+
+        let count = self
+            .clock_offsets
+            .partition_point(|offset| offset.first <= first);
         self.clock_offsets.drain(..count.saturating_sub(1));
     }
 }
 
 /// Returns the log time that is stored in an entry. The entries of Raft itself have none.
 pub(crate) fn timestamp_ms(entry: &Entry) -> Option<u64> {
-    let data = (entry.kind == EntryKind::Command).then_some(&entry.data)?;
-    let request = Request::decode_borrowed(data).ok().map(|(ms, _)| ms);
-    request
-        .or_else(|| Some(Versions::parse_switch(data)?.0))
-        .or_else(|| Some(time_of_day::ClockReading::parse(data)?.log_time_ms))
+    if entry.kind != EntryKind::Command {
+        return None;
+    }
+
+    if let Ok((time_ms, _)) = Request::decode_borrowed(&entry.data) {
+        return Some(time_ms);
+    }
+    if let Some((time_ms, _)) = Versions::parse_switch(&entry.data) {
+        return Some(time_ms);
+    }
+    ClockReading::parse(&entry.data).map(|reading| reading.log_time_ms)
 }

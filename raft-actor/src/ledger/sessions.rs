@@ -56,6 +56,7 @@ impl Sessions {
         if self.open.len() >= MAX_SESSIONS {
             return EntryOutcome::TooManySessions;
         }
+
         self.insert(id, timeout_ms, now_ms, OutcomeWindow::new());
         EntryOutcome::SessionOpened { session: id }
     }
@@ -70,6 +71,7 @@ impl Sessions {
         let listed_deadline_ms = last_used_ms.saturating_add(timeout_ms);
         self.deadlines.insert((listed_deadline_ms, id));
         self.outcome_count += outcome_window.outcomes.len();
+
         let session = Session {
             timeout_ms,
             last_used_ms,
@@ -100,6 +102,7 @@ impl Sessions {
                 self.deadlines.pop_first();
                 continue;
             };
+
             let deadline_ms = session.deadline_ms();
             if deadline_ms <= now_ms {
                 self.close(id);
@@ -127,11 +130,13 @@ impl Sessions {
             return Err(EntryOutcome::SessionExpired);
         };
         session.last_used_ms = now_ms;
+
         let window = &mut session.outcome_window;
         self.outcome_count -= window.outcomes.len();
         window.advance_to(lowest_pending.min(id.sequence), |outcome| {
             release(&mut self.responses, outcome);
         });
+
         let settled = match window.position_of(id.sequence) {
             WindowPosition::Below => Err(EntryOutcome::AlreadyAcknowledged),
             WindowPosition::Beyond => Err(EntryOutcome::SequenceTooHigh {
@@ -154,6 +159,7 @@ impl Sessions {
                 }
             }
         };
+
         self.outcome_count += window.outcomes.len();
         settled
     }
@@ -163,18 +169,16 @@ impl Sessions {
         if answers::is_empty_response(answer) {
             return;
         }
+
         if let Some(session) = self.open.get_mut(&id.session)
             && let WindowPosition::Within { offset, .. } =
                 session.outcome_window.position_of(id.sequence)
         {
-            let has_reply = true;
-            session.outcome_window.record(
-                offset,
-                RecordedOutcome::Applied {
-                    log_id: at,
-                    has_reply,
-                },
-            );
+            let outcome = RecordedOutcome::Applied {
+                log_id: at,
+                has_reply: true,
+            };
+            session.outcome_window.record(offset, outcome);
             self.responses.insert(at.index, answer);
         }
     }

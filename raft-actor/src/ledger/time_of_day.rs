@@ -52,14 +52,21 @@ impl ClockReading {
     #[inline]
     pub(crate) fn parse(data: &[u8]) -> Option<Self> {
         let (log_time_ms, mut rest) = match data.strip_prefix(&[CLOCK_TAG]) {
-            Some(mut rest) => (rest.try_get_u64().ok()?, rest),
-            None => (
-                Versions::parse_switch(data)?.0,
-                &data[super::versions::VERSION_SWITCH_LEN..],
-            ),
+            Some(mut rest) => {
+                let log_time_ms = rest.try_get_u64().ok()?;
+                (log_time_ms, rest)
+            }
+            None => {
+                let (log_time_ms, _) = Versions::parse_switch(data)?;
+                (log_time_ms, &data[super::versions::VERSION_SWITCH_LEN..])
+            }
         };
         let unix_time_ms = rest.try_get_u64().ok()?;
-        (log_time_ms.max(unix_time_ms) <= MAX_TIME_MS).then_some(Self {
+
+        if log_time_ms > MAX_TIME_MS || unix_time_ms > MAX_TIME_MS {
+            return None;
+        }
+        Some(Self {
             log_time_ms,
             unix_time_ms,
         })
@@ -91,8 +98,11 @@ impl Ledger {
 
     /// Returns the time of day at the applied entry `index`, whose [log time](Self::log_time_at) is `log_time_ms`.
     pub(crate) fn unix_time_at(&self, index: LogIndex, log_time_ms: u64) -> Option<u64> {
-        let count = self.clock_offsets.partition_point(|it| it.first <= index);
-        Some(self.clock_offsets[count.checked_sub(1)?].unix_time_ms(log_time_ms))
+        let count = self
+            .clock_offsets
+            .partition_point(|offset| offset.first <= index);
+        let position = count.checked_sub(1)?;
+        Some(self.clock_offsets[position].unix_time_ms(log_time_ms))
     }
 
     /// Applies the reading in the next entry. The log time must still be that of the previous entry.
@@ -100,6 +110,7 @@ impl Ledger {
         if self.versions.library < TIME_OF_DAY_VERSION {
             return;
         }
+
         let mut new = ClockOffset {
             first: self.last_applied.index.next(),
             offset_ms: reading.offset_ms(),
@@ -110,6 +121,7 @@ impl Ledger {
         if old_ms.saturating_sub(new_ms) <= MAX_STANDSTILL_MS {
             new.floor_ms = old_ms;
         }
+
         self.clock_offsets.push_back(new);
     }
 }

@@ -43,13 +43,19 @@ impl Ledger {
         if !self.has_timer_fired(index) {
             self.timer_indexes.push(index);
         }
-        let overdue_ms = next_ms.filter(|next_ms| *next_ms <= deadline_ms);
-        self.timer_backoff_ms = match is_refused && self.versions.library >= TIME_OF_DAY_VERSION {
-            true => (2 * self.timer_backoff_ms.max(RETRY_MS)).min(MAX_BACKOFF_MS),
-            false => 0,
+
+        self.timer_backoff_ms = if is_refused && self.versions.library >= TIME_OF_DAY_VERSION {
+            (2 * self.timer_backoff_ms.max(RETRY_MS)).min(MAX_BACKOFF_MS)
+        } else {
+            0
         };
+
         let retry_ms = self.log_time_ms + self.timer_backoff_ms.max(RETRY_MS);
-        self.overdue_timer = overdue_ms.map(|ms| (ms, retry_ms));
+        self.overdue_timer = match next_ms {
+            Some(next_ms) if next_ms <= deadline_ms => Some((next_ms, retry_ms)),
+            _ => None,
+        };
+
         // A replica whose deadlines differ from those of the others has diverged.
         self.digest = self.digest.wrapping_add(u128::from(deadline_ms) + 1);
     }
@@ -58,7 +64,8 @@ impl Ledger {
     #[inline]
     pub(crate) fn track_deadline(&mut self, deadline_ms: Option<u64>) {
         if self.timer_backoff_ms > 0 && deadline_ms.is_none_or(|ms| ms > self.log_time_ms) {
-            (self.timer_backoff_ms, self.overdue_timer) = (0, None);
+            self.timer_backoff_ms = 0;
+            self.overdue_timer = None;
         }
     }
 

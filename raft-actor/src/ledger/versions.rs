@@ -81,7 +81,11 @@ impl Versions {
         let time_ms = rest.try_get_u64().ok()?;
         let library = rest.try_get_u32().ok()?;
         let machine = rest.try_get_u32().ok()?;
-        (time_ms <= super::MAX_TIME_MS).then_some((time_ms, Self { library, machine }))
+
+        if time_ms > super::MAX_TIME_MS {
+            return None;
+        }
+        Some((time_ms, Self { library, machine }))
     }
 }
 

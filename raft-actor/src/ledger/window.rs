@@ -75,6 +75,7 @@ impl OutcomeWindow {
             self.outcomes.push_back(Some(outcome));
             return;
         }
+
         if offset > self.outcomes.len() {
             self.outcomes.resize(offset + 1, None);
         }
@@ -87,16 +88,15 @@ impl OutcomeWindow {
         lowest_pending: u64,
         forgotten: impl FnMut(RecordedOutcome),
     ) {
-        let Some(up) = lowest_pending
-            .checked_sub(self.lowest_pending)
-            .filter(|up| *up > 0)
-        else {
+        if lowest_pending <= self.lowest_pending {
             return;
-        };
+        }
+
+        let distance = usize::try_from(lowest_pending - self.lowest_pending).unwrap_or(usize::MAX);
+        let count = distance.min(self.outcomes.len());
         self.lowest_pending = lowest_pending;
-        let up = usize::try_from(up).unwrap_or(usize::MAX);
-        let gone = self.outcomes.drain(..up.min(self.outcomes.len()));
-        gone.flatten().for_each(forgotten);
+        self.outcomes.drain(..count).flatten().for_each(forgotten);
+
         // Free the memory that a burst of proposals has allocated, but keep enough for the next batch of the usual
         // size.
         if self.outcomes.capacity() > MIN_CAPACITY.max(4 * self.outcomes.len()) {

@@ -142,6 +142,7 @@ pub(super) fn register_reader<T: DeserializeOwned>() {
 pub(super) fn write<T: Serialize>(value: &T, inner: &mut dyn Write) -> io::Result<()> {
     let mut inner = CountingWriter { inner, bytes: 0 };
     codec::write(value, &mut inner)?;
+
     let name = type_name::<T>();
     let bytes = inner.bytes;
     WRITTEN.set(match WRITTEN.get() {
@@ -179,6 +180,7 @@ pub(crate) fn write_and_check<E>(
     let written = write();
     let values = WRITTEN.take();
     let len = written?;
+
     Ok(match (check.0, values) {
         (Check::Custom(check), _) => Some(check),
         (Check::ByType, Some(WrittenValues::One { name, bytes })) if bytes == len => {

@@ -69,6 +69,7 @@ pub(crate) fn with_library_version<R>(library: u32, call: impl FnOnce() -> R) ->
             LIBRARY.set(self.0);
         }
     }
+
     let _before = RestoreVersionOnDrop(LIBRARY.replace(Some(library)));
     call()
 }
@@ -108,15 +109,15 @@ impl Encoded {
             let mut buffer = ENCODE_BUFFER.take();
             let nils = encode::serialize(value, &mut buffer, true, depth)
                 .map_err(|error| CodecError::Encode(error.to_string()))?;
-            let bytes = match buffer.capacity() {
-                ..=MAX_ENCODE_BUFFER_BYTES => {
-                    let copy = Bytes::copy_from_slice(&buffer);
-                    buffer.clear();
-                    ENCODE_BUFFER.set(buffer);
-                    copy
-                }
-                _ => buffer.into(),
+            let bytes = if buffer.capacity() <= MAX_ENCODE_BUFFER_BYTES {
+                let copy = Bytes::copy_from_slice(&buffer);
+                buffer.clear();
+                ENCODE_BUFFER.set(buffer);
+                copy
+            } else {
+                buffer.into()
             };
+
             let (first, nested) = match nils.some_count {
                 0 => (bytes, None),
                 _ => (
@@ -148,16 +149,24 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
     if nils == Nils::default() {
         return Ok(Propose::new(first));
     }
+
     let round_trip =
         |bytes| Encoded::encode_counting_nils(&decode::<C>(bytes).ok()?, MAX_NESTING).ok();
     let is_unchanged = |(decoded, found): (Encoded, Nils)| {
-        let mut both = decoded.nested.iter().zip(&nested);
-        found == nils && both.all(|(decoded, original)| have_same_somes(decoded, original))
+        if found != nils {
+            return false;
+        }
+        match (&decoded.nested, &nested) {
+            (Some(decoded), Some(original)) => have_same_somes(decoded, original),
+            _ => true,
+        }
     };
+
     // If all fields add their outer `Some` themselves, the plain encoding is correct in every version.
     if round_trip(&first).is_some_and(is_unchanged) {
         return Ok(Propose::new(first));
     }
+
     // Compare only how many nils (`None`s and units) the values contain, not their bytes, because the order of a
     // `HashMap` can differ.
     if round_trip(nested.as_ref().unwrap_or(&first)).is_some_and(|(_, found)| found != nils) {
@@ -167,6 +176,7 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
                 .to_owned(),
         ));
     }
+
     Propose::of(command)
 }
 
@@ -198,19 +208,23 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
 /// The bytes contain another type, are nested too deeply, or do not end after the value.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     // Unlike `contains`, this loop is compiled to vector instructions.
-    let may_have_extension = (bytes.iter()).fold(false, |found, byte| found | (*byte == FIX_EXT_1));
+    let may_have_extension = bytes
+        .iter()
+        .fold(false, |found, byte| found | (*byte == FIX_EXT_1));
     let somes = match lib_version() {
         _ if !may_have_extension => NestedSomeMode::Ignored,
         ..NESTED_OPTIONS_VERSION => NestedSomeMode::Ignored,
         NESTED_OPTIONS_VERSION => NestedSomeMode::Exact,
         _ => NestedSomeMode::Lenient,
     };
+
     Depth::run_with_limit(max_nesting(), |depth| {
         if somes == NestedSomeMode::Ignored
             && let Some(value) = decode::from_slice(bytes, depth)
         {
             return Ok(value);
         }
+
         let source = Source::from_slice(bytes);
         let value = decode::deserialize(&source, somes, depth)
             .map_err(|error| CodecError::Decode(error.to_string()))?;
@@ -249,9 +263,14 @@ pub(crate) fn read_state<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result
         _ if retains_whole_snapshots() => (NestedSomeMode::Lenient, usize::MAX),
         _ => (NestedSomeMode::Lenient, MAX_RETAINED_BYTES),
     };
-    let limit = LIBRARY.get().map_or(max_nesting(), |_| MAX_LEGACY_NESTING);
+    let limit = match LIBRARY.get() {
+        Some(_) => MAX_LEGACY_NESTING,
+        None => max_nesting(),
+    };
+
     let source = Source::from_reader(from, max_kept);
     let read = Depth::run_on_large_stack(limit, |depth| decode::deserialize(&source, somes, depth));
+
     let input = source.0.into_inner();
     if read.is_err() && input.has_buffered_nil && input.is_start_discarded {
         RETAIN_WHOLE_SNAPSHOTS.store(true, Ordering::Relaxed);

@@ -282,13 +282,17 @@ impl<D: DiskStateMachine> OnDisk<D> {
     fn replace(&mut self, snapshot: Option<&mut dyn Read>) -> Result<(), Fatal> {
         let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
         self.database = None;
+
         let empty = folders.begin()?;
         if let Some(from) = snapshot {
             D::restore(&empty, self.version, &mut io::BufReader::new(from))?;
         }
         let complete = folders.finish(&empty)?;
+
         let opened = self.open_in(&complete);
-        if let (Err(_), Some(folders)) = (&opened, &self.folders) {
+        if opened.is_err()
+            && let Some(folders) = &self.folders
+        {
             // Discard the new database. Otherwise, the next start would reject it instead of restoring again.
             drop(folders.begin());
         }
@@ -307,16 +311,20 @@ impl<D: DiskStateMachine> OnDisk<D> {
         let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
         folders.remove_old();
         hook::DiskHook::check_files(self)?;
+
         if let Some(folder) = folders.space() {
             let space = Space::new(D::snapshot_space(folder.database_bytes), &folder);
             if let Some(missing) = space.missing_bytes() {
-                let can_wait = missing <= folder.snapshot_bytes;
-                let or_wait = can_wait
-                    .then_some(", or wait until a checkpoint has replaced the previous snapshot");
-                return Err(format!("a snapshot {space}{}", or_wait.unwrap_or_default()).into());
+                let or_wait = if missing <= folder.snapshot_bytes {
+                    ", or wait until a checkpoint has replaced the previous snapshot"
+                } else {
+                    ""
+                };
+                return Err(format!("a snapshot {space}{or_wait}").into());
             }
             folders.make_room(space.needed_bytes);
         }
+
         self.database.as_ref().ok_or(NOT_OPEN)?.snapshot()
     }
 }
@@ -333,6 +341,7 @@ fn has_files(folder: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries?,
     };
+
     for entry in entries {
         let path = entry?.path();
         if !path.is_dir() || has_files(&path)? {

@@ -35,6 +35,7 @@ impl ApplyError {
             let end = (0..=MAX_APPLY_ERROR_BYTES).rfind(|at| reason.is_char_boundary(*at));
             reason.truncate(end.unwrap_or(0));
         }
+
         Self {
             reason: reason.into(),
             is_fatal: false,
@@ -111,7 +112,9 @@ impl std::fmt::Display for ApplyError {
 
 impl PartialEq for ApplyError {
     fn eq(&self, other: &Self) -> bool {
-        (&self.reason, self.is_fatal, self.damage) == (&other.reason, other.is_fatal, other.damage)
+        self.reason == other.reason
+            && self.is_fatal == other.is_fatal
+            && self.damage == other.damage
     }
 }
 

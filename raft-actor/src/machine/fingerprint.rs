@@ -100,7 +100,7 @@ impl Fingerprint {
     #[doc(hidden)]
     #[must_use]
     pub fn has_same_rows(&self, other: &Self) -> bool {
-        (&self.parts, self.other_parts) == (&other.parts, other.other_parts)
+        self.parts == other.parts && self.other_parts == other.other_parts
     }
 
     /// Returns a pacer for work that adds no rows. For internal use only.
@@ -115,8 +115,11 @@ impl Fingerprint {
         let name = &part[..end.unwrap_or(0)];
         match self.parts.get_mut(name) {
             Some(known) => known.add(rows),
-            None => drop(self.parts.insert(name.to_owned(), rows)),
+            None => {
+                self.parts.insert(name.to_owned(), rows);
+            }
         }
+
         if self.parts.len() > MAX_PARTS
             && let Some((_, last)) = self.parts.pop_last()
         {
@@ -140,12 +143,11 @@ impl Fingerprint {
             ..Self::default()
         };
         call_catching_panic(|| stack::with_large_stack(|| writer(&mut fingerprint)))??;
-        let Self {
-            mut parts,
-            other_parts,
-            ..
-        } = fingerprint;
-        parts.extend((other_parts.rows > 0).then(|| (OTHER_PARTS.to_owned(), other_parts)));
+
+        let mut parts = fingerprint.parts;
+        if fingerprint.other_parts.rows > 0 {
+            parts.insert(OTHER_PARTS.to_owned(), fingerprint.other_parts);
+        }
         Ok(parts)
     }
 }
@@ -172,26 +174,25 @@ impl Pacer {
     /// Counts `bytes` of work, and pauses if the work is ahead of its rate.
     fn pace(&mut self, bytes: usize) -> io::Result<()> {
         self.check_cancelled()?;
+
         self.step_bytes += bytes;
-        if let Some(rate) = self
-            .bytes_per_second
-            .filter(|_| self.step_bytes >= STEP_BYTES)
+        if let Some(rate) = self.bytes_per_second
+            && self.step_bytes >= STEP_BYTES
         {
-            let due =
-                Duration::from_secs_f64(std::mem::take(&mut self.step_bytes) as f64 / rate as f64);
+            let due = Duration::from_secs_f64(self.step_bytes as f64 / rate as f64);
             let worked = self.step_began.map_or(Duration::ZERO, |at| at.elapsed());
             let min_pause = (PAUSE_FACTOR * worked).min(MAX_EXTRA_PAUSE);
             std::thread::sleep(due.saturating_sub(worked).clamp(min_pause, MAX_PAUSE));
+
+            self.step_bytes = 0;
             self.step_began = Some(Instant::now());
         }
         Ok(())
     }
 
     fn check_cancelled(&self) -> io::Result<()> {
-        if self
-            .requester
-            .as_ref()
-            .is_some_and(|it| it.strong_count() == 0)
+        if let Some(requester) = &self.requester
+            && requester.strong_count() == 0
         {
             return Err(io::Error::other("the comparison was cancelled"));
         }

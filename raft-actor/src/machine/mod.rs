@@ -441,6 +441,7 @@ fn apply_encoded<C: DeserializeOwned, R: Serialize>(
         undecodable::log_undecodable_command(at, type_name::<C>(), &error);
         ApplyError::unknown_command()
     })?;
+
     // The command may be nested more deeply than any earlier value, so reserve stack space again.
     let apply = || apply(command).map(|response| codec::encode(&response));
     stack::with_machine_stack(apply)?.map_err(|error| {
@@ -660,6 +661,7 @@ mod tests {
         let mut sum = SumMachine::default();
         let bytes: &mut dyn BytesStateMachine = &mut sum;
         let command = |n: u64| Bytes::from(rmp_serde::to_vec_named(&n).unwrap());
+
         assert_eq!(bytes.apply(at, &command(5)), Ok(command(5)));
         assert_eq!(
             bytes.apply(at, &command(u64::MAX)),
@@ -669,6 +671,7 @@ mod tests {
             let refused = bytes.apply(at, &Bytes::copy_from_slice(no_command));
             assert!(refused.unwrap_err().reason().contains("no command"));
         }
+
         let mut written = Vec::new();
         bytes.snapshot()(&mut written).unwrap();
         let mut other = SumMachine::default();

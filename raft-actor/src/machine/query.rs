@@ -25,12 +25,19 @@ impl QueryContext {
                 CURRENT.set(None);
             }
         }
-        let retries = Arc::<AtomicBool>::default();
+
+        let must_retry = Arc::<AtomicBool>::default();
         let _leave = LeaveOnDrop;
-        let must_retry = Arc::clone(&retries);
-        CURRENT.set(Some(Self { client, must_retry }));
+        CURRENT.set(Some(Self {
+            client,
+            must_retry: Arc::clone(&must_retry),
+        }));
+
         let pinned = pin();
-        (!retries.load(Ordering::Relaxed)).then_some(pinned)
+        if must_retry.load(Ordering::Relaxed) {
+            return None;
+        }
+        Some(pinned)
     }
 
     /// Returns the query, if this is called inside [`enter`](Self::enter).

@@ -93,6 +93,7 @@ impl CapturedState {
             SnapshotKind::Checkpoint => (snapshots.create_checkpoint(meta), CHECKPOINT),
         };
         let mut sink = sink.map_err(error_text)?;
+
         let library = self.ledger.versions().library;
         let ledger = self.ledger.encode();
         let cluster = self.cluster.map_or(0, |cluster| cluster.0);
@@ -101,6 +102,7 @@ impl CapturedState {
         header.extend((ledger.len() as u64).to_be_bytes());
         sink.write(&header).map_err(error_text)?;
         sink.write(&ledger).map_err(error_text)?;
+
         let mut read_back = None;
         let mut finding = None;
         if let Some(CapturedMachine {
@@ -115,17 +117,23 @@ impl CapturedState {
             };
             let write = || {
                 if let Err(mut error) = state(&mut writer).map_err(StateError::from) {
-                    if writer.bytes_written == 0 {
+                    if writer.bytes_written == 0 && error.damage.is_some() {
                         // Damage that prevents a copy is never tolerated.
-                        error.damage = error.damage.and(Some(Damage::File));
+                        error.damage = Some(Damage::File);
                     }
-                    if error.damage.is_none() || error.damage > self.tolerated_damage {
+
+                    let is_tolerated = match (error.damage, self.tolerated_damage) {
+                        (Some(damage), Some(tolerated)) => damage <= tolerated,
+                        _ => false,
+                    };
+                    if !is_tolerated {
                         return Err(error);
                     }
                     finding = Some(error);
                 }
                 Ok(writer.bytes_written)
             };
+
             let written = stack::with_large_stack(|| {
                 codec::with_library_version(library, || write_and_check(check, write))
             });
@@ -135,6 +143,7 @@ impl CapturedState {
             })?;
         }
         let bytes = sink.finish().map_err(error_text)?.bytes;
+
         if let Some(read_back) = read_back {
             let checked = open(snapshots, meta.last).and_then(|opened| {
                 let mut machine = opened.machine_reader.ok_or("it has no state machine")?;
@@ -150,6 +159,7 @@ impl CapturedState {
                 ).into());
             }
         }
+
         Ok(WrittenSnapshot { bytes, finding })
     }
 }
@@ -191,9 +201,15 @@ impl SnapshotContentReader {
     /// Frees the buffered chunk, which the next read loads again. This saves memory if a subscriber never reads the
     /// snapshot.
     fn without_cached_chunk(mut self) -> Self {
-        self.unread_bytes =
-            Some(std::mem::take(&mut self.chunk).len()).filter(|unread| *unread > 0);
-        self.next -= u64::from(self.unread_bytes.is_some());
+        let unread = self.chunk.len();
+        self.chunk = Bytes::new();
+
+        if unread > 0 {
+            self.unread_bytes = Some(unread);
+            self.next -= 1;
+        } else {
+            self.unread_bytes = None;
+        }
         self
     }
 }
@@ -213,6 +229,7 @@ impl Read for SnapshotContentReader {
                 self.chunk.advance(self.chunk.len() - unread);
             }
         }
+
         let len = buffer.len().min(self.chunk.len());
         self.chunk.copy_to_slice(&mut buffer[..len]);
         Ok(len)
@@ -242,6 +259,7 @@ pub(crate) fn read_start(from: &mut dyn Read) -> io::Result<(Ledger, u8, u128)> 
             "this program does not support its version",
         ));
     }
+
     let mut ledger = Vec::new();
     if from.take(len).read_to_end(&mut ledger)? as u64 != len {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -285,11 +303,13 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
         chunk: Bytes::new(),
         unread_bytes: None,
     };
+
     let (ledger, content, cluster) = read_start(&mut reading).map_err(|error| error.to_string())?;
-    if ledger.last_applied() != last && substitute_id(ledger.last_applied().index) != last {
-        let applied = ledger.last_applied();
+    let applied = ledger.last_applied();
+    if applied != last && substitute_id(applied.index) != last {
         return Err(format!("its bookkeeping ends at another entry, {applied}"));
     }
+
     Ok(OpenedSnapshot {
         kind: match content {
             CHECKPOINT => SnapshotKind::Checkpoint,
@@ -341,9 +361,11 @@ impl ChunkSource for OutgoingSnapshot {
     fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
         let chunk = self.source.read_chunk(number).map_err(error_text)?;
         let has_header = number == 0 && chunk.len() >= HEADER_LEN;
-        let Some(cluster) = self.cluster.filter(|_| has_header) else {
-            return Ok(chunk);
+        let cluster = match self.cluster {
+            Some(cluster) if has_header => cluster,
+            _ => return Ok(chunk),
         };
+
         let mut chunk = Vec::from(chunk);
         chunk[CLUSTER_BYTES].copy_from_slice(&cluster.0.to_be_bytes());
         Ok(chunk.into())

@@ -46,9 +46,12 @@ pub(crate) fn with_machine_stack<R>(call: impl FnOnce() -> R) -> R {
 /// Runs the application's code like [`with_machine_stack`], and turns a panic into an error.
 pub(crate) fn call_catching_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(|| with_machine_stack(call))).map_err(|panic| {
-        let text = panic.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
-        format!("panicked: {}", text.unwrap_or("without a message"))
+        let text = panic
+            .downcast_ref::<&str>()
+            .copied()
+            .or_else(|| panic.downcast_ref().map(String::as_str))
+            .unwrap_or("without a message");
+        format!("panicked: {text}")
     })
 }
 
@@ -94,6 +97,7 @@ impl Depth {
                 return result;
             }
         }
+
         Self::run_on_large_stack(limit, attempt)
     }
 
@@ -109,8 +113,10 @@ impl Depth {
     }
 
     fn new(limit: usize) -> Self {
-        let deepest = Cell::new(0);
-        Self { limit, deepest }
+        Self {
+            limit,
+            deepest: Cell::new(0),
+        }
     }
 
     /// Runs `call` for a part of the value at nesting depth `level`. Fails if that depth exceeds the limit.
@@ -122,13 +128,17 @@ impl Depth {
         call: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
         self.deepest.set(self.deepest.get().max(level));
-        match level {
-            _ if level > self.limit => Err(error(format!(
+        if level > self.limit {
+            return Err(error(format!(
                 "it is nested more than {} levels deep. Use a flatter type, such as a list",
                 self.limit
-            ))),
-            ..=MAX_NESTING => call(),
-            _ => with_large_stack(call),
+            )));
+        }
+
+        if level <= MAX_NESTING {
+            call()
+        } else {
+            with_large_stack(call)
         }
     }
 }

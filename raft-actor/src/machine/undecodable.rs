@@ -19,8 +19,10 @@ pub(super) fn log_undecodable_command(at: EntryContext, expected: &str, why: &Co
     let now = Instant::now();
     let (last, left_out) = LAST_LOGGED.get();
     if last.is_some_and(|last| now.saturating_duration_since(last) < LOG_INTERVAL) {
-        return LAST_LOGGED.set((last, left_out + 1));
+        LAST_LOGGED.set((last, left_out + 1));
+        return;
     }
+
     LAST_LOGGED.set((Some(now), 0));
     tracing::warn!(
         index = %at.index, left_out,
@@ -58,6 +60,7 @@ mod tests {
         let subscriber = tracing_subscriber::fmt()
             .with_writer(move || writer.clone())
             .finish();
+
         let at = EntryContext {
             index: LogIndex(7),
             term: Term(1),
@@ -69,6 +72,7 @@ mod tests {
                 log_undecodable_command(at, "store::Command", &why);
             }
         });
+
         let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
         assert_eq!(text.matches("missing field `key`").count(), 1, "{text}");
         assert!(text.contains("store::Command"), "{text}");

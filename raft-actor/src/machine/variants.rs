@@ -51,7 +51,8 @@ impl Variants {
     /// Returns the variant of `command` if the command is marked, and this program is too old for it.
     pub(crate) fn missing_in<'c>(&self, command: &'c [u8]) -> Option<&'c [u8]> {
         let name = Name::of(command).filter(Name::is_marked)?.text();
-        (self.find(name).is_none() && !(self.decodes)(prefix::strip(command))).then_some(name)
+        let is_known = self.find(name).is_some() || (self.decodes)(prefix::strip(command));
+        if is_known { None } else { Some(name) }
     }
 }
 
@@ -73,13 +74,18 @@ impl<'c> Name<'c> {
             [STR_32, 0, 0, 0, len, ..] => (5, len),
             _ => return None,
         };
+
         let start = command.len() - string.len();
-        let offsets = [
-            start,
-            start + header_len,
-            start + header_len + usize::from(len),
-        ];
-        (offsets[2] <= command.len()).then_some(Self { command, offsets })
+        let text_start = start + header_len;
+        let end = text_start + usize::from(len);
+        if end > command.len() {
+            return None;
+        }
+
+        Some(Self {
+            command,
+            offsets: [start, text_start, end],
+        })
     }
 
     /// Whether `command` may give its variant as a number, which serde accepts too.
@@ -103,13 +109,10 @@ impl<'c> Name<'c> {
     }
 
     fn with_header(&self, header: &[u8]) -> Bytes {
-        [
-            &self.command[..self.offsets[0]],
-            header,
-            &self.command[self.offsets[1]..],
-        ]
-        .concat()
-        .into()
+        let [start, text_start, _] = self.offsets;
+        let before = &self.command[..start];
+        let after = &self.command[text_start..];
+        [before, header, after].concat().into()
     }
 }
 
@@ -138,8 +141,10 @@ pub(crate) fn hides_variants<C: DeserializeOwned>() -> bool {
 }
 
 fn shape<C: DeserializeOwned>() -> Shape {
-    let probed = call_catching_panic(|| C::deserialize(Probe).err());
-    probed.ok().flatten().unwrap_or(Shape::Other)
+    match call_catching_panic(|| C::deserialize(Probe).err()) {
+        Ok(Some(shape)) => shape,
+        _ => Shape::Other,
+    }
 }
 
 /// What a type has asked of the [`Probe`]. It is an error, because the probe has no value to give.
@@ -246,6 +251,7 @@ mod tests {
                 assert_eq!((Variants::of::<C>().is_some(), hides_variants::<C>()), ($has_variants, $is_hidden));
             }};
         }
+
         assert_shape!(true, false, struct C(Box<Plain>););
         assert_shape!(
             false,
@@ -288,6 +294,7 @@ mod tests {
                 A(u8),
             }
         );
+
         assert_eq!(Variants::of::<Plain>().unwrap().find(b"Old"), Some("Old"));
     }
 

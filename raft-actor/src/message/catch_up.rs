@@ -78,6 +78,7 @@ impl Subscription {
     pub fn caught_up(&self) -> impl Future<Output = Result<LogIndex, CatchUpError>> + Send + use<> {
         let node = self.node.clone();
         let control = self.ending.clone();
+
         async move {
             let caught_up = async {
                 let node = node.as_ref().and_then(WeakRecipient::upgrade)?;

@@ -74,18 +74,20 @@ impl SubscriptionControl {
     }
 
     pub(crate) async fn wait_for_end(&self) -> SubscriptionEnd {
-        let mut end = self.end_reason.subscribe();
-        let end = end.wait_for(Option::is_some).await;
-        end.ok()
-            .and_then(|end| *end)
-            .unwrap_or(SubscriptionEnd::NodeEnded)
+        let mut receiver = self.end_reason.subscribe();
+        match receiver.wait_for(Option::is_some).await.as_deref() {
+            Ok(Some(end)) => *end,
+            _ => SubscriptionEnd::NodeEnded,
+        }
     }
 
     pub(crate) fn set_end_reason(&self, end: SubscriptionEnd) {
         self.end_reason.send_if_modified(|current| {
-            let first = current.is_none();
-            current.get_or_insert(end);
-            first
+            if current.is_some() {
+                return false;
+            }
+            *current = Some(end);
+            true
         });
     }
 }

@@ -108,6 +108,7 @@ impl Health {
             Phase::Running if view.leader.is_none() => Some(NotReady::NoLeader),
             Phase::Running => lagging.map(|unapplied| NotReady::Lagging { unapplied }),
         };
+
         Self {
             live: !matches!(view.phase, Phase::Failed(_)),
             ready: why.is_none(),
@@ -165,11 +166,10 @@ mod tests {
     #[test]
     fn a_running_node_with_a_leader_and_no_lag_is_ready() {
         let health = Health::from_view(&running_view(), None);
-        let leader = Some(NodeId(2));
         let ready = Health {
             live: true,
             ready: true,
-            leader,
+            leader: Some(NodeId(2)),
             why: None,
         };
         assert_eq!(health, ready);
@@ -188,6 +188,7 @@ mod tests {
         let forming = health_in_phase(Phase::Forming {
             waiting_for: vec![(NodeId(3), "no answer yet".into())],
         });
+
         for (health, why) in [
             (lagging, "10001 committed entries are not applied yet"),
             (no_leader, "no leader is known"),
@@ -204,6 +205,7 @@ mod tests {
             assert!(health.live && !health.ready, "{health:?}");
             assert_eq!(health.why.unwrap().to_string(), why);
         }
+
         let failed = health_in_phase(Phase::Failed(NodeFailure::PartStopped("delivery")));
         assert!(!failed.live && !failed.ready, "{failed:?}");
         assert!(

@@ -72,19 +72,19 @@ impl SetLabel {
 pub struct WatchLabels;
 
 pub(crate) fn set(labels: &mut Labels, name: String, value: String) {
-    match value.is_empty() {
-        true => labels.remove(&name),
-        false => labels.insert(name, value),
-    };
+    if value.is_empty() {
+        labels.remove(&name);
+    } else {
+        labels.insert(name, value);
+    }
 }
 
 /// Returns the size that counts towards the limit on labels. An advertised URL does not count, because setting it
 /// cannot fail. The URL has a limit of its own.
 pub(crate) fn size_bytes(labels: &Labels) -> u64 {
-    let counted = labels
+    labels
         .iter()
-        .filter(|(name, value)| *name != URL || !is_valid_url(value));
-    counted
+        .filter(|(name, value)| *name != URL || !is_valid_url(value))
         .map(|(name, value)| (name.len() + value.len()) as u64)
         .sum()
 }

@@ -62,10 +62,12 @@ impl fmt::Display for MissingLeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.lasted.as_secs();
         write!(f, "no leader has been known for {seconds} s")?;
+
         let count = self.voters.len();
         if self.missing.is_empty() {
             return write!(f, ", although this node is connected to all {count} voters");
         }
+
         let needed = majority(count);
         write!(
             f,
@@ -82,6 +84,7 @@ impl fmt::Display for MissingLeader {
             let seconds = lasted.as_secs();
             write!(f, "{comma} node {id} at {address} for {seconds} s ({why})")?;
         }
+
         if !self.refused_by.is_empty() {
             // The other nodes refuse this node, so running the recovery command here would make it the leader of a
             // second cluster.

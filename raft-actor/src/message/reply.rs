@@ -122,9 +122,13 @@ impl<R> Reply<R> {
     fn send_once(&mut self, answer: R) {
         let slot = match std::mem::replace(&mut self.destination, Destination::None) {
             Destination::Shared(slot) => slot,
-            Destination::Caller(caller) => return caller.send(answer),
+            Destination::Caller(caller) => {
+                caller.send(answer);
+                return;
+            }
             Destination::None => return,
         };
+
         let mut slot = raft_net::lock(&slot);
         match std::mem::replace(&mut *slot, ReplyState::ResponseSent) {
             ReplyState::CallerWaiting(caller) => caller.send(answer),

@@ -133,7 +133,10 @@ impl<C> Update<C> {
     /// you have handled, not the one after it.
     #[must_use]
     pub fn ordinal(&self) -> u64 {
-        2 * self.index().0 + u64::from(!matches!(self, Self::Timer { .. }))
+        match self {
+            Self::Timer { .. } => 2 * self.index().0,
+            _ => 2 * self.index().0 + 1,
+        }
     }
 }
 
@@ -234,10 +237,11 @@ pub struct UpdateBatch(pub(crate) BatchIter<Update>);
 impl UpdateBatch {
     /// Creates the batch that replaces entries which were removed from the log.
     pub(crate) fn from_compacted(compacted: Compacted) -> Self {
-        Self(Box::new(std::iter::once(match compacted {
+        let update = match compacted {
             Compacted::Snapshot(snapshot) => Update::Snapshot(snapshot),
             Compacted::Gap { from, first } => Update::Gap { from, first },
-        })))
+        };
+        Self(Box::new(std::iter::once(update)))
     }
 }
 

@@ -107,9 +107,10 @@ warnings! {
     /// off.
     #[error(
         "the cluster uses old versions, because `automatic_upgrade` is off{}",
-        match .fires_timers {
-            true => ": when you no longer need to roll back, run `raftctl upgrade`",
-            false => ", and fires no timers: run `raftctl upgrade` now, unless you may still roll back to a release without timers",
+        if *fires_timers {
+            ": when you no longer need to roll back, run `raftctl upgrade`"
+        } else {
+            ", and fires no timers: run `raftctl upgrade` now, unless you may still roll back to a release without timers"
         }
     )]
     UpgradeNotAllowed: Wait {
@@ -125,9 +126,10 @@ warnings! {
     },
     /// This node's log, snapshot or database is damaged. The node keeps voting, but may reject its data folder at the
     /// next start.
-    #[error("{}", match .is_in_database {
-        true => describe_database_damage(*.is_in_index, *.can_rebuild),
-        false => describe_damage(*.can_heal, *.can_be_replaced).to_owned(),
+    #[error("{}", if *is_in_database {
+        describe_database_damage(*.is_in_index, *.can_rebuild)
+    } else {
+        describe_damage(*.can_heal, *.can_be_replaced).to_owned()
     })]
     Damaged: Now {
         /// Whether the node is repairing the damage with a new snapshot. A repair needs a committed entry after the
@@ -186,13 +188,14 @@ warnings! {
     /// This node's responses differ from those of a majority, or its state differs from a [trusted](crate::Raft::trust)
     /// node. The node keeps voting and storing entries, but answers no reads, delivers nothing, does not compact its log,
     /// and is not ready. It serves again when a majority has the same responses, or after an operator has trusted a node.
-    #[error("this node does not serve, because its state was outvoted at entry {index}. {}", match .is_rebuilding {
-        true => "It rebuilds its state as soon as a leader with an undisputed state sends a snapshot".to_owned(),
-        false => format!(
+    #[error("this node does not serve, because its state was outvoted at entry {index}. {}", if *is_rebuilding {
+        "It rebuilds its state as soon as a leader with an undisputed state sends a snapshot".to_owned()
+    } else {
+        format!(
             "It keeps that state, and does not compact its log, which has grown by {} KiB. The majority can be wrong, so \
              replace no node, and run `raftctl compare`",
             log_bytes.div_ceil(1024)
-        ),
+        )
     })]
     Outvoted: Now {
         /// The index of the entry at which the difference was found.
@@ -297,16 +300,18 @@ impl HealthWarning {
     #[doc(hidden)]
     #[must_use]
     pub fn tokens_not_reloaded(why: &str) -> Self {
-        let error = ErrorText::new(why);
-        Self::TokensNotReloaded { error }
+        Self::TokensNotReloaded {
+            error: ErrorText::new(why),
+        }
     }
 
     /// Creates the warning that raft-sqlite raises.
     #[doc(hidden)]
     #[must_use]
     pub fn replicas_may_differ(cause: &str) -> Self {
-        let cause = ErrorText::new(cause);
-        Self::ReplicasMayDiffer { cause }
+        Self::ReplicasMayDiffer {
+            cause: ErrorText::new(cause),
+        }
     }
 
     /// Returns the warning that `certificate` causes at `now`.
@@ -368,9 +373,10 @@ impl std::fmt::Debug for ErrorText {
 }
 
 fn describe_database_damage(is_in_index: bool, can_rebuild: bool) -> String {
-    let finding = match is_in_index {
-        true => "this node's database is damaged: an index does not match its table",
-        false => "this node's database is damaged or has lost files",
+    let finding = if is_in_index {
+        "this node's database is damaged: an index does not match its table"
+    } else {
+        "this node's database is damaged or has lost files"
     };
     let otherwise = match (is_in_index, can_rebuild) {
         (true, _) => "run `REINDEX` in a migration or a command",
@@ -383,6 +389,7 @@ fn describe_database_damage(is_in_index: bool, can_rebuild: bool) -> String {
              `REINDEX` may repair SQLite, and a backup is the last resort"
         }
     };
+
     format!(
         "{finding}. Run `raftctl compare` to check all nodes. If a node is intact, run `raftctl compare --trust NODE \
          --yes` with that node. Otherwise, {otherwise}"

@@ -58,8 +58,8 @@ static SIZE_SCALE: BucketScale = BucketScale::new(
 
 /// Returns the limit of each bucket for durations. The last one is [`Duration::MAX`].
 pub(crate) fn duration_limits() -> impl Iterator<Item = Duration> {
-    let limits = DURATION_SCALE.upper_limits[..DURATION_SCALE.bucket_count - 1].iter();
-    limits
+    DURATION_SCALE.upper_limits[..DURATION_SCALE.bucket_count - 1]
+        .iter()
         .map(|nanos| Duration::from_nanos(*nanos))
         .chain([Duration::MAX])
 }
@@ -73,12 +73,14 @@ impl BucketScale {
             bucket_by_bit_length: [0; 65],
             export_divisor,
         };
+
         let mut at = 0;
         while at < limits.len() {
             assert!(at == 0 || limits[at] >= 2 * limits[at - 1]);
             scale.upper_limits[at] = limits[at];
             at += 1;
         }
+
         let mut bits = 1;
         let mut bucket = 0;
         while bits <= 64 {
@@ -88,6 +90,7 @@ impl BucketScale {
             scale.bucket_by_bit_length[bits] = bucket as u8;
             bits += 1;
         }
+
         scale
     }
 
@@ -95,7 +98,11 @@ impl BucketScale {
     fn bucket_index(&self, value: u64) -> usize {
         let bits = u64::BITS - value.leading_zeros();
         let first = usize::from(self.bucket_by_bit_length[bits as usize]);
-        first + usize::from(self.upper_limits[first] < value)
+        if value <= self.upper_limits[first] {
+            first
+        } else {
+            first + 1
+        }
     }
 }
 
@@ -153,16 +160,20 @@ impl Buckets {
             export_divisor,
             ..
         } = *self.scale;
-        let limits = self.scale.upper_limits[..bucket_count - 1].iter();
-        let limits = limits.map(|limit| *limit as f64 / export_divisor as f64);
+        let limits = self.scale.upper_limits[..bucket_count - 1]
+            .iter()
+            .map(|limit| *limit as f64 / export_divisor as f64)
+            .chain([f64::INFINITY]);
+
         let mut total = 0;
-        let buckets = limits.chain([f64::INFINITY]).zip(&self.counts);
-        let buckets = buckets.map(|(limit, bucket_count)| {
-            total += bucket_count.load(Ordering::Relaxed);
-            (limit, total)
-        });
+        let mut buckets = Vec::with_capacity(bucket_count);
+        for (limit, count) in limits.zip(&self.counts) {
+            total += count.load(Ordering::Relaxed);
+            buckets.push((limit, total));
+        }
+
         HistogramTotals {
-            buckets: buckets.collect(),
+            buckets,
             sum: self.sum.load(Ordering::Relaxed) as f64 / export_divisor as f64,
         }
     }
@@ -178,6 +189,7 @@ mod tests {
         for size in [0, 1, 2, 3, 4, 4096, 4097, u32::MAX] {
             sizes.add_size(size);
         }
+
         let totals = sizes.totals();
         let first = [(1.0, 2), (2.0, 3), (4.0, 5), (8.0, 5)];
         assert_eq!(totals.buckets[..4], first);
@@ -192,6 +204,7 @@ mod tests {
             durations.add_duration(Duration::from_nanos(nanos));
         }
         durations.add_duration(Duration::from_secs(100));
+
         let totals = durations.totals();
         assert_eq!(totals.buckets[..2], [(0.00001, 2), (0.000_025, 3)]);
         let hundred_ms = totals.buckets.iter().find(|(limit, _)| *limit == 0.1);

@@ -17,8 +17,10 @@ pub struct HttpMetrics {
 
 impl HttpMetrics {
     pub(crate) fn new(registry: Registry) -> Self {
-        let routes = Mutex::default();
-        Self { registry, routes }
+        Self {
+            registry,
+            routes: Mutex::default(),
+        }
     }
 
     /// Counts a request. The caller must limit the number of different methods and routes.
@@ -30,18 +32,19 @@ impl HttpMetrics {
                 ("status", &status.to_string()),
             ];
             let count = self.registry.counter("raft_http_requests_total", &labels);
-            (
-                count,
-                self.registry
-                    .histogram("raft_http_request_duration_seconds", &labels[..2]),
-            )
+            let durations = self
+                .registry
+                .histogram("raft_http_request_duration_seconds", &labels[..2]);
+            (count, durations)
         };
+
         let mut routes = raft_net::lock(&self.routes);
         let series = match routes.get_mut(route) {
             Some(series) => series,
             None => routes.entry(route.to_owned()).or_default(),
         };
         let (count, durations) = series.entry((method, status)).or_insert_with(register);
+
         count.increment(1);
         durations.record(took);
     }

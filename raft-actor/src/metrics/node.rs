@@ -68,6 +68,7 @@ impl NodeMetrics {
             let labels = [("kind", *kind), ("urgency", urgency.as_str())];
             (*kind, registry.gauge("raft_health_warning", &labels))
         });
+
         Self {
             warnings: warnings.collect(),
             registry: registry.clone(),
@@ -103,6 +104,7 @@ impl NodeMetrics {
         node.voters.set_count(voters as u64);
         // In a joint configuration, the outgoing voters are not learners yet, even if they will be.
         node.learners.set_count(configuration.learners.len() as u64);
+
         let or_nan = |count: Option<usize>| count.map_or(f64::NAN, |count| count as f64);
         let possible = leads.then_some(voters.saturating_sub(1) / 2);
         node.tolerance.set(or_nan(tolerance.map(|it| it.now)));
@@ -114,9 +116,12 @@ impl NodeMetrics {
         let node = &self.node;
         node.proposals_waiting.set_count(waiting as u64);
         node.applied_index.set_count(applied);
+
         let Some(status) = status else {
-            return self.clear_leadership();
+            self.clear_leadership();
+            return;
         };
+
         node.is_leader.set((status.role == Role::Leader).into());
         node.has_leader.set(status.leader.is_some().into());
         node.term.set_count(status.term.0);
@@ -137,32 +142,42 @@ impl NodeMetrics {
 
     pub(crate) fn update_warnings(&self, current: &[HealthWarning]) {
         for (kind, gauge) in &self.warnings {
-            gauge.set(current.iter().any(|it| it.kind() == *kind).into());
+            let is_raised = current.iter().any(|warning| warning.kind() == *kind);
+            gauge.set(is_raised.into());
         }
     }
 
     /// Updates the gauges of the disk space, which is unknown without a data folder.
     pub(crate) fn update_space(&self, space: Option<Space>) {
-        let or_nan = |bytes: fn(Space) -> u64| space.map_or(f64::NAN, |it| bytes(it) as f64);
-        self.node.disk_free.set(or_nan(|it| it.free_bytes));
-        self.node.snapshot_space.set(or_nan(|it| it.needed_bytes));
+        if let Some(space) = space {
+            self.node.disk_free.set_count(space.free_bytes);
+            self.node.snapshot_space.set_count(space.needed_bytes);
+        } else {
+            self.node.disk_free.set(f64::NAN);
+            self.node.snapshot_space.set(f64::NAN);
+        }
     }
 
     /// Updates the metrics of the TLS files, if there are any.
     pub(crate) fn update_tls_metrics(&mut self, tls: Option<TlsStats>) {
         let Some(tls) = tls else {
-            return self.node.tls_left.set(f64::INFINITY);
+            self.node.tls_left.set(f64::INFINITY);
+            return;
         };
-        let left = tls.not_after.duration_since(SystemTime::now());
-        let left = left.unwrap_or_default();
+
+        let left = tls
+            .not_after
+            .duration_since(SystemTime::now())
+            .unwrap_or_default();
         self.node.tls_left.set(left.as_secs_f64());
-        let expiry = tls.not_after.duration_since(UNIX_EPOCH);
-        let registry = &self.registry;
-        self.tls_expiry
-            .get_or_insert_with(|| {
-                registry.gauge("raft_tls_certificate_expiry_timestamp_seconds", &[])
-            })
-            .set(expiry.unwrap_or_default().as_secs_f64());
+
+        let expiry = tls.not_after.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let gauge = self.tls_expiry.get_or_insert_with(|| {
+            self.registry
+                .gauge("raft_tls_certificate_expiry_timestamp_seconds", &[])
+        });
+        gauge.set(expiry.as_secs_f64());
+
         self.tls_reload_count.raise_to(tls.reloads);
         self.tls_reload_failures.raise_to(tls.reloads_failed);
     }
@@ -174,8 +189,9 @@ impl NodeMetrics {
 
     /// Returns the metrics of a peer, and creates them if it is new.
     pub(crate) fn peer_metrics(&mut self, peer: NodeId) -> &PeerMetrics {
-        let new = || PeerMetrics::new(&self.registry, peer);
-        self.peers.entry(peer).or_insert_with(new)
+        self.peers
+            .entry(peer)
+            .or_insert_with(|| PeerMetrics::new(&self.registry, peer))
     }
 
     /// Removes the series of a node that is no longer a peer, so that alerts about that node stop firing.
@@ -221,20 +237,26 @@ impl PeerMetrics {
         peer.healthy.set(healthy.map_or(f64::NAN, f64::from));
         peer.connected.set(stats.connected.into());
         peer.urgent_connected.set(stats.urgent_connected.into());
-        let times = stats.round_trip.map(|trip| (trip.last, trip.smoothed));
-        let (last, smoothed) = times.unwrap_or_default();
+
+        let (last, smoothed) = stats
+            .round_trip
+            .map(|trip| (trip.last, trip.smoothed))
+            .unwrap_or_default();
         peer.round_trip.set(last.as_secs_f64());
         peer.round_trip_smoothed.set(smoothed.as_secs_f64());
+
         peer.lag.set_count(lag);
         peer.queue_frames.set(stats.queued_frames as f64);
         peer.queue_bytes.set(stats.queued_bytes as f64);
         peer.queue_frames_max.set(stats.queued_frames_max as f64);
         peer.queue_bytes_max.set(stats.queued_bytes_max as f64);
+
         peer.sent_bytes.raise_to(stats.bytes);
         peer.sent_frames.raise_to(stats.frames);
         peer.dials.raise_to(stats.dials);
         peer.connects.raise_to(stats.connects);
         peer.refusals.raise_to(stats.refusals);
+
         let [full, not_connected, too_large, lost] = &self.dropped;
         full.raise_to(stats.dropped_full);
         not_connected.raise_to(stats.dropped_not_connected);
@@ -268,6 +290,7 @@ mod tests {
             learners: ids(&[5]),
             ..Configuration::default()
         };
+
         metrics.update_membership(&joint, true, None);
         assert_eq!(
             rendered_value(&registry, "raft_voters").as_deref(),
@@ -283,18 +306,20 @@ mod tests {
     fn the_certificate_expiry_is_exported_only_with_tls() {
         let registry = Registry::new(NodeId(1));
         let mut metrics = NodeMetrics::new(&registry);
-        let [left, expiry] =
-            ["left", "expiry_timestamp"].map(|name| format!("raft_tls_certificate_{name}_seconds"));
+        let left = "raft_tls_certificate_left_seconds";
+        let expiry = "raft_tls_certificate_expiry_timestamp_seconds";
+
         metrics.update_tls_metrics(None);
-        assert_eq!(rendered_value(&registry, &left).as_deref(), Some("+Inf"));
-        assert_eq!(rendered_value(&registry, &expiry), None);
+        assert_eq!(rendered_value(&registry, left).as_deref(), Some("+Inf"));
+        assert_eq!(rendered_value(&registry, expiry), None);
+
         metrics.update_tls_metrics(Some(TlsStats {
             reloads: 0,
             reloads_failed: 0,
             not_after: UNIX_EPOCH + Duration::from_secs(86_400),
         }));
-        assert_eq!(rendered_value(&registry, &left).as_deref(), Some("0"));
-        assert_eq!(rendered_value(&registry, &expiry).as_deref(), Some("86400"));
+        assert_eq!(rendered_value(&registry, left).as_deref(), Some("0"));
+        assert_eq!(rendered_value(&registry, expiry).as_deref(), Some("86400"));
     }
 
     #[test]
@@ -309,8 +334,10 @@ mod tests {
             .peer_metrics(NodeId(2))
             .update(&stats, 7, Some(true));
         metrics.node.is_leader.set(1.0);
+
         let connected = "raft_peer_connected{node=\"1\",peer=\"2\"} ";
         assert!(registry.render().contains(&format!("{connected}1\n")));
+
         drop(metrics);
         assert_eq!(
             rendered_value(&registry, "raft_is_leader").as_deref(),

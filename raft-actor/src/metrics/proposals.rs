@@ -53,10 +53,9 @@ const RESULT_LABELS: [&str; 14] = [
 
 impl ProposalMetrics {
     pub(crate) fn new(registry: &Registry) -> Self {
-        let results = RESULT_LABELS.map(|result| ("outcome", result));
         Self {
-            result_counters: results
-                .map(|label| registry.counter("raft_proposals_total", &[label])),
+            result_counters: RESULT_LABELS
+                .map(|label| registry.counter("raft_proposals_total", &[("outcome", label)])),
             duration: registry.histogram("raft_proposal_duration_seconds", &[]),
         }
     }
@@ -69,9 +68,13 @@ impl ProposalMetrics {
     ) {
         let outcome = match outcome {
             Ok(outcome) => outcome,
-            Err(error) => return self.record_error(error),
+            Err(error) => {
+                self.record_error(error);
+                return;
+            }
         };
-        self.count_result(match outcome {
+
+        let result = match outcome {
             EntryOutcome::Applied {
                 response: Err(_), ..
             } => ProposalResult::Refused,
@@ -90,7 +93,8 @@ impl ProposalMetrics {
             EntryOutcome::SequenceTooHigh { .. } | EntryOutcome::Malformed => {
                 ProposalResult::Invalid
             }
-        });
+        };
+        self.count_result(result);
     }
 
     /// Counts a proposal that is answered with an error.
@@ -140,6 +144,7 @@ mod tests {
         }
         proposals.count_result(ProposalResult::Committed);
         proposals.count_result(ProposalResult::Unknown);
+
         let text = registry.render();
         for (at, label) in RESULT_LABELS.iter().enumerate() {
             let is_counted =

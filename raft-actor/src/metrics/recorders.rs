@@ -54,11 +54,13 @@ pub(super) fn describe_metric(metric: &Metric) {
         meaning,
         ..
     } = *metric;
+
     match kind {
         Kind::Counter => ::metrics::describe_counter!(name, unit, meaning),
         Kind::Gauge => ::metrics::describe_gauge!(name, unit, meaning),
         Kind::Histogram => ::metrics::describe_histogram!(name, unit, meaning),
     }
+
     #[cfg(feature = "metrics-0-25")]
     {
         let unit = v0_25::Unit::from_string(unit.as_str()).unwrap_or(v0_25::Unit::Count);

@@ -91,9 +91,10 @@ impl Registry {
     /// Creates an empty registry, and passes the descriptions of the metrics to the installed recorders.
     pub(crate) fn new(node: NodeId) -> Self {
         ALL.iter().for_each(recorders::describe_metric);
-        let node = node.to_string();
-        let values = Mutex::default();
-        Self(Arc::new(RegistryState { node, values }))
+        Self(Arc::new(RegistryState {
+            node: node.to_string(),
+            values: Mutex::default(),
+        }))
     }
 
     /// All metrics as Prometheus text.
@@ -106,10 +107,15 @@ impl Registry {
     /// Returns the counter with this name and these labels. It starts at 0 if it is new.
     pub(crate) fn counter(&self, name: &'static str, labels: &Labels) -> Counter {
         let labels = self.with_node_label(labels);
-        let new = AtomicU64::default;
-        let count = get_or_create(&mut self.lock_values().counters, name, &labels, new);
+        let count = get_or_create(
+            &mut self.lock_values().counters,
+            name,
+            &labels,
+            AtomicU64::default,
+        );
         let recorder = recorders::Counter::new(name, &labels);
         let counter = Counter { count, recorder };
+
         // Some recorders show a counter only after its first update.
         counter.increment(0);
         counter
@@ -118,8 +124,12 @@ impl Registry {
     /// Returns the gauge with this name and these labels. It starts at 0 if it is new.
     pub(crate) fn gauge(&self, name: &'static str, labels: &Labels) -> Gauge {
         let labels = self.with_node_label(labels);
-        let new = AtomicU64::default;
-        let bits = get_or_create(&mut self.lock_values().gauges, name, &labels, new);
+        let bits = get_or_create(
+            &mut self.lock_values().gauges,
+            name,
+            &labels,
+            AtomicU64::default,
+        );
         let recorder = recorders::Gauge::new(name, &labels);
         Gauge { bits, recorder }
     }
@@ -129,6 +139,7 @@ impl Registry {
         let labels = self.with_node_label(labels);
         let metric = ALL.iter().find(|metric| metric.name == name);
         let unit = metric.map_or(Unit::Count, |metric| metric.unit);
+
         let new = || Buckets::new(unit);
         let buckets = get_or_create(&mut self.lock_values().histograms, name, &labels, new);
         let recorder = recorders::Histogram::new(name, &labels);
@@ -175,9 +186,12 @@ fn get_or_create<T>(
         ALL.iter().any(|metric| metric.name == name),
         "{name} is not documented"
     );
+
     let family = families.entry(name).or_default();
-    let number = family.entry(text::format_labels(labels).into());
-    Arc::clone(number.or_insert_with(|| Arc::new(new())))
+    let value = family
+        .entry(text::format_labels(labels).into())
+        .or_insert_with(|| Arc::new(new()));
+    Arc::clone(value)
 }
 
 impl Counter {
@@ -195,12 +209,8 @@ impl Counter {
 
 impl Gauge {
     pub(crate) fn set_to_current_time(&self) {
-        self.set_count(
-            std::time::UNIX_EPOCH
-                .elapsed()
-                .unwrap_or_default()
-                .as_secs(),
-        );
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.set_count(now.as_secs());
     }
 
     pub(crate) fn set(&self, to: f64) {
@@ -223,8 +233,8 @@ impl Histogram {
 
     /// Returns the number of values at or below the limit of each bucket.
     pub(crate) fn counts(&self) -> Vec<u64> {
-        let buckets = self.buckets.totals().buckets.into_iter();
-        buckets.map(|(_, count)| count).collect()
+        let totals = self.buckets.totals();
+        totals.buckets.into_iter().map(|(_, count)| count).collect()
     }
 
     /// Adds a count, such as a batch size, to a histogram without a unit.
@@ -250,7 +260,8 @@ impl RecentMean {
         if count > self.count {
             let mean = (totals.sum - self.sum) / (count - self.count) as f64;
             self.mean = Duration::try_from_secs_f64(mean).ok();
-            (self.count, self.sum) = (count, totals.sum);
+            self.count = count;
+            self.sum = totals.sum;
         }
         self.mean
     }

@@ -236,6 +236,7 @@ mod tests {
             .lines()
             .skip_while(|line| !line.starts_with("| metric | kind |"));
         let mut rows = table.skip(2).take_while(|line| line.starts_with('|'));
+
         for metric in ALL {
             let kind = format!("{:?}", metric.kind).to_lowercase();
             let labels = metric.labels.join(", ");

@@ -15,8 +15,11 @@ use super::{ALL, Kind, Metric};
 /// Formats labels as the comma-separated list that appears between the braces after a metric's name.
 pub(super) fn format_labels(labels: &[(&'static str, String)]) -> String {
     let label = |(key, value): &(&'static str, String)| {
-        let value = value.replace('\\', r"\\").replace('\n', r"\n");
-        format!("{key}=\"{}\"", value.replace('"', "\\\""))
+        let value = value
+            .replace('\\', r"\\")
+            .replace('\n', r"\n")
+            .replace('"', "\\\"");
+        format!("{key}=\"{value}\"")
     };
     labels.iter().map(label).collect::<Vec<_>>().join(",")
 }
@@ -64,6 +67,7 @@ fn write_header<T: IntoIterator>(
         };
         writeln!(f, "# HELP {name} {meaning}\n# TYPE {name} {kind}")?;
     }
+
     Ok(values.into_iter().flatten())
 }
 
@@ -73,6 +77,7 @@ fn write_histogram(f: &mut impl Write, name: &str, labels: &str, buckets: &Bucke
         let limit = PrometheusFloat(*limit);
         writeln!(f, "{name}_bucket{{{labels},le=\"{limit}\"}} {count}")?;
     }
+
     let count = buckets.last().map_or(0, |(_, count)| *count);
     writeln!(f, "{name}_sum{{{labels}}} {}", PrometheusFloat(sum))?;
     writeln!(f, "{name}_count{{{labels}}} {count}")
@@ -110,11 +115,11 @@ mod tests {
         let left = registry.gauge("raft_tls_certificate_left_seconds", &[]);
         left.set(f64::INFINITY);
         for outcome in ["committed", "busy"] {
-            let outcome = [("outcome", outcome)];
             registry
-                .counter("raft_proposals_total", &outcome)
+                .counter("raft_proposals_total", &[("outcome", outcome)])
                 .increment(2);
         }
+
         let expected = r#"# HELP raft_proposals_total answered proposals
 # TYPE raft_proposals_total counter
 raft_proposals_total{node="7",outcome="busy"} 2
@@ -129,13 +134,15 @@ raft_failure_tolerance{node="7"} NaN
 # TYPE raft_voters gauge
 raft_voters{node="7"} 3
 "#;
+
         let text = registry.render();
         assert_eq!(text.lines().count(), expected.lines().count(), "{text}");
         for (line, expected) in text.lines().zip(expected.lines()) {
             // Only the beginning of each description is compared.
-            let is_equal = match line.starts_with("# HELP") {
-                true => line.starts_with(expected),
-                false => line == expected,
+            let is_equal = if line.starts_with("# HELP") {
+                line.starts_with(expected)
+            } else {
+                line == expected
             };
             assert!(is_equal, "{line} instead of {expected}");
         }
@@ -148,6 +155,7 @@ raft_voters{node="7"} 3
         for millis in [1, 30, 60_000] {
             durations.record(Duration::from_millis(millis));
         }
+
         let text = registry.render();
         for expected in [
             "_bucket{node=\"1\",le=\"0.0005\"} 0\n",

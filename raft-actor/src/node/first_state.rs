@@ -23,8 +23,10 @@ const RENAME_ADVICE: &str =
     "rename the first state, or a start without the data folder imports its old data again";
 
 fn first_state_error(why: String) -> StartError {
-    let last = FIRST_ENTRY;
-    StartError::Restore { last, why }
+    StartError::Restore {
+        last: FIRST_ENTRY,
+        why,
+    }
 }
 
 impl PreparedNode {
@@ -63,14 +65,16 @@ impl PreparedNode {
         &mut self,
         members: &Configuration,
     ) -> Result<Option<ClusterId>, StartError> {
-        let (Some(path), None) = (&self.config.first_state, &self.store.recovered.snapshot) else {
-            if self.store.recovered.snapshot.is_some() {
-                tracing::warn!(
-                    "completing an interrupted cluster creation with the first state that is already in the data folder"
-                );
-            }
+        if self.store.recovered.snapshot.is_some() {
+            tracing::warn!(
+                "completing an interrupted cluster creation with the first state that is already in the data folder"
+            );
+            return Ok(self.replica.snapshot_cluster_id);
+        }
+        let Some(path) = &self.config.first_state else {
             return Ok(self.replica.snapshot_cluster_id);
         };
+
         let advice = match FileKind::of(path) {
             Some(FileKind::Backup) => {
                 ". This file is a backup: run `raftctl restore FILE DIR`, and start a node on DIR"
@@ -85,6 +89,7 @@ impl PreparedNode {
             return Err(failed("this program has no state machine".to_owned()));
         }
         let writer = self.replica.first_state(path).map_err(failed)?;
+
         let cluster = random_cluster_id()?;
         let last = FIRST_ENTRY;
         let formation = ClusterFormation {
@@ -102,24 +107,28 @@ impl PreparedNode {
             }),
             tolerated_damage: None,
         };
-        let configuration = Arc::new(members.clone());
+
         let snapshot = SnapshotMeta {
             last,
-            configuration,
+            configuration: Arc::new(members.clone()),
         };
         let snapshots = self.store.store.snapshots();
-        let written = state.write(snapshots.as_ref(), &snapshot);
-        written.map_err(|error| failed(error.message))?;
+        state
+            .write(snapshots.as_ref(), &snapshot)
+            .map_err(|error| failed(error.message))?;
         self.replica
             .restore(snapshots.as_ref(), last)
             .map_err(failed)?;
 
         let recovered = &mut self.store.recovered;
-        let term = last.term;
-        let voted_for = None;
-        (recovered.hard_state, recovered.snapshot) =
-            (HardState { term, voted_for }, Some(snapshot.clone()));
-        (recovered.log_start, recovered.last) = (last, last);
+        recovered.hard_state = HardState {
+            term: last.term,
+            voted_for: None,
+        };
+        recovered.snapshot = Some(snapshot.clone());
+        recovered.log_start = last;
+        recovered.last = last;
+
         let mut batch = Batch::new();
         batch.push_snapshot(SnapshotWrite {
             snapshot,
@@ -128,6 +137,7 @@ impl PreparedNode {
         });
         batch.push(Some(recovered.hard_state), None, [].into());
         self.store.store.write(&batch).map_err(NodeFailure::from)?;
+
         tracing::warn!(
             %cluster,
             "formed a new cluster with the state in {}. If this node has run before, its data folder is missing: stop it, \

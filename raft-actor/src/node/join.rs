@@ -35,18 +35,19 @@ pub(super) async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
     let mut lookups = Vec::new();
     for address in addresses.iter().take(MAX_ADDRESSES) {
         lookups.push(async move {
-            match is_within_process(address) {
-                true => None,
-                false => raft_net::look_up(address, LOOKUP_TIMEOUT).await.ok(),
+            if is_within_process(address) {
+                return None;
             }
+            raft_net::look_up(address, LOOKUP_TIMEOUT).await.ok()
         });
     }
+
     let mut all: Vec<String> = Vec::new();
     for (address, found) in addresses.iter().zip(join_all(lookups).await) {
-        let found: Vec<_> = found.map_or_else(
-            || vec![address.clone()],
-            |all| all.iter().map(ToString::to_string).collect(),
-        );
+        let found = match found {
+            Some(resolved) => resolved.iter().map(ToString::to_string).collect(),
+            None => vec![address.clone()],
+        };
         for address in found {
             if !all.contains(&address) && all.len() < MAX_ADDRESSES {
                 all.push(address);
@@ -64,12 +65,17 @@ pub(super) fn prepare_node(
     if let Some(id) = config.id {
         return Err(ConfigError::IdGiven { id }.into());
     }
+
     let prepared = PreparedNode::new(config, machine)?;
     let identity = &prepared.store.identity;
     // The data folder may have a node id from a configured list of peers without ever having taken part in a cluster.
     // Then nothing depends on that id, and the node gets a new one. This happens if a node that has lost its folder is
     // first started with the list.
-    let node = identity.node.filter(|_| identity.known.is_some());
+    let node = if identity.known.is_some() {
+        identity.node
+    } else {
+        None
+    };
     Ok((prepared, node))
 }
 
@@ -81,42 +87,47 @@ pub(crate) async fn prepare_first_node(
     if let Some(id) = node {
         return Ok((prepared, id));
     }
+
     // Reject a list of peers now, before the folder records a single-node cluster that would contradict the list.
     if let Some(&id) = prepared.addresses.keys().find(|id| id.0 != 1) {
         return Err(ConfigError::IdGiven { id }.into());
     }
     prepared.warn_of_join_settings();
+
     let incarnation = prepared.store.identity.incarnation;
     let mut listening = JoinListener::open(&mut prepared)?;
-    let expected = timeout(
-        CLUSTER_DETECTION_WAIT.max(prepared.config.election_timeout_min),
-        async {
-            loop {
-                tokio::select! {
-                    connection_attempts = listening.connection_attempts.recv() => match connection_attempts {
-                        Some(ConnectionAttempt { from, to: node, cluster: Some(cluster), .. }) => {
-                            return JoinError::Expected { from, node, cluster };
-                        }
-                        Some(_) => {}
-                        None => std::future::pending().await,
-                    },
-                    inquiry = listening.inquiries.recv() => match inquiry {
-                        Some(inquiry) => drop(answer_inquiry(inquiry, incarnation, false, ANSWER_ABOUT_TO_LEAD)),
-                        None => std::future::pending().await,
-                    },
-                }
+    let detect_cluster = async {
+        loop {
+            tokio::select! {
+                connection_attempts = listening.connection_attempts.recv() => match connection_attempts {
+                    Some(ConnectionAttempt { from, to: node, cluster: Some(cluster), .. }) => {
+                        return JoinError::Expected { from, node, cluster };
+                    }
+                    Some(_) => {}
+                    None => std::future::pending().await,
+                },
+                inquiry = listening.inquiries.recv() => match inquiry {
+                    Some(inquiry) => {
+                        answer_inquiry(inquiry, incarnation, false, ANSWER_ABOUT_TO_LEAD);
+                    }
+                    None => std::future::pending().await,
+                },
             }
-        },
-    );
-    let expected = expected.await;
+        }
+    };
+
+    let wait = CLUSTER_DETECTION_WAIT.max(prepared.config.election_timeout_min);
+    let expected = timeout(wait, detect_cluster).await;
     prepared.listener = Some(listening.listener.stop().await);
     if let Ok(error) = expected {
         return Err(error.into());
     }
+
     let id = NodeId(1);
     let mut known = Configuration::of([id]);
     let member = JoinRequest::from_config(&prepared.config, incarnation).member();
     known.about.insert(id, member);
+
     let cluster = prepared.store_first_state(&known)?;
     prepared.write_metadata(MetadataUpdate {
         node: Some(id),
@@ -139,8 +150,10 @@ pub(crate) async fn join_cluster(
     if let Some(id) = node {
         return continue_as_member(prepared, id).await;
     }
+
     prepared.check_no_first_state()?;
     check_addresses(&addresses, prepared.config.advertised_address().as_deref())?;
+
     let listening = JoinListener::open(&mut prepared)?;
     let joining = JoinAttempt::new(&prepared, addresses);
     let (welcome, address, bound) = joining.run_until_admitted(listening).await?;
@@ -167,6 +180,7 @@ pub(super) fn record_admission(
 ) -> Result<NodeId, StartError> {
     let steps = prepared.config.steps;
     steps.reach(Step::JoinTold);
+
     let id = welcome.id();
     let cluster = welcome.cluster();
     let malformed = |what: &str| JoinError::Malformed {
@@ -184,6 +198,7 @@ pub(super) fn record_admission(
     if known.validate().is_some() {
         return Err(malformed("its cluster has no voters").into());
     }
+
     tracing::info!(node = %id, %cluster, "joined the cluster through {address}");
     prepared.write_metadata(MetadataUpdate {
         node: Some(id),
@@ -197,6 +212,8 @@ pub(super) fn record_admission(
 
 /// Fails if none of the addresses is valid, or if all of them are the address of this node.
 fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinError> {
+    use AddressProblem::{Form, Placeholder, Url};
+
     if let Some(address) = own
         && !addresses.is_empty()
         && addresses.iter().all(|other| other == address)
@@ -207,13 +224,10 @@ fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinEr
                 .to_owned(),
         });
     }
+
     let mut first = None;
     for address in addresses {
-        let problem = AddressProblem::of(address);
-        let Some(what) = problem.filter(|problem| {
-            use AddressProblem::{Form, Placeholder, Url};
-            matches!(problem, Form | Placeholder | Url(_))
-        }) else {
+        let Some(what @ (Form | Placeholder | Url(_))) = AddressProblem::of(address) else {
             return Ok(());
         };
         first.get_or_insert_with(|| JoinError::Malformed {
@@ -230,12 +244,12 @@ async fn find_members(prepared: &mut PreparedNode, addresses: &[String]) -> Resu
     let Some(ours) = prepared.store.identity.cluster else {
         return Ok(());
     };
+
     let own = prepared.config.advertised_address();
     let mut found = own.is_some_and(|own| addresses.contains(&own));
     let mut other = None;
-    for (address, answer) in
-        ask_for_nodes(addresses, ours, prepared.tls.as_ref(), LOOKUP_TIMEOUT).await
-    {
+    let answers = ask_for_nodes(addresses, ours, prepared.tls.as_ref(), LOOKUP_TIMEOUT).await;
+    for (address, answer) in answers {
         match answer {
             InquiryAnswer::Nodes(nodes) => {
                 found = true;
@@ -246,6 +260,7 @@ async fn find_members(prepared: &mut PreparedNode, addresses: &[String]) -> Resu
             _ => {}
         }
     }
+
     match other {
         Some(error) if !found => Err(error.into()),
         _ => Ok(()),
@@ -270,6 +285,8 @@ pub(super) async fn ask_for_nodes(
         }
         None
     };
-    let answers = join_all(resolve_addresses(addresses).await.into_iter().map(&ask)).await;
+
+    let resolved = resolve_addresses(addresses).await;
+    let answers = join_all(resolved.into_iter().map(&ask)).await;
     answers.into_iter().flatten().collect()
 }

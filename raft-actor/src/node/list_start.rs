@@ -39,6 +39,7 @@ pub(super) async fn prepare_from_list(
     check_list(&list)?;
     let (mut prepared, node) = prepare_node(config, machine)?;
     prepared.check_no_first_state()?;
+
     let own = prepared.config.advertised_address().unwrap_or_default();
     prepared.config.join_addresses = list.iter().filter(|at| **at != own).cloned().collect();
     let Some(mut start) = ListStart::new(&prepared.config, &list, &prepared.store) else {
@@ -54,6 +55,7 @@ pub(super) async fn prepare_from_list(
     } else if node.is_none() {
         check_tls_name(&prepared, own)?;
     }
+
     start.founding_obstacle = Some(OBSTACLE_LISTENING.to_owned());
     let start = RefCell::new(start);
     let config = prepared.config.clone();
@@ -61,6 +63,7 @@ pub(super) async fn prepare_from_list(
     let mut listening = JoinListener::open(&mut prepared)?;
     let joining = JoinAttempt::new(&prepared, Vec::new());
     let expected_by = joining.expected_by.clone();
+
     let answer_others = async {
         let mut detection_wait = pin!(sleep(CLUSTER_DETECTION_WAIT).fuse());
         loop {
@@ -68,8 +71,11 @@ pub(super) async fn prepare_from_list(
                 biased;
                 Some(attempt) = listening.connection_attempts.recv() => {
                     // The obstacle is never removed: if the members stop connecting, they may only be restarting.
-                    if let Some(cluster) = attempt.cluster && expected_by.send_replace(Some(cluster)).is_none() {
-                        start.borrow_mut().founding_obstacle = Some(describe_attempt(&attempt, cluster));
+                    if let Some(cluster) = attempt.cluster {
+                        let previous = expected_by.send_replace(Some(cluster));
+                        if previous.is_none() {
+                            start.borrow_mut().founding_obstacle = Some(describe_attempt(&attempt, cluster));
+                        }
                     }
                 }
                 () = &mut detection_wait => if expected_by.borrow().is_none() {
@@ -81,11 +87,14 @@ pub(super) async fn prepare_from_list(
                         // Sending fails only if the other node has stopped waiting.
                         let _ = inquiry.reply.send(Ok(answer.encode_with_name(&config.cluster_name)));
                     }
-                    _ => drop(answer_inquiry(inquiry, incarnation, false, ANSWER_STARTING)),
+                    _ => {
+                        answer_inquiry(inquiry, incarnation, false, ANSWER_STARTING);
+                    }
                 },
             }
         }
     };
+
     let id = tokio::select! {
         id = become_member(&start, joining, &mut prepared) => id,
         never = answer_others => never,
@@ -112,9 +121,11 @@ async fn become_member(
     mut joining: JoinAttempt,
     prepared: &mut PreparedNode,
 ) -> Result<NodeId, StartError> {
-    let (question, addresses) = (start.borrow().question(), start.borrow().other_addresses());
+    let question = start.borrow().question();
+    let addresses = start.borrow().other_addresses();
     let own = prepared.config.advertised_address().unwrap_or_default();
     joining.waits_until_reachable = true;
+
     let mut logged = BTreeMap::new();
     let mut logged_at = Instant::now();
     loop {
@@ -122,6 +133,7 @@ async fn become_member(
         let name = &prepared.config.cluster_name;
         let answers = join_all(addresses.iter().map(|at| ask(at, &question, tls, name))).await;
         let answers = addresses.iter().cloned().zip(answers).collect();
+
         let decision = start.borrow_mut().decide(&answers);
         match decision {
             StartDecision::Continue(id) => return Ok(id),
@@ -139,17 +151,20 @@ async fn become_member(
             },
             StartDecision::Wait(awaited) => {
                 if logged_at.elapsed() >= REMINDER_INTERVAL {
-                    (logged, logged_at) = (BTreeMap::new(), Instant::now());
+                    logged = BTreeMap::new();
+                    logged_at = Instant::now();
                 }
                 for (address, why) in &awaited {
                     if logged.get(address) == Some(why) || why == OBSTACLE_LISTENING {
                         continue;
                     }
-                    match *address == own {
-                        true => tracing::warn!("this node waits at {address}: {why}"),
-                        false => tracing::info!("waiting for {address}: {why}"),
+                    if *address == own {
+                        tracing::warn!("this node waits at {address}: {why}");
+                    } else {
+                        tracing::info!("waiting for {address}: {why}");
                     }
                 }
+
                 logged = awaited;
                 sleep(RETRY_PAUSE).await;
             }
@@ -186,6 +201,7 @@ fn check_list(list: &[String]) -> Result<(), JoinError> {
         let what = format!("it must have 1 to {MAX_ADDRESSES} addresses");
         return malformed("the list".to_owned(), what);
     }
+
     for address in list {
         if let Some(problem) = AddressProblem::of(address) {
             return malformed(address.clone(), format!("the address {problem}"));
@@ -197,16 +213,20 @@ fn check_list(list: &[String]) -> Result<(), JoinError> {
 /// Checks that a listed node has a TLS name that does not depend on its id, because it needs the name to return under
 /// a new id. The certificate is checked now, because a name that the founders have recorded is final.
 fn check_tls_name(prepared: &PreparedNode, address: String) -> Result<(), StartError> {
-    let is_own = |name: &&String| {
-        let id = name.strip_prefix("node-");
-        id.is_none_or(|id| id.parse::<u64>().is_err())
-    };
-    let name = prepared.config.own_tls_name.as_ref().filter(is_own);
-    if prepared.tls.is_some() && name.is_none() {
+    let has_own_name = prepared.config.own_tls_name.as_ref().is_some_and(|name| {
+        name.strip_prefix("node-")
+            .is_none_or(|id| id.parse::<u64>().is_err())
+    });
+    if prepared.tls.is_some() && !has_own_name {
         let what = "with TLS, a listed node needs the setting `own_tls_name` and a certificate for that name, which \
                     must not have the form node-ID: the id changes if the node loses its data folder";
-        let what = what.to_owned();
-        return Err(JoinError::Malformed { address, what }.into());
+        return Err(JoinError::Malformed {
+            address,
+            what: what.to_owned(),
+        }
+        .into());
     }
-    prepared.load_own_tls(NodeId::default()).map(drop)
+
+    prepared.load_own_tls(NodeId::default())?;
+    Ok(())
 }

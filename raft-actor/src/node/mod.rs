@@ -81,34 +81,36 @@ impl Node {
 
     /// Performs the actions that the group has requested and that need the actor's context.
     fn run_context_actions(&mut self, ctx: &mut Context<Self>) {
-        let next = std::mem::take(&mut self.group.ports.pending_actions);
         let ContextActions {
             wake_for_proposals,
             wake_for_reads,
-            wake_for_writes: disk,
-            batch_timer_change: gather,
+            wake_for_writes,
+            batch_timer_change,
             should_stop,
-        } = next;
+        } = std::mem::take(&mut self.group.ports.pending_actions);
+
         if wake_for_proposals {
             ctx.notify(ProposalsQueued);
         }
         if wake_for_reads {
             ctx.notify(ReadsQueued);
         }
-        if disk {
+        if wake_for_writes {
             ctx.notify(StorageProgress);
         }
-        if let Some(time) = gather {
+
+        if let Some(change) = batch_timer_change {
             if let Some(timer) = self.timer.take() {
                 ctx.cancel_future(timer);
             }
-            self.timer = time.map(|time| {
-                ctx.run_later(time, |node, ctx| {
+            if let Some(delay) = change {
+                self.timer = Some(ctx.run_later(delay, |node, ctx| {
                     node.timer = None;
                     node.handle_event(Event::BatchTimerExpired, ctx);
-                })
-            });
+                }));
+            }
         }
+
         if should_stop {
             ctx.stop();
         }

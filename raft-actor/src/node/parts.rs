@@ -69,6 +69,7 @@ impl Components {
         for sender in &senders {
             sender.stop();
         }
+
         let storage = async {
             let finished = self.stop_delivery(mode).await;
             let closed = timeout(STORAGE_CLOSE_TIMEOUT, self.storage.send(Close)).await;
@@ -84,6 +85,7 @@ impl Components {
         };
         let (connections, (finished, closed)) =
             tokio::join!(timeout(CONNECTION_CLOSE_TIMEOUT, connections), storage);
+
         if connections.is_err() {
             tracing::warn!("some connections did not close within {CONNECTION_CLOSE_TIMEOUT:?}");
         }
@@ -97,10 +99,14 @@ impl Components {
 
     /// Stops [`Delivery`]. Only a blocked state machine is an error, and a slow subscriber is not.
     async fn stop_delivery(&self, mode: StopMode) -> Result<(), NodeFailure> {
-        let stopped = timeout(DELIVERY_STOP_TIMEOUT, self.delivery.send(StopApplying)).await;
-        let stopped = stopped.map_err(|_| NodeFailure::StateMachineBusy(DELIVERY_STOP_TIMEOUT))?;
+        let stopped = timeout(DELIVERY_STOP_TIMEOUT, self.delivery.send(StopApplying))
+            .await
+            .map_err(|_| NodeFailure::StateMachineBusy(DELIVERY_STOP_TIMEOUT))?;
+
         // A mailbox error means that the actor has already stopped.
-        if let (Ok((last, subscriptions)), StopMode::Clean) = (stopped, mode) {
+        if let Ok((last, subscriptions)) = stopped
+            && matches!(mode, StopMode::Clean)
+        {
             let handled = async {
                 for subscription in subscriptions {
                     subscription.wait_until_handled(last).await;
@@ -114,6 +120,7 @@ impl Components {
                 );
             }
         }
+
         // The task keeps the request after a timeout, because actix would otherwise skip the message.
         let stopped = actix_rt::spawn(self.delivery.send(StopDelivery));
         let _ = timeout(DELIVERY_STOP_TIMEOUT, stopped).await;

@@ -28,17 +28,29 @@ pub(super) fn watch_folder(monitor: &Arc<SpaceMonitor>, memory: &SharedMemory) {
     let monitor = Arc::downgrade(monitor);
     let warnings = Arc::default();
     memory.add_warning_source(&warnings);
+
     actix_rt::spawn(async move {
-        while let Some(it) = monitor.upgrade().filter(|it| it.folder.is_some()) {
+        while let Some(space) = monitor.upgrade()
+            && space.folder.is_some()
+        {
             let found = actix_rt::task::spawn_blocking(move || {
-                it.update();
-                let has_old_state = it.folder.as_deref().is_some_and(set_aside::exists);
-                Vec::from_iter(has_old_state.then_some(HealthWarning::StateSetAside))
+                space.update();
+                if space.folder.as_deref().is_some_and(set_aside::exists) {
+                    vec![HealthWarning::StateSetAside]
+                } else {
+                    Vec::new()
+                }
             });
             *raft_net::lock(&warnings) = found.await.unwrap_or_default();
+
             // The reserve must return before the log has taken its space.
             let is_urgent = monitor.upgrade().is_some_and(|it| it.needs_reserve());
-            tokio::time::sleep(SPACE_INTERVAL / if is_urgent { 10 } else { 1 }).await;
+            let interval = if is_urgent {
+                SPACE_INTERVAL / 10
+            } else {
+                SPACE_INTERVAL
+            };
+            tokio::time::sleep(interval).await;
         }
     });
 }
@@ -66,13 +78,16 @@ impl Shell {
             let subscriber_count = subscribers.len();
             subscribers.sort_by_key(|it| (it.name.is_none(), it.position));
             subscribers.truncate(MAX_LISTED_SUBSCRIBERS);
+
             let measured = actix_rt::task::spawn_blocking(move || {
-                let snapshot = snapshot.and_then(|last| snapshots.open(last).ok());
-                let snapshot_bytes = snapshot.map(|source| source.info().bytes);
+                let snapshot_bytes = snapshot
+                    .and_then(|last| snapshots.open(last).ok())
+                    .map(|source| source.info().bytes);
                 let space = folder.as_deref().and_then(FolderSpace::measure);
                 let database_bytes = space.map(|it| it.database_bytes).filter(|bytes| *bytes > 0);
                 let other_bytes = snapshot_bytes.unwrap_or(0) + database_bytes.unwrap_or(0);
                 let used = folder.as_deref().map(folder_bytes);
+
                 NodeResources {
                     age: Duration::ZERO,
                     checked_ago: None,

@@ -104,7 +104,9 @@ impl Ports for Shell {
     }
 
     fn set_write_wakeup(&mut self, awaited: bool) {
-        self.pending_actions.wake_for_writes |= self.write_report.set_awaited(awaited);
+        if self.write_report.set_awaited(awaited) {
+            self.pending_actions.wake_for_writes = true;
+        }
     }
 
     fn deliver(&mut self, message: ToDelivery<PeerSender>) {
@@ -205,6 +207,7 @@ impl Ports for Shell {
             Task::CloseComponents(delay, mode) => {
                 self.write_report.mute();
                 self.components.snapshot_sender.stop();
+
                 let fingerprints = self.fingerprints.clone();
                 let closing = self.components.clone().stop_all(mode);
                 let node = self.node.clone();
@@ -234,8 +237,8 @@ impl Ports for Shell {
             ("the listener", self.components.listener.connected()),
             ("the actor for requests", (self.is_api_running)()),
         ];
-        let mut parts = parts.into_iter();
         parts
+            .into_iter()
             .find(|(_, connected)| !connected)
             .map(|(part, _)| part)
     }
@@ -262,11 +265,12 @@ impl Shell {
         let last = meta.clone();
         let write = move || {
             let began = Instant::now();
-            let written = call_catching_panic(|| captured.write(snapshots.as_ref(), &meta));
-            let result = written.unwrap_or_else(|panic| Err(panic.into()));
+            let result = call_catching_panic(|| captured.write(snapshots.as_ref(), &meta))
+                .unwrap_or_else(|panic| Err(panic.into()));
             let took = began.elapsed();
             node.do_send(Event::SnapshotWritten { meta, result, took });
         };
+
         let thread = std::thread::Builder::new().name("raft-snapshot".to_owned());
         if let Err(error) = thread.spawn(write) {
             self.node.do_send(Event::SnapshotWritten {
@@ -293,8 +297,9 @@ impl Shell {
                 let offer = outgoing.to_offer(message);
                 let source = Box::new(outgoing);
                 let told = self.node.clone().recipient();
-                let sender = &self.components.snapshot_sender;
-                sender.send(to, address, offer, source, told);
+                self.components
+                    .snapshot_sender
+                    .send(to, address, offer, source, told);
             }
             (source, _) => {
                 if let Err(error) = source {
@@ -325,7 +330,10 @@ impl Shell {
             let mut addresses = resolve_addresses(std::slice::from_ref(&request.address)).await;
             let is_lookup_slow = began.elapsed() >= LOOKUP_TIMEOUT;
             // `inquire` would wait again for a name that is not resolved yet.
-            addresses.retain(|address| !is_lookup_slow || *address != request.address);
+            if is_lookup_slow {
+                addresses.retain(|address| *address != request.address);
+            }
+
             let limits = Limits::default();
             let confirmation = InquiryAnswer::confirm(incarnation);
             let ask_each = async |question: InquiryRequest| {
@@ -347,9 +355,11 @@ impl Shell {
                 Reachability::Unreachable
             };
             let ask = async |question| {
-                let asked = timeout(REACHABILITY_TIMEOUT, ask_each(question)).await;
-                asked.unwrap_or(Reachability::Unreachable)
+                timeout(REACHABILITY_TIMEOUT, ask_each(question))
+                    .await
+                    .unwrap_or(Reachability::Unreachable)
             };
+
             let reachability = match ask(InquiryRequest::reach(incarnation)).await {
                 Reachability::Reached if has_switched => {
                     ask(InquiryRequest::reach_upgraded(incarnation)).await
@@ -370,14 +380,9 @@ impl Shell {
         let tls = self.tls.clone();
         let node = self.node.clone();
         self.spawn_inquiry(async move {
-            for (_, answer) in ask_for_nodes(
-                std::slice::from_ref(&address),
-                cluster,
-                tls.as_ref(),
-                FIND_TIMEOUT,
-            )
-            .await
-            {
+            let addresses = std::slice::from_ref(&address);
+            let answers = ask_for_nodes(addresses, cluster, tls.as_ref(), FIND_TIMEOUT).await;
+            for (_, answer) in answers {
                 match answer {
                     InquiryAnswer::Nodes(nodes) => node.do_send(Event::NodesFound(nodes)),
                     InquiryAnswer::Other => node.do_send(Event::OtherClusterFound(address.clone())),
@@ -397,6 +402,7 @@ impl Shell {
                 let left = invitation.deadline.saturating_duration_since(Instant::now());
                 let _ = raft_net::look_up(&address, left / 2).await;
             }
+
             let limits = Limits::default();
             let asked = inquire(&address, question, tls.as_ref(), &limits);
             let answer = match timeout_at(invitation.deadline.into(), asked).await {
@@ -406,9 +412,11 @@ impl Shell {
                 Ok(Err(error)) if !Invitation::may_have_arrived(&error) => Err(error.to_string()),
                 _ => {
                     tracing::warn!("{address} has not answered an invitation: if a node waits there, it may still join");
-                    return invitation.time_out(Instant::now());
+                    invitation.time_out(Instant::now());
+                    return;
                 }
             };
+
             node.do_send(Event::InvitationAnswered {
                 address,
                 answer,

@@ -54,6 +54,7 @@ pub(crate) fn prepare_with_id(
 ) -> Result<(PreparedNode, NodeId), StartError> {
     let prepared = PreparedNode::new(config, machine)?;
     prepared.check_no_first_state()?;
+
     let identity = &prepared.store.identity;
     match (identity.node, &identity.known) {
         (None, _) => Err(ConfigError::NotBorn.into()),
@@ -97,17 +98,22 @@ impl PreparedNode {
         config: Config,
         mut machine: Option<Box<dyn Machine>>,
     ) -> Result<Self, StartError> {
-        System::try_current().ok_or(StartError::NoSystem)?;
+        if System::try_current().is_none() {
+            return Err(StartError::NoSystem);
+        }
         if config.current_thread {
             // The actors will run as tasks on this thread's runtime, so a runtime must be running.
             let runs = tokio::runtime::Handle::try_current().is_ok();
-            let here = Arbiter::try_current().filter(|_| runs);
-            here.ok_or(StartError::NoSystem)?;
+            if !runs || Arbiter::try_current().is_none() {
+                return Err(StartError::NoSystem);
+            }
         }
+
         let addresses = config.validate()?;
         let any = config.id.unwrap_or(NodeId(1));
         let core_config = config.to_core_config(any, addresses.keys().copied());
         Raft::new(core_config, Recovered::default()).map_err(ConfigError::Core)?;
+
         let (tls, tls_files, tls_names) = match config.validate_tls()? {
             Some((tls_files, names)) => (
                 Some(Tls::load(tls_files.clone(), None)?),
@@ -116,6 +122,7 @@ impl PreparedNode {
             ),
             None => (None, None, BTreeMap::new()),
         };
+
         if config.data_folder().is_none()
             && machine.as_mut().is_some_and(|it| it.disk_hook().is_some())
         {
@@ -129,12 +136,13 @@ impl PreparedNode {
         if let Some(known) = &mut store.identity.known {
             add_configured_addresses(known, &addresses);
         }
+
         let listed = config.id.and_then(|id| addresses.get(&id));
-        let own = [config.listen.as_ref(), config.at.as_ref(), listed];
-        let listen = own
-            .into_iter()
-            .flatten()
-            .next()
+        let listen = config
+            .listen
+            .as_ref()
+            .or(config.at.as_ref())
+            .or(listed)
             .cloned()
             .unwrap_or_default();
         let bound = Listener::bind(listen.as_str())?;
@@ -142,6 +150,7 @@ impl PreparedNode {
         if tls.is_none() && !config.insecure && !address.ip().to_canonical().is_loopback() {
             return Err(StartError::Insecure { address });
         }
+
         let prepared = Self {
             replica: recover_replica(machine, &store, &config)?,
             config,
@@ -175,8 +184,11 @@ impl PreparedNode {
 
     /// Records the id of the node, its cluster or the members on the disk.
     pub(crate) fn write_metadata(&mut self, record: MetadataUpdate) -> Result<(), StartError> {
-        let failed = |error| StartError::Node(NodeFailure::from(error));
-        self.store.store.record(&record).map_err(failed)?;
+        self.store
+            .store
+            .record(&record)
+            .map_err(|error| StartError::Node(NodeFailure::from(error)))?;
+
         let identity = &mut self.store.identity;
         identity.node = record.node.or(identity.node);
         identity.cluster = record.cluster.or(identity.cluster);
@@ -188,19 +200,21 @@ impl PreparedNode {
     fn own_tls_name(&self, id: NodeId) -> TlsName {
         let known = self.store.identity.known.as_ref();
         let recorded = known.and_then(|known| Some(known.about.get(&id)?.tls_name.clone()));
-        let own = [self.config.own_tls_name.clone(), recorded];
-        let own = own
+
+        [self.config.own_tls_name.clone(), recorded]
             .into_iter()
             .flatten()
-            .find_map(|name| TlsName::new(name).ok());
-        let listed = || self.tls_names.get(&id).cloned();
-        own.or_else(listed).unwrap_or_else(|| TlsName::of(id))
+            .find_map(|name| TlsName::new(name).ok())
+            .or_else(|| self.tls_names.get(&id).cloned())
+            .unwrap_or_else(|| TlsName::of(id))
     }
 
     /// Loads the TLS files, and checks that the certificate contains the name of this node if its id is `id`.
     pub(crate) fn load_own_tls(&self, id: NodeId) -> Result<Option<Tls>, StartError> {
-        let load = |files| Tls::load(files, Some(self.own_tls_name(id)));
-        Ok(self.tls_files.clone().map(load).transpose()?)
+        let Some(files) = self.tls_files.clone() else {
+            return Ok(None);
+        };
+        Ok(Some(Tls::load(files, Some(self.own_tls_name(id)))?))
     }
 
     /// Starts the node. `id` is the node id recorded in its data folder. `create_api` runs on the node's thread, and
@@ -213,14 +227,15 @@ impl PreparedNode {
         if !self.config.cluster_name.is_empty() {
             tracing::info!(node = %id, "the cluster's name is {:?}", self.config.cluster_name);
         }
+
         let tls = self.load_own_tls(id)?;
         let Some(bound) = self.listener else {
             unreachable!("the address is bound before the node starts")
         };
+
         let cluster = random_cluster_id()?;
         let now = Now::read();
         let config = self.config.clone();
-        let is_current_thread = self.config.current_thread;
         let state = self.replica.prepare_to_run(&self.store)?;
         let mut recovery =
             RecoveredGroup::recover(config, self.addresses, &state, self.store, cluster, now)?;
@@ -229,7 +244,7 @@ impl PreparedNode {
 
         let threads = Threads::new(&self.config).map_err(StartError::System)?;
         let system_watch = threads.watch_system().map_err(StartError::System)?;
-        let node_thread = if is_current_thread {
+        let node_thread = if self.config.current_thread {
             None
         } else {
             Some(threads.start("raft-node").map_err(StartError::System)?)
@@ -253,9 +268,11 @@ impl PreparedNode {
             );
             ctx.run(create_api(started, system_watch));
         };
-        match node_thread {
-            Some(thread) => _ = thread.spawn_fn(run),
-            None => run(),
+
+        if let Some(thread) = node_thread {
+            thread.spawn_fn(run);
+        } else {
+            run();
         }
         Ok(Addr::new(sender))
     }
@@ -305,6 +322,7 @@ fn create_actors(
     let config = start.view.config.clone();
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     super::resources::watch_folder(&shared.incoming_snapshots.space, &shared.memory);
+
     let has_machine = replica.has_machine();
     let has_database = replica.journal.is_some();
     let sql_hook = replica.sql_hook();
@@ -317,14 +335,12 @@ fn create_actors(
         let log = store.reader();
         let after_snapshot = start.snapshot.last.index.next();
         let is_persistent = replica.journal.is_none() && last >= after_snapshot;
+
         let measure = move || {
             memory.log_sizes.add_from_log(log.as_ref(), first, last);
             if is_persistent {
-                memory.add_growth(LogSizes::default().add_from_log(
-                    log.as_ref(),
-                    after_snapshot,
-                    last,
-                ));
+                let bytes = LogSizes::default().add_from_log(log.as_ref(), after_snapshot, last);
+                memory.add_growth(bytes);
             }
         };
         // Until another thread has read the entries, the margin is limited only by its number of entries.
@@ -361,6 +377,7 @@ fn create_actors(
             shared.snapshot_progress.clone(),
         )),
     );
+
     let log_reader = LogReads::start_on(&start_thread("raft-log-read"), watched.clone());
     let write_report = WriteReport::default();
     let peer_senders = PeerSenders::default();
@@ -370,14 +387,14 @@ fn create_actors(
         peer_senders.clone(),
         &limits,
     );
-    let inline =
-        config.sync_inline || config.current_thread && matches!(config.store, Store::Memory(_));
-    let storage = if inline {
-        LogStorage::start_on_current_thread(store, reporter)
+
+    let is_in_memory = matches!(config.store, Store::Memory(_));
+    let storage = if config.sync_inline || (config.current_thread && is_in_memory) {
+        LogStorage::start_on_current_thread(store, reporter).addr
     } else {
-        LogStorage::start_on(&start_thread("raft-log-write"), store, reporter)
+        LogStorage::start_on(&start_thread("raft-log-write"), store, reporter).addr
     };
-    let storage = storage.addr;
+
     let (progress, progress_seen) = watch::channel(replica.progress());
     let making = DeliveryArgs {
         id,
@@ -397,6 +414,7 @@ fn create_actors(
         cursors,
     };
     let delivery = start_delivery(making, &config, || start_thread("raft-apply"));
+
     let components = Components {
         storage,
         delivery,
@@ -419,6 +437,7 @@ fn create_actors(
         fingerprints: watch::Sender::new(()),
         pending_actions: ContextActions::default(),
     };
+
     let now = Now::read();
     let group = start.into_group(shell, &shared, now);
     StartedNode {
@@ -439,12 +458,17 @@ fn start_delivery(
     // The mailbox is unbounded from the start. A full one would let committed entries overtake a `Subscribe`.
     let (sender, receiver) = actix::dev::channel::channel(0);
     let has_machine = args.replica.has_machine();
-    let run = move |thread| drop(Context::with_receiver(receiver).run(Delivery::new(args, thread)));
-    match &config.delivery_arbiter {
-        Some(arbiter) => _ = arbiter.spawn_fn(|| run(Thread::Configured)),
+    let run = move |thread| {
+        Context::with_receiver(receiver).run(Delivery::new(args, thread));
+    };
+
+    if let Some(arbiter) = &config.delivery_arbiter {
+        arbiter.spawn_fn(|| run(Thread::Configured));
+    } else if has_machine {
         // A state machine gets its own thread, because application code may be slow and must not delay Raft.
-        None if has_machine => _ = start_thread().spawn_fn(|| run(Thread::Dedicated)),
-        None => run(Thread::SharedWithNode),
+        start_thread().spawn_fn(|| run(Thread::Dedicated));
+    } else {
+        run(Thread::SharedWithNode);
     }
     Addr::new(sender)
 }

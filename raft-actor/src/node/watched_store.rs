@@ -30,11 +30,9 @@ pub(crate) struct WatchedStore {
 
 impl WatchedStore {
     pub(crate) fn new(store: &dyn LogStore, node: Addr<Node>) -> Self {
-        let log = store.reader();
-        let snapshots = store.snapshots();
         Self {
-            log,
-            snapshots,
+            log: store.reader(),
+            snapshots: store.snapshots(),
             node,
         }
     }
@@ -61,16 +59,19 @@ impl WatchedStore {
                     }
                     Ok(end < source.info().chunks())
                 });
-                match has_more
-                    .inspect_err(|error| self.report(error, || DamagedPart::Snapshot(last)))
-                {
+                if let Err(error) = &has_more {
+                    self.report(error, || DamagedPart::Snapshot(last));
+                }
+
+                match has_more {
                     Ok(true) => (bytes, Some(CheckPosition::Snapshot { last, chunk: end })),
                     Err(error) if is_shortage(&error) => (bytes, Some(position)),
                     _ => (bytes, Some(CheckPosition::Log(0))),
                 }
             }
             CheckPosition::Log(mut at) => match self.log.check(&mut at) {
-                Ok(bytes) => (bytes.unwrap_or(0), bytes.map(|_| CheckPosition::Log(at))),
+                Ok(Some(bytes)) => (bytes, Some(CheckPosition::Log(at))),
+                Ok(None) => (0, None),
                 Err((_, error)) if is_shortage(&error) => (0, Some(position)),
                 Err((through, error)) => {
                     self.report(&error, || DamagedPart::Log(through));
@@ -88,9 +89,11 @@ impl LogReader for WatchedStore {
         through: LogIndex,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, StorageError> {
-        let report =
-            |error: &_| self.report(error, || DamagedPart::Log(self.log.isolate_damage(from)));
-        self.log.read(from, through, bytes_max).inspect_err(report)
+        self.log
+            .read(from, through, bytes_max)
+            .inspect_err(|error| {
+                self.report(error, || DamagedPart::Log(self.log.isolate_damage(from)))
+            })
     }
 }
 
@@ -107,8 +110,10 @@ impl Snapshots for WatchedStore {
     }
 
     fn open(&self, last: LogId) -> Result<Box<dyn SnapshotSource>, StorageError> {
-        let report = |error: &_| self.report(error, || DamagedPart::Snapshot(last));
-        let source = self.snapshots.open(last).inspect_err(report)?;
+        let source = self
+            .snapshots
+            .open(last)
+            .inspect_err(|error| self.report(error, || DamagedPart::Snapshot(last)))?;
         Ok(Box::new(WatchedSnapshot(source, self.clone())))
     }
 
@@ -125,10 +130,9 @@ impl SnapshotSource for WatchedSnapshot {
     }
 
     fn read_chunk(&self, number: u64) -> Result<Bytes, StorageError> {
-        let report = |error: &_| {
-            self.1
-                .report(error, || DamagedPart::Snapshot(self.info().meta.last))
-        };
-        self.0.read_chunk(number).inspect_err(report)
+        let Self(source, store) = self;
+        source.read_chunk(number).inspect_err(|error| {
+            store.report(error, || DamagedPart::Snapshot(self.info().meta.last))
+        })
     }
 }

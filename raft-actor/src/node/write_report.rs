@@ -58,8 +58,13 @@ impl ReportState {
     /// Whether the node must be woken.
     fn needs_wakeup(&mut self) -> bool {
         let wanted = self.written.error.is_some()
-            || self.is_write_awaited && !self.written.durable.is_empty();
-        wanted && !std::mem::replace(&mut self.is_wakeup_pending, true)
+            || (self.is_write_awaited && !self.written.durable.is_empty());
+        if !wanted || self.is_wakeup_pending {
+            return false;
+        }
+
+        self.is_wakeup_pending = true;
+        true
     }
 }
 
@@ -112,6 +117,7 @@ impl WriteReport {
         if !self.0.is_new.load(Ordering::Acquire) {
             return WriteResults::default();
         }
+
         let mut state = self.0.lock_state();
         self.0.is_new.store(false, Ordering::Relaxed);
         std::mem::take(&mut state.written)
@@ -137,9 +143,11 @@ impl WriteListener for WriteReporter {
                 Vec::new()
             }
         };
+
         self.shared.is_new.store(true, Ordering::Release);
         let needs_wakeup = state.needs_wakeup();
         drop(state);
+
         for (to, message) in messages {
             self.send(to, message);
         }
@@ -159,13 +167,13 @@ impl WriteReporter {
         let Some(sender) = self.peer_senders.get(to) else {
             return;
         };
+
         let frame = Frame::Raft(message.into());
         match self.encoder.encode_for(&sender, frame) {
             // The error can be ignored, because the connection itself counts dropped frames.
             Ok(frame) => drop(sender.try_send_now(frame)),
             Err(error) => {
-                let own = self.own_id;
-                tracing::error!(node = %own, peer = %to, "cannot encode a message: {error}");
+                tracing::error!(node = %self.own_id, peer = %to, "cannot encode a message: {error}");
             }
         }
     }

@@ -39,6 +39,7 @@ impl Database {
         // If a copy cannot be deleted now, the next start tries again.
         let _ = fs::remove_dir_all(folder.join(COPIES));
         fs::create_dir_all(folder.join(COPIES))?;
+
         let path = folder.join(DATABASE);
         fs::create_dir_all(&path)?;
         let logs = log_files(&path)?;
@@ -56,6 +57,7 @@ impl Database {
         if logs.is_empty() {
             open(&database).map_err(read_error)?;
         }
+
         let database = database.get_options_from_string("track_and_verify_wals=true")?;
         Ok(Self {
             db: GuardedDb::new(open(&database).map_err(read_error)?, &guard),
@@ -72,14 +74,23 @@ impl Database {
     pub(super) fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
         let from = from.to_be_bytes();
         let start = IteratorMode::From(&from, Direction::Forward);
-        let records = self.db.iterator_cf(self.record_family()?, start).take(16);
-        records
-            .map(|record| Ok(record.map_err(read_error)?.1.into_vec()))
+        self.db
+            .iterator_cf(self.record_family()?, start)
+            .take(16)
+            .map(|record| {
+                let (_, value) = record.map_err(read_error)?;
+                Ok(value.into_vec())
+            })
             .collect()
     }
 
     pub(super) fn note_damage(&self, error: &rocksdb::Error) {
-        if error.kind() == ErrorKind::Corruption && !self.is_damaged.swap(true, Ordering::Relaxed) {
+        if error.kind() != ErrorKind::Corruption {
+            return;
+        }
+
+        let was_damaged = self.is_damaged.swap(true, Ordering::Relaxed);
+        if !was_damaged {
             tracing::error!(
                 "a read has met damage in {}: {error}",
                 self.folder.display()
@@ -113,16 +124,21 @@ impl Database {
         if (0..3).any(|_| self.has_all_files().unwrap_or(false)) {
             return Ok(());
         }
+
         // A RocksDB checkpoint flushes the write-ahead log, and then needs every other file except `CURRENT`.
         let check = || -> Result<(), Fatal> {
             fs::metadata(self.folder.join(DATABASE).join("CURRENT"))?;
             self.link_files().map(drop)
         };
+
         // RocksDB's errors have only a text, which differs between Unix and Windows.
         let is_missing = |text: &str| text.contains("No such file") || text.contains("cannot find");
-        check().map_err(|error| match is_missing(&error.to_string()) {
-            true => damaged_database(format!("in {}: {error}", self.folder.display())),
-            false => io::Error::other(error),
+        check().map_err(|error| {
+            if is_missing(&error.to_string()) {
+                damaged_database(format!("in {}: {error}", self.folder.display()))
+            } else {
+                io::Error::other(error)
+            }
         })
     }
 
@@ -130,22 +146,23 @@ impl Database {
     fn has_all_files(&self) -> Result<bool, Fatal> {
         let folder = self.folder.join(DATABASE);
         let log_bytes = || -> io::Result<u64> {
-            let files = log_files(&folder)?.into_iter();
-            files.map(|file| Ok(file.metadata()?.len())).sum()
+            log_files(&folder)?
+                .into_iter()
+                .map(|file| Ok(file.metadata()?.len()))
+                .sum()
         };
+
         // The current file of the write-ahead log exists if a write makes it grow. Each running flush needs one
         // older file.
         let before = log_bytes()?;
         self.db.write(WriteBatch::default())?;
+
         let count = |property| -> Result<u64, Fatal> {
             let records = self
                 .db
                 .property_int_value_cf(self.record_family()?, property)?;
-            Ok(self
-                .db
-                .property_int_value(property)?
-                .max(records)
-                .ok_or(property)?)
+            let data = self.db.property_int_value(property)?;
+            Ok(data.max(records).ok_or(property)?)
         };
         let running_flushes = count("rocksdb.num-immutable-mem-table")?;
         if log_files(&folder)?.len() as u64 <= running_flushes
@@ -153,6 +170,7 @@ impl Database {
         {
             return Ok(false);
         }
+
         let mut names = vec![fs::read_to_string(folder.join("CURRENT"))?];
         names.extend(self.db.live_files()?.into_iter().map(|table| table.name));
         let exists = |name: &String| folder.join(name.trim_matches(['/', '\n'])).is_file();
@@ -167,13 +185,16 @@ pub(super) fn database_options(own: &Options) -> Result<rocksdb::Options, rocksd
     options.set_max_open_files(own.max_open_files.into());
     options.set_keep_log_file_num(4);
     options.set_max_log_file_size(1 << 20);
+
     // After a power cut, recovery must stop at the first transaction that is missing from the write-ahead log.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     // Both column families are flushed together, so that the small records keep no old files of that log.
     options.set_atomic_flush(true);
+
     // Files reach the disk in small parts, because the syncs of the node's log would wait behind a large part.
     options.set_bytes_per_sync(1 << 20);
     options.set_wal_bytes_per_sync(1 << 20);
+
     // RocksDB would reserve more than 64 MiB for each log file, which can fill the disk right after a restore.
     options.get_options_from_string("allow_fallocate=false;avoid_flush_during_recovery=false")
 }
@@ -185,6 +206,7 @@ pub(super) fn families(own: &Options) -> [(&'static str, rocksdb::Options); 2] {
     table.set_checksum_type(ChecksumType::XXH3);
     table.set_block_cache(&Cache::new_lru_cache(own.cache_bytes));
     table.set_bloom_filter(10.0, false);
+
     let family = |buffer_bytes, compression| {
         let mut options = rocksdb::Options::default();
         options.set_block_based_table_factory(&table);
@@ -192,6 +214,7 @@ pub(super) fn families(own: &Options) -> [(&'static str, rocksdb::Options); 2] {
         options.set_compression_type(compression);
         options
     };
+
     let mut data = family(own.write_buffer_bytes, DBCompressionType::Lz4);
     super::deletions::compact_early(&mut data);
     [
@@ -202,8 +225,9 @@ pub(super) fn families(own: &Options) -> [(&'static str, rocksdb::Options); 2] {
 
 /// Returns the files of the write-ahead log.
 fn log_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let files = fs::read_dir(folder)?.map(|file| Ok(file?.path()));
-    let mut files = files.collect::<io::Result<Vec<_>>>()?;
+    let mut files = fs::read_dir(folder)?
+        .map(|file| Ok(file?.path()))
+        .collect::<io::Result<Vec<_>>>()?;
     files.retain(|file| file.extension().is_some_and(|end| end == "log"));
     Ok(files)
 }

@@ -28,6 +28,7 @@ pub(super) fn compact_early(options: &mut rocksdb::Options) {
 pub(super) fn watch<T>(database: &Database, seek: impl FnOnce() -> T) -> T {
     let counters = PerfContext::default();
     let skipped = || counters.metric(PerfMetric::InternalDeleteSkippedCount);
+
     let before = skipped();
     let found = seek();
     if skipped() - before >= MAX_SKIPPED_KEYS as u64 {
@@ -40,8 +41,10 @@ pub(super) fn watch<T>(database: &Database, seek: impl FnOnce() -> T) -> T {
 fn begin_removal(database: &Database) -> Result<(), Fatal> {
     let db = &database.db;
     let count = |name| db.property_int_value(name).map(Option::unwrap_or_default);
+
     // RocksDB can move a file to the last level unchanged. It looks for such files when a snapshot is released.
     drop(db.snapshot());
+
     // If flushes outpaced the compactions, RocksDB would delay the writes.
     let is_idle =
         count("rocksdb.num-immutable-mem-table")? + count("rocksdb.num-running-compactions")? == 0;

@@ -179,11 +179,15 @@ impl<A: Application> Rocks<A> {
     /// # Errors
     /// The same errors as [`Raft::read`].
     pub async fn read(raft: &Raft, consistency: Consistency) -> Result<View, ReadError> {
-        Ok(match (raft.read_handle(consistency).await?, consistency) {
-            (Some(database), _) => View::pin(database),
-            (None, Consistency::Stale) => raft.read_stale(Self::view).await?.value,
-            (None, _) => raft.read(Self::view).await?.value,
-        })
+        if let Some(database) = raft.read_handle(consistency).await? {
+            return Ok(View::pin(database));
+        }
+
+        let read = match consistency {
+            Consistency::Stale => raft.read_stale(Self::view).await?,
+            Consistency::Linearizable => raft.read(Self::view).await?,
+        };
+        Ok(read.value)
     }
 
     /// Returns a view of the current state, for example in a query over HTTP.
@@ -277,12 +281,14 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
 
     fn next_deadline(tx: &mut Transaction<'_>) -> Result<Option<u64>, Fatal> {
         let deadline = A::next_deadline(tx);
-        tx.end_call(false).and(deadline)
+        tx.end_call(false)?;
+        deadline
     }
 
     fn on_deadline(tx: &mut Transaction<'_>, at: EntryContext) -> Result<(), Fatal> {
         let handled = A::on_deadline(tx, at);
-        tx.end_call(true).and(handled)
+        tx.end_call(true)?;
+        handled
     }
 
     fn supported_version() -> u32 {
@@ -291,6 +297,7 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
 
     fn version_changed(tx: &mut Transaction<'_>, from: u32, to: u32) -> Result<(), Fatal> {
         let changed = A::version_changed(tx, from, to);
-        tx.end_call(true).and(changed)
+        tx.end_call(true)?;
+        changed
     }
 }

@@ -30,17 +30,19 @@ pub(super) fn take(database: &Database) -> Result<SnapshotWriter, Fatal> {
 pub(super) fn restore(empty: &Path, from: &mut dyn Read) -> Result<(), Fatal> {
     let folder = empty.join(DATABASE);
     fs::create_dir(&folder)?;
+
     while let Some(name) = read_name(from)? {
         let mut size = [0; 8];
         from.read_exact(&mut size)?;
         let mut file = File::create_new(folder.join(name))?;
         copy_exactly(from, &mut file, u64::from_be_bytes(size))?;
     }
+
     // Without this file, `open` would create an empty database.
-    match folder.join("CURRENT").try_exists()? {
-        true => Ok(()),
-        false => Err("the snapshot contains no RocksDB database".into()),
+    if !folder.join("CURRENT").try_exists()? {
+        return Err("the snapshot contains no RocksDB database".into());
     }
+    Ok(())
 }
 
 /// Returns the file `path`, which has the format of a snapshot, or the keys of the database in the folder `path`. The keys
@@ -57,6 +59,7 @@ pub(super) fn first_state(own: &Database, path: &Path) -> Result<SnapshotWriter,
             |error| format!("this folder has no RocksDB database that can be read: {error}"),
         )?;
     options.set_max_open_files(Options::new().max_open_files.into());
+
     let mut names = Db::list_cf(&options, path)?;
     names.retain(|name| name != DEFAULT_COLUMN_FAMILY_NAME);
     if !names.is_empty() {
@@ -65,6 +68,7 @@ pub(super) fn first_state(own: &Database, path: &Path) -> Result<SnapshotWriter,
         )
         .into());
     }
+
     let source = Db::open_for_read_only(&options, path, false).map_err(read_error)?;
     let source = GuardedDb::new(source, &guard);
     drop(guard);
@@ -73,16 +77,20 @@ pub(super) fn first_state(own: &Database, path: &Path) -> Result<SnapshotWriter,
     let target = Database::open(folder.path(), &Options::new())?;
     let mut without_log = WriteOptions::default();
     without_log.disable_wal(true);
+
     let mut rows = full_scan(|options| source.raw_iterator_opt(options));
     while rows.valid() {
         let mut batch = WriteBatch::default();
-        while let Some((key, value)) = rows.item().filter(|_| batch.size_in_bytes() < 1 << 20) {
+        while let Some((key, value)) = rows.item()
+            && batch.size_in_bytes() < 1 << 20
+        {
             batch.put(key, value);
             rows.next();
         }
         target.db.write_opt(batch, &without_log)?;
     }
     rows.status().map_err(read_error)?;
+
     let write = take(&target)?;
     Ok(Box::new(move |to| {
         let _folder = folder;
@@ -128,6 +136,7 @@ fn write_files(folder: &Path, to: &mut dyn Write) -> io::Result<()> {
         let name = entry.file_name();
         let mut file = File::open(entry.path())?;
         let size = file.metadata()?.len();
+
         to.write_all(&[u8::try_from(name.len()).map_err(io::Error::other)?])?;
         to.write_all(name.as_encoded_bytes())?;
         to.write_all(&size.to_be_bytes())?;
@@ -143,16 +152,18 @@ fn read_name(from: &mut dyn Read) -> Result<Option<String>, Fatal> {
     let mut name = vec![0; length[0].into()];
     from.read_exact(&mut name)?;
     let name = String::from_utf8(name)?;
+
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     if name.starts_with('.') || !name.chars().all(is_plain) {
         return Err(format!("the snapshot contains the invalid file name {name:?}").into());
     }
-    Ok(Some(name).filter(|name| !name.is_empty()))
+    Ok(if name.is_empty() { None } else { Some(name) })
 }
 
 fn copy_exactly(from: &mut dyn Read, to: &mut dyn Write, size: u64) -> io::Result<()> {
-    match io::copy(&mut from.take(size), to)? == size {
-        true => Ok(()),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    let copied = io::copy(&mut from.take(size), to)?;
+    if copied != size {
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
+    Ok(())
 }

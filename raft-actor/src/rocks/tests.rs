@@ -77,7 +77,11 @@ fn apply_to_map(stored: &mut BTreeMap<Vec<u8>, Vec<u8>>, steps: Vec<Step>) -> Op
 }
 
 fn random_steps(rng: &mut Rng) -> Vec<Step> {
-    let key = |rng: &mut Rng| Vec::from_iter((0..rng.u8(..3)).map(|_| [0, 1, 255][rng.usize(..3)]));
+    let key = |rng: &mut Rng| {
+        (0..rng.u8(..3))
+            .map(|_| [0, 1, 255][rng.usize(..3)])
+            .collect::<Vec<_>>()
+    };
     let bound = |rng: &mut Rng| match rng.u8(..3) {
         0 => Bound::Included(key(rng)),
         1 => Bound::Excluded(key(rng)),
@@ -113,10 +117,12 @@ fn commit(machine: &mut Machine, steps: Vec<Step>) -> Result<(), Fatal> {
 fn transactions_and_views_behave_like_a_map() {
     let folder = tempfile::tempdir().unwrap();
     let rng = &mut Rng::with_seed(1);
-    let (mut machine, mut map) = (Machine::open(folder.path()).unwrap(), BTreeMap::new());
+    let mut machine = Machine::open(folder.path()).unwrap();
+    let mut map = BTreeMap::new();
     for _ in 0..500 {
         let view = machine.view();
-        let before = Vec::from_iter(map.clone());
+        let before: Vec<_> = map.clone().into_iter().collect();
+
         let mut tx = machine.begin(false).unwrap();
         for _ in 0..3 {
             let steps = random_steps(rng);
@@ -128,6 +134,7 @@ fn transactions_and_views_behave_like_a_map() {
             );
         }
         Machine::commit(tx, &Record::default()).unwrap();
+
         assert_eq!(rows(&view), before);
         assert_eq!(rows(&machine.view()), Vec::from_iter(map.clone()));
     }
@@ -198,7 +205,8 @@ fn a_first_state_has_all_keys_whatever_the_options_of_its_database() {
     db.put("b", "in the log").unwrap();
     drop(db);
 
-    let (machine, mut snapshot) = (Machine::open(own.path()).unwrap(), Vec::new());
+    let machine = Machine::open(own.path()).unwrap();
+    let mut snapshot = Vec::new();
     machine.first_state(&path).unwrap()(&mut snapshot).unwrap();
     assert_eq!(fs::read_dir(own.path().join("copies")).unwrap().count(), 0);
     Machine::restore(new.path(), 0, &mut &snapshot[..]).unwrap();
@@ -228,6 +236,7 @@ fn a_range_soon_stops_stepping_over_deleted_keys() {
             machine.database.db.flush().unwrap();
         }
         commit(&mut machine, keys().map(Step::Delete).collect()).unwrap();
+
         let mut skipped_keys = || {
             std::thread::sleep(std::time::Duration::from_millis(30));
             let mut counters = PerfContext::default();

@@ -81,22 +81,23 @@ impl<'a> Transaction<'a> {
 
     /// Keeps or undoes the writes of a call to the application. Fails if a read has failed in that call.
     pub(super) fn end_call(&mut self, keeps_writes: bool) -> Result<(), Fatal> {
-        let writes = self.writes.get_mut();
-        for (key, previous) in self
-            .undo
-            .get_mut()
-            .drain(..)
-            .rev()
-            .filter(|_| !keeps_writes)
-        {
-            match previous {
-                Some(write) => writes.insert(key, write),
-                None => writes.remove(&key),
-            };
+        let undo = self.undo.get_mut();
+        if keeps_writes {
+            undo.clear();
+        } else {
+            let writes = self.writes.get_mut();
+            for (key, previous) in undo.drain(..).rev() {
+                match previous {
+                    Some(write) => writes.insert(key, write),
+                    None => writes.remove(&key),
+                };
+            }
         }
-        self.failure
-            .take()
-            .map_or(Ok(()), |error| Err(read_error(error).into()))
+
+        match self.failure.take() {
+            Some(error) => Err(read_error(error).into()),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn commit(self, record: &Record) -> Result<(), Fatal> {
@@ -108,19 +109,21 @@ impl<'a> Transaction<'a> {
                 None => batch.delete(key),
             }
         }
+
         // Big-endian keys have the same order as their numbers.
         batch.put_cf(records, record.key.to_be_bytes(), &record.value);
         for key in &record.obsolete {
             batch.delete_cf(records, key.to_be_bytes());
         }
+
         let mut options = WriteOptions::default();
         options.set_sync(self.sync);
         // After a compaction has met damage, RocksDB fails every write with that error.
-        Ok(self
-            .database
+        self.database
             .db
             .write_opt(batch, &options)
-            .map_err(read_error)?)
+            .map_err(read_error)?;
+        Ok(())
     }
 }
 
@@ -222,31 +225,48 @@ impl<'a> Range<'a> {
     ) -> Result<Option<(Vec<u8>, Write)>, rocksdb::Error> {
         let start = &self.start[..];
         let end = self.end.as_deref();
-        let cursor = self.cursors[usize::from(is_backward)].get_or_insert_with(|| {
+
+        let [forward, backward] = &mut self.cursors;
+        let slot = if is_backward { backward } else { forward };
+        let cursor = slot.get_or_insert_with(|| {
             let mut options = ReadOptions::default();
             options.fill_cache(self.fills_cache);
             // With bounds, RocksDB does not step over deleted keys outside the range.
             options.set_iterate_lower_bound(start);
-            end.inspect(|end| options.set_iterate_upper_bound(*end));
+            if let Some(end) = end {
+                options.set_iterate_upper_bound(end);
+            }
+
             let mut cursor = match self.source {
                 Source::Transaction(tx) => tx.database.db.raw_iterator_opt(options),
                 Source::View(view) => view.0.borrow_dependent().raw_iterator_opt(options),
             };
-            match is_backward {
-                true => cursor.seek_to_last(),
-                false => cursor.seek_to_first(),
+            if is_backward {
+                cursor.seek_to_last();
+            } else {
+                cursor.seek_to_first();
             }
             cursor
         });
+
         while let Some((key, value)) = cursor.item() {
-            match (key < start, end.is_some_and(|end| key >= end)) {
-                (false, false) => return Ok(Some((key.to_vec(), Some(value.to_vec())))),
-                (true, _) if !is_backward => cursor.next(),
-                (_, true) if is_backward => cursor.prev(),
-                _ => break,
+            let is_before = key < start;
+            let is_after = end.is_some_and(|end| key >= end);
+            if !is_before && !is_after {
+                return Ok(Some((key.to_vec(), Some(value.to_vec()))));
+            }
+
+            if is_before && !is_backward {
+                cursor.next();
+            } else if is_after && is_backward {
+                cursor.prev();
+            } else {
+                break;
             }
         }
-        cursor.status().map(|()| None)
+
+        cursor.status()?;
+        Ok(None)
     }
 
     /// Returns the first or the last key that is left and that the transaction has written, unless `stored` precedes it.
@@ -254,19 +274,20 @@ impl<'a> Range<'a> {
         let Source::Transaction(tx) = self.source else {
             return None;
         };
+
         let start = Bound::Included(&self.start[..]);
         let end = self
             .end
             .as_deref()
             .map_or(Bound::Unbounded, Bound::Excluded);
-        let (writes, stored) = (tx.writes.borrow(), stored.map(Bound::Included));
-        let found = match is_backward {
-            true => writes
-                .range::<[u8], _>((stored.unwrap_or(start), end))
-                .next_back(),
-            false => writes
-                .range::<[u8], _>((start, stored.unwrap_or(end)))
-                .next(),
+
+        let writes = tx.writes.borrow();
+        let found = if is_backward {
+            let start = stored.map_or(start, Bound::Included);
+            writes.range::<[u8], _>((start, end)).next_back()
+        } else {
+            let end = stored.map_or(end, Bound::Included);
+            writes.range::<[u8], _>((start, end)).next()
         };
         found.map(|(key, write)| (key.clone(), write.clone()))
     }
@@ -276,6 +297,7 @@ impl<'a> Range<'a> {
             Source::Transaction(tx) => tx.database,
             Source::View(view) => view.0.borrow_owner(),
         };
+
         while self.end.as_ref().is_none_or(|end| self.start < *end) {
             let stored = match deletions::watch(database, || self.peek_stored(is_backward)) {
                 Ok(stored) => stored,
@@ -287,12 +309,16 @@ impl<'a> Range<'a> {
                     }));
                 }
             };
-            let written = self.peek_written(is_backward, stored.as_ref().map(|it| &it.0[..]));
+
+            let stored_key = stored.as_ref().map(|(key, _)| key.as_slice());
+            let written = self.peek_written(is_backward, stored_key);
             let (key, value) = written.or(stored)?;
-            match is_backward {
-                true => self.end = Some(key.clone()),
-                false => self.start = successor(&key),
+            if is_backward {
+                self.end = Some(key.clone());
+            } else {
+                self.start = successor(&key);
             }
+
             if let Some(value) = value {
                 return Some(Ok((key, value)));
             }

@@ -38,11 +38,10 @@ impl DirectReads {
     pub(crate) fn handle(&self, sees_own_writes: bool) -> Option<Arc<ReadHandle>> {
         let state = lock(&self.0);
         let is_behind = state.applied? < state.acknowledged && !state.is_far_behind;
-        state
-            .handle
-            .as_ref()
-            .filter(|_| !(sees_own_writes && is_behind))?
-            .upgrade()
+        if sees_own_writes && is_behind {
+            return None;
+        }
+        state.handle.as_ref()?.upgrade()
     }
 
     pub(crate) fn acknowledge(&self, index: LogIndex) {
@@ -66,7 +65,10 @@ impl DirectReads {
     }
 
     pub(crate) fn publish(&self, applied: Option<LogIndex>, handle: Option<Weak<ReadHandle>>) {
-        self.update(|state| (state.applied, state.handle) = (applied, handle));
+        self.update(|state| {
+            state.applied = applied;
+            state.handle = handle;
+        });
     }
 
     /// Drops all waiting and later reads, whose callers then receive `NodeEnded`.
@@ -79,14 +81,24 @@ impl DirectReads {
         change(&mut state);
         if state.has_ended {
             state.applied = None;
-            return state.waiting.clear();
+            state.waiting.clear();
+            return;
         }
+
         let applied = state.applied;
-        state.is_far_behind &= applied < Some(state.acknowledged);
-        let is_done =
-            |it: &mut ConfirmedReads| Some(it.index) <= applied || lock(&it.jobs).is_empty();
-        let done = Vec::from_iter(state.waiting.extract_if(.., is_done));
+        let is_applied = |index: LogIndex| applied.is_some_and(|applied| index <= applied);
+        if is_applied(state.acknowledged) {
+            state.is_far_behind = false;
+        }
+
+        let done: Vec<_> = state
+            .waiting
+            .extract_if(.., |reads| {
+                is_applied(reads.index) || lock(&reads.jobs).is_empty()
+            })
+            .collect();
         drop(state);
+
         for reads in done {
             while let Some(job) = reads.pop() {
                 (job.callback)(Ok(None));

@@ -50,6 +50,7 @@ pub(crate) fn send_frame(
         tracing::error!(peer = %to.peer(), "cannot encode a message: {error}");
         SendFailure::TooLarge
     })?;
+
     let sent = match urgency {
         Urgency::Immediate => to.try_send_now(frame),
         Urgency::Batched => to.try_send(frame),

@@ -27,16 +27,17 @@ impl LogSizes {
     }
 
     /// Adds entries that start at byte `offset` of the log. Returns the offset after the last of them.
-    pub(crate) fn add_entries(&self, offset: u64, entries: &[Entry]) -> u64 {
+    pub(crate) fn add_entries(&self, mut offset: u64, entries: &[Entry]) -> u64 {
         let mut marks = self.mib_boundaries();
-        entries.iter().fold(offset, |start, entry| {
-            let end = start + entry.size_bytes() as u64;
-            marks.extend((start / MIB..end / MIB).map(|_| Mark {
+        for entry in entries {
+            let end = offset + entry.size_bytes() as u64;
+            marks.extend((offset / MIB..end / MIB).map(|_| Mark {
                 index: entry.id.index,
                 log_time_ms: timestamp_ms(entry),
             }));
-            end
-        })
+            offset = end;
+        }
+        offset
     }
 
     /// Reads the entries that were applied before this process started, records their sizes, and returns the
@@ -59,6 +60,7 @@ impl LogSizes {
                 _ => break,
             }
         }
+
         self.mib_boundaries()
             .splice(..0, older.mib_boundaries().drain(..));
         offset
@@ -67,23 +69,29 @@ impl LogSizes {
     /// How many entries up to `last` fit into `bytes`, or `u64::MAX` if all do.
     pub(crate) fn entries_within(&self, last: LogIndex, bytes: u64) -> u64 {
         let marks = self.mib_boundaries();
-        let mut earlier = marks.iter().rev().filter(|mark| mark.index <= last);
-        let start = earlier.nth(usize::try_from(bytes / MIB).unwrap_or(usize::MAX));
-        start.map_or(u64::MAX, |start| last.0 - start.index.0)
+        let count = usize::try_from(bytes / MIB).unwrap_or(usize::MAX);
+        marks
+            .iter()
+            .rev()
+            .filter(|mark| mark.index <= last)
+            .nth(count)
+            .map_or(u64::MAX, |start| last.0 - start.index.0)
     }
 
     /// How many entries up to `last` include all that are newer than `log_time_ms`, or `u64::MAX` if all may be newer.
     pub(crate) fn entries_since(&self, last: LogIndex, log_time_ms: u64) -> u64 {
-        let is_old = |mark: &&Mark| mark.log_time_ms.is_some_and(|ms| ms < log_time_ms);
-        let start = self.mib_boundaries().iter().rfind(is_old).copied();
-        start.map_or(u64::MAX, |start| last.0.saturating_sub(start.index.0))
+        self.mib_boundaries()
+            .iter()
+            .rfind(|mark| mark.log_time_ms.is_some_and(|ms| ms < log_time_ms))
+            .map_or(u64::MAX, |start| last.0.saturating_sub(start.index.0))
     }
 
     /// The log time at which the newest `bytes` of the log begin, or `None` if the log is shorter.
     pub(crate) fn time_within(&self, bytes: u64) -> Option<u64> {
         let marks = self.mib_boundaries();
         let count = usize::try_from(bytes / MIB).ok()?.max(2);
-        marks[marks.len().checked_sub(count)?].log_time_ms
+        let start = marks.len().checked_sub(count)?;
+        marks[start].log_time_ms
     }
 
     pub(crate) fn total_bytes(&self) -> u64 {

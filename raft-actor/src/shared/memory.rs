@@ -69,9 +69,11 @@ impl SharedMemory {
 
     /// Returns the warnings of all sources.
     pub(crate) fn warnings(&self) -> Vec<HealthWarning> {
-        let sources = raft_net::lock(&self.warning_sources);
-        let live = sources.iter().filter_map(Weak::upgrade);
-        live.flat_map(|it| raft_net::lock(&it).clone()).collect()
+        raft_net::lock(&self.warning_sources)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .flat_map(|source| raft_net::lock(&source).clone())
+            .collect()
     }
 
     pub(crate) fn record_activity(&self) {

@@ -175,7 +175,8 @@ pub(crate) enum SetAsideError {
     Write(#[from] io::Error),
 }
 
-/// Reports that the log now begins at index `first_index`, and that `snapshot` covers the entries before it.
+/// Reports that the log now begins at index `first`, and that `snapshot` covers the entries before it.
+#[derive(Clone, Copy)]
 pub(crate) struct NewLogStart {
     pub(crate) first: LogIndex,
     pub(crate) snapshot: LogId,

@@ -24,13 +24,20 @@ impl Notes {
         let note = |name| notes.get(name).copied();
         let differs_at = note(TIE);
         let outvoted_at = note(OUTVOTED);
+
         // Older releases and the offline tools change `TIE` and `OUTVOTED` without the notes that depend on them.
+        let is_in_minority = differs_at.is_some() && note(MINORITY).is_some();
+        let is_rebuilding = match (outvoted_at, note(REBUILD)) {
+            (Some(outvoted_at), Some(rebuild_at)) => rebuild_at >= outvoted_at,
+            _ => false,
+        };
+
         Self {
             is_copy: note(COPY).is_some(),
             differs_at,
-            is_in_minority: differs_at.and(note(MINORITY)).is_some(),
+            is_in_minority,
             outvoted_at,
-            is_rebuilding: outvoted_at.is_some() && note(REBUILD) >= outvoted_at,
+            is_rebuilding,
             failed_batch: note(FAILED_BATCH).unwrap_or_default(),
         }
     }

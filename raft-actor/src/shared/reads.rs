@@ -27,10 +27,9 @@ impl<'a> ReadState<'a> {
     /// Returns the state machine, or the database inside it, if one of them has the type `S`.
     pub(crate) fn machine<S: 'static>(self) -> Option<&'a S> {
         let machine = self.machine?;
-        let inner = || machine.disk_machine()?.downcast_ref();
         (machine as &dyn std::any::Any)
             .downcast_ref()
-            .or_else(inner)
+            .or_else(|| machine.disk_machine()?.downcast_ref())
     }
 }
 
@@ -56,9 +55,10 @@ pub(crate) struct ReadJob {
 impl ReadJob {
     /// Answers the caller with a timeout error.
     pub(crate) fn time_out(self, now: Instant) {
-        let waited = now.saturating_duration_since(self.requested_at);
-        let why = self.timeout_reason;
-        (self.callback)(Err(ReadError::TimedOut { waited, why }));
+        (self.callback)(Err(ReadError::TimedOut {
+            waited: now.saturating_duration_since(self.requested_at),
+            why: self.timeout_reason,
+        }));
     }
 
     pub(crate) fn refuse(self, error: ReadError) {
@@ -82,12 +82,11 @@ pub(crate) struct ReadTimeoutHandle(Weak<Mutex<VecDeque<ReadJob>>>);
 
 impl ConfirmedReads {
     pub(crate) fn new(index: LogIndex, until: Option<Duration>, jobs: Vec<ReadJob>) -> Self {
-        let jobs = Arc::new(Mutex::new(jobs.into()));
         Self {
             index,
             log_time_ms: 0,
             until,
-            jobs,
+            jobs: Arc::new(Mutex::new(jobs.into())),
         }
     }
 
@@ -106,6 +105,7 @@ impl ReadTimeoutHandle {
         let Some(jobs) = self.0.upgrade() else {
             return false;
         };
+
         let mut jobs = lock(&jobs);
         for mut job in std::mem::take(&mut *jobs) {
             if job.deadline <= now {

@@ -67,11 +67,14 @@ impl WaitingProposals {
 
     /// Adds proposals that were appended in `term`, at consecutive indexes starting at `first`.
     pub(crate) fn add(&mut self, first: LogIndex, term: Term, proposals: Vec<Proposal>) {
-        let earliest = proposals.iter().map(|p| p.waiter.deadline).min();
-        self.next_deadline = self.next_deadline.into_iter().chain(earliest).min();
-        if proposals.is_empty() {
+        let deadlines = proposals.iter().map(|proposal| proposal.waiter.deadline);
+        let Some(earliest) = deadlines.min() else {
             return;
+        };
+        if self.next_deadline.is_none_or(|next| earliest < next) {
+            self.next_deadline = Some(earliest);
         }
+
         let proposals = proposals.into_iter().map(Some);
         match self.runs.back_mut() {
             Some(run)
@@ -99,15 +102,16 @@ impl WaitingProposals {
         while self.runs.front().is_some_and(|run| run.term < id.term)
             && let Some(run) = self.runs.pop_front()
         {
-            run.proposals
-                .into_iter()
-                .flatten()
-                .for_each(&mut superseded);
+            for proposal in run.proposals.into_iter().flatten() {
+                superseded(proposal);
+            }
         }
+
         let run = self.runs.front_mut()?;
-        if (run.term, run.first) != (id.term, id.index) {
+        if run.term != id.term || run.first != id.index {
             return None;
         }
+
         run.first = run.first.next();
         let proposal = run.proposals.pop_front().flatten();
         if run.proposals.is_empty() {
@@ -122,20 +126,27 @@ impl WaitingProposals {
         if !has_outcomes && self.next_deadline.is_none_or(|deadline| now < deadline) {
             return Vec::new();
         }
+
         let late = self.take(|proposal| proposal.is_due(now));
-        let left = self.runs.iter().flat_map(|run| run.proposals.iter());
-        self.next_deadline = left.flatten().map(|p| p.waiter.deadline).min();
+        self.next_deadline = self
+            .runs
+            .iter()
+            .flat_map(|run| run.proposals.iter())
+            .flatten()
+            .map(|proposal| proposal.waiter.deadline)
+            .min();
         late
     }
 
     /// Removes the proposals that meet `condition`.
     pub(crate) fn take(&mut self, condition: impl Fn(&Proposal) -> bool) -> Vec<Proposal> {
-        let slots = self
+        let taken = self
             .runs
             .iter_mut()
-            .flat_map(|run| run.proposals.iter_mut());
-        let taken = slots.filter_map(|slot| slot.take_if(|proposal| condition(proposal)));
-        let taken = taken.collect();
+            .flat_map(|run| run.proposals.iter_mut())
+            .filter_map(|slot| slot.take_if(|proposal| condition(proposal)))
+            .collect();
+
         self.runs
             .retain(|run| run.proposals.iter().any(Option::is_some));
         taken

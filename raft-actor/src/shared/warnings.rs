@@ -15,8 +15,10 @@ pub(crate) struct LimitedWarning {
 
 impl LimitedWarning {
     pub(crate) fn new(node: NodeId) -> Self {
-        let limiter = Mutex::default();
-        Self { node, limiter }
+        Self {
+            node,
+            limiter: Mutex::default(),
+        }
     }
 
     pub(crate) fn log(&self, now: Instant, text: fmt::Arguments<'_>) {

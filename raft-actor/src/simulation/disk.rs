@@ -33,7 +33,8 @@ impl WriteListener for Listener {
 
 impl SimDisk {
     pub(super) fn new(store: Box<dyn LogStore>) -> Self {
-        let (thread, (sender, write_results)) = (SimThread::default(), channel());
+        let thread = SimThread::default();
+        let (sender, write_results) = channel();
         let storage = thread.start(|| LogStorage::start_on_current_thread(store, Listener(sender)));
         Self {
             storage: storage.addr,

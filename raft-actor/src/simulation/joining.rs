@@ -58,6 +58,7 @@ pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, Star
         }
         _ => return Ok(Admission::Wait),
     };
+
     let id = welcome.id();
     let known = welcome.configuration_to_record().unwrap_or_default();
     write_membership(disk, id, known, Some(welcome.cluster()))?;
@@ -93,8 +94,10 @@ fn write_membership(
 }
 
 fn write_metadata(disk: &MemoryDisk, record: &MetadataUpdate) -> Result<(), StartError> {
-    let recorded = disk.open(None)?.store.record(record);
-    recorded.map_err(|error| StartError::Node(NodeFailure::from(error)))
+    disk.open(None)?
+        .store
+        .record(record)
+        .map_err(|error| StartError::Node(NodeFailure::from(error)))
 }
 
 /// A node that starts from a list of addresses, until it may start Raft. It uses the real rules.
@@ -150,15 +153,20 @@ impl StartingNode {
         answers: Vec<(String, Option<Bytes>)>,
         disk: &MemoryDisk,
     ) -> Result<StartStep, StartError> {
-        let decode = |(address, answer): (_, Option<Bytes>)| {
-            Some((address, Ok(InquiryAnswer::decode(&answer?)?)))
-        };
-        let answers = answers.into_iter().filter_map(decode).collect();
+        let answers = answers
+            .into_iter()
+            .filter_map(|(address, answer)| {
+                let answer = InquiryAnswer::decode(&answer?)?;
+                Some((address, Ok(answer)))
+            })
+            .collect();
+
         match self.0.decide(&answers) {
             StartDecision::Continue(id) => Ok(StartStep::Continue(id)),
             StartDecision::Join(addresses) => Ok(StartStep::Join(addresses)),
             StartDecision::Found(record) => {
-                write_metadata(disk, &record).map(|()| StartStep::Recorded)
+                write_metadata(disk, &record)?;
+                Ok(StartStep::Recorded)
             }
             StartDecision::Wait(_) => Ok(StartStep::Wait),
         }
@@ -187,15 +195,16 @@ impl Node {
     /// Delivers the result of the connection check that [`Output::Reach`](super::Output::Reach) requested. `disk`
     /// identifies the data folder of the node that answered, and is `None` if no node answered.
     pub fn reached(&mut self, now: Duration, Reach(request): Reach, disk: Option<Incarnation>) {
-        let found = match disk == Some(request.incarnation()) {
-            true => Reachability::Reached,
-            false => Reachability::Unreachable,
+        let reachability = if disk == Some(request.incarnation()) {
+            Reachability::Reached
+        } else {
+            Reachability::Unreachable
         };
-        let certificate = None;
+
         let event = Event::ReachabilityChecked {
             request,
-            certificate,
-            reachability: found,
+            certificate: None,
+            reachability,
         };
         self.handle_event(now, event);
     }

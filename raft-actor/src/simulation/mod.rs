@@ -243,6 +243,7 @@ impl Node {
     ) -> Result<Self, StartError> {
         let config = config.memory(disk.clone());
         let addresses = config.validate()?;
+
         let mut opened = disk.open(config.id)?;
         let id = opened.identity.node.unwrap_or_default();
         if opened.identity.has_departed() {
@@ -251,22 +252,24 @@ impl Node {
         if let Some(known) = &mut opened.identity.known {
             add_configured_addresses(known, &addresses);
         }
-        let machine = Box::new(machine);
-        let cluster = ClusterId(cluster);
+
         // A simulated node has no cursors, so nothing depends on its failed reads.
         let read_limiter = ReadLimiter::new(config.propose_timeout, Default::default());
-        let mut replica = recover_replica(Some(machine), &opened, &config)?;
+        let mut replica = recover_replica(Some(Box::new(machine)), &opened, &config)?;
         let state = replica.prepare_to_run(&opened)?;
         let (start, store, _) =
-            RecoveredGroup::recover(config, addresses, &state, opened, cluster, now)?;
+            RecoveredGroup::recover(config, addresses, &state, opened, ClusterId(cluster), now)?;
+
         let shared = start.create_handles(store.as_ref(), unapplied_bytes, now.instant);
         let reader = store.reader();
         let snapshots = store.snapshots();
         let queues = SharedQueues::new(replica.progress());
         let ports = SimPorts::new(start.local_node(None, &BTreeMap::new()), Rc::clone(&queues));
+
         let replica = Rc::new(RefCell::new(replica));
         let subscribers = Subscribers::new(&start, store.as_ref(), &replica);
         let applier_ports = SimApplierPorts::new(queues, now, subscribers);
+
         Ok(Self {
             applier: Applier::new(
                 id,
@@ -299,6 +302,7 @@ impl Node {
         let ports = &mut self.group.ports;
         ports.memory = Some(self.group.memory.clone());
         ports.injected_bug = Some(bug);
+
         if bug == Bug::UncheckedVariants {
             self.group.view.variants = None;
         }
@@ -436,11 +440,11 @@ impl Node {
         if received.is_err() {
             return false;
         }
-        let message = transfer.offer.message.clone();
+
         let arrived = SnapshotArrived {
             from,
             starts,
-            message,
+            message: transfer.offer.message.clone(),
         };
         let (caller, mut answer) = oneshot::channel();
         let answers = Reply::for_caller(caller, || false);

@@ -129,6 +129,7 @@ impl Ports for SimPorts {
         if !self.connected_peers.contains(&to) {
             return Err(SendFailure::NotConnected);
         }
+
         if self.injected_bug == Some(Bug::SentTwice)
             && let Frame::Forward(mut copies) = frame.clone()
         {
@@ -143,6 +144,7 @@ impl Ports for SimPorts {
             let frame = Frame::Forward(copies);
             self.queues.output(Output::Frame { to, frame });
         }
+
         self.queues.output(Output::Frame { to, frame });
         Ok(())
     }
@@ -155,7 +157,8 @@ impl Ports for SimPorts {
         for entry in writes.iter().flat_map(|write| write.append.iter()) {
             if let Ok((timestamp_ms, Request::Close { session })) =
                 Request::decode_borrowed(&entry.data)
-                && (entry.kind, session) == (EntryKind::Command, SessionId(0))
+                && entry.kind == EntryKind::Command
+                && session == SessionId(0)
             {
                 let ApplyProgress { term, index, .. } = self.applied();
                 self.queues.output(Output::TimerEntry(TimerEntry {
@@ -165,6 +168,7 @@ impl Ports for SimPorts {
                 }));
             }
         }
+
         self.pending_writes.extend(writes);
     }
 
@@ -183,7 +187,8 @@ impl Ports for SimPorts {
         match (self.injected_bug, &mut message) {
             (Some(Bug::DiscardedState), ToDelivery::SetAside(_)) => {
                 let saved = FromDelivery::SetAside(Ok(()));
-                return self.queues.push_event(Event::FromApplier(saved));
+                self.queues.push_event(Event::FromApplier(saved));
+                return;
             }
             (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
             (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
@@ -194,6 +199,7 @@ impl Ports for SimPorts {
             }
             _ => {}
         }
+
         self.applier_inbox.push_back(message);
     }
 
@@ -214,19 +220,16 @@ impl Ports for SimPorts {
 
     fn start(&mut self, task: Task) {
         match task {
-            Task::GetListenerStats => {}
+            Task::GetListenerStats => return,
             Task::Record {
                 then: AfterMetadataWrite::StopAsRemoved,
                 ..
-            } => {
-                self.queues.output(Output::Departs);
-                self.pending_tasks.push_back(task);
-            }
-            task => {
-                self.is_muted |= matches!(task, Task::CloseComponents(..));
-                self.pending_tasks.push_back(task);
-            }
+            } => self.queues.output(Output::Departs),
+            Task::CloseComponents(..) => self.is_muted = true,
+            _ => {}
         }
+
+        self.pending_tasks.push_back(task);
     }
 
     fn own_session_reply(&mut self) -> OwnSessionReply {

@@ -80,6 +80,7 @@ impl Subscribers {
             batch_memory: RefCell::default(),
             log_read_permits: Semaphore::new(1),
         };
+
         Self {
             log: Rc::new(log),
             apply_progress: watch::Sender::new(replica.borrow().progress()),
@@ -125,7 +126,9 @@ impl Handler<UpdateBatch> for Subscriber {
     type Result = ();
 
     fn handle(&mut self, batch: UpdateBatch, ctx: &mut Self::Context) {
-        batch.for_each(|update| self.forward(Received::Update(update), ctx));
+        for update in batch {
+            self.forward(Received::Update(update), ctx);
+        }
     }
 }
 
@@ -141,10 +144,11 @@ impl Node {
     /// Subscribes from index `from` onwards. Dropping the receiver ends the subscription.
     pub fn subscribe(&mut self, from: LogIndex, kind: SubscriberKind) -> Receiver<Received> {
         let subscribers = &mut self.applier_ports_mut().subscribers;
-        let (thread, (sender, receiver)) = (SimThread::default(), channel());
+        let thread = SimThread::default();
+        let (sender, receiver) = channel();
+
         thread.start(|| {
             let to = Subscriber(sender.clone()).start();
-            let log = &subscribers.log;
             let progress = subscribers.apply_progress.subscribe();
             let compacted = (kind != SubscriberKind::Updates).then(|| to.clone().recipient());
             let to = match kind {
@@ -152,14 +156,17 @@ impl Node {
                 SubscriberKind::Batched => to.recipient::<DeliveredBatch>().into(),
                 SubscriberKind::Single => to.recipient::<Delivered>().into(),
             };
+
             let subscriber = SubscriberState::new(to, SubscriptionControl::new(), from, None);
-            let subscription = Subscription::new(log, progress, &subscriber, compacted);
+            let subscription =
+                Subscription::new(&subscribers.log, progress, &subscriber, compacted);
             actix_rt::spawn(async move {
                 if let Err(failure) = subscription.run().await {
                     let _ = sender.send(Received::Failed(failure));
                 }
             });
         });
+
         subscribers.subscription_threads.push(thread);
         receiver
     }
@@ -170,13 +177,15 @@ impl Node {
         if self.group.ports.is_muted {
             return; // A node that ends stops its subscriptions before it closes its store.
         }
+
         let ports = self.applier_ports_mut();
         if reads {
             ports.subscribers.reader_thread.run_until_idle();
         }
         if ports.busy_until.is_none() {
-            let threads = &mut ports.subscribers.subscription_threads;
-            threads.iter_mut().for_each(SimThread::run_until_idle);
+            for thread in &mut ports.subscribers.subscription_threads {
+                thread.run_until_idle();
+            }
         }
     }
 }

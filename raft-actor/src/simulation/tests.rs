@@ -74,7 +74,8 @@ impl Node {
     pub(crate) fn connect_peer(&mut self, id: NodeId, features: u64) {
         self.group.ports.connected_peers.insert(id);
         let peer = self.group.view.peers.get_mut(&id).unwrap();
-        (peer.connected, peer.abilities.features) = (true, features);
+        peer.connected = true;
+        peer.abilities.features = features;
         self.group.record_connected(id);
     }
 

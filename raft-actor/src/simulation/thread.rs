@@ -36,7 +36,8 @@ impl SimThread {
         let waker = Waker::from(Arc::clone(&self.wake_flag));
         loop {
             let _ = Pin::new(&mut self.tasks).poll(&mut Context::from_waker(&waker));
-            if !self.wake_flag.0.swap(false, Ordering::Relaxed) {
+            let was_woken = self.wake_flag.0.swap(false, Ordering::Relaxed);
+            if !was_woken {
                 return;
             }
         }

@@ -26,7 +26,8 @@ impl Node {
             Work::Apply | Work::ApplyMore | Work::ApplyRead if self.busy_until().is_some() => {}
             Work::Apply => self.step_applier(),
             Work::ApplyMore => {
-                if std::mem::take(&mut self.applier_ports_mut().has_postponed_work) {
+                if self.applier_ports().has_postponed_work {
+                    self.applier_ports_mut().has_postponed_work = false;
                     self.applier.resume();
                     self.applier_ports_mut().finish_work();
                 }
@@ -47,7 +48,8 @@ impl Node {
             Work::Sync => self.sync_writes(now),
             Work::Task => self.run_next_task(),
             Work::Gathered => {
-                if self.group.ports.batch_delay.take().is_some() {
+                if self.group.ports.batch_delay.is_some() {
+                    self.group.ports.batch_delay = None;
                     self.group.handle(now, Event::BatchTimerExpired);
                 }
             }
@@ -60,8 +62,10 @@ impl Node {
         if is_busy {
             return;
         }
+
         self.applier.run_periodic_tasks();
-        if std::mem::take(&mut self.applier_ports_mut().has_pending_retry) {
+        if self.applier_ports().has_pending_retry {
+            self.applier_ports_mut().has_pending_retry = false;
             self.applier.apply_committed();
         }
         self.applier_ports_mut().finish_work();
@@ -83,8 +87,10 @@ impl Node {
         while self.group.ports.pending_tasks.iter().any(is_note) {
             self.run_next_task();
         }
+
         let ports = &mut self.group.ports;
         self.disk.write(std::mem::take(&mut ports.pending_writes));
+
         while let Some(WriteResult(result)) = self.disk.next_write_result() {
             match result {
                 Ok(DurableWrites { through, messages }) => {
@@ -98,6 +104,7 @@ impl Node {
                 }
                 Err(error) => ports.written.error = Some(error),
             }
+
             if ports.is_write_awaited || ports.written.error.is_some() {
                 ports.queues.push_event(Event::WriteCompleted);
             }
@@ -109,6 +116,7 @@ impl Node {
         let Some(task) = self.group.ports.pending_tasks.pop_front() else {
             return;
         };
+
         let event = match task {
             Task::ReadLog(request, read) => {
                 let result = self.reader.read(read.from, read.through, read.bytes_max);
@@ -129,7 +137,8 @@ impl Node {
                 to, file, message, ..
             } => match self.transfer(to, file, message) {
                 Ok(transfer) => {
-                    return self.group.ports.queues.output(Output::Snapshot(transfer));
+                    self.group.ports.queues.output(Output::Snapshot(transfer));
+                    return;
                 }
                 Err(_) => Event::SnapshotNotSent(to),
             },
@@ -154,23 +163,28 @@ impl Node {
                 let closed = self.disk.close().map_err(NodeFailure::from);
                 Event::ComponentsClosed(closed)
             }
-            Task::StopActor => return self.group.ports.queues.output(Output::Ended),
+            Task::StopActor => {
+                self.group.ports.queues.output(Output::Ended);
+                return;
+            }
             Task::CheckReachability { request, .. } => {
-                return self
-                    .group
+                self.group
                     .ports
                     .queues
                     .output(Output::Reach(Reach(request)));
+                return;
             }
             Task::FindNodes { address, cluster } => {
                 let question = InquiryRequest::find_nodes(cluster).encode();
                 let find = Output::FindNodes { address, question };
-                return self.group.ports.queues.output(find);
+                self.group.ports.queues.output(find);
+                return;
             }
             // Simulated nodes never invite other nodes to join, and have no network listener, so these tasks are
             // ignored.
             Task::Invite { .. } | Task::GetListenerStats | Task::MeasureResources { .. } => return,
         };
+
         self.group.ports.queues.push_event(event);
     }
 
@@ -181,11 +195,15 @@ impl Node {
         message: InstallSnapshot,
     ) -> Result<Transfer, StorageError> {
         let source = self.snapshots.open(file)?;
-        let count = source.info().chunks();
-        let chunks = (0..count).map(|number| source.read_chunk(number));
-        let chunks = chunks.collect::<Result<_, _>>()?;
-        let cluster = None;
-        let offer = OutgoingSnapshot { source, cluster }.to_offer(message);
+        let chunks = (0..source.info().chunks())
+            .map(|number| source.read_chunk(number))
+            .collect::<Result<_, _>>()?;
+
+        let snapshot = OutgoingSnapshot {
+            source,
+            cluster: None,
+        };
+        let offer = snapshot.to_offer(message);
         Ok(Transfer { to, offer, chunks })
     }
 }

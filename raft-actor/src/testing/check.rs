@@ -95,6 +95,7 @@ where
     let mut machine = new_machine();
     let version = machine.supported_version();
     let is_database = machine.disk_hook().is_some();
+
     Check {
         subject: Subject {
             new_machine: Box::new(move || Box::new(new_machine())),
@@ -104,7 +105,11 @@ where
             old: None,
         },
         random_command: Box::new(random_command),
-        seed_count: DEFAULT_SEEDS / if is_database { 10 } else { 1 },
+        seed_count: if is_database {
+            DEFAULT_SEEDS / 10
+        } else {
+            DEFAULT_SEEDS
+        },
         seed: None,
         is_strict: false,
     }
@@ -122,10 +127,12 @@ where
     M: StateMachine<Command: Debug, Response: Debug>,
 {
     check(new_machine, random_command, |machine| {
-        let writer = machine.fingerprint().expect("`fingerprint` has failed");
-        let writer = writer.expect(
-            "the state machine has no fingerprint: implement it, or use `check` with a view",
-        );
+        let writer = machine
+            .fingerprint()
+            .expect("`fingerprint` has failed")
+            .expect(
+                "the state machine has no fingerprint: implement it, or use `check` with a view",
+            );
         Fingerprint::compute(writer, None, None).expect("`fingerprint` has failed")
     })
 }
@@ -159,19 +166,26 @@ impl OldRelease<'_> {
     fn missing_variant<'c>(&self, command: &'c [u8]) -> Option<&'c str> {
         let variants = self.variants?;
         let name = Name::of(command)?.text();
-        str::from_utf8(name)
-            .ok()
-            .filter(|_| variants.find(name).is_none())
+        if variants.find(name).is_some() {
+            return None;
+        }
+        str::from_utf8(name).ok()
     }
 
     /// Returns the forms in which `command` can reach the log while some nodes run this release.
     fn forms_of(&self, command: &Bytes) -> Vec<Bytes> {
         let is_held_back = self.missing_variant(command).is_some();
-        let converted = (self.convert)(command).filter(|it| is_held_back || it != command);
-        converted
-            .into_iter()
-            .chain((!is_held_back).then(|| command.clone()))
-            .collect()
+
+        let mut forms = Vec::new();
+        if let Some(converted) = (self.convert)(command)
+            && (is_held_back || converted != *command)
+        {
+            forms.push(converted);
+        }
+        if !is_held_back {
+            forms.push(command.clone());
+        }
+        forms
     }
 }
 
@@ -269,7 +283,10 @@ where
             version: new_machine().supported_version(),
             variants: Variants::of::<M::Command>().and(Variants::of::<O::Command>()),
             new_machine: Box::new(move || Box::new(new_machine())),
-            convert: |bytes| codec::encode(&codec::decode::<O::Command>(bytes).ok()?).ok(),
+            convert: |bytes| {
+                let command = codec::decode::<O::Command>(bytes).ok()?;
+                codec::encode(&command).ok()
+            },
         });
         self
     }
@@ -323,13 +340,14 @@ where
             text.parse()
                 .unwrap_or_else(|_| panic!("{SEED_VARIABLE} is not a number: {text}"))
         };
-        let (first, count) = match self
+        let single_seed = self
             .seed
-            .or_else(|| std::env::var(SEED_VARIABLE).ok().map(parse))
-        {
+            .or_else(|| std::env::var(SEED_VARIABLE).ok().map(parse));
+        let (first, count) = match single_seed {
             Some(seed) => (seed, 1),
             None => (u64::from(fastrand::u32(..)), self.seed_count),
         };
+
         let variants = case::find_variants(&self.random_command);
         let mut findings = Findings::<M::Command>::new();
         for offset in (0..count).step_by(SEEDS_PER_WAIT as usize) {
@@ -338,19 +356,23 @@ where
             let observe = |position: usize, log: &Log, trace: &[Observation<V>]| {
                 findings.add(first + offset + position as u64, log, trace);
             };
+
             if let Some((position, steps, violation)) = self.find_violation(lists, None, observe) {
                 let (steps, Violation { rule, mut details }) = self.shorten(steps, violation);
                 if rule == Rule::CompatibleBeforeSwitch {
                     details += UPGRADE_ADVICE;
                 }
+
+                let (log, _) = self.subject.record(&steps);
                 return Err(CheckFailure {
                     rule,
                     details,
-                    steps: self.subject.record(&steps).0.describe::<M::Command>(),
+                    steps: log.describe::<M::Command>(),
                     seed: first + offset + position as u64,
                 });
             }
         }
+
         if hides_variants::<M::Command>() {
             let _ = writeln!(
                 std::io::stderr(),
@@ -358,23 +380,29 @@ where
                  `untagged`. So a new variant needs a new version, which `upgrade_from` checks"
             );
         }
+
         let mut lists = (0..count).map(|n| (first + n, self.generate(first + n, &variants)));
         let subject = &self.subject;
-        let old = subject.old.as_ref().filter(|it| it.variants.is_some());
-        let rollback = old.and_then(|old| {
-            Self::find_worst(lists.clone(), |steps, log| {
+        let rollback = match &subject.old {
+            Some(old) if old.variants.is_some() => Self::find_worst(lists.clone(), |steps, log| {
                 subject.test_rollback(old, steps, log)
-            })
+            }),
+            _ => None,
+        };
+        let time = lists.find_map(|list| {
+            Self::find_worst([list], |steps, log| subject.test_without_time(steps, log))
         });
-        let time = lists.find_map(|it| {
-            Self::find_worst([it], |steps, log| subject.test_without_time(steps, log))
-        });
+
         for failure in findings.into_failures().chain(rollback).chain(time) {
-            let can_fail = matches!(failure.rule, Rule::TimerWorks | Rule::RollbackKeepsWrites)
-                || failure.rule == Rule::CommandIsAccepted && count > 1;
+            let can_fail = match failure.rule {
+                Rule::TimerWorks | Rule::RollbackKeepsWrites => true,
+                Rule::CommandIsAccepted => count > 1,
+                _ => false,
+            };
             if self.is_strict && can_fail {
                 return Err(failure);
             }
+
             // `cargo test` would hide the output of `eprintln` in a test that passes.
             let CheckFailure { rule, details, .. } = failure;
             let _ = writeln!(
@@ -400,21 +428,32 @@ where
                 seed,
             })
         };
-        let is_loss = |it: &CheckFailure| it.rule == Rule::RollbackKeepsWrites;
+        let is_loss = |failure: &CheckFailure| failure.rule == Rule::RollbackKeepsWrites;
+
         let mut found = lists
             .into_iter()
             .filter_map(|(seed, list)| Some((run(seed, &list)?, list)));
-        let mut worst = found.next()?;
-        if !is_loss(&worst.0) {
-            worst = found.find(|it| is_loss(&it.0)).unwrap_or(worst);
-        }
-        while is_loss(&worst.0)
-            && let Some(shorter) = (case::shorter_lists(&worst.1, false).into_iter())
-                .find_map(|list| Some((run(worst.0.seed, &list).filter(is_loss)?, list)))
+        let (mut worst, mut steps) = found.next()?;
+        if !is_loss(&worst)
+            && let Some((loss, list)) = found.find(|(failure, _)| is_loss(failure))
         {
-            worst = shorter;
+            worst = loss;
+            steps = list;
         }
-        Some(worst.0)
+
+        while is_loss(&worst) {
+            let shorter = case::shorter_lists(&steps, false)
+                .into_iter()
+                .find_map(|list| {
+                    let loss = run(worst.seed, &list).filter(is_loss)?;
+                    Some((loss, list))
+                });
+            let Some((loss, list)) = shorter else { break };
+            worst = loss;
+            steps = list;
+        }
+
+        Some(worst)
     }
 
     fn generate(&self, seed: u64, variants: &[Discriminant<M::Command>]) -> Vec<Step> {
@@ -435,6 +474,7 @@ where
         let mut passed = Vec::new();
         let mut recorded_at = Instant::now();
         let mut found = None;
+
         for (position, steps) in lists.enumerate() {
             let (log, trace) = subject.record(&steps);
             recorded_at = Instant::now();
@@ -451,6 +491,7 @@ where
                 Err(_) => {}
             }
         }
+
         // Apply the lists that have passed again, after the clock has changed.
         match (wanted, &found) {
             (None | Some(Rule::Deterministic), None) if !passed.is_empty() => {
@@ -459,26 +500,35 @@ where
             (Some(Rule::Deterministic), Some(_)) => {}
             _ => return found,
         }
-        let repeat = |(position, steps, log, trace): (_, _, _, Vec<_>)| {
-            Some((position, steps, subject.repeat(&log, &trace).err()?))
-        };
-        passed.into_iter().find_map(repeat).or(found)
+
+        for (position, steps, log, trace) in passed {
+            if let Err(violation) = subject.repeat(&log, &trace) {
+                return Some((position, steps, violation));
+            }
+        }
+        found
     }
 
     fn shorten(&self, mut steps: Vec<Step>, mut violation: Violation) -> (Vec<Step>, Violation) {
         let mut tried_steps = 0;
-        while let Some((_, shorter, found)) = self.find_violation(
-            case::shorter_lists(&steps, violation.rule == Rule::Deterministic)
+        loop {
+            let tries_singles = violation.rule == Rule::Deterministic;
+            let lists = case::shorter_lists(&steps, tries_singles)
                 .into_iter()
                 .take_while(|list| {
                     tried_steps += list.len();
                     tried_steps <= MAX_SHORTENING_STEPS
-                }),
-            Some(violation.rule),
-            |_, _, _| {},
-        ) {
-            (steps, violation) = (shorter, found);
+                });
+
+            let Some((_, shorter, found)) =
+                self.find_violation(lists, Some(violation.rule), |_, _, _| {})
+            else {
+                break;
+            };
+            steps = shorter;
+            violation = found;
         }
+
         (steps, violation)
     }
 }

@@ -104,13 +104,13 @@ impl Extraction {
             return Err(ExtractError(why.into()));
         }
         SqliteLeftover::check(file).map_err(|error| ExtractError(error.into()))?;
+
         offline::raise_files_limit();
-        let sources = Vec::from_iter(
-            [&self.from]
-                .into_iter()
-                .chain(&self.logs)
-                .map(AsRef::as_ref),
-        );
+        let sources: Vec<&Path> = [&self.from]
+            .into_iter()
+            .chain(&self.logs)
+            .map(PathBuf::as_path)
+            .collect();
         let fill = |folder: &Path, to: &File| self.fill(machine, &sources, folder, to);
         offline::extract_with_folder(&sources, file, fill).map_err(ExtractError)
     }
@@ -122,20 +122,26 @@ impl Extraction {
         folder: &Path,
         to: &File,
     ) -> Result<Extracted, Fatal> {
-        let before = self.before.map_or_else(|| end_of(sources, folder), Ok)?;
+        let before = match self.before {
+            Some(before) => before,
+            None => end_of(sources, folder)?,
+        };
         let found = times::find(sources, folder, before)?;
         let report = offline::restore_before(&self.from, folder, found.index, &self.logs)?;
+
         let opened = open_folder(folder, None, StoreKind::default())?;
         let config = Config::without_id().data_dir(folder);
         let mut replica = recover_replica(Some(Box::new(machine)), &opened, &config).map_err(|error| {
-            match report.has_copied_database {
-                true => format!(
+            if report.has_copied_database {
+                format!(
                     "{} has only its current database, which is too new. Start from a backup, and add this folder as a log",
                     self.from.display()
-                ),
-                false => error.to_string(),
+                )
+            } else {
+                error.to_string()
             }
         })?;
+
         let mut writer = BufWriter::new(to);
         replica.export(
             opened.store.reader().as_ref(),
@@ -143,9 +149,13 @@ impl Extraction {
             &mut writer,
         )?;
         writer.flush()?;
+
         let mut notes = report.notes;
         let left_out = found.command.map(|(entry, _)| entry).or(report.left_out);
-        notes.extend(left_out.as_ref().map(describe_left_out));
+        if let Some(entry) = &left_out {
+            notes.push(describe_left_out(entry));
+        }
+
         Ok(Extracted {
             last: report.copy.last,
             notes,
@@ -190,12 +200,13 @@ fn format_value(value: &ValueRef<'_>) -> String {
     let pair = |(key, value): &(_, _)| format!("{}: {}", format_value(key), format_value(value));
     match value {
         ValueRef::String(text) => format!("\"{}\"", String::from_utf8_lossy(text.as_bytes())),
-        ValueRef::Array(items) => format!(
-            "[{}]",
-            Vec::from_iter(items.iter().map(format_value)).join(", ")
-        ),
+        ValueRef::Array(items) => {
+            let items: Vec<_> = items.iter().map(format_value).collect();
+            format!("[{}]", items.join(", "))
+        }
         ValueRef::Map(pairs) => {
-            format!("{{{}}}", Vec::from_iter(pairs.iter().map(pair)).join(", "))
+            let pairs: Vec<_> = pairs.iter().map(pair).collect();
+            format!("{{{}}}", pairs.join(", "))
         }
         other => other.to_string(),
     }
@@ -204,9 +215,10 @@ fn format_value(value: &ValueRef<'_>) -> String {
 impl fmt::Display for Extracted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "extracted the state through entry {}", self.last.index)?;
-        self.notes
-            .iter()
-            .try_for_each(|note| write!(f, "\n- {note}"))
+        for note in &self.notes {
+            write!(f, "\n- {note}")?;
+        }
+        Ok(())
     }
 }
 

@@ -22,10 +22,12 @@ pub fn with_cleanup<T, E: From<io::Error>>(
         .enable_io()
         .build()?;
     let signal = runtime.block_on(async { crate::platform::shutdown_signal() })?;
+
     let target = target.to_owned();
     std::thread::Builder::new().spawn(move || {
         runtime.block_on(signal);
         let _ending = ENDING.lock();
+
         // The command is still running, and can create its folder again during the first removal.
         let _ = offline::remove_unfinished(&target);
         let _ = match offline::remove_unfinished(&target) {
@@ -35,9 +37,11 @@ pub fn with_cleanup<T, E: From<io::Error>>(
                 "the command was interrupted, and files remain: {error}"
             ),
         };
+
         // `std::process::exit` would destroy RocksDB's global objects, and the running command would then abort.
         signal_hook::low_level::exit(1);
     })?;
+
     let result = command();
     // The cleanup makes the command fail. That failure must not end the process before the cleanup is complete.
     drop(ENDING.lock());

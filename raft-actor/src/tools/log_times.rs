@@ -45,7 +45,11 @@ impl LogTimes {
     /// Returns the time of day of an entry that the snapshot covers or that was added, if it has one.
     #[must_use]
     pub fn unix_time_ms(&self, entry: &Entry) -> Option<u64> {
-        let index = Some(entry.id.index).filter(|index| *index < self.next_index())?;
+        let index = entry.id.index;
+        if index >= self.next_index() {
+            return None;
+        }
+
         let log_time_ms = self.0.log_time_at(index, Self::timestamp_ms(entry)?);
         self.0.unix_time_at(index, log_time_ms)
     }

@@ -6,12 +6,15 @@
 pub fn printable(text: &str) -> String {
     // `str::escape_debug` escapes a combining mark only at the beginning.
     let is_mark = |c: char| String::from_iter([' ', c]).escape_debug().nth(1) == Some(c);
+
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
-        match c.escape_debug() {
-            _ if matches!(c, '"' | '\'' | '\u{200c}' | '\u{200d}') => shown.push(c),
-            escaped if escaped.len() > 2 && is_mark(c) => shown.push(c),
-            escaped => shown.extend(escaped),
+        let escaped = c.escape_debug();
+        let is_quote_or_joiner = matches!(c, '"' | '\'' | '\u{200c}' | '\u{200d}');
+        if is_quote_or_joiner || (escaped.len() > 2 && is_mark(c)) {
+            shown.push(c);
+        } else {
+            shown.extend(escaped);
         }
     }
     shown

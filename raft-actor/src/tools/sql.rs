@@ -99,32 +99,42 @@ pub fn describe(command: &[u8]) -> Option<String> {
         Value::Integer(number) => number.to_string(),
         Value::Real(number) => format!("{number:?}"),
         Value::Text(text) => format!("\"{}\"", crate::printable(text).replace('"', "\\\"")),
-        Value::Blob(bytes) => format!(
-            "x'{}'",
-            String::from_iter(bytes.iter().map(|it| format!("{it:02x}")))
-        ),
+        Value::Blob(bytes) => {
+            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            format!("x'{hex}'")
+        }
     };
-    let Prefix(_stamp, sql) = rmp_serde::from_slice(prefix::split(command)?.0).ok()?;
-    let (parts, without_parts) = match sql? {
+
+    let (prefix, _) = prefix::split(command)?;
+    let Prefix(_stamp, Some(sql)) = rmp_serde::from_slice(prefix).ok()? else {
+        return None;
+    };
+    let without_parts = match &sql {
+        Sql::Statements(_) => "an empty transaction",
+        Sql::Migrations(_) => "a check for new migrations",
+    };
+
+    let mut parts = Vec::new();
+    match sql {
         Sql::Statements(statements) => {
-            let parts = statements
-                .into_iter()
-                .map(|(sql, values, _)| match &values[..] {
-                    [] => sql,
-                    _ => format!(
-                        "{sql} [{}]",
-                        Vec::from_iter(values.iter().map(literal)).join(",")
-                    ),
-                });
-            (Vec::from_iter(parts), "an empty transaction")
+            for (sql, values, _) in statements {
+                if values.is_empty() {
+                    parts.push(sql);
+                } else {
+                    let literals: Vec<_> = values.iter().map(literal).collect();
+                    parts.push(format!("{sql} [{}]", literals.join(",")));
+                }
+            }
         }
         Sql::Migrations(list) => {
-            let parts = list
-                .into_iter()
-                .filter_map(|(name, _, sql)| Some(format!("migration {name:?}: {}", sql?)));
-            (Vec::from_iter(parts), "a check for new migrations")
+            for (name, _, sql) in list {
+                if let Some(sql) = sql {
+                    parts.push(format!("migration {name:?}: {sql}"));
+                }
+            }
         }
-    };
+    }
+
     Some(if parts.is_empty() {
         without_parts.to_owned()
     } else {
@@ -139,14 +149,18 @@ pub fn without_secret(command: Bytes) -> Bytes {
     let Some((prefix, _)) = prefix::split(&command) else {
         return command;
     };
+
     let stamp = match prefix {
         // An array of 1 to 15 elements.
         [0x91..=0x9f, fields @ ..] => rmp_serde::from_slice::<(u64, Option<&[u8]>)>(fields).ok(),
         _ => None,
     };
-    let Some(hidden) = stamp.map_or(Some(prefix), |(_, secret)| secret) else {
-        return command;
+    let hidden = match stamp {
+        Some((_, Some(secret))) => secret,
+        Some((_, None)) => return command,
+        None => prefix,
     };
+
     let start = hidden.as_ptr().addr() - command.as_ptr().addr();
     let mut bytes = command.to_vec();
     bytes[start..start + hidden.len()].fill(0);

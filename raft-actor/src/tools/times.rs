@@ -38,9 +38,12 @@ impl std::str::FromStr for Before {
 /// The text is not such a number.
 pub fn parse_index(text: &str) -> Result<u64, std::num::ParseIntError> {
     let text = text.trim();
-    match text.split(',').skip(1).all(|group| group.len() == 3) && !text.starts_with(',') {
-        true => text.replace(',', "").parse(),
-        false => text.parse(),
+    let has_valid_groups =
+        text.split(',').skip(1).all(|group| group.len() == 3) && !text.starts_with(',');
+    if has_valid_groups {
+        text.replace(',', "").parse()
+    } else {
+        text.parse()
     }
 }
 
@@ -48,6 +51,7 @@ fn parse_before(text: &str) -> Result<Before, String> {
     if let Ok(index) = parse_index(text) {
         return Ok(Before::Index(LogIndex(index)));
     }
+
     let text = text.trim().to_ascii_uppercase();
     let (date, time) = text.split_once([' ', 'T']).unwrap_or_default();
     let mut time = time.trim_start().to_owned();
@@ -64,29 +68,38 @@ fn parse_before(text: &str) -> Result<Before, String> {
     }
     let padding = if time.find(':') == Some(1) { "0" } else { "" };
     let joined = format!("{date}T{padding}{time}");
-    let time = joined.parse::<Timestamp>().ok();
-    let time = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    time.map(|ms| Before::Time(SystemTime::UNIX_EPOCH + Duration::from_millis(ms))).ok_or_else(|| {
+
+    if let Ok(timestamp) = joined.parse::<Timestamp>()
+        && let Ok(ms) = u64::try_from(timestamp.as_millisecond())
+    {
+        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
+        return Ok(Before::Time(time));
+    }
+
+    Err(
         "expected an index, or a date and a time with a zone, such as \"2026-12-28 14:05 +01:00\" or \
          2026-12-28T13:05:30Z"
-            .to_owned()
-    })
+            .to_owned(),
+    )
 }
 
 /// Formats a time in UTC, in a form that `--before` accepts.
 #[must_use]
 pub fn format(unix_time_ms: u64) -> String {
-    Timestamp::from_millisecond(unix_time_ms.cast_signed())
-        .map_or_else(|_| unix_time_ms.to_string(), |time| format!("{time:.3}"))
+    match Timestamp::from_millisecond(unix_time_ms.cast_signed()) {
+        Ok(time) => format!("{time:.3}"),
+        Err(_) => unix_time_ms.to_string(),
+    }
 }
 
 /// Computes the times of a log. Entries that follow damage have none.
 #[must_use]
 pub fn read(source: &LogSource) -> LogTimes {
-    let restored = source
+    let mut times = source
         .snapshot()
-        .map(|it| LogTimes::from_snapshot(&mut ChunkReader::new(it)));
-    let mut times = restored.and_then(Result::ok).unwrap_or_default();
+        .and_then(|snapshot| LogTimes::from_snapshot(&mut ChunkReader::new(snapshot)).ok())
+        .unwrap_or_default();
+
     // The caller reads the entries again, and reports the error then.
     let _ = source.entries(times.next_index(), |entry| times.push(&entry));
     times
@@ -124,22 +137,26 @@ pub fn find(sources: &[&Path], target: &Path, before: Before) -> Result<Found, F
         }
         Before::Time(time) => time.duration_since(SystemTime::UNIX_EPOCH)?.as_millis() as u64,
     };
+
     let mut crossings = BTreeMap::<LogIndex, Crossing>::new();
     let mut last_earlier = None;
     for path in sources {
         let source = LogSource::open(path, Some(target))?;
-        let (times, mut is_preceded, mut current) = (read(&source), false, None);
+        let times = read(&source);
+        let mut is_preceded = false;
+        let mut current = None;
+
         source.entries(LogIndex::ZERO, |entry| {
             match times.unix_time_ms(&entry) {
                 None => {}
                 Some(ms) if ms < wanted_ms => {
                     last_earlier = last_earlier.max(Some((entry.id.index, ms)));
-                    (is_preceded, current) = (true, None);
+                    is_preceded = true;
+                    current = None;
                 }
                 Some(ms) => {
-                    let crossing = crossings
-                        .entry(*current.get_or_insert(entry.id.index))
-                        .or_default();
+                    let index = *current.get_or_insert(entry.id.index);
+                    let crossing = crossings.entry(index).or_default();
                     crossing.is_preceded |= is_preceded;
                     if crossing.command.is_none() && command_of(&entry).is_some() {
                         crossing.command = Some((entry, ms));
@@ -149,6 +166,7 @@ pub fn find(sources: &[&Path], target: &Path, before: Before) -> Result<Found, F
             true
         })?;
     }
+
     let (index, Crossing { command, .. }) = choose(crossings, last_earlier, &format(wanted_ms))?;
     Ok(Found { index, command })
 }
@@ -172,6 +190,7 @@ fn choose(
              --before: entries from before library version 3 have no time of day"
         ));
     };
+
     let mut later = crossings.split_off(&last);
     if let Some((index, _)) = crossings.first_key_value() {
         return Err(format!(
@@ -179,6 +198,7 @@ fn choose(
              was wrong. Pass an index to --before"
         ));
     }
+
     match later.pop_first() {
         Some((index, crossing)) if !crossing.is_preceded && index != last.next() => Err(format!(
             "the log reaches {wanted} between the entries {last} and {index}, whose times no source has. Add folders or \
@@ -243,9 +263,11 @@ mod tests {
         ] {
             assert_eq!(parse_before(text), Ok(expected), "{text}");
         }
+
         assert_eq!(format(1_798_463_100_000), "2026-12-28T13:05:00.000Z");
         assert_eq!(parse_before("12"), Ok(Before::Index(LogIndex(12))));
         assert_eq!(parse_before("20,313"), Ok(Before::Index(LogIndex(20_313))));
+
         for text in [
             "2026-12-28 14:05",
             "14:05 +01:00",
@@ -272,6 +294,7 @@ mod tests {
             };
             BTreeMap::from([5, 20].map(crossing))
         };
+
         let error = choose(crossings(), Some((LogIndex(19), 0)), "noon").unwrap_err();
         assert!(
             error
@@ -291,8 +314,9 @@ mod tests {
     fn a_time_in_a_gap_between_the_sources_is_rejected() {
         let choose = |last| {
             let crossings = BTreeMap::from([(LogIndex(9), Crossing::default())]);
-            choose(crossings, Some((LogIndex(last), 0)), "noon").map(|it| it.0.0)
+            choose(crossings, Some((LogIndex(last), 0)), "noon").map(|(index, _)| index.0)
         };
+
         assert_eq!(choose(8).unwrap(), 9);
         assert!(
             choose(7)

@@ -45,8 +45,11 @@ fn local_node() -> Cluster {
 /// Commits one command for each number, and returns their indexes.
 async fn commit(node: &Addr<RaftActor>, numbers: Range<u64>) -> Vec<LogIndex> {
     let batch = ProposeBatch(numbers.map(|n| Propose::of(&n).unwrap()).collect());
-    let outcomes = node.ask(batch).await.into_iter();
-    outcomes.map(|outcome| outcome.unwrap().index).collect()
+    node.ask(batch)
+        .await
+        .into_iter()
+        .map(|outcome| outcome.unwrap().index)
+        .collect()
 }
 
 fn with_cursor(worker: &Addr<Worker>) -> Subscribe {

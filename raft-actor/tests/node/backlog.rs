@@ -12,12 +12,15 @@ use crate::support::{
 async fn start() -> (Cluster, [Gate; 4]) {
     let gates: [Gate; 4] = Default::default();
     let shared = gates.clone();
-    let cluster = Cluster::new(3).machine(move |id| Adder {
-        gate: shared[id as usize].clone(),
-        ..Adder::default()
-    });
-    let cluster = cluster.configure(|config| config.propose_timeout(2 * LIMIT));
-    let cluster = cluster.start_stable(NEVER).await;
+    let cluster = Cluster::new(3)
+        .machine(move |id| Adder {
+            gate: shared[id as usize].clone(),
+            ..Adder::default()
+        })
+        .configure(|config| config.propose_timeout(2 * LIMIT))
+        .start_stable(NEVER)
+        .await;
+
     join_all(cluster.nodes().map(|node| node.add(0))).await;
     join_all(cluster.nodes().map(|node| node.sum_and_count())).await;
     (cluster, gates)

@@ -22,8 +22,11 @@ const MIB: usize = 1 << 20;
 /// Starts three nodes that are reached through proxies. Node 1 leads, and node 2 has opened the session for its own
 /// proposals. Also returns the last index of the log.
 async fn start_behind_proxies(cluster: Cluster) -> (Cluster, u64) {
-    let cluster = cluster.configure(|config| config.automatic_upgrade(false));
-    let cluster = cluster.behind_proxies().start_stable(NEVER).await;
+    let cluster = cluster
+        .configure(|config| config.automatic_upgrade(false))
+        .behind_proxies()
+        .start_stable(NEVER)
+        .await;
     let last = cluster[2]
         .commit(add_command(0).timeout(LIMIT))
         .await
@@ -124,7 +127,8 @@ async fn commands_of_a_channel_are_committed_before_the_node_ends() {
             "leave" => raft.leave().await.unwrap(),
             _ => {
                 drop((raft, sender));
-                return assert_delivers_commands(&nodes[0], 50).await;
+                assert_delivers_commands(&nodes[0], 50).await;
+                return;
             }
         }
         assert_eq!(sender.send("late").await, Err(ProposeError::ShuttingDown));
@@ -186,8 +190,9 @@ async fn log_length_after_snapshot(raft: &Raft, commands: usize) -> u64 {
 async fn the_log_kept_behind_a_snapshot_is_limited_in_bytes() {
     let config = Cluster::plain(1).config(1);
     for commands in [80, 30] {
-        let raft = Raft::start_with(config.clone(), Adder::default());
-        let raft = raft.await.unwrap();
+        let raft = Raft::start_with(config.clone(), Adder::default())
+            .await
+            .unwrap();
         let length = log_length_after_snapshot(&raft, commands).await;
         // The length is a range, because the library appends a few entries of its own at each start.
         assert!((63..=68).contains(&length), "{length} entries");
@@ -216,18 +221,21 @@ async fn a_node_ends_when_its_folder_is_deleted_or_replaced() {
         },
     ];
     let cases = changes.into_iter().flat_map(|c| [(c, false), (c, true)]);
+
     let check = async |(change, is_busy): (fn(&Path), bool)| {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("data");
         let raft = Raft::start(config_in_dir(&dir)).await.unwrap();
         raft.propose("first").await.unwrap();
         raft.take_snapshot().await.unwrap();
+
         change(&dir);
         let ended = async {
             while is_busy && raft.propose("more").await.is_ok() {}
             raft.ended().await
         };
         let ended = in_time(ended).await;
+
         let error = ended.unwrap_err().to_string();
         assert!(error.contains("was deleted or replaced"), "{error}");
         assert!(error.contains(dir.to_str().unwrap()), "{error}");
@@ -258,6 +266,7 @@ async fn check_stalled_subscribers(
         let outcomes = raft.propose_batch(batch.clone()).await;
         assert!(outcomes.iter().all(Result::is_ok));
     }
+
     let before = resident_mib();
     let mut kept = Vec::new();
     for n in 0..1000 {
@@ -270,6 +279,7 @@ async fn check_stalled_subscribers(
             ("actors", _) => Some(Subscribe::from_index(index, batched())),
             _ => None,
         };
+
         if let Some(subscribe) = subscribe {
             raft.addr().ask_ok(subscribe).await;
         } else {
@@ -280,6 +290,7 @@ async fn check_stalled_subscribers(
             }
             kept.push(events);
         }
+
         if n % 50 == 49 {
             // The log read for this subscriber is queued behind the reads for all earlier subscribers.
             let mut reader = raft.subscribe(Position::Start).await.unwrap();
@@ -288,6 +299,7 @@ async fn check_stalled_subscribers(
             assert!(grown <= 256, "{} subscribers need {grown} MiB", n + 1);
         }
     }
+
     let mut reader = raft.subscribe(Position::Start).await.unwrap();
     let mut last = LogIndex::ZERO;
     for _ in 0..count {
@@ -297,9 +309,11 @@ async fn check_stalled_subscribers(
         assert!(event.index > last && event.command == vec![7; len]);
         last = event.index;
     }
+
     let grown = resident_mib().saturating_sub(before);
     eprintln!("{kind}, commands of {len} bytes: {grown} MiB");
     assert!(grown <= 256);
+
     // RocksDB aborts a process that exits while a database is open.
     raft.shutdown().await.unwrap();
 }

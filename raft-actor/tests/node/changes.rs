@@ -82,10 +82,12 @@ async fn a_removed_id_is_never_used_again() {
     let cluster = Cluster::adders(3).start_stable(NEVER).await;
     let asked = 2;
     let other = 3;
+
     let remove = || ChangeMembership::new().remove(NodeId(other));
     let removed = cluster[asked].ask_ok(remove()).await;
     assert_eq!(removed.configuration.members().len(), 2);
     assert!(removed.configuration.has_departed(NodeId(other)));
+
     // Removing a removed node succeeds, but its id cannot be used again.
     assert_eq!(cluster[asked].ask_ok(remove()).await.index, None);
     for back in [
@@ -95,6 +97,7 @@ async fn a_removed_id_is_never_used_again() {
         let refused = cluster[asked].ask(back).await;
         assert_eq!(refused, Err(MembershipError::IdUsed(NodeId(other))));
     }
+
     // Requests for ids that never belonged to a member are rejected.
     for (id, why) in [
         (9, MembershipError::NotAMember(NodeId(9))),
@@ -122,6 +125,7 @@ async fn the_steps_of_a_change_take_effect_together() {
     let d = 5;
     let first = ChangeMembership::new().demote(NodeId(a));
     cluster[b].ask_ok(first).await;
+
     // Two voters lose their votes, and a learner gets one. This needs a joint configuration, which the leader leaves by
     // itself.
     let steps = ChangeMembership::new()
@@ -135,6 +139,7 @@ async fn the_steps_of_a_change_take_effect_together() {
     assert_eq!(changed.catching_up, []);
     assert!(changed.configuration.voters.contains(&NodeId(a)));
     assert_eq!(changed.configuration.priority(NodeId(b)), 3);
+
     wait_for("the new voter", async || {
         let seen = cluster[a].members().await;
         let as_wanted = [
@@ -149,6 +154,7 @@ async fn the_steps_of_a_change_take_effect_together() {
         (there && !seen.joint && seen.committed).then_some(())
     })
     .await;
+
     // The member with the highest priority becomes the leader.
     wait_until("the leader with the highest priority", async || {
         cluster[a].members().await.leader == NodeId(b)
@@ -162,6 +168,7 @@ async fn a_change_without_a_healthy_majority_is_refused() {
     let leader = 1;
     let dead = 2;
     let other = 3;
+
     cluster[dead].stop().await;
     wait_for("the dead node to be noticed", async || {
         let tolerance = cluster[other].members().await.tolerance?;
@@ -173,6 +180,7 @@ async fn a_change_without_a_healthy_majority_is_refused() {
         Some(())
     })
     .await;
+
     let before = cluster[leader].members().await;
     let missing = before
         .members
@@ -180,6 +188,7 @@ async fn a_change_without_a_healthy_majority_is_refused() {
         .find(|m| m.id == NodeId(dead))
         .unwrap();
     assert_eq!((missing.healthy, missing.connected), (Some(false), false));
+
     for goal in [
         ChangeMembership::new().remove(NodeId(other)),
         ChangeMembership::new().demote(NodeId(other)),
@@ -193,6 +202,7 @@ async fn a_change_without_a_healthy_majority_is_refused() {
         );
     }
     assert_eq!(cluster[leader].members().await.index, before.index);
+
     // Changes that do not affect the voters are allowed, and so is the removal of the dead node.
     let priority = ChangeMembership::new().priority(NodeId(leader), 1);
     cluster[other].ask_ok(priority).await.index.unwrap();
@@ -263,8 +273,10 @@ async fn a_leader_transfers_leadership_before_losing_its_vote() {
         TRANSFER_COUNT.fetch_add(is_transfer, Ordering::SeqCst);
     }
     // The leader can only change through a leadership transfer.
-    let cluster = Cluster::adders(3).configure(|config| config.at_step(count_transfer));
-    let cluster = cluster.start_stable(NEVER).await;
+    let cluster = Cluster::adders(3)
+        .configure(|config| config.at_step(count_transfer))
+        .start_stable(NEVER)
+        .await;
     let leader = 1;
     let successor = 2;
     let other = 3;
@@ -334,6 +346,7 @@ async fn any_node_can_request_a_leadership_transfer() {
     let to = |id| TransferLeadership {
         to: Some(NodeId(id)),
     };
+
     // Transfer the leadership to the node that receives the request, to another node, to the current leader, and to an
     // unknown node.
     for (at, id, answer) in [
@@ -347,6 +360,7 @@ async fn any_node_can_request_a_leadership_transfer() {
             assert_eq!(cluster.leader().await, id);
         }
     }
+
     let to_any = TransferLeadership::default();
     let next = cluster[leader].ask_ok(to_any).await;
     assert_ne!(next, NodeId(other));
@@ -361,6 +375,7 @@ async fn changes_are_queued_up_to_a_limit() {
     let leader = 1;
     let asked = 2;
     let other = 3;
+
     // Concurrent requests from all nodes are queued and handled one at a time.
     let set_priority = |id, priority| {
         ChangeMembership::new()
@@ -374,11 +389,13 @@ async fn changes_are_queued_up_to_a_limit() {
             sent.push(cluster[at].spawn_send(goal));
         }
     }
+
     let mut seen = BTreeSet::new();
     for sent in sent {
         seen.insert(sent.await.unwrap().unwrap().index.unwrap());
     }
     assert_eq!(seen.len(), 12);
+
     // Requests that exceed the queue limit are refused at once, and do not affect the queued requests.
     let disks = [asked, other].map(|id| cluster.disk(id));
     disks.iter().for_each(|disk| disk.hold());
@@ -388,6 +405,7 @@ async fn changes_are_queued_up_to_a_limit() {
         many.iter().filter(|sent| sent.is_finished()).count() >= 200 - 64
     })
     .await;
+
     disks.iter().for_each(|disk| disk.release());
     let mut busy = 0;
     for sent in many {
@@ -398,6 +416,7 @@ async fn changes_are_queued_up_to_a_limit() {
         }
     }
     assert_eq!(busy, 200 - 64);
+
     let steps = (0..1025).fold(ChangeMembership::new(), |steps, _| {
         steps.remove(NodeId(other))
     });

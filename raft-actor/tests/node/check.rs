@@ -97,8 +97,10 @@ impl StateMachine for Store {
     type Response = Vec<u64>;
 
     fn apply(&mut self, at: EntryContext, command: Command) -> Result<Vec<u64>, ApplyError> {
-        let (state, mistake) = (&mut *self.state.lock().unwrap(), self.mistake);
+        let state = &mut *self.state.lock().unwrap();
+        let mistake = self.mistake;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+
         match command {
             Command::Put(_, 101..) if mistake != Mistake::ExceedsLimit => {
                 state.writes += u64::from(mistake == Mistake::ChangesOnRefusal);
@@ -118,7 +120,7 @@ impl StateMachine for Store {
                 assert!(state.values.remove(&key).is_some() || mistake != Mistake::Panics)
             }
             Command::List => {
-                let mut keys = Vec::from_iter(state.values.keys().copied().map(u64::from));
+                let mut keys: Vec<_> = state.values.keys().copied().map(u64::from).collect();
                 match mistake {
                     Mistake::ListsHashMap => {}
                     Mistake::ReadsSeconds => keys = vec![now.as_secs()],
@@ -134,7 +136,8 @@ impl StateMachine for Store {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (mut state, shared) = (self.state(), Arc::clone(&self.state));
+        let mut state = self.state();
+        let shared = Arc::clone(&self.state);
         match self.mistake {
             Mistake::OmitsState | Mistake::OmitsStateOutsideView => state.writes = 0,
             Mistake::OmitsTimer => state.clear_at = None,

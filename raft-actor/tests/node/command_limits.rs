@@ -19,8 +19,8 @@ async fn propose_with_len(
 
 #[actix::test]
 async fn a_higher_command_limit_applies_only_when_all_nodes_have_it() {
-    let cluster = Cluster::new(3).configure(|config| config.max_command_bytes(MIB));
-    let mut cluster = cluster
+    let mut cluster = Cluster::new(3)
+        .configure(|config| config.max_command_bytes(MIB))
         .start_stable(STEADY)
         .await
         .configure(|config| config.max_command_bytes(4 * MIB));

@@ -188,6 +188,7 @@ async fn a_leader_that_is_a_copy_stops_after_a_wrong_response() {
     let mut cluster = start_in(&folder).await;
     cluster[3].stop().await;
     compact_without_node_3(&cluster).await;
+
     // Without a fingerprint, no comparison confirms the copy. So it is during an upgrade to a new version.
     let fingerprint: Option<fn() -> _> = Some(|| Err("on purpose".into()));
     cluster.spawn_with(
@@ -199,6 +200,7 @@ async fn a_leader_that_is_a_copy_stops_after_a_wrong_response() {
     );
     cluster.wait_until_healthy().await;
     cluster.make_leader(3).await;
+
     add(&cluster[3], &[1, 1, 9]).await;
     // The cluster is never idle, so the other nodes send digests only on request.
     let ended = cluster[3].spawn_send(WaitForEnd);
@@ -207,6 +209,7 @@ async fn a_leader_that_is_a_copy_stops_after_a_wrong_response() {
         ended.is_finished()
     })
     .await;
+
     let ended = in_time(ended).await.unwrap();
     assert!(
         matches!(ended, Err(NodeFailure::Diverged { .. })),
@@ -231,7 +234,8 @@ impl SimpleStateMachine for FirstRelease {
     type Response = ();
 
     fn apply(&mut self, _: EntryContext, amount: u32) -> Result<(), ApplyError> {
-        (self.total, self.writes) = (self.total + amount, self.writes + 1);
+        self.total += amount;
+        self.writes += 1;
         Ok(())
     }
 }
@@ -333,8 +337,10 @@ mod slow {
     #[ignore = "keeps a cluster running for a long time"]
     async fn a_removed_field_takes_no_node_out_of_service_even_after_trust() {
         let folder = TempDir::new().unwrap();
-        let cluster = sums_in(&folder).machine(|_| FirstRelease::default());
-        let mut cluster = cluster.start_stable(STEADY).await;
+        let mut cluster = sums_in(&folder)
+            .machine(|_| FirstRelease::default())
+            .start_stable(STEADY)
+            .await;
         cluster[1].commit(Propose::of(&7_u32).unwrap()).await;
         cluster[3].stop().await;
         cluster.spawn_with(3, SecondRelease::default());

@@ -102,21 +102,27 @@ async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
         let cluster = TestCluster::new(1).unwrap();
         let dir = cluster.data_dir(NODE_1);
         let config = config(&cluster, 1, Some(1 << 30));
-        let start = async || match is_on_disk {
-            true => Raft::start_with(config.clone(), OnDisk::<FileDb>::new())
-                .await
-                .unwrap(),
-            false => Raft::start_with(config.clone(), Account::default())
-                .await
-                .unwrap(),
+        let start = async || {
+            if is_on_disk {
+                Raft::start_with(config.clone(), OnDisk::<FileDb>::new())
+                    .await
+                    .unwrap()
+            } else {
+                Raft::start_with(config.clone(), Account::default())
+                    .await
+                    .unwrap()
+            }
         };
+
         let raft = start().await;
         raft.apply::<Account>(&Add(7)).await.unwrap();
         raft.propose(MARKED).await.unwrap_err();
         let snapshot = raft.take_snapshot().await.unwrap().index;
-        match is_in_log {
-            true => damage_entry(&dir),
-            false => drop(damage_snapshot(&dir)),
+
+        if is_in_log {
+            damage_entry(&dir);
+        } else {
+            damage_snapshot(&dir);
         }
         wait_until("a new snapshot", async || {
             raft.status().await.unwrap().snapshot > snapshot
@@ -127,6 +133,7 @@ async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
             raft.status().await.unwrap().log_start >= snapshot,
             is_in_log
         );
+
         raft.shutdown().await.unwrap();
         assert_eq!(start().await.apply::<Account>(&Add(1)).await.unwrap(), 8);
     }
@@ -171,6 +178,7 @@ async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
     };
     let nodes = join_all([1, 2, 3].map(&start)).await;
     lead(&nodes[0]).await;
+
     nodes[2].shutdown().await.unwrap();
     let missed = nodes[0].read_index().await.unwrap().next();
     let mut sum = 0;
@@ -180,6 +188,7 @@ async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
         nodes[0].status().await.unwrap().log_start > missed
     })
     .await;
+
     damage_snapshot(&cluster.data_dir(NODE_1));
     let late = start(3).await;
     wait_until("the follower", async || {
@@ -199,9 +208,10 @@ enum Needed {
 }
 
 async fn start_account(config: Config, is_on_disk: bool) -> Raft {
-    let started = match is_on_disk {
-        true => Raft::start_with(config, OnDisk::<FileDb>::new()).await,
-        false => Raft::start_with(config, Account::default()).await,
+    let started = if is_on_disk {
+        Raft::start_with(config, OnDisk::<FileDb>::new()).await
+    } else {
+        Raft::start_with(config, Account::default()).await
     };
     started.unwrap()
 }
@@ -217,6 +227,7 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
         async |id| start_account(config(&cluster, id, None).snapshots(policy), is_on_disk).await;
     let nodes = join_all([1, 2, 3].map(&start)).await;
     lead(&nodes[0]).await;
+
     nodes[2].shutdown().await.unwrap();
     let missed = nodes[0].read_index().await.unwrap().next();
     nodes[0].apply::<Account>(&Add(7)).await.unwrap();
@@ -231,6 +242,7 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
         })
         .await;
     }
+
     nodes[0].apply::<Account>(&Add(0)).await.unwrap();
     nodes[1].shutdown().await.unwrap();
     if matches!(
@@ -239,10 +251,13 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
     ) {
         nodes[0].take_snapshot().await.unwrap();
     }
-    match is_in_log {
-        true => damage_entry(&cluster.data_dir(NODE_1)),
-        false => drop(damage_snapshot(&cluster.data_dir(NODE_1))),
+
+    if is_in_log {
+        damage_entry(&cluster.data_dir(NODE_1));
+    } else {
+        damage_snapshot(&cluster.data_dir(NODE_1));
     }
+
     let late = start(3).await;
     wait_until(
         &format!("a commit after damage in {needed:?}"),
@@ -252,6 +267,7 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
         },
     )
     .await;
+
     wait_until("the repair", async || {
         nodes[0].health_warnings().await.unwrap().is_empty()
     })
@@ -304,9 +320,11 @@ async fn a_node_that_cannot_commit_a_later_entry_does_not_claim_to_heal_its_snap
     let nodes = join_all([1, 2].map(&start)).await;
     lead(&nodes[0]).await;
     nodes[0].apply::<Account>(&Add(7)).await.unwrap();
+
     nodes[1].shutdown().await.unwrap();
     nodes[0].take_snapshot().await.unwrap();
     damage_snapshot(&cluster.data_dir(NODE_1));
+
     wait_until("a warning", async || {
         let warnings = nodes[0].health_warnings().await.unwrap();
         let is_stalled = |it: &_| {
@@ -321,6 +339,7 @@ async fn a_node_that_cannot_commit_a_later_entry_does_not_claim_to_heal_its_snap
         warnings.iter().any(is_stalled)
     })
     .await;
+
     let _second = start(2).await;
     wait_until_repaired(&nodes[0]).await;
 }
@@ -391,19 +410,23 @@ mod slow {
         };
         let nodes = join_all([1, 2, 3].map(&start)).await;
         lead(&nodes[0]).await;
+
         // Segments grow with the log. After 32 MiB, a single segment has room for both the damaged entry and the last
         // entry.
         for _ in 0..64 {
             nodes[0].propose(vec![0xc1; 512 << 10]).await.unwrap_err();
         }
+
         nodes[2].shutdown().await.unwrap();
         nodes[0].apply::<Account>(&Add(7)).await.unwrap();
         nodes[0].propose(MARKED).await.unwrap_err();
         push_out_of_memory(&nodes[0]).await;
+
         nodes[1].shutdown().await.unwrap();
         let uncommitted = Propose::new("uncommitted").timeout(Duration::from_millis(50));
         nodes[0].propose(uncommitted).await.unwrap_err();
         damage_entry(&cluster.data_dir(NODE_1));
+
         let late = start(3).await;
         wait_until("a commit", async || {
             late.apply::<Account>(&Add(0))

@@ -22,13 +22,10 @@ const NODE_1: NodeId = NodeId(1);
 
 /// Compacts the whole log after about 20 entries.
 fn compacting(config: Config) -> Config {
-    let every_entries = 20;
-    let every_bytes = 0;
-    let margin_entries = 0;
     config.snapshots(SnapshotPolicy {
-        every_entries,
-        every_bytes,
-        margin_entries,
+        every_entries: 20,
+        every_bytes: 0,
+        margin_entries: 0,
     })
 }
 
@@ -243,10 +240,8 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
         cluster.data_dir(NODE_1).join(format!("state/{number}/db"))
     };
     tokio::join!(run_alone(&cluster, 5), run_alone(&other, 2));
-    let (old, foreign) = (
-        fs::read(file(&cluster, 1)).unwrap(),
-        fs::read(file(&other, 1)).unwrap(),
-    );
+    let old = fs::read(file(&cluster, 1)).unwrap();
+    let foreign = fs::read(file(&other, 1)).unwrap();
     fs::write(file(&cluster, 1), &foreign).unwrap();
     refusal(&cluster, "another cluster").await;
     assert_eq!(fs::read(file(&cluster, 1)).unwrap(), foreign);
@@ -637,6 +632,7 @@ async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
         .unwrap();
     add_ones(&raft, 1).await;
     raft.shutdown().await.unwrap();
+
     for _ in 0..2 {
         let raft = Raft::start_with(cluster.patient_config(NODE_1), OnDisk::<FileDb<2>>::new())
             .await
@@ -652,6 +648,7 @@ async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
             .value;
         assert_eq!((account.sum, account.switches), (1, vec![(0, 2)]));
         raft.shutdown().await.unwrap();
+
         let config = cluster
             .patient_config(NODE_1)
             .propose_timeout(Duration::from_millis(200));
@@ -660,6 +657,7 @@ async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
         old.take_snapshot().await.unwrap_err();
         old.shutdown().await.unwrap();
     }
+
     assert!(cluster.data_dir(NODE_1).join("state/1/db").exists());
 }
 
@@ -676,6 +674,7 @@ mod slow {
         for raft in &nodes {
             raft.read_index().await.unwrap();
         }
+
         for id in 0..3 {
             nodes[id].shutdown().await.unwrap();
             add_ones(&nodes[(id + 1) % 3], 50).await;
@@ -687,6 +686,7 @@ mod slow {
             .unwrap();
             assert_eq!(sum(&nodes[id]).await, 50 * (id as i64 + 1));
         }
+
         for (id, node) in nodes.iter_mut().enumerate() {
             wait_until("a checkpoint", async || {
                 has_checkpoint(&cluster.data_dir(NodeId(id as u64 + 1)))
@@ -695,9 +695,11 @@ mod slow {
             node.shutdown().await.unwrap();
             let error = in_memory(id).await.unwrap_err();
             assert!(error.to_string().contains("raftctl snapshot"), "{error}");
+
             let raft = Raft::start_with(config(id), Disk::new()).await.unwrap();
             raft.take_snapshot().await.unwrap();
             raft.shutdown().await.unwrap();
+
             *node = in_memory(id).await.unwrap();
             add_ones(node, 1).await;
             assert_eq!(

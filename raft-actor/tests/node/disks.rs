@@ -119,6 +119,7 @@ async fn a_node_that_lost_acknowledged_entries_ends() {
     let index = commit_acknowledged_by(&cluster, 2, 1).await;
     let before = cluster[1].status().await;
     cluster[2].stop().await;
+
     // The node fails in the same way at every start.
     for _ in 0..2 {
         let (witness, refusal) = start_without_entries(&mut cluster, 2, index).await;
@@ -137,6 +138,7 @@ async fn a_node_that_lost_acknowledged_entries_ends() {
         assert_eq!((term, found_term), (before.term, before.term));
         assert_eq!(found.index, index.prev());
     }
+
     // The messages of the refused node have not reached the protocol.
     cluster[1].commit("goes on").await;
     let after = cluster[1].status().await;
@@ -151,9 +153,10 @@ async fn a_restart_without_data_loss_is_not_refused() {
         let follower = leader % 3 + 1;
         commit_acknowledged_by(&cluster, follower, leader).await;
         let id = if is_leader { leader } else { follower };
-        match crashes {
-            true => cluster.crash(id).await,
-            false => cluster[id].stop().await,
+        if crashes {
+            cluster.crash(id).await;
+        } else {
+            cluster[id].stop().await;
         }
         cluster.spawn(id);
     }
@@ -164,8 +167,10 @@ async fn a_restart_without_data_loss_is_not_refused() {
 /// Node 1 acknowledged the lost entries to an earlier leader, and they were committed.
 #[actix::test]
 async fn a_former_leader_detects_lost_entries() {
-    let cluster = Cluster::plain(3).configure(|config| config.early_campaign(false));
-    let mut cluster = cluster.start_stable(NEVER).await;
+    let mut cluster = Cluster::plain(3)
+        .configure(|config| config.early_campaign(false))
+        .start_stable(NEVER)
+        .await;
     cluster.make_leader(2).await;
     let index = commit_acknowledged_by(&cluster, 1, 2).await;
     cluster.make_leader(1).await;
@@ -228,6 +233,7 @@ mod slow {
         let mut cluster = cluster.start();
         let kept = commit_acknowledged_by(&cluster, 2, 1).await;
         join_all((3..=5).map(|id| cluster[id].stop())).await;
+
         // Node 1 records what node 2 acknowledges, and does not campaign again while its disk hangs.
         cluster.disk(1).hold();
         let propose = Propose::new("to be truncated").without_session();
@@ -237,19 +243,24 @@ mod slow {
         cluster[1]
             .wait_for("node 1 to step down", |it| it.role != Role::Leader)
             .await;
+
         for id in 3..=5 {
             cluster.reconfigure(id, election_timeout(STEADY));
             cluster.spawn(id);
         }
         cluster[3]
-            .wait_for("a leader", |it| it.leader > Some(NodeId(2)))
+            .wait_for("a leader", |status| {
+                status.leader.is_some_and(|id| id > NodeId(2))
+            })
             .await;
+
         cluster.disk(1).release();
         let outcomes = truncated.await.unwrap();
         assert_eq!(outcomes.iter().filter(|it| it.is_err()).count(), 20);
         cluster[2]
             .wait_for("the truncation", |it| !has_entries(it))
             .await;
+
         for _ in 0..2 {
             cluster.restart(2).await;
             cluster[2].wait_for_connections().await;

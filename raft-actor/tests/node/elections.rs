@@ -80,6 +80,7 @@ mod slow {
         // The election timeout is shorter than the flood.
         let cluster = cluster.start_stable(Duration::from_secs(4)).await;
         let before = cluster[1].status().await;
+
         let flooded = cluster[1].actor.clone();
         let is_enough = Arc::new(AtomicBool::new(false));
         let may_end = Arc::clone(&is_enough);
@@ -96,6 +97,7 @@ mod slow {
                 flooded.do_send(Propose::new("flood"));
             }
         });
+
         wait_until("the end of the flood", async || {
             let outcome = cluster[2].ask(Propose::new("from elsewhere")).await;
             assert!(
@@ -107,6 +109,7 @@ mod slow {
             flood.is_finished()
         })
         .await;
+
         let has_committed = |seen: &NodeStatus| seen.commit.0 > before.commit.0 + 100;
         let after = cluster[2].wait_for("commits", has_committed).await;
         assert_eq!((after.leader, after.term), (Some(NodeId(1)), before.term));

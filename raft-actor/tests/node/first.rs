@@ -47,8 +47,10 @@ impl ExampleProcess {
     fn read_deliveries(&self, count: usize) -> Vec<String> {
         let mut delivered = Vec::new();
         while delivered.len() < count {
-            let line = self.output_lines.recv_timeout(TIMEOUT);
-            let line = line.expect("another line within a minute");
+            let line = self
+                .output_lines
+                .recv_timeout(TIMEOUT)
+                .expect("another line within a minute");
             if !line.starts_with("committed at") {
                 delivered.push(line);
             }
@@ -104,11 +106,12 @@ fn the_reference_begins_with_the_example_of_the_readme() {
     let read =
         |path| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
     let first_block = |text: String| {
-        let lines = text
-            .lines()
-            .map(|line| line.trim_start_matches("//!").trim().to_owned());
-        let code = lines.skip_while(|line| !line.ends_with("no_run")).skip(1);
-        Vec::from_iter(code.take_while(|line| line != "```"))
+        text.lines()
+            .map(|line| line.trim_start_matches("//!").trim().to_owned())
+            .skip_while(|line| !line.ends_with("no_run"))
+            .skip(1)
+            .take_while(|line| line != "```")
+            .collect::<Vec<_>>()
     };
     let example = first_block(read("../README.md"));
     assert!(example.contains(&"struct Printer;".to_owned()));

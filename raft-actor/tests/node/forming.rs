@@ -74,9 +74,9 @@ async fn peers_with_different_cluster_names_form_no_cluster() {
     cluster.reconfigure(2, |config| config.cluster_name("two"));
     let mut cluster = cluster.start();
     let names_setting = |seen: &NodeStatus| match &seen.phase {
-        Phase::Forming { waiting_for } => {
-            waiting_for.iter().any(|it| it.1.contains("cluster_name"))
-        }
+        Phase::Forming { waiting_for } => waiting_for
+            .iter()
+            .any(|(_, reason)| reason.contains("cluster_name")),
         phase => panic!("{phase:?}"),
     };
     for node in cluster.nodes() {

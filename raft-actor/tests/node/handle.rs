@@ -252,6 +252,7 @@ async fn compacted_commands_are_reported_as_a_gap_without_a_state_machine() {
     }
     let last = in_time(raft.take_snapshot()).await.unwrap();
     in_time(raft.shutdown()).await.unwrap();
+
     let raft = Raft::start(config).await.unwrap();
     let three = raft.propose("three").await.unwrap();
     let mut events = raft.subscribe(Position::Start).await.unwrap();
@@ -274,6 +275,7 @@ async fn compacted_commands_are_reported_as_a_gap_without_a_state_machine() {
 async fn an_event_stream_reports_why_it_ended() {
     let (_cluster, raft) = one_node().await;
     raft.propose("one").await.unwrap();
+
     let events = raft.subscribe(Position::Start).await.unwrap();
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let events = events.inspect(move |_| {
@@ -282,16 +284,19 @@ async fn an_event_stream_reports_why_it_ended() {
     let collecting = tokio::spawn(events.collect::<Vec<_>>());
     // The stream ends when the node stops, even if more events are pending. So wait for the first event.
     in_time(receiver.recv()).await.unwrap();
+
     let mut failing = raft.subscribe(Position::Start).await.unwrap();
     assert!(matches!(
         failing.try_next().await,
         Ok(Some(Event::Delivered(_)))
     ));
+
     in_time(raft.shutdown()).await.unwrap();
     let items = in_time(collecting).await.unwrap();
     assert!(matches!(items[0], Ok(Event::Delivered(_))));
     assert_eq!(items[1].as_ref().unwrap_err(), &SubscriptionEnd::NodeEnded);
     assert_eq!(items.len(), 2);
+
     for _ in 0..2 {
         let end = in_time(failing.recv()).await.unwrap_err();
         assert_eq!(end, SubscriptionEnd::NodeEnded);
@@ -446,6 +451,7 @@ async fn all_calls_return_when_the_actix_system_stops() {
         let raft = raft.clone();
         async move { raft.ended().await }
     });
+
     cluster.disk(1).hold();
     let waiting = tokio::spawn({
         let raft = raft.clone();
@@ -454,6 +460,7 @@ async fn all_calls_return_when_the_actix_system_stops() {
     cluster.host(1).wait_until_held().await;
     let session = raft.resume_session(raft_actor::SessionId(1), 1);
     let behind = tokio::spawn(async move { session.propose("behind").await });
+
     cluster.disk(1).release();
     let error = in_time(waiting).await.unwrap();
     assert!(
@@ -468,6 +475,7 @@ async fn all_calls_return_when_the_actix_system_stops() {
     );
     in_time(behind).await.unwrap().unwrap_err();
     in_time(ended).await.unwrap().unwrap_err();
+
     loop {
         match in_time(events.recv()).await {
             Ok(_) => {}
@@ -477,6 +485,7 @@ async fn all_calls_return_when_the_actix_system_stops() {
     while in_time(started.recv()).await.is_ok() {}
     in_time(raft.shutdown()).await.unwrap_err();
     in_time(raft.read(|sum: &Sum| sum.sum)).await.unwrap_err();
+
     // The address and the disk become free when the threads have ended, although there are still handles.
     start_when_free(&cluster).await;
 }
@@ -487,6 +496,7 @@ async fn a_session_repeats_proposals_when_the_leader_ends() {
     let cluster = Cluster::new(3);
     let mut nodes = cluster.handles_with(Sum::default).await;
     let session = nodes[0].open_session(OpenSession::new()).await.unwrap();
+
     let is_done = AtomicBool::new(false);
     let clients = (0..9).map(async |_| {
         let mut sums = vec![session.apply::<Sum>(&1).await.unwrap()];
@@ -495,6 +505,7 @@ async fn a_session_repeats_proposals_when_the_leader_ends() {
         }
         sums
     });
+
     let stop_leaders = async {
         for id in [2, 3] {
             let transfer = async || nodes[0].transfer_leadership(NodeId(id)).await.ok();
@@ -505,6 +516,7 @@ async fn a_session_repeats_proposals_when_the_leader_ends() {
         }
         is_done.store(true, Ordering::SeqCst);
     };
+
     let mut sums = tokio::join!(join_all(clients), stop_leaders).0.concat();
     sums.sort_unstable();
     // No sum is repeated or missing, so each addition was applied once.
@@ -586,12 +598,14 @@ async fn a_resumed_proposal_on_a_busy_node_has_an_unknown_outcome() {
         .unwrap();
     let session = raft.open_session(OpenSession::new()).await.unwrap();
     let resumed = raft.resume_session(session.id(), 1);
+
     cluster.disk(1).hold();
     let waiting = tokio::spawn({
         let raft = raft.clone();
         async move { raft.propose("takes the only place").await }
     });
     cluster.host(1).wait_until_held().await;
+
     let short = Propose::new("x").timeout(Duration::from_millis(200));
     let since = Instant::now();
     assert_eq!(
@@ -603,12 +617,14 @@ async fn a_resumed_proposal_on_a_busy_node_has_an_unknown_outcome() {
         "it was repeated until the timeout"
     );
     assert_eq!(session.low(), 2);
+
     let unknown = resumed.propose(short).await.unwrap_err();
     assert!(
         matches!(unknown, ProposeError::Unknown { id: Some(_), .. }),
         "{unknown}"
     );
     assert_eq!(resumed.outstanding(), [1]);
+
     // Once the other proposal has completed, the resumed proposal succeeds without a retry by the caller.
     let repeated = tokio::spawn(async move { resumed.propose_as(1, "x").await });
     cluster.disk(1).release();
@@ -625,6 +641,7 @@ async fn all_channels_receive_all_commands_in_the_same_order() {
             .max_command_bytes(100)
     };
     let mut nodes = Cluster::new(3).configure(limits).handles().await;
+
     let mut receivers = Vec::new();
     let mut senders = Vec::new();
     for (n, node) in nodes.iter().enumerate() {
@@ -637,6 +654,7 @@ async fn all_channels_receive_all_commands_in_the_same_order() {
             sender
         }));
     }
+
     let mut orders = Vec::new();
     for receiver in &mut receivers {
         let mut order = Vec::new();
@@ -649,12 +667,14 @@ async fn all_channels_receive_all_commands_in_the_same_order() {
     assert!(orders[0] == orders[1] && orders[1] == orders[2]);
     let all: BTreeSet<_> = orders[0].iter().collect();
     assert_eq!(all.len(), 600, "each once");
+
     let mut kept = Vec::new();
     for sender in senders {
         kept.push(sender.await.unwrap());
     }
     let error = kept[0].send(vec![0; 101]).await.unwrap_err();
     assert_eq!(error, ProposeError::TooLarge { len: 101, max: 100 });
+
     // The channel is the last handle of the node, which ends only after it has committed the sent commands.
     let addr = nodes[0].addr().clone();
     nodes.remove(0);
@@ -664,6 +684,7 @@ async fn all_channels_receive_all_commands_in_the_same_order() {
     let last = in_time(receivers[0].recv()).await.unwrap();
     assert_eq!(&last.command[..], b"last");
     wait_until("the end of the node", async || !addr.connected()).await;
+
     in_time(nodes[0].shutdown()).await.unwrap();
     let ended = async { while kept[0].send("no").await.is_ok() {} };
     in_time(ended).await;
@@ -679,6 +700,7 @@ fn a_handle_needs_no_async_runtime() {
         let mut events = raft.subscribe(Position::Start).await.unwrap();
         let session = raft.open_session(OpenSession::new()).await.unwrap();
         assert_eq!(session.apply::<Sum>(&1).await, Ok(1));
+
         // Only one proposal can be pending. The other two are rejected as busy, and the session retries them.
         let (a, b, c) = futures_util::join!(
             session.apply::<Sum>(&1),
@@ -689,17 +711,20 @@ fn a_handle_needs_no_async_runtime() {
             BTreeSet::from([a.unwrap(), b.unwrap(), c.unwrap()]),
             BTreeSet::from([2, 3, 4])
         );
+
         for _ in 0..4 {
             assert!(matches!(events.recv().await, Ok(Event::Delivered(_))));
         }
         assert_eq!(raft.read(|sum: &Sum| sum.sum).await.unwrap().value, 4);
         raft.take_snapshot().await.unwrap();
+
         let (sender, mut receiver) = raft.channels(Position::Now).await.unwrap();
         sender
             .send(rmp_serde::to_vec_named(&5_u64).unwrap())
             .await
             .unwrap();
         receiver.recv().await.unwrap();
+
         raft.shutdown().await.unwrap();
         raft.ended().await.unwrap();
     });
@@ -743,10 +768,11 @@ mod slow {
         let config = cluster
             .config(1)
             .max_pending_proposals(BATCH_COUNT * PROPOSALS_PER_BATCH, 64 << 20);
-        let config = election_timeout(Duration::from_secs(5))(config);
-        let config = config.propose_timeout(Duration::from_secs(900));
+        let config = election_timeout(Duration::from_secs(5))(config)
+            .propose_timeout(Duration::from_secs(900));
         let raft = Raft::start(config).await.unwrap();
         raft.propose("first").await.unwrap();
+
         // Block the disk, so that no proposal is acknowledged before all proposals are pending.
         cluster.disk(1).hold();
         let batches: Vec<_> = (0..BATCH_COUNT)
@@ -756,6 +782,7 @@ mod slow {
                 tokio::spawn(async move { raft.propose_batch(texts).await })
             })
             .collect();
+
         let all_wait = async {
             while raft.status().await.unwrap().proposals_waiting < BATCH_COUNT * PROPOSALS_PER_BATCH
             {
@@ -765,6 +792,7 @@ mod slow {
         // The batches need several seconds of CPU time in a debug build, and much longer on a busy machine.
         let limit = Duration::from_secs(200);
         tokio::time::timeout(limit, all_wait).await.unwrap();
+
         cluster.disk(1).release();
         let mut all = BTreeSet::new();
         for batch in batches {
@@ -775,6 +803,7 @@ mod slow {
                 last = index;
             }
         }
+
         assert_eq!(all.len(), BATCH_COUNT * PROPOSALS_PER_BATCH);
         let first = all.first().unwrap();
         let last = all.last().unwrap();
@@ -782,6 +811,7 @@ mod slow {
             last.0 - first.0 >= all.len() as u64,
             "no other session was opened between them"
         );
+
         let mut events = raft.subscribe(Position::Start).await.unwrap();
         let texts: BTreeSet<_> = next_commands(&mut events, 1 + BATCH_COUNT * PROPOSALS_PER_BATCH)
             .await

@@ -18,12 +18,14 @@ struct Databases {
 
 impl Databases {
     async fn start_node(&self, id: u64) -> Raft {
-        let config = self.cluster.patient_config(NodeId(id));
-        let config = config.snapshots(SnapshotPolicy {
-            every_entries: 20,
-            every_bytes: 0,
-            margin_entries: 0,
-        });
+        let config = self
+            .cluster
+            .patient_config(NodeId(id))
+            .snapshots(SnapshotPolicy {
+                every_entries: 20,
+                every_bytes: 0,
+                margin_entries: 0,
+            });
         let machine = self.probes[id as usize - 1].machine::<0>();
         Raft::start_with(config, machine).await.unwrap()
     }

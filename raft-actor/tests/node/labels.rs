@@ -28,6 +28,7 @@ async fn a_new_leaders_label_is_known_as_soon_as_the_leader_is() {
     for raft in &others {
         wait_for_labels(raft, |it| it.members.len() == 3).await;
     }
+
     cluster.kill(old).await.unwrap();
     for raft in &others {
         let labels = raft.watch_labels().await.unwrap();
@@ -40,6 +41,7 @@ async fn a_new_leaders_label_is_known_as_soon_as_the_leader_is() {
             .leader
             .unwrap();
         assert_eq!(labels.borrow().of(new, "grpc"), Some(&*address(new)));
+
         wait_for_labels(raft, |it| {
             it.leader
                 .is_some_and(|id| it.of_leader("grpc") == Some(&address(id)))
@@ -109,6 +111,7 @@ async fn labels_beyond_the_limit_are_refused_and_change_nothing() {
         ),
         "{error}"
     );
+
     let raft = Raft::start(config).await.unwrap();
     assert_eq!(
         raft.set_label("b", "y").await,
@@ -118,6 +121,7 @@ async fn labels_beyond_the_limit_are_refused_and_change_nothing() {
         it.of_leader("a").is_some() && it.of_leader("b").is_none()
     })
     .await;
+
     raft.shutdown().await.unwrap();
     assert_eq!(raft.set_label("a", "").await, Err(LabelError::NodeEnded));
 }

@@ -15,10 +15,13 @@ use crate::support::{
 /// The ids of the members according to the leader. Node `at` receives the request.
 async fn member_ids(cluster: &Cluster, at: u64) -> Vec<u64> {
     let members = cluster[at].members().await;
-    let members = members.members.iter();
     // The leader still lists a removed node until this node has received its removal.
-    let stay = members.filter(|member| member.role != Some(MemberRole::Leaving));
-    stay.map(|member| member.id.0).collect()
+    members
+        .members
+        .iter()
+        .filter(|member| member.role != Some(MemberRole::Leaving))
+        .map(|member| member.id.0)
+        .collect()
 }
 
 /// Waits until the leader no longer sends entries to `gone`, which was offline when it was removed.
@@ -184,8 +187,10 @@ async fn a_removed_node_ends_and_cannot_restart() {
 #[actix::test]
 async fn no_node_logs_a_planned_removal_as_an_error() {
     let (logs, _guard) = CapturedLogs::capture("info");
-    let cluster = Cluster::adders(4).configure(Config::current_thread);
-    let mut cluster = cluster.start_stable(STEADY).await;
+    let mut cluster = Cluster::adders(4)
+        .configure(Config::current_thread)
+        .start_stable(STEADY)
+        .await;
     let leader = 1;
     let stays = 2;
     let follower = 3;
@@ -254,11 +259,15 @@ async fn the_steps_of_a_leave_are_in_order() {
     fn record_step(step: Step) {
         RECORDED_STEPS.lock().unwrap().push(step);
     }
-    let cluster = Cluster::adders(3).configure(|config| config.at_step(record_step));
-    let cluster = cluster.start_stable(NEVER).await;
+
+    let cluster = Cluster::adders(3)
+        .configure(|config| config.at_step(record_step))
+        .start_stable(NEVER)
+        .await;
     let leader = 1;
     RECORDED_STEPS.lock().unwrap().clear();
     cluster[leader].ask(Leave::default()).await.unwrap();
+
     let seen: Vec<Step> = RECORDED_STEPS.lock().unwrap().clone();
     let place = |step| {
         seen.iter()

@@ -41,13 +41,11 @@ impl SimpleStateMachine for Counter {
 #[tokio::test]
 async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
     let cluster = TestCluster::new(1).unwrap();
-    let count = 0;
-    let is_disk_full = true;
     let raft = Raft::start_with(
         cluster.patient_config(NodeId(1)),
         Counter {
-            count,
-            is_disk_full,
+            count: 0,
+            is_disk_full: true,
         },
     )
     .await

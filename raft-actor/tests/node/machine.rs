@@ -110,12 +110,15 @@ async fn an_offline_node_receives_a_snapshot_and_continues() {
         every_bytes: 0,
         margin_entries: 5,
     };
-    let cluster = Cluster::adders(3).configure(|config| config.snapshots(policy));
-    let mut cluster = cluster.start_stable(STEADY).await;
+    let mut cluster = Cluster::adders(3)
+        .configure(|config| config.snapshots(policy))
+        .start_stable(STEADY)
+        .await;
     let away = 2;
     let next = 3;
     cluster[1].add(1).await;
     cluster[away].stop().await;
+
     // A leader keeps the entries that a follower lacks only if that follower has answered it. The offline follower has
     // never answered the next leader.
     cluster.make_leader(next).await;
@@ -125,16 +128,19 @@ async fn an_offline_node_receives_a_snapshot_and_continues() {
     cluster[next]
         .wait_for("a compaction", |it| it.log_start.0 >= 200)
         .await;
+
     cluster.spawn(away);
     // This subscriber starts at an index that the snapshot has replaced.
     let log = Collector::of(&cluster[away]).await;
     assert_eq!(cluster[away].sum_and_count().await, (301, 301));
+
     cluster[away]
         .ask(ProposeBatch(vec![add_command(1); 30]))
         .await;
     for id in cluster.ids() {
         assert_eq!(cluster[id].sum_and_count().await, (331, 331));
     }
+
     let all = async || {
         // Together, the last delivered snapshot and the commands after it account for all commands.
         let replacement = log.compactions().pop();
@@ -160,6 +166,7 @@ async fn the_retention_removes_entries_and_leaves_a_gap() {
     let mut cluster = Cluster::new(1)
         .configure(|config| config.snapshots(policy).retention(10))
         .start();
+
     for n in 0..100 {
         let proposed = Propose::new(format!("{n}"));
         cluster[1].ask_ok(proposed).await;
@@ -173,6 +180,7 @@ async fn the_retention_removes_entries_and_leaves_a_gap() {
     })
     .await;
     assert!((30..=100).contains(&first), "{first}");
+
     // After a restart, the old entries are not in memory either.
     cluster.restart(1).await;
     let log = Collector::of(&cluster[1]).await;
@@ -214,11 +222,14 @@ async fn a_cursor_keeps_its_position_across_restarts() {
 async fn a_replica_that_differs_from_the_majority_ends() {
     let machines: [Adder; 3] = Default::default();
     let is_faulty = Arc::clone(&machines[1].is_faulty);
-    let cluster = Cluster::new(3).machine(move |id| machines[id as usize - 1].clone());
-    let cluster = cluster.start_stable(NEVER).await;
+    let cluster = Cluster::new(3)
+        .machine(move |id| machines[id as usize - 1].clone())
+        .start_stable(NEVER)
+        .await;
     let leader = 1;
     let faulty = 2;
     cluster[leader].add(1).await;
+
     is_faulty.store(true, Ordering::SeqCst);
     let ended = cluster[faulty].send(WaitForEnd);
     cluster[leader].add(1).await;
@@ -226,12 +237,14 @@ async fn a_replica_that_differs_from_the_majority_ends() {
         Err(NodeFailure::Diverged { .. }) => {}
         other => panic!("{other:?}"),
     }
+
     let others = [1, 3];
     for id in others {
         cluster[id].add(1).await;
     }
     assert_eq!(cluster[others[0]].sum_and_count().await, (4, 4));
     assert_eq!(cluster[others[1]].sum_and_count().await, (4, 4));
+
     for id in others {
         cluster[id].stop().await;
     }
@@ -287,6 +300,7 @@ async fn a_slow_state_machine_causes_busy_errors() {
     let mut cluster = Cluster::new(1).configure(limits);
     cluster.spawn_with(1, machine);
     cluster[1].add(1).await;
+
     gate.set_blocked(true);
     // While the state machine is blocked, only refused proposals are answered.
     let mut outcomes = Vec::new();
@@ -295,6 +309,7 @@ async fn a_slow_state_machine_causes_busy_errors() {
         outcomes.iter().any(|outcome| outcome.is_finished())
     })
     .await;
+
     gate.set_blocked(false);
     let mut applied = 1;
     let mut busy = 0;
@@ -307,6 +322,7 @@ async fn a_slow_state_machine_causes_busy_errors() {
     }
     assert!(applied > 1 && busy > 0, "{applied} applied, {busy} refused");
     assert_eq!(cluster[1].sum_and_count().await.1, applied);
+
     wait_for("it to take proposals again", async || {
         cluster[1].ask(add_command(1)).await.ok()
     })
@@ -325,15 +341,19 @@ async fn a_persistent_state_machine_continues_from_its_file() {
         gate: gate.clone(),
         ..Adder::default()
     };
-    let cluster = Cluster::new(1).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
-    let mut cluster = cluster.machine(move |_| machine.clone()).start();
+    let mut cluster = Cluster::new(1)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS))
+        .machine(move |_| machine.clone())
+        .start();
     for n in 1..=20 {
         cluster[1].add(n).await;
     }
+
     // The state machine's file is up to date with the log, so no entry is applied again.
     cluster.restart(1).await;
     assert_eq!(cluster[1].sum_and_count().await, (210, 20));
     assert_eq!(gate.calls(), 20);
+
     // The state machine's file is older than the log, so only the missing entries are applied.
     writes_left.store(0, Ordering::SeqCst);
     for n in 21..=30 {
@@ -342,11 +362,13 @@ async fn a_persistent_state_machine_continues_from_its_file() {
     cluster.restart(1).await;
     assert_eq!(cluster[1].sum_and_count().await, (465, 30));
     assert_eq!(gate.calls(), 40);
+
     // The state machine's file is older than a snapshot that has replaced the log, so the snapshot is restored.
     cluster[1].ask_ok(TakeSnapshot).await;
     cluster.restart(1).await;
     assert_eq!(cluster[1].sum_and_count().await, (465, 30));
     assert_eq!(gate.calls(), 40);
+
     writes_left.store(u64::MAX, Ordering::SeqCst);
     cluster[1].add(35).await;
     cluster.restart(1).await;
@@ -376,8 +398,10 @@ async fn a_state_machine_ahead_of_the_log_is_refused() {
 #[actix::test]
 async fn leadership_is_transferred_on_request_and_at_shutdown() {
     // The leader can only change through a leadership transfer.
-    let cluster = Cluster::adders(3).configure(|config| config.early_campaign(false));
-    let mut cluster = cluster.start_stable(NEVER).await;
+    let mut cluster = Cluster::adders(3)
+        .configure(|config| config.early_campaign(false))
+        .start_stable(NEVER)
+        .await;
     let leader = 1;
     let to = NodeId(2);
     let transfer = TransferLeadership { to: Some(to) };

@@ -279,8 +279,9 @@ async fn nodes_can_join_a_cluster_with_listed_peers() {
 #[actix::test]
 async fn invalid_starts_return_errors() {
     let host = Host::new();
-    let given = Config::new(NodeId(3)).peers([(NodeId(3), host.address.clone())]);
-    let given = given.memory(MemoryDisk::new());
+    let given = Config::new(NodeId(3))
+        .peers([(NodeId(3), host.address.clone())])
+        .memory(MemoryDisk::new());
     let id_given = |result: Result<Addr<RaftActor>, StartError>| {
         matches!(
             result,
@@ -289,10 +290,12 @@ async fn invalid_starts_return_errors() {
     };
     assert!(id_given(RaftActor::lead(given.clone()).await));
     assert!(id_given(RaftActor::join(given, ["127.0.0.1:1"]).await));
+
     assert!(matches!(
         RaftActor::spawn(host.config()),
         Err(StartError::Config(ConfigError::NotBorn))
     ));
+
     match RaftActor::join(
         host.config().join_timeout(Duration::from_secs(1)),
         [free_address()],
@@ -302,6 +305,7 @@ async fn invalid_starts_return_errors() {
         Err(StartError::Join(JoinError::TimedOut { asked, .. })) => assert_eq!(asked.len(), 1),
         other => panic!("{other:?}"),
     }
+
     // An invalid address is refused at once, whatever the timeout is.
     for (address, expected) in [
         ("http://127.0.0.1:7001", "write 127.0.0.1:7001"),
@@ -316,6 +320,7 @@ async fn invalid_starts_return_errors() {
         ));
         assert!(error.to_string().contains(expected), "{error}");
     }
+
     // The failed starts have changed nothing, so the node can still create a cluster with the same disk.
     let node = host.lead().await;
     assert!(matches!(node.status().await.phase, Phase::Running));
@@ -346,6 +351,7 @@ async fn a_node_follows_an_unknown_leader() {
     let (hosts, nodes) = three_nodes().await;
     let [first, second, third] = nodes;
     third.stop().await;
+
     let more = [Host::new(), Host::new()];
     let fourth = more[0].join(&[&hosts[0]]).await;
     let fifth = more[1].join(&[&hosts[0]]).await;
@@ -356,6 +362,7 @@ async fn a_node_follows_an_unknown_leader() {
         node.wait_for_voters(&[&first, &second, &third, &fourth, &fifth])
             .await;
     }
+
     first.stop().await;
     second.stop().await;
     // Two of five members are running. They need the vote of the third node, whose log does not list them as members.
@@ -363,13 +370,14 @@ async fn a_node_follows_an_unknown_leader() {
     let config = hosts[2].config();
     let slow = election_timeout(NEVER)(config);
     let third = Node::new(RaftActor::spawn(slow).unwrap()).await;
+
     third.commit("by those who came later").await;
     third
         .wait_for_voters(&[&first, &second, &third, &fourth, &fifth])
         .await;
     third
-        .wait_for("a leader that its log did not contain", |it| {
-            it.leader > Some(third.id)
+        .wait_for("a leader that its log did not contain", |status| {
+            status.leader.is_some_and(|id| id > third.id)
         })
         .await;
 }
@@ -397,6 +405,7 @@ async fn a_moved_node_finds_a_newer_leader() {
     let (hosts, nodes) = three_nodes().await;
     let [first, second, third] = nodes;
     third.stop().await;
+
     let host = Host::new();
     let fourth = host.join(&[&hosts[0]]).await;
     let change = ChangeMembership::new().promote(fourth.id);
@@ -404,6 +413,7 @@ async fn a_moved_node_finds_a_newer_leader() {
     first
         .wait_for_voters(&[&first, &second, &third, &fourth])
         .await;
+
     let change = ChangeMembership::new().remove(second.id);
     fourth.ask_ok(change).await;
     let lead = TransferLeadership {
@@ -414,6 +424,7 @@ async fn a_moved_node_finds_a_newer_leader() {
         (fourth.status().await.role == Role::Leader).then_some(())
     })
     .await;
+
     let moved = hosts[2].with_new_address();
     let third = moved.spawn().await;
     // The node starts to search for the leader after five seconds.

@@ -75,10 +75,12 @@ async fn start_node(upgrade: bool) -> (Raft, Config) {
     let config = Cluster::new(1)
         .config(1)
         .as_first_release()
-        .automatic_upgrade(upgrade);
-    let config = config.propose_timeout(Duration::from_secs(300));
-    let raft = Raft::start_with(config.clone(), Conjunction::default());
-    let raft = raft.await.unwrap();
+        .automatic_upgrade(upgrade)
+        .propose_timeout(Duration::from_secs(300));
+    let raft = Raft::start_with(config.clone(), Conjunction::default())
+        .await
+        .unwrap();
+
     let is_ready = async || !upgrade || raft.versions().await.unwrap().library >= 2;
     wait_until("library version 2", is_ready).await;
     (raft, config)
@@ -92,8 +94,10 @@ async fn restart_and_check(raft: Raft, config: &Config) -> Raft {
     };
     let before = state(&raft).await;
     raft.shutdown().await.unwrap();
-    let raft = Raft::start_with(config.clone(), Conjunction::default());
-    let raft = raft.await.unwrap();
+
+    let raft = Raft::start_with(config.clone(), Conjunction::default())
+        .await
+        .unwrap();
     assert!(state(&raft).await == before);
     raft
 }

@@ -39,8 +39,8 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
     let forming = wait_for_view(&mut views, "the missing node", |view| {
         matches!(&view.phase, Phase::Forming { waiting_for } if waiting_for.len() == 1)
             && view.connected.len() == 1
-    });
-    let forming = forming.await;
+    })
+    .await;
     assert!(
         matches!(forming.phase, Phase::Forming { waiting_for } if waiting_for[0].0 == NodeId(3))
     );
@@ -141,6 +141,7 @@ async fn a_slow_watcher_receives_only_the_newest_view() {
     .start();
     cluster[1].ask(WatchStatus(slow.recipient())).await;
     wait_until("the first view", async || !seen.lock().unwrap().is_empty()).await;
+
     cluster.spawn(2);
     cluster.spawn(3);
     // While the watcher is blocked, the nodes connect, the cluster forms, and a leader is elected.
@@ -153,6 +154,7 @@ async fn a_slow_watcher_receives_only_the_newest_view() {
         1,
         "nothing is sent before the last is handled"
     );
+
     permits.add_permits(1);
     wait_until("the second view", async || seen.lock().unwrap().len() >= 2).await;
     let second = seen.lock().unwrap()[1].clone();
@@ -186,6 +188,7 @@ async fn a_failed_node_is_neither_live_nor_ready() {
 async fn the_status_contains_the_progress_of_all_members() {
     let cluster = Cluster::plain(3).start_stable(NEVER).await;
     let committed = cluster[1].commit("x").await;
+
     let settled = wait_for("all to have it", async || {
         let mut statuses = Vec::new();
         for node in cluster.nodes() {
@@ -202,6 +205,7 @@ async fn the_status_contains_the_progress_of_all_members() {
             }))
         .then_some(statuses)
     });
+
     for status in settled.await {
         assert_eq!(status.last.index, status.durable);
         assert_eq!(
@@ -210,6 +214,7 @@ async fn the_status_contains_the_progress_of_all_members() {
         );
         assert_eq!(status.configuration.voters.len(), 3);
         assert_eq!(status.members.len(), 3);
+
         for member in status.members {
             assert_eq!(member.queue.is_some(), member.id != status.id);
             assert_eq!(

@@ -38,12 +38,13 @@ async fn assert_order_during(nodes: &[Raft], fault: impl Future<Output = ()>) {
     }
     let fault = fault.shared();
     let senders = nodes.iter().zip(&sessions).map(async |(raft, session)| {
-        let proposals = stream::iter(0..).map(async |n| match n % 3 {
-            0 => vec![raft.propose(add_command(n)).await],
-            1 => vec![session.propose(add_command(n)).await],
-            _ => raft.propose_batch([add_command(n), add_command(n)]).await,
-        });
-        let proposals = proposals.take_until(fault.clone());
+        let proposals = stream::iter(0..)
+            .map(async |n| match n % 3 {
+                0 => vec![raft.propose(add_command(n)).await],
+                1 => vec![session.propose(add_command(n)).await],
+                _ => raft.propose_batch([add_command(n), add_command(n)]).await,
+            })
+            .take_until(fault.clone());
         assert_in_order(proposals.buffered(100).concat().await);
     });
     timeout(2 * LIMIT, join_all(senders)).await.unwrap();
@@ -163,9 +164,10 @@ async fn the_first_messages_to_an_actor_keep_the_order() {
 #[tokio::test]
 async fn a_fast_channel_leaves_room_for_other_callers() {
     // The other nodes never start, so all proposals stay pending.
-    let config = Cluster::plain(3).config(1);
-    let config = config.max_pending_proposals(1000, 64 << 20);
-    let config = config.propose_timeout(Duration::from_millis(100));
+    let config = Cluster::plain(3)
+        .config(1)
+        .max_pending_proposals(1000, 64 << 20)
+        .propose_timeout(Duration::from_millis(100));
     let raft = Raft::start(config).await.unwrap();
     let (sender, _receiver) = raft.channels(Position::Now).await.unwrap();
     for _ in 0..2000 {

@@ -28,6 +28,7 @@ async fn diverge(cluster: &mut Cluster) -> ProposalId {
     cluster[1].commit(Propose::new(&[][..]).with_id(id)).await;
     // After this, the leader has announced its last digest.
     compare_until(&cluster[1], Verdict::Incomplete).await;
+
     cluster.spawn(3);
     let ended = in_time(cluster[3].ask(WaitForEnd)).await;
     assert!(
@@ -35,6 +36,7 @@ async fn diverge(cluster: &mut Cluster) -> ProposalId {
         "{ended:?}"
     );
     cluster[3].ask(Shutdown).await.unwrap_err();
+
     // The node may have stopped before it has connected to the other follower.
     crate::support::wait_until("a peer to know why the node has stopped", async || {
         let local = raft_actor::GetReport::local;
@@ -173,8 +175,10 @@ async fn an_outvoted_node_does_not_answer_a_retry_from_its_own_ledger() {
 #[actix::test]
 async fn an_outvoted_node_that_is_far_behind_refuses_snapshots_until_trust() {
     let folder = TempDir::new().unwrap();
-    let cluster = sums_in(&folder).configure(|config| config.propose_timeout(4 * STEADY));
-    let mut cluster = cluster.start_stable(STEADY).await;
+    let mut cluster = sums_in(&folder)
+        .configure(|config| config.propose_timeout(4 * STEADY))
+        .start_stable(STEADY)
+        .await;
     diverge(&mut cluster).await;
     compact_without_node_3(&cluster).await;
     cluster.spawn(3);

@@ -63,8 +63,10 @@ mod slow {
     #[actix::test]
     #[ignore = "a million entries"]
     async fn a_leader_keeps_more_than_a_million_small_entries_for_a_follower_that_it_reaches() {
-        let cluster = Cluster::new(3).configure(|config| config.retention(1_000));
-        let cluster = cluster.start_stable(NEVER).await;
+        let cluster = Cluster::new(3)
+            .configure(|config| config.retention(1_000))
+            .start_stable(NEVER)
+            .await;
         // The follower answers but acknowledges nothing, as during the transfer of a large snapshot.
         cluster.disk(3).hold();
         let needed = cluster[1].status().await.last.index;

@@ -167,6 +167,7 @@ async fn a_restarted_node_is_not_ready_without_the_entries_that_it_has_just_miss
         let (mut cluster, gates) = start(Cluster::new(3));
         let leader = apply_everywhere(&cluster).await;
         let [behind, other] = cluster.others(leader);
+
         // With a snapshot, the node has no commands of its own log to apply.
         cluster[behind].ask_ok(TakeSnapshot).await;
         cluster[behind].stop().await;
@@ -178,12 +179,14 @@ async fn a_restarted_node_is_not_ready_without_the_entries_that_it_has_just_miss
                 .wait_for("the loss of the leader", |it| it.leader.is_none())
                 .await;
         }
+
         gates[behind as usize].set_blocked(true);
         cluster.spawn(behind);
         for _ in 0..30 {
             assert_ne!(why_not_ready(&cluster[behind]).await, None);
             sleep(Duration::from_millis(10)).await;
         }
+
         gates[behind as usize].set_blocked(false);
         wait_until("readiness", async || {
             why_not_ready(&cluster[behind]).await.is_none()
@@ -277,9 +280,11 @@ mod slow {
         cluster[1]
             .ask_ok(ChangeMembership::new().demote(NodeId(3)))
             .await;
+
         gates[3].set_blocked(true);
         apply(&cluster[1]).await;
         wait_until("the blocked command", async || gates[3].calls() == 2).await;
+
         let proxy = cluster.proxy(3);
         for _ in 0..2 {
             proxy.is_paused.store(true, Ordering::SeqCst);
@@ -292,6 +297,7 @@ mod slow {
         }
         // Give the second snapshot time to arrive.
         sleep(Duration::from_secs(3)).await;
+
         gates[3].set_blocked(false);
         let last = cluster[1].ask_ok(ReadIndex::new()).await;
         cluster[3]

@@ -99,6 +99,7 @@ async fn repeated_proposals_are_delivered_once() {
         .start();
     let session = cluster[1].ask_ok(OpenSession::new()).await;
     let live = Collector::of(&cluster[1]).await;
+
     for sequence in 1..=20 {
         for _ in 0..3 {
             let proposal = proposal_id(session, sequence);
@@ -108,14 +109,17 @@ async fn repeated_proposals_are_delivered_once() {
     cluster[1].add(0).await;
     let live = live.wait_for(21).await;
     assert_eq!(live.len(), 21);
+
     let read_again = async |cluster: &Cluster, when: &str| {
         cluster[1].sum_and_count().await;
         let log = Collector::of(&cluster[1]).await;
         assert_eq!(log.wait_for(21).await, live, "{when}");
     };
     read_again(&cluster, "at once").await;
+
     cluster.restart(1).await;
     read_again(&cluster, "after a restart").await;
+
     cluster[1].ask_ok(TakeSnapshot).await;
     cluster.restart(1).await;
     read_again(
@@ -201,6 +205,7 @@ async fn a_batch_returns_its_outcomes_in_order() {
         repeated(),
         add_command(3).without_session(),
     ];
+
     let outcomes = cluster[follower].ask(ProposeBatch(batch)).await;
     assert_eq!(outcomes.len(), 6);
     assert!(matches!(outcomes[1], Err(ProposeError::TooLarge { .. })));
@@ -209,6 +214,7 @@ async fn a_batch_returns_its_outcomes_in_order() {
         .map(|at: usize| outcomes[at].as_ref().unwrap().index)
         .into();
     assert!(indexes.is_sorted_by(|a, b| a < b), "{indexes:?}");
+
     let none = cluster[follower].send(ProposeBatch(Vec::new()));
     assert_eq!(none.await.unwrap(), []);
     assert_eq!(cluster[1].sum_and_count().await, (13, 4));
@@ -221,6 +227,7 @@ async fn proposals_are_applied_once_while_leaders_change() {
     let mut expected = BTreeMap::new();
     let mut next = 0u64;
     let mut total = 0;
+
     for round in 0..6 {
         let leader = cluster.leader().await;
         let mut under_way = Vec::new();
@@ -230,23 +237,27 @@ async fn proposals_are_applied_once_while_leaders_change() {
             // Block the disk, so that a write is pending and detects the crash.
             disk.hold();
         }
+
         for _ in 0..100 {
             next += 1;
             let node = &cluster[stays[next as usize % 2]];
             under_way.push((next, node.spawn_send(add_command(next))));
         }
+
         if round % 2 == 0 {
             cluster.restart(leader).await;
         } else {
             cluster.crash(leader).await;
             cluster.spawn(leader);
         }
+
         for (n, outcome) in under_way {
             let committed = outcome.await.unwrap().unwrap();
             total += n;
             expected.insert(committed.index.0, n);
         }
     }
+
     assert_eq!(
         expected.len() as u64,
         next,
@@ -304,18 +315,21 @@ mod slow {
     #[actix::test]
     #[ignore = "much data"]
     async fn a_busy_leader_without_a_session_keeps_responding() {
-        let cluster =
-            Cluster::adders(3).configure(|config| config.max_pending_proposals(65_536, 256 << 20));
-        let cluster = cluster.start_stable(NEVER).await;
+        let cluster = Cluster::adders(3)
+            .configure(|config| config.max_pending_proposals(65_536, 256 << 20))
+            .start_stable(NEVER)
+            .await;
         let node = &cluster[1];
         let first = node.send(Propose::new("x").without_session());
         assert!(first.await.unwrap().is_err());
+
         let disks = [cluster.disk(2), cluster.disk(3)];
         disks.iter().for_each(|disk| disk.hold());
         // Propose more bytes than the limit for uncommitted entries allows.
         let flood: Vec<_> = (0..80)
             .map(|_| node.spawn_send(Propose::new(vec![1; 1 << 20]).without_session()))
             .collect();
+
         let mut small = Vec::new();
         // Without a majority, only a refused proposal is answered.
         let refused = wait_for("a refusal", async || {
@@ -324,11 +338,13 @@ mod slow {
             Some(small.remove(at))
         });
         assert_eq!(refused.await.await.unwrap(), Err(ProposeError::Busy));
+
         let with_session = node.spawn_send(add_command(1));
         for _ in 0..20 {
             assert_eq!(in_time(node.status()).await.role, Role::Leader);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+
         disks.iter().for_each(|disk| disk.release());
         with_session.await.unwrap().unwrap();
         for outcome in flood {

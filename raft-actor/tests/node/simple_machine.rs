@@ -74,8 +74,9 @@ async fn even_the_first_snapshot_is_checked() {
     }
 
     let cluster = TestCluster::new(1).unwrap();
-    let raft = Raft::start_with(cluster.patient_config(NodeId(1)), NeverRestored::default());
-    let raft = raft.await.unwrap();
+    let raft = Raft::start_with(cluster.patient_config(NodeId(1)), NeverRestored::default())
+        .await
+        .unwrap();
     raft.apply::<NeverRestored>(&true).await.unwrap();
     let error = raft.take_snapshot().await.unwrap_err();
     assert!(

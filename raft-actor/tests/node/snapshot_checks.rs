@@ -33,10 +33,12 @@ impl StateMachine for RuleMachine {
 
     fn apply(&mut self, _: EntryContext, has_address: bool) -> Result<(), ApplyError> {
         let ip = Ipv4Addr::LOCALHOST.into();
-        self.rules.push(match has_address {
-            true => Rule::Address { ip },
-            false => Rule::All,
-        });
+        let rule = if has_address {
+            Rule::Address { ip }
+        } else {
+            Rule::All
+        };
+        self.rules.push(rule);
         Ok(())
     }
 
@@ -51,9 +53,10 @@ impl StateMachine for RuleMachine {
     }
 
     fn snapshot_check(&self) -> SnapshotCheck {
-        match self.has_explicit_check {
-            true => SnapshotCheck::restores(Self::default()),
-            false => SnapshotCheck::automatic(),
+        if self.has_explicit_check {
+            SnapshotCheck::restores(Self::default())
+        } else {
+            SnapshotCheck::automatic()
         }
     }
 }

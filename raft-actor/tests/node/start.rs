@@ -77,7 +77,7 @@ async fn wait_for_cluster(nodes: &[Node], ids: &[u64]) -> ClusterId {
             let status = node.status().await;
             let now = &status.configuration;
             let is_complete = now.voters == ids && now.members() == ids && !now.is_joint();
-            status.cluster.filter(|_| is_complete)
+            if is_complete { status.cluster } else { None }
         });
         clusters.push(cluster.await);
         node.commit("x").await;
@@ -260,7 +260,9 @@ async fn two_emptied_nodes_found_no_second_cluster_while_the_third_keeps_its_fol
     let nodes = start_listed(&hosts).await;
     let cluster = wait_for_cluster(&nodes, &[1, 2, 3]).await;
     stop_all(nodes).await;
-    (hosts[0], hosts[1]) = (hosts[0].with_empty_disk(), hosts[1].with_empty_disk());
+
+    hosts[0] = hosts[0].with_empty_disk();
+    hosts[1] = hosts[1].with_empty_disk();
     let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
     let [a, b] = [0, 1].map(|n| begin(listed(&hosts[n], &hosts)));
     wait_for_line(&logs, &["waiting for", &hosts[2].address]).await;
@@ -305,8 +307,10 @@ async fn invalid_settings_are_reported() {
         (vec![&other, "127.0.0.1"], "not of the form host:port"),
         (vec![&other, "${POD}:7001"], "placeholder"),
     ] {
-        let error = RaftActor::start(host.config().cluster(list)).await;
-        let error = error.unwrap_err().to_string();
+        let error = RaftActor::start(host.config().cluster(list))
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
     let with_id = Config::new(NodeId(1)).peers([(NodeId(1), &other)]);
@@ -334,7 +338,10 @@ async fn empty_all_listed_nodes(listed_count: usize) {
 
     let (logs, _guard) = CapturedLogs::capture("raft_actor=warn");
     let emptied = &hosts[..listed_count];
-    let starts = Vec::from_iter(emptied.iter().map(|host| begin(listed(host, &list))));
+    let starts: Vec<_> = emptied
+        .iter()
+        .map(|host| begin(listed(host, &list)))
+        .collect();
     for (host, id) in emptied.iter().zip(1..) {
         let parts = [&host.address, &format!("{cluster} expects node {id}")];
         wait_while_starting(&logs, &parts.map(String::as_str), &starts).await;
@@ -397,7 +404,8 @@ async fn a_rolling_restart_names_a_cluster_although_nodes_lose_their_folders() {
     // Two nodes start with an empty disk: the first node that gets the cluster name, and the last node that lacks it.
     for (n, name, id) in [(0, "shop", 4), (1, "shop", 2), (2, "", 5), (2, "shop", 5)] {
         nodes[n].stop().await;
-        if std::mem::replace(&mut ids[n], id) != id {
+        if ids[n] != id {
+            ids[n] = id;
             hosts[n] = hosts[n].with_empty_disk();
         }
         nodes[n] = finish(begin(listed(&hosts[n], &hosts).cluster_name(name))).await;
@@ -424,9 +432,12 @@ async fn a_replacement_is_logged_and_counted_and_keeps_the_priority() {
     nodes[0].ask_ok(priority).await;
     let counts = async |nodes: &[Node]| {
         let texts = join_all(nodes.iter().map(|node| node.ask(GetMetrics))).await;
-        let series = texts.iter().flat_map(|text| text.lines());
-        let series = series.filter(|line| line.starts_with("raft_members_replaced_total{"));
-        Vec::from_iter(series.map(|line| line.rsplit_once(' ').unwrap().1.to_owned()))
+        texts
+            .iter()
+            .flat_map(|text| text.lines())
+            .filter(|line| line.starts_with("raft_members_replaced_total{"))
+            .map(|line| line.rsplit_once(' ').unwrap().1.to_owned())
+            .collect::<Vec<_>>()
     };
 
     nodes[2].stop().await;
@@ -459,8 +470,11 @@ async fn an_empty_node_with_a_stored_state_neither_joins_nor_founds() {
         Ok::<_, StartError>(Node::new(actor).await)
     };
     let hosts = sorted_hosts::<3>();
-    let nodes = join_all([0, 1, 2].map(|n| start(listed(&hosts[n], &hosts), n))).await;
-    let mut nodes = Vec::from_iter(nodes.into_iter().map(Result::unwrap));
+    let mut nodes: Vec<_> = join_all([0, 1, 2].map(|n| start(listed(&hosts[n], &hosts), n)))
+        .await
+        .into_iter()
+        .map(Result::unwrap)
+        .collect();
     nodes[2].add(5).await;
     nodes[2].sum_and_count().await;
     nodes[2].stop().await;
@@ -507,7 +521,8 @@ mod slow {
             for (n, id) in (leader..).map(|n| n % 3).zip(4..=6) {
                 nodes[n].stop().await;
                 hosts[n] = hosts[n].with_empty_disk();
-                (nodes[n], ids[n]) = (finish(begin(config(n, &hosts))).await, id);
+                nodes[n] = finish(begin(config(n, &hosts))).await;
+                ids[n] = id;
                 assert_eq!(wait_for_cluster(&nodes, &ids).await, cluster);
             }
         };

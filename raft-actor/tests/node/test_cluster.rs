@@ -87,10 +87,12 @@ async fn hands_over(is_killed: bool) -> Result<bool> {
     .await;
     let term = cluster.node(old).status().await?.term;
 
-    match is_killed {
-        true => cluster.kill(old).await?,
-        false => cluster.node(old).shutdown().await?,
+    if is_killed {
+        cluster.kill(old).await?;
+    } else {
+        cluster.node(old).shutdown().await?;
     }
+
     let mut has_new_term = false;
     for id in others {
         let raft = cluster.node(id);

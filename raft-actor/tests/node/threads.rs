@@ -79,6 +79,7 @@ async fn nodes_can_share_a_delivery_thread() {
         nodes.push(node);
         all.push(seen);
     }
+
     let mut expected = Vec::new();
     for n in 0..90 {
         let text = n.to_string();
@@ -86,11 +87,13 @@ async fn nodes_can_share_a_delivery_thread() {
         proposed.await.unwrap().unwrap();
         expected.push((text, thread_of(&arbiter).await));
     }
+
     for seen in &all {
         let delivered = async || (seen.lock().unwrap().len() >= 90).then_some(());
         wait_for("the deliveries", delivered).await;
         assert_eq!(*seen.lock().unwrap(), expected);
     }
+
     for node in nodes {
         node.stop().await;
     }
@@ -166,18 +169,25 @@ async fn delivery_stops_when_the_nodes_thread_stops() {
 
 #[actix::test]
 async fn a_leader_blocked_by_its_disk_is_replaced() {
-    let cluster = Cluster::without_sockets(3).configure(|config| config.sync_inline(true));
-    let cluster = cluster.start_stable(STEADY).await;
+    let cluster = Cluster::without_sockets(3)
+        .configure(|config| config.sync_inline(true))
+        .start_stable(STEADY)
+        .await;
     cluster[1].commit("one").await;
+
     cluster.disk(1).hold();
     let hangs = cluster[1].spawn_send(Propose::new("two"));
     cluster.host(1).wait_until_held().await;
     cluster[2]
-        .wait_for("another leader", |it| it.leader > Some(NodeId(1)))
+        .wait_for("another leader", |status| {
+            status.leader.is_some_and(|id| id > NodeId(1))
+        })
         .await;
+
     let committed = cluster[2].commit("three").await;
     let blocked = timeout(Duration::from_millis(100), cluster[1].status()).await;
     assert!(blocked.is_err(), "its thread must wait for the disk");
+
     cluster.disk(1).release();
     hangs.await.unwrap().unwrap();
     cluster[1]

@@ -67,6 +67,7 @@ async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
     };
     let mut raft = start().await;
     let mut seen = apply_and_check(&raft, 2).await;
+
     for takes_snapshot in [false, true] {
         if takes_snapshot {
             raft.take_snapshot().await.unwrap();
@@ -78,6 +79,7 @@ async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
         assert!(later.starts_with(&seen), "{later:?} after {seen:?}");
         seen = later;
     }
+
     let mut updates = raft.updates(Position::Start).await.unwrap();
     let mut copy = Times::default();
     while copy.seen.len() < seen.len() {

@@ -73,6 +73,7 @@ async fn timers_fire_once_at_the_same_index_although_the_leader_changes() {
     for id in 1..=3 {
         nodes.push(start(&cluster, id).await);
     }
+
     nodes[0]
         .apply::<Alarms>(&(vec![100, 101, 102, 1000], false))
         .await
@@ -81,13 +82,19 @@ async fn timers_fire_once_at_the_same_index_although_the_leader_changes() {
         nodes[0].transfer_leadership(None).await.ok()
     })
     .await;
+
     let calls = wait_for_calls(&nodes[0], 4).await;
-    let delays: Vec<_> = calls.iter().map(|call| call.1 - calls[0].1).collect();
+    let (_, first_deadline, _) = calls[0];
+    let delays: Vec<_> = calls
+        .iter()
+        .map(|(_, deadline, _)| deadline - first_deadline)
+        .collect();
     assert_eq!(delays, [0, 1, 2, 900]);
     assert!(calls.iter().all(|(_, deadline, time)| deadline <= time));
     for node in &nodes {
         assert_eq!(wait_for_calls(node, 4).await, calls);
     }
+
     for node in nodes {
         node.shutdown().await.unwrap();
     }

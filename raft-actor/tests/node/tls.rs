@@ -23,6 +23,7 @@ async fn a_node_without_a_valid_certificate_is_excluded() {
     for node in cluster.nodes() {
         node.commit("x").await;
     }
+
     let connected = |status: &NodeStatus| {
         let members = status.members.iter().filter(|member| member.connected);
         members.map(|member| member.id.0).collect::<Vec<_>>()
@@ -34,11 +35,13 @@ async fn a_node_without_a_valid_certificate_is_excluded() {
         let missed = cluster[1].commit("x").await.index;
         // Give the nodes time for several attempts to connect.
         sleep(Duration::from_secs(2)).await;
+
         let alone = cluster[3].status().await;
         assert!(alone.leader.is_none() && alone.last.index < missed);
         assert_eq!(connected(&alone), [3]);
         assert_eq!(connected(&cluster[1].status().await), [1, 2]);
     }
+
     // With its own certificate, node 3 takes part again.
     cluster.reconfigure(3, |_| ca.enable_tls(plain));
     cluster.restart(3).await;
@@ -117,6 +120,7 @@ async fn tls_errors_name_the_invalid_file_and_the_reason() {
     };
     let [ca_file, cert, key] = ca.issue_certificate("node-1");
     let [.., foreign] = other.issue_certificate("node-1");
+
     let refused = RaftActor::spawn(config().tls(&ca_file, &cert, &foreign)).unwrap_err();
     let text = refused.to_string();
     let StartError::Tls(error) = refused else {
@@ -125,6 +129,7 @@ async fn tls_errors_name_the_invalid_file_and_the_reason() {
     assert_eq!((error.file, &error.path), (TlsFile::Key, &foreign));
     assert!(matches!(error.problem, TlsFileProblem::KeyMismatch));
     assert!(text.contains(&foreign.display().to_string()), "{text}");
+
     let missing = ca.file().with_file_name("nowhere.pem");
     let refused = RaftActor::spawn(config().tls(&ca_file, &missing, &key)).unwrap_err();
     let text = refused.to_string();
@@ -137,7 +142,8 @@ async fn tls_errors_name_the_invalid_file_and_the_reason() {
 
 /// Returns the configuration and the address of a node whose certificate is issued for `name`.
 fn config_with_cert_name(ca: &TestCa, name: &str) -> (Config, String) {
-    let (host, [ca, cert, key]) = (Host::new(), ca.issue_certificate(name));
+    let host = Host::new();
+    let [ca, cert, key] = ca.issue_certificate(name);
     (host.config().tls(ca, cert, key), host.address)
 }
 
@@ -152,9 +158,11 @@ async fn a_joining_node_needs_its_own_certificate() {
         Refusal::TlsName { name } => name,
         other => panic!("{other}"),
     };
+
     // The certificate of a joining node can be issued for `node-<id>`, with the id that the node will get.
     let second = join(config_with_cert_name(&ca, "node-2").0).await.unwrap();
     assert_eq!(second.status().await.id, NodeId(2));
+
     // A certificate that is issued for another node id is refused, even if that id belongs to a member.
     assert_eq!(
         name_refused(config_with_cert_name(&ca, "node-7").0).await,
@@ -166,12 +174,14 @@ async fn a_joining_node_needs_its_own_certificate() {
     );
     let (config, _) = config_with_cert_name(&ca, "node-1");
     assert_eq!(name_refused(config.own_tls_name("node-1")).await, "node-1");
+
     // If the node is configured with a custom TLS name, its certificate must contain that name.
     let (config, _) = config_with_cert_name(&ca, "elsewhere.example");
     assert_eq!(
         name_refused(config.own_tls_name("three.example")).await,
         "three.example"
     );
+
     // Two nodes cannot use the same custom TLS name.
     let third = config_with_cert_name(&ca, "three.example")
         .0
@@ -183,12 +193,14 @@ async fn a_joining_node_needs_its_own_certificate() {
         name_refused(config.own_tls_name("three.example")).await,
         "three.example"
     );
+
     // The certificate must not come from another CA.
     let (config, _) = config_with_cert_name(&other, "node-4");
     match join(config.join_timeout(Duration::from_secs(2))).await {
         Err(StartError::Join(JoinError::Refused { .. } | JoinError::TimedOut { .. })) => {}
         other => panic!("{other:?}"),
     }
+
     for node in [&first, &second, &third] {
         node.commit("x").await;
     }

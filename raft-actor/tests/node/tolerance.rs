@@ -18,6 +18,7 @@ async fn a_follower_whose_disk_hangs_is_unhealthy() {
         .await
     };
     tolerates(1).await;
+
     hosts[1].disk.hold();
     first.commit("by the two others").await;
     let reduced = tolerates(0).await;
@@ -25,10 +26,15 @@ async fn a_follower_whose_disk_hangs_is_unhealthy() {
         matches!(&reduced.why[..], [(id, UnhealthyReason::Behind(1..))] if *id == second.id),
         "{reduced}"
     );
+
     let status = first.status().await;
-    let follower = status.members.iter().find(|member| member.id == second.id);
-    let follower = follower.unwrap();
+    let follower = status
+        .members
+        .iter()
+        .find(|member| member.id == second.id)
+        .unwrap();
     assert_eq!((follower.connected, follower.healthy), (true, Some(false)));
+
     hosts[1].disk.release();
     assert!(!tolerates(1).await.is_reduced());
 }
@@ -41,6 +47,7 @@ async fn a_node_without_a_leader_names_missing_voters() {
         missing_leader().await.is_none().then_some(())
     })
     .await;
+
     second.stop().await;
     third.stop().await;
     let missing = wait_for("the loss of the quorum", async || {
@@ -48,6 +55,7 @@ async fn a_node_without_a_leader_names_missing_voters() {
         missing.is_quorum_lost.then_some(missing)
     })
     .await;
+
     let named: Vec<_> = missing.missing.iter().map(|voter| voter.id).collect();
     assert_eq!(named, [NodeId(2), NodeId(3)]);
     let text = missing.to_string();
@@ -57,6 +65,7 @@ async fn a_node_without_a_leader_names_missing_voters() {
     // The node is in memory, so there is no folder that could be recovered.
     assert_eq!(missing.recover, None);
     assert!(text.ends_with("Start the missing voters again"), "{text}");
+
     let _second = hosts[1].join(&[&hosts[0]]).await;
     wait_for("a leader", async || {
         missing_leader().await.is_none().then_some(())

@@ -272,8 +272,7 @@ async fn a_loop_over_applied_commands_skips_refusals_and_fails_at_a_snapshot() {
 
 #[tokio::test]
 async fn without_a_state_machine_commands_are_applied_and_gaps_are_reported() {
-    let config = config(0).automatic_upgrade(false);
-    let config = config.retention(Some(2));
+    let config = config(0).automatic_upgrade(false).retention(Some(2));
     let raft = Raft::start(config.clone()).await.unwrap();
     for _ in 0..10 {
         raft.propose("not a command").await.unwrap();
@@ -315,6 +314,7 @@ async fn many_subscribers_of_both_kinds_receive_a_timer_at_a_long_command_once()
         let events = raft.subscribe(Position::Now).await.unwrap();
         subscribers.push((events, journal.updates(Position::Now).await.unwrap()));
     }
+
     propose(
         &raft,
         &[
@@ -324,6 +324,7 @@ async fn many_subscribers_of_both_kinds_receive_a_timer_at_a_long_command_once()
         ],
     )
     .await;
+
     let expected = calls(&raft).await.split_off(1);
     for (mut events, mut updates) in subscribers {
         events.recv().await.unwrap();
@@ -395,25 +396,30 @@ async fn an_actor_catches_up_from_its_own_handler() {
 
 #[actix::test]
 async fn a_follower_catches_up_with_an_internal_entry_without_writing() {
-    let cluster = Cluster::adders(3).configure(|config| config.automatic_upgrade(false));
-    let cluster = cluster.start_stable(NEVER).await;
+    let cluster = Cluster::adders(3)
+        .configure(|config| config.automatic_upgrade(false))
+        .start_stable(NEVER)
+        .await;
     let leader = &cluster[1];
     let follower = &cluster[2];
     let log = Collector::default();
     let subscription = follower
         .ask_ok(Subscribe::from_start(log.recipient()))
         .await;
+
     for count in 1..=10 {
         leader.add(1).await;
         subscription.caught_up().await.unwrap();
         assert_eq!(log.commands().len(), count);
     }
+
     let session = leader.ask_ok(OpenSession::new()).await;
     let before = leader.status().await;
     assert!(subscription.caught_up().await.unwrap() >= LogIndex(session.0));
     let after = leader.status().await;
     assert_eq!(after.last, before.last);
     assert_eq!(log.commands().len(), 10);
+
     cluster.shut_down().await;
     assert_eq!(
         subscription.caught_up().await,

@@ -206,6 +206,7 @@ fn the_check_accepts_a_new_variant_but_no_other_change() {
         assert_eq!(failure.rule, Rule::CompatibleBeforeSwitch);
         Some(failure.details)
     }
+
     assert_eq!(
         upgrade::<Old, _>(|is_new, n| if is_new {
             New::Set { n }
@@ -214,6 +215,7 @@ fn the_check_accepts_a_new_variant_but_no_other_change() {
         }),
         None
     );
+
     for details in [
         upgrade::<Old, _>(|_, n| WithField::Add { n, times: 2 }),
         upgrade::<OldTagged, _>(|_, n| NewTagged::Set { n }),

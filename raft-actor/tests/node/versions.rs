@@ -112,6 +112,7 @@ async fn a_cluster_switches_versions_when_its_last_member_is_upgraded() {
     for (id, supported) in [(1, 2), (2, 2), (3, 0)] {
         nodes.push(start(&cluster, id, supported).await);
     }
+
     assert_eq!(
         nodes[0].apply::<VersionedMachine>(&None).await.unwrap().0,
         0
@@ -119,16 +120,19 @@ async fn a_cluster_switches_versions_when_its_last_member_is_upgraded() {
     // All nodes support the same version of the library.
     let versions = wait_for_version(&nodes[0], 0).await;
     assert_eq!(versions.missing, [NodeId(3)]);
+
     nodes[2].shutdown().await.unwrap();
     nodes[2] = start(&cluster, 3, 3).await;
     for node in &nodes {
         wait_for_version(node, 2).await;
         assert_eq!(node.apply::<VersionedMachine>(&None).await.unwrap().0, 2);
     }
+
     let all = read_history(&nodes[0]).await;
     assert_eq!(all.switches, [(0, 2)]);
     assert_eq!(read_history(&nodes[1]).await, all);
     assert_eq!(read_history(&nodes[2]).await, all);
+
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -164,6 +168,7 @@ async fn an_old_program_waits_until_it_is_replaced() {
         nodes[0].apply::<VersionedMachine>(&None).await.unwrap().0,
         1
     );
+
     // The old program finds the newer version in the log, and then in a snapshot that it cannot restore.
     for snapshot in [false, true] {
         if snapshot {
@@ -171,6 +176,7 @@ async fn an_old_program_waits_until_it_is_replaced() {
         }
         nodes[2].shutdown().await.unwrap();
         nodes[2] = start(&cluster, 3, 0).await;
+
         wait_for("the old program to stop", async || {
             let versions = nodes[2].versions().await.unwrap();
             versions.waits_for_program.then_some(())
@@ -182,6 +188,7 @@ async fn an_old_program_waits_until_it_is_replaced() {
         })
         .await;
         assert!(health.live && !health.ready, "{health:?}");
+
         wait_for("the cause in the warnings and the reports", async || {
             let warnings = nodes[2].health_warnings().await.unwrap();
             let mut is_named = matches!(warnings[..], [HealthWarning::ProgramTooOld { .. }]);
@@ -199,8 +206,10 @@ async fn an_old_program_waits_until_it_is_replaced() {
             matches!(health.why, Some(NotReady::Lagging { .. })),
             "{health:?}"
         );
+
         let error = nodes[2].take_snapshot().await.unwrap_err().to_string();
         assert!(error.contains("does not support the version"), "{error}");
+
         // The other two nodes continue, and no proposal is refused.
         for node in &nodes {
             let applied = wait_for("a leader with the right program", async || {
@@ -208,11 +217,13 @@ async fn an_old_program_waits_until_it_is_replaced() {
             });
             assert_eq!(applied.await, (1, Some(Some(7))));
         }
+
         nodes[2].shutdown().await.unwrap();
         nodes[2] = start(&cluster, 3, 1).await;
         let all = read_history(&nodes[0]).await;
         assert_eq!(read_history(&nodes[2]).await, all);
     }
+
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -248,6 +259,7 @@ async fn nested_options_are_preserved_after_the_version_switch() {
     let cluster = new_cluster(1, false);
     let mut raft = start(&cluster, 1, 1).await;
     let cleared = Some(None);
+
     // The library's first release encodes `Some(None)` like `None`. Entries in that encoding must keep their meaning.
     assert_eq!(
         raft.apply::<VersionedMachine>(&cleared).await.unwrap(),
@@ -256,6 +268,7 @@ async fn nested_options_are_preserved_after_the_version_switch() {
     let versions = raft.versions().await.unwrap();
     assert_eq!((versions.machine, versions.library), (0, 0));
     raft.take_snapshot().await.unwrap();
+
     raft.allow_upgrade().await.unwrap();
     wait_for_version(&raft, 1).await;
     assert_eq!(
@@ -267,6 +280,7 @@ async fn nested_options_are_preserved_after_the_version_switch() {
         switches: vec![(0, 1)],
     };
     assert_eq!(read_history(&raft).await, expected);
+
     // Restart twice: first from the old snapshot and the log after it, and then from a new snapshot.
     for _ in 0..2 {
         raft.shutdown().await.unwrap();

@@ -40,8 +40,10 @@ impl Raft {
     /// # Errors
     /// The same errors as [`add`](Self::add).
     pub async fn invite(&self, invite: Invite) -> Result<NodeId, MembershipError> {
-        let sent = self.addr().send(invite).await;
-        sent.unwrap_or(Err(MembershipError::NodeEnded))
+        self.addr()
+            .send(invite)
+            .await
+            .unwrap_or(Err(MembershipError::NodeEnded))
     }
 
     /// Replaces the member `old` with the node that waits at `address`, and returns the id of the new node; see
@@ -73,21 +75,25 @@ impl Raft {
         let Some(found) = members.iter().find(|member| member.id == old) else {
             return Err(MembershipError::NotAMember(old));
         };
+
         // The leader refuses to replace a member that still responds to it, even if that member is unhealthy.
         let answers = found.progress.as_ref().is_some_and(|peer| peer.active);
         if found.healthy == Some(false) && !answers {
             return self.invite(Invite::new(address).replacing(old)).await;
         }
+
         let since = Instant::now();
         let invite = Invite::new(address);
         let timeout = invite.timeout;
         let new = self.invite(invite).await?;
-        let finished = self.finish_replacement(old, new, since, timeout).await;
-        finished.map_err(|error| match error {
-            // This error promises that nothing was changed, but the new node has joined.
-            MembershipError::NoLeader { waited } => MembershipError::TimedOut { waited },
-            error => error,
-        })
+
+        self.finish_replacement(old, new, since, timeout)
+            .await
+            .map_err(|error| match error {
+                // This error promises that nothing was changed, but the new node has joined.
+                MembershipError::NoLeader { waited } => MembershipError::TimedOut { waited },
+                error => error,
+            })
     }
 
     /// Removes `old` when the member `new` has received the log.
@@ -100,29 +106,36 @@ impl Raft {
     ) -> Result<NodeId, MembershipError> {
         loop {
             let members = self.members().await?.members;
-            let found = members.iter().find(|member| member.id == new);
+            let Some(found) = members.iter().find(|member| member.id == new) else {
+                return Err(MembershipError::IdUsed(new));
+            };
+
             let mut change = ChangeMembership::new().remove(old);
             // If the admission has begun to remove `old`, it has already moved the priority of `old` to the new node.
-            if let Some(old) = members.iter().find(|it| it.id == old && it.priority > 0) {
+            if let Some(old) = members
+                .iter()
+                .find(|member| member.id == old && member.priority > 0)
+            {
                 change = change.priority(new, old.priority);
             }
-            match found.map(|member| member.role) {
-                Some(Some(MemberRole::Voter)) => {
+
+            match found.role {
+                Some(MemberRole::Voter) => {
                     self.change(change).await?;
                     return Ok(new);
                 }
                 // The new node has received the log, so a single membership change can make it a voter and remove
                 // `old`.
-                Some(Some(MemberRole::Learner)) => {
+                Some(MemberRole::Learner) => {
                     self.change(change.promote(new)).await?;
                     return Ok(new);
                 }
-                Some(_) if since.elapsed() < timeout => self.system.sleep(POLL_INTERVAL).await,
-                Some(_) => {
-                    let waited = since.elapsed();
-                    return Err(MembershipError::TimedOut { waited });
+                _ if since.elapsed() < timeout => self.system.sleep(POLL_INTERVAL).await,
+                _ => {
+                    return Err(MembershipError::TimedOut {
+                        waited: since.elapsed(),
+                    });
                 }
-                None => return Err(MembershipError::IdUsed(new)),
             }
         }
     }

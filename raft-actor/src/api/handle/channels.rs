@@ -44,15 +44,20 @@ pub(super) async fn open_channels(
     from: Position,
 ) -> Result<(CommandSender, CommandReceiver), SubscribeError> {
     let receiver = CommandReceiver(Events::subscribe(raft, from).await?);
+
     let (commands, waiting) = mpsc::channel(MAX_QUEUED_COMMANDS);
-    let raft = raft.clone();
     let proposing = propose_commands(
         raft.addr().clone(),
         waiting,
         raft.shared.unconfirmed.clone(),
     );
     raft.system.arbiter.spawn(proposing);
-    Ok((CommandSender { commands, raft }, receiver))
+
+    let sender = CommandSender {
+        commands,
+        raft: raft.clone(),
+    };
+    Ok((sender, receiver))
 }
 
 impl CommandSender {
@@ -107,6 +112,7 @@ impl CommandReceiver {
             Event::Snapshot(snapshot) => snapshot.last().index.next(),
             Event::Gap { first, .. } => first,
         };
+
         let end = SubscriptionEnd::Compacted { first };
         self.0.end_with(end);
         Err(end)
@@ -127,22 +133,24 @@ impl Handler<OfferProposals> for RaftActor {
     type Result = MessageResult<OfferProposals>;
 
     fn handle(&mut self, offer: OfferProposals, ctx: &mut Self::Context) -> Self::Result {
-        let accept = |(in_flight, propose): (usize, Propose)| {
+        let mut outcomes = Vec::new();
+        for propose in offer.proposals {
             // A fast channel must leave room for other callers.
+            let in_flight = offer.in_flight + outcomes.len();
             if in_flight >= MAX_QUEUED_COMMANDS && self.queue.is_half_full() {
-                return None;
+                break;
             }
-            let reply = Some(self.handle(propose, ctx).0).filter(|reply| !reply.is_busy())?;
+
+            let reply = self.handle(propose, ctx).0;
+            if reply.is_busy() {
+                break;
+            }
+
             let (caller, outcome) = oneshot::channel();
             reply.enqueue(caller);
-            Some(outcome)
-        };
-        MessageResult(
-            (offer.in_flight..)
-                .zip(offer.proposals)
-                .map_while(accept)
-                .collect(),
-        )
+            outcomes.push(outcome);
+        }
+        MessageResult(outcomes)
     }
 }
 
@@ -155,6 +163,7 @@ async fn propose_commands(
     let mut gathered = Vec::new();
     let mut unaccepted = Vec::new();
     let mut proposed = FuturesOrdered::new();
+
     loop {
         let has_room = unaccepted.is_empty() && proposed.len() < MAX_PROPOSED_COMMANDS;
         tokio::select! {
@@ -182,21 +191,21 @@ async fn propose_commands(
         if unaccepted.is_empty() {
             continue;
         }
+
+        let offer = OfferProposals {
+            proposals: unaccepted.clone(),
+            in_flight: proposed.len(),
+        };
         // If the node has ended, its remaining commands stay pending, so they are reported as missing.
-        let proposals = unaccepted.clone();
-        let in_flight = proposed.len();
-        let Ok(outcomes) = node
-            .send(OfferProposals {
-                proposals,
-                in_flight,
-            })
-            .await
-        else {
+        let Ok(outcomes) = node.send(offer).await else {
             return;
         };
+
         for (propose, outcome) in unaccepted.drain(..outcomes.len()).zip(outcomes) {
-            let ended = Err(ProposeError::ShuttingDown);
-            proposed.push_back(async { (propose, outcome.await.unwrap_or(ended)) });
+            proposed.push_back(async {
+                let outcome = outcome.await.unwrap_or(Err(ProposeError::ShuttingDown));
+                (propose, outcome)
+            });
         }
     }
 }

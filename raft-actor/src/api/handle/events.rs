@@ -134,15 +134,22 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
     ) -> Result<Self, SubscribeError> {
         let (sender, batches) = mpsc::channel(1);
         let relay = BatchRelay::start_in_arbiter(&raft.system.arbiter, |_| BatchRelay(sender));
+
         let mut subscribe = subscribe(relay);
         let (first_request, requested) = oneshot::channel();
         subscribe.first_poll_signal = Some(requested);
         subscribe.control.set_has_actor(false);
+
         // The guard exists before the answer, because the caller may stop waiting after the subscription has started.
         let cancel_on_drop = subscribe.control.cancellation.clone().drop_guard();
-        let sent = raft.addr().send(subscribe).await;
+        let subscription = raft
+            .addr()
+            .send(subscribe)
+            .await
+            .unwrap_or(Err(SubscribeError::NodeEnded))?;
+
         Ok(Self {
-            subscription: sent.unwrap_or(Err(SubscribeError::NodeEnded))?,
+            subscription,
             _cancel_on_drop: cancel_on_drop,
             batches,
             current_batch: None,
@@ -173,11 +180,13 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
         if self.has_returned_end {
             return Poll::Ready(None);
         }
+
         // An actor polls its streams until it stops, so a shutdown can wait for it. A caller of `recv` may never ask
         // for another event.
         self.subscription
             .ending
             .set_has_actor(System::is_registered());
+
         let next = ready!(self.poll_recv(cx));
         self.has_returned_end = next.is_err();
         Poll::Ready(Some(next))
@@ -187,6 +196,7 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
         if let Some(end) = self.end_reason {
             return Poll::Ready(Err(end));
         }
+
         self.first_request_signal = None;
         loop {
             if let Some(batch) = &mut self.current_batch {
@@ -198,15 +208,18 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
                     }
                     return Poll::Ready(Ok(event));
                 }
+
                 // The application has handled the last event of this batch.
                 if let Some(batch) = self.current_batch.take() {
                     let _ = batch.handled.send(());
                 }
             }
+
             if let Some(batch) = ready!(self.batches.poll_recv(cx)) {
                 self.current_batch = Some(batch);
                 continue;
             }
+
             let end = ready!(self.poll_end_reason(cx));
             self.end_reason = Some(end);
             return Poll::Ready(Err(end));
@@ -220,6 +233,7 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
             let ending = ending.clone();
             let was_cancelled = ending.cancellation.is_cancelled();
             ending.cancel();
+
             Box::pin(async move {
                 match ending.wait_for_end().await {
                     SubscriptionEnd::Cancelled if was_cancelled => SubscriptionEnd::Cancelled,
@@ -266,7 +280,8 @@ impl<T: 'static> BatchRelay<T> {
         let to = self.0.clone();
         let handing =
             async move { to.send(Batch { events, handled }).await.is_ok() && wait.await.is_ok() };
-        let handing = handing.into_actor(self).then(|handled, relay, ctx| {
+
+        Box::pin(handing.into_actor(self).then(|handled, relay, ctx| {
             if !handled {
                 ctx.stop();
             }
@@ -276,8 +291,7 @@ impl<T: 'static> BatchRelay<T> {
                 }
             };
             done.into_actor(relay)
-        });
-        Box::pin(handing)
+        }))
     }
 }
 
@@ -297,14 +311,15 @@ impl Handler<DeliveredBatch> for BatchRelay<Event> {
         DeliveredBatch(events): DeliveredBatch,
         _: &mut Self::Context,
     ) -> Self::Result {
-        self.forward(match Arc::try_unwrap(events) {
+        let events: BatchIter<Event> = match Arc::try_unwrap(events) {
             Ok(events) => Box::new(events.into_iter().map(Event::Delivered)),
             // Clone the events lazily from the shared batch: with short commands, a copy of the list for each
             // subscriber would be larger than the commands.
             Err(shared) => {
                 Box::new((0..shared.len()).map(move |at| Event::Delivered(shared[at].clone())))
             }
-        })
+        };
+        self.forward(events)
     }
 }
 

@@ -104,6 +104,7 @@ impl Leadership {
             if state == LeaderState::Ended {
                 return;
             }
+
             let work = async {
                 if let LeaderState::Leading(term) = state {
                     task(term).await;
@@ -112,7 +113,11 @@ impl Leadership {
             };
             tokio::select! {
                 biased;
-                changed = self.0.changed() => if changed.is_err() { return },
+                changed = self.0.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                }
                 () = work => {}
             }
         }

@@ -83,8 +83,9 @@ struct SequenceNumbers {
 
 impl SequenceNumbers {
     fn lowest_outstanding(&self) -> u64 {
-        let first = self.outstanding.first_key_value();
-        first.map_or(self.next_sequence, |(sequence, _)| *sequence)
+        self.outstanding
+            .first_key_value()
+            .map_or(self.next_sequence, |(sequence, _)| *sequence)
     }
 
     fn reserve(&mut self) -> u64 {
@@ -107,8 +108,10 @@ impl SequenceNumbers {
         for skipped in self.next_sequence..sequence {
             self.outstanding.insert(skipped, true);
         }
+
         let given = sequence < self.next_sequence;
         self.next_sequence = self.next_sequence.max(sequence + 1);
+
         // A sequence number that was reserved earlier and is no longer outstanding counts as already sent.
         let before = self.outstanding.insert(sequence, true);
         before.unwrap_or(given || self.is_resumed)
@@ -213,10 +216,12 @@ impl Session {
         propose.on_busy = OnBusy::Wait;
         let id = self.proposal_id(sequence);
         let mut unknown = self.mark_sent(sequence)?;
+
         let timeout = propose
             .timeout
             .unwrap_or(self.0.raft.shared.propose_timeout);
         let deadline = Instant::now() + timeout.min(MAX_PROPOSAL_TIMEOUT);
+
         let outcome = loop {
             let done_below = self.low();
             propose.id_source = IdSource::Client { id, done_below };
@@ -225,23 +230,22 @@ impl Session {
                 Err(error) if !is_final_outcome(&error) => error,
                 outcome => break outcome,
             };
-            let again = is_retryable(&error);
+
             if let ProposeError::Unknown { .. } = error {
                 unknown = Some(error.clone());
             }
-            if !again || deadline.saturating_duration_since(Instant::now()) <= RETRY_PAUSE {
-                let known = matches!(
-                    error,
-                    ProposeError::SessionExpired(_) | ProposeError::Done(_)
-                );
-                break Err(if known {
-                    error
-                } else {
-                    unknown.unwrap_or(error)
-                });
+
+            let can_retry = is_retryable(&error)
+                && deadline.saturating_duration_since(Instant::now()) > RETRY_PAUSE;
+            if !can_retry {
+                break match error {
+                    ProposeError::SessionExpired(_) | ProposeError::Done(_) => Err(error),
+                    _ => Err(unknown.unwrap_or(error)),
+                };
             }
             self.0.raft.system.sleep(RETRY_PAUSE).await;
         };
+
         let done = match &outcome {
             Ok(_) => true,
             Err(error) => error.is_certainly_not_applied() || is_final_outcome(error),
@@ -367,12 +371,12 @@ impl Session {
             Some(ahead) if ahead >= WINDOW => return Err(ProposeError::BeyondWindow(id)),
             Some(_) => {}
         }
-        Ok(numbers
-            .mark_sent(sequence)
-            .then_some(ProposeError::Unknown {
-                cause: UnknownCause::TimedOut,
-                id: Some(id),
-            }))
+
+        let may_have_been_sent = numbers.mark_sent(sequence);
+        Ok(may_have_been_sent.then_some(ProposeError::Unknown {
+            cause: UnknownCause::TimedOut,
+            id: Some(id),
+        }))
     }
 
     fn mark_done(&self, sequence: u64) {

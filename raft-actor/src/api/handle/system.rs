@@ -121,6 +121,7 @@ impl NodeSystem {
             .name("raft-system".to_owned())
             .spawn(move || run_system(on_drop, spawn, started))
             .map_err(StartError::System)?;
+
         start.await.unwrap_or_else(|_| {
             let died = io::Error::other("its thread ended, probably because of a panic");
             Err(StartError::System(died))
@@ -128,9 +129,10 @@ impl NodeSystem {
     }
 
     pub(super) async fn wait_for_end(&self) -> StopResult {
-        let mut ended = self.final_result.clone();
-        let ended = ended.wait_for(Option::is_some).await;
-        ended
+        let mut final_result = self.final_result.clone();
+        final_result
+            .wait_for(Option::is_some)
+            .await
             .ok()
             .and_then(|ended| ended.clone())
             .unwrap_or(Err(NodeFailure::PartStopped("the actor system")))
@@ -149,6 +151,7 @@ impl NodeSystem {
             // cases, the node may still have answered, so use its answer.
             Either::Right((Err(_), sent)) => sent.await,
         };
+
         let ending = match answer {
             Ok(ending) if ending != actor_died_error() => ending,
             // The message was not delivered because the node has already ended, so return the node's stored result.
@@ -201,6 +204,7 @@ fn run_system<S>(
             return;
         }
     };
+
     let (result, final_result) = watch::channel(None);
     let stop = CancellationToken::new();
     let running = NodeSystem {
@@ -211,6 +215,7 @@ fn run_system<S>(
     };
     // If the caller is no longer waiting, `running` is dropped here, which stops the system.
     let _ = started.send(Ok(running));
+
     system.block_on(supervise_node(&node, on_drop, &stop, &result));
     System::current().stop();
     if let Err(error) = system.run() {
@@ -231,6 +236,7 @@ async fn supervise_node(
         ending = &mut ended => Some(ending.unwrap_or_else(|_| actor_died_error())),
         () = stop.cancelled() => None,
     };
+
     let failed = ending.as_ref().is_some_and(Result::is_err);
     if let Some(ending) = ending {
         result.send_replace(Some(ending));
@@ -240,10 +246,12 @@ async fn supervise_node(
         // Keep the failed node's actors running, so that later callers can still learn why it failed.
         stop.cancelled().await;
     }
+
     // If a handle still waits for the result, the token was cancelled by its `shutdown`, not by a drop.
     if on_drop == OnDrop::KeepRunning && result.is_closed() {
         return;
     }
+
     let shut_down = match timeout(SHUTDOWN_TIMEOUT, node.send(Shutdown)).await {
         Ok(Ok(ending)) => ending,
         // The node had ended before the shutdown request, and has just sent its result to `WaitForEnd`.

@@ -214,6 +214,7 @@ impl<M: StateMachine> TypedEvents<M> {
                 return Err(end);
             }
         };
+
         Ok(match delivered.command_as() {
             Ok(command) => TypedEvent::Command {
                 index: delivered.index,

@@ -39,7 +39,7 @@ use crate::{
 /// #     type Command = String;
 /// #     type Response = ();
 /// #     fn apply(&mut self, _: EntryContext, name: String) -> Result<(), ApplyError> {
-/// #         self.0.insert(name).then_some(()).ok_or(ApplyError::new("taken"))
+/// #         if self.0.insert(name) { Ok(()) } else { Err(ApplyError::new("taken")) }
 /// #     }
 /// # }
 ///
@@ -150,8 +150,10 @@ impl<C> Updates<C> {
                     command,
                     ..
                 } if prefix::split(&command).is_none_or(|(_, typed)| !typed.is_empty()) => {
-                    let index = at.index;
-                    return Err(RecvAppliedError::Unreadable { index, error });
+                    return Err(RecvAppliedError::Unreadable {
+                        index: at.index,
+                        error,
+                    });
                 }
                 update @ (Update::Snapshot(_) | Update::Gap { .. }) => {
                     let first = update.index().next();

@@ -105,6 +105,7 @@ pub(super) fn unknown_key_hint(key: &str, flags: &[String]) -> String {
         words.strip_prefix("http_"),
         Some("port" | "listen" | "address" | "addr" | "bind")
     );
+
     match (words.as_str(), find_similar_key(key, flags)) {
         (_, Some(name)) if name == words => format!("did you mean {name}?"),
         ("join", _) => "did you mean cluster_start = \"join=HOST:PORT\"?".to_owned(),
@@ -124,8 +125,9 @@ pub(super) fn unknown_key_hint(key: &str, flags: &[String]) -> String {
 }
 
 fn normalize(key: &str) -> String {
-    let key = key.to_lowercase().replace('-', "_");
-    key.trim_start_matches('_')
+    key.to_lowercase()
+        .replace('-', "_")
+        .trim_start_matches('_')
         .trim_start_matches("raft_")
         .to_owned()
 }
@@ -135,19 +137,25 @@ pub(super) fn find_similar_key<'a>(key: &str, flags: &'a [String]) -> Option<&'a
     let key = &normalize(key);
     let settings = SETTINGS
         .iter()
-        .flat_map(|it| it.names().map(|name| (name, it.name)));
-    let mut best = (0.85, None);
-    for (name, current) in settings.chain(flags.iter().map(|it| (it.as_str(), it.as_str()))) {
+        .flat_map(|setting| setting.names().map(|name| (name, setting.name)));
+    let flags = flags.iter().map(|flag| (flag.as_str(), flag.as_str()));
+
+    let mut best = None;
+    let mut best_score = 0.85;
+    for (name, current) in settings.chain(flags) {
         // Prefer a name whose words all occur in the key (as for `node_id`), that starts with the same word as the
         // key (as for `lease_reads`), or that ends with the key (as for `tokens`).
         let has_word = |word| key.split('_').any(|own| own == word);
         let is_related = name.split('_').all(has_word)
             || name.split('_').next() == key.split('_').next()
             || name.ends_with(&format!("_{key}"));
-        let score = strsim::jaro_winkler(key, name) + if is_related { 1.0 } else { 0.0 };
-        if score > best.0 {
-            best = (score, Some(current));
+
+        let bonus = if is_related { 1.0 } else { 0.0 };
+        let score = strsim::jaro_winkler(key, name) + bonus;
+        if score > best_score {
+            best = Some(current);
+            best_score = score;
         }
     }
-    best.1
+    best
 }

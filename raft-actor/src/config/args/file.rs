@@ -37,15 +37,16 @@ pub(super) fn read(
     path: &Path,
     flags: &[&Arg],
 ) -> Result<FileValues, ConfigArgsError> {
-    let expanded = text::parse_path(path).map_err(std::io::Error::other);
-    let content = expanded
+    let content = text::parse_path(path)
+        .map_err(std::io::Error::other)
         .and_then(std::fs::read)
-        .and_then(text::decode_utf_8);
-    let content = content.map_err(|error| ConfigArgsError::Unreadable {
-        origin,
-        path: path.to_owned(),
-        error,
-    })?;
+        .and_then(text::decode_utf_8)
+        .map_err(|error| ConfigArgsError::Unreadable {
+            origin,
+            path: path.to_owned(),
+            error,
+        })?;
+
     let at = |offset: usize| SettingSource::File {
         path: path.to_owned(),
         line: 1 + content
@@ -63,6 +64,7 @@ pub(super) fn read(
             why => why.to_owned(),
         },
     })?;
+
     let flag_keys: Vec<_> = flags.iter().flat_map(|flag| keys_of(flag)).collect();
     let mut values = FileValues::default();
     for (key, value) in table.get_ref() {
@@ -73,10 +75,12 @@ pub(super) fn read(
             origin: origin.clone(),
             problem,
         };
-        let mut settings = SETTINGS
+
+        let setting = SETTINGS
             .iter()
-            .flat_map(|it| it.names().map(move |name| (it, name)));
-        if let Some((setting, name)) = settings.find(|(_, name)| *name == key) {
+            .flat_map(|setting| setting.names().map(move |name| (setting, name)))
+            .find(|(_, name)| *name == key);
+        if let Some((setting, name)) = setting {
             let text = match (name, value) {
                 ("peers" | "tls_names", DeValue::Table(nodes)) => {
                     node_list(name, nodes, &flag_keys, at)?
@@ -85,12 +89,11 @@ pub(super) fn read(
             };
             values.settings.insert(name, (origin, text));
         } else if let Some(flag) = flags.iter().find(|flag| keys_of(flag).any(|it| it == key)) {
-            let id = flag.get_id().clone();
             let long = flag.get_long().unwrap_or(key).to_owned();
             let words =
                 flag_words(flag, &long, value).map_err(|why| invalid(format!("{key}: {why}")))?;
             values.flags.push(FileFlag {
-                id,
+                id: flag.get_id().clone(),
                 long,
                 origin,
                 words,
@@ -127,18 +130,20 @@ fn node_list(
     for (id, value) in nodes {
         let origin = at(id.span().start);
         let id = id.get_ref();
-        let similar = find_similar_key(id, flag_keys).filter(|_| id.parse::<u64>().is_err());
-        let problem = match (similar, value.get_ref()) {
-            (Some(setting), _) => format!(
+        if let Some(setting) = find_similar_key(id, flag_keys)
+            && id.parse::<u64>().is_err()
+        {
+            let problem = format!(
                 "{id} is below [{name}], which contains only nodes: set {setting} above that line"
-            ),
-            (None, DeValue::String(text)) => {
-                list.push(format!("{id}={text}"));
-                continue;
-            }
-            (None, _) => format!("the value for node {id} is not a string: put it in quotes"),
+            );
+            return Err(ConfigArgsError::Value { origin, problem });
+        }
+
+        let DeValue::String(text) = value.get_ref() else {
+            let problem = format!("the value for node {id} is not a string: put it in quotes");
+            return Err(ConfigArgsError::Value { origin, problem });
         };
-        return Err(ConfigArgsError::Value { origin, problem });
+        list.push(format!("{id}={text}"));
     }
     Ok(list.join(","))
 }
@@ -153,6 +158,7 @@ fn items(value: &DeValue<'_>) -> Option<Vec<String>> {
         DeValue::Datetime(time) => Some(time.to_string()),
         DeValue::Array(_) | DeValue::Table(_) => None,
     };
+
     match value {
         DeValue::Array(array) => array.iter().map(|it| item(it.get_ref())).collect(),
         _ => item(value).map(|text| vec![text]),
@@ -162,7 +168,8 @@ fn items(value: &DeValue<'_>) -> Option<Vec<String>> {
 fn setting_text(setting: &Setting, name: &str, value: &DeValue<'_>) -> Result<String, String> {
     let form = setting.value_name;
     match (value, items(value)) {
-        (DeValue::Boolean(on), _) => Ok(if *on { "on" } else { "off" }.to_owned()),
+        (DeValue::Boolean(true), _) => Ok("on".to_owned()),
+        (DeValue::Boolean(false), _) => Ok("off".to_owned()),
         (DeValue::String(_) | DeValue::Integer(_), Some(items)) => Ok(items.concat()),
         (DeValue::Array(_), Some(items)) if form.ends_with(",…") => Ok(items.join(",")),
         _ => Err(format!(
@@ -175,36 +182,43 @@ fn setting_text(setting: &Setting, name: &str, value: &DeValue<'_>) -> Result<St
 fn flag_words(flag: &Arg, long: &str, value: &DeValue<'_>) -> Result<Vec<OsString>, String> {
     let mut items = items(value)
         .ok_or("a table is not allowed here. Write --some-flag as some_flag = value")?;
-    if let (DeValue::String(list), Some(delimiter)) = (value, flag.get_value_delimiter()) {
-        items =
-            vec![Vec::from_iter(list.split(delimiter).map(str::trim)).join(&delimiter.to_string())];
-    }
-    let name = OsString::from(format!("--{long}"));
-    let expand = |item: &String| match flag.get_value_parser().type_id()
-        == std::any::TypeId::of::<PathBuf>()
+    if let DeValue::String(list) = value
+        && let Some(delimiter) = flag.get_value_delimiter()
     {
-        true => text::parse_path(item).map(OsString::from),
-        false => Ok(item.into()),
+        let trimmed: Vec<_> = list.split(delimiter).map(str::trim).collect();
+        items = vec![trimmed.join(&delimiter.to_string())];
+    }
+
+    let is_path = flag.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>();
+    let expand = |item: &String| {
+        if is_path {
+            text::parse_path(item).map(OsString::from)
+        } else {
+            Ok(item.into())
+        }
     };
+    let name = OsString::from(format!("--{long}"));
     let assign = |item| Ok([name.clone(), expand(item)?].join("=".as_ref()));
+
+    let takes_several = flag
+        .get_num_args()
+        .is_some_and(|range| range.max_values() > 1);
     match (flag.get_action(), &items[..]) {
         (ArgAction::Count, [count]) => {
-            Ok(vec![name; text::parse_count(count)?.min(u8::MAX.into())])
+            let count = text::parse_count(count)?.min(u8::MAX.into());
+            Ok(vec![name; count])
         }
         (ArgAction::SetTrue | ArgAction::SetFalse, [on]) => match on.as_str() {
             "true" | "on" => Ok(vec![name]),
             "false" | "off" => Ok(Vec::new()),
             _ => Err(format!("{on:?} is neither true nor false")),
         },
-        (_, [_, _, ..])
-            if flag
-                .get_num_args()
-                .is_some_and(|range| range.max_values() > 1) =>
-        {
-            [Ok(name)]
-                .into_iter()
-                .chain(items.iter().map(expand))
-                .collect()
+        (_, [_, _, ..]) if takes_several => {
+            let mut words = vec![name];
+            for item in &items {
+                words.push(expand(item)?);
+            }
+            Ok(words)
         }
         (action, _) if matches!(action, ArgAction::Append) || !value.is_array() => {
             items.iter().map(assign).collect()

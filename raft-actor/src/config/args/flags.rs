@@ -20,10 +20,15 @@ fn add_flags(command: Command, prefix: &str) -> Command {
         .value_name("FILE")
         .value_parser(clap::value_parser!(PathBuf))
         .help(format!("{help} [env: {}]", variable_name(FILE_SETTING)));
-    let settings = SETTINGS
+
+    let flags = SETTINGS
         .iter()
-        .filter(|it| !YIELDING_SETTINGS.contains(&it.name));
-    let flags = settings.flat_map(|it| it.names().map(move |name| new_flag(it, name, prefix)));
+        .filter(|setting| !YIELDING_SETTINGS.contains(&setting.name))
+        .flat_map(|setting| {
+            setting
+                .names()
+                .map(move |name| new_flag(setting, name, prefix))
+        });
     command.args(flags).arg(file.help_heading("Node"))
 }
 
@@ -46,20 +51,23 @@ fn add_yielding_flags(command: Command, prefix: &str) -> Command {
     let taken: Vec<_> = aliases
         .chain(command.get_arguments().filter_map(Arg::get_long))
         .collect();
+
     let is_free = |name| !taken.contains(&prefixed_flag(prefix, name).as_str());
-    let settings = SETTINGS
+    let flags: Vec<_> = SETTINGS
         .iter()
-        .filter(|it| YIELDING_SETTINGS.contains(&it.name) && is_free(it.name));
-    let flags: Vec<_> = settings.map(|it| new_flag(it, it.name, prefix)).collect();
+        .filter(|setting| YIELDING_SETTINGS.contains(&setting.name) && is_free(setting.name))
+        .map(|setting| new_flag(setting, setting.name, prefix))
+        .collect();
     command.args(flags)
 }
 
 /// Returns clap's id for the flag of the setting `name`.
 pub(super) fn flag_id(prefix: &str, name: &str) -> String {
-    match name {
+    if YIELDING_SETTINGS.contains(&name) {
         // No field of the application can have this id.
-        _ if YIELDING_SETTINGS.contains(&name) => format!("raft.{name}"),
-        _ => format!("{prefix}{name}"),
+        format!("raft.{name}")
+    } else {
+        format!("{prefix}{name}")
     }
 }
 
@@ -69,6 +77,7 @@ fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
     if !setting.default_text.is_empty() {
         help += &format!(" [default: {}]", setting.default_text);
     }
+
     let arg = Arg::new(flag_id(prefix, name))
         .long(prefixed_flag(prefix, name))
         .value_name(setting.value_name)
@@ -108,9 +117,9 @@ impl clap::FromArgMatches for ConfigArgs {
                 self.flag_values.insert(name, value.clone());
             }
         }
-        if let Some(path) =
-            matches.get_one::<PathBuf>(&format!("{}{FILE_SETTING}", self.flag_prefix))
-        {
+
+        let file_id = format!("{}{FILE_SETTING}", self.flag_prefix);
+        if let Some(path) = matches.get_one::<PathBuf>(&file_id) {
             self.config_file = Some(path.clone());
         }
         self.file_values = matches.try_get_one(FILE_VALUES_ID).ok().flatten().cloned();

@@ -53,13 +53,15 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
     let given = lenient
         .try_get_matches_from_mut(&words)
         .unwrap_or_else(|error| error.exit());
+
     let has_flag = |id: String| lenient.get_arguments().any(|flag| *flag.get_id() == id);
     let Some(flag_prefix) = [FLAG_PREFIX, ""]
         .into_iter()
-        .find(|it| has_flag(flag_id(it, "cluster_start")))
+        .find(|prefix| has_flag(flag_id(prefix, "cluster_start")))
     else {
         return Ok(command.get_matches_from(words));
     };
+
     let mut node = ConfigArgs {
         flag_prefix,
         ..ConfigArgs::default()
@@ -69,42 +71,52 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
     let Some((origin, path)) = node.find_file(|name| std::env::var_os(name)) else {
         return Ok(command.get_matches_from(words));
     };
+
     let is_own = |flag: &&Arg| {
-        let mut names = SETTINGS
+        if matches!(flag.get_action(), ArgAction::Help | ArgAction::Version) {
+            return false;
+        }
+        SETTINGS
             .iter()
             .flat_map(Setting::names)
-            .chain([FILE_SETTING]);
-        !matches!(flag.get_action(), ArgAction::Help | ArgAction::Version)
-            && names.all(|name| *flag.get_id() != flag_id(flag_prefix, name))
+            .chain([FILE_SETTING])
+            .all(|name| *flag.get_id() != flag_id(flag_prefix, name))
     };
     let own: Vec<_> = lenient.get_arguments().filter(is_own).collect();
+
     let mut values = file::read(origin, Path::new(&path), &own)?;
-    values
-        .flags
-        .retain(|flag| given.value_source(flag.id.as_str()) <= Some(ValueSource::DefaultValue));
+    values.flags.retain(|flag| {
+        let source = given.value_source(flag.id.as_str());
+        matches!(source, None | Some(ValueSource::DefaultValue))
+    });
 
     let flags = values.flags.clone();
-    let content = Arg::new(FILE_VALUES_ID).long(FILE_VALUES_ID).hide(true);
-    let command =
-        command.arg(content.value_parser(move |_: &str| Ok::<_, Infallible>(values.clone())));
+    let content = Arg::new(FILE_VALUES_ID)
+        .long(FILE_VALUES_ID)
+        .hide(true)
+        .value_parser(move |_: &str| Ok::<_, Infallible>(values.clone()));
+    let command = command.arg(content);
+
     let parse = |without: Option<&clap::Id>| {
-        let used = flags.iter().filter(|flag| Some(&flag.id) != without);
-        let added = used
+        let added = flags
+            .iter()
+            .filter(|flag| Some(&flag.id) != without)
             .flat_map(|flag| flag.words.clone())
             .chain([format!("--{FILE_VALUES_ID}=").into()]);
         let mut line = words.clone();
         line.splice(1..1, added);
         command.clone().try_get_matches_from(line)
     };
+
     parse(None).map_err(|error| {
         // To find the wrong line, leave out one of the file's flags at a time until the error goes away.
         let is_same = |other: clap::Error| {
             other.kind() == error.kind() && describe(&other).contains(&subject(&error))
         };
-        match flags
+        let wrong_flag = flags
             .iter()
-            .find(|flag| !parse(Some(&flag.id)).is_err_and(is_same))
-        {
+            .find(|flag| !parse(Some(&flag.id)).is_err_and(is_same));
+        match wrong_flag {
             Some(flag) => ConfigArgsError::Value {
                 origin: flag.origin.clone(),
                 problem: describe(&error),
@@ -120,7 +132,7 @@ fn subject(error: &clap::Error) -> String {
         .get(ContextKind::InvalidArg)
         .map(ToString::to_string)
         .unwrap_or_default();
-    flags.split(", ").take(1).collect()
+    flags.split(", ").next().unwrap_or_default().to_owned()
 }
 
 /// Returns the first paragraph of `error` as one line.
@@ -128,8 +140,8 @@ fn describe(error: &clap::Error) -> String {
     let text = error.to_string();
     text.trim_start_matches("error: ")
         .split("\n\n")
-        .take(1)
-        .collect::<String>()
+        .next()
+        .unwrap_or_default()
         .replace("\n ", "")
 }
 
@@ -169,6 +181,7 @@ mod tests {
         let arrays = format!(
             "\u{feff}# A\n{common}cluster_start = [\n'a:1', # B\n'b:1',\n]\nhall = ['x', 'y']\ndry = true"
         );
+
         for content in [plain, arrays.replace('\n', "\r\n")] {
             let args = parse(&content, &[]).unwrap();
             assert_eq!(
@@ -176,6 +189,7 @@ mod tests {
                 (-1000, true, vec![1.0, 2.5])
             );
             assert_eq!(args.hall, ["x", "y"]);
+
             let config = args.node.config().unwrap();
             assert_eq!(
                 config.start_mode,

@@ -13,6 +13,8 @@ const RENAMED_SETTINGS: [(&str, &str); 7] = [
 
 /// Returns the old name of a setting, if the setting was renamed.
 pub(crate) fn old_name_of(setting: &str) -> Option<&'static str> {
-    let found = RENAMED_SETTINGS.iter().find(|(new, _)| *new == setting);
-    found.map(|(_, old)| *old)
+    RENAMED_SETTINGS
+        .iter()
+        .find(|(new, _)| *new == setting)
+        .map(|(_, old)| *old)
 }

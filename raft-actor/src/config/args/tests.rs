@@ -52,6 +52,7 @@ fn flags_override_variables_which_override_the_file_and_the_defaults() {
             config.max_pending_proposals,
         )
     };
+
     let path = Some(file.path());
     assert_eq!(timeout(&[], &[], None), (3600, 65_536));
     assert_eq!(timeout(&[], &[], path), (11, 5));
@@ -62,6 +63,7 @@ fn flags_override_variables_which_override_the_file_and_the_defaults() {
     );
     assert_eq!(timeout(&flags, &variables, path), (13, 5));
     assert_eq!(timeout(&flags, &[], None), (13, 65_536));
+
     let empty = [("RAFT_SESSION_TIMEOUT", "")];
     assert_eq!(
         timeout(&[], &empty, path),
@@ -138,13 +140,16 @@ fn every_start_can_be_selected_by_flag_variable_or_file() {
             ("--insecure".to_owned(), Some(text)),
             (format!("--config={}", file.path().display()), None),
         ] {
-            let variables =
-                |name: &str| Some(variable.filter(|_| name == "RAFT_CLUSTER_START")?.into());
+            let variables = |name: &str| match name {
+                "RAFT_CLUSTER_START" => variable.map(Into::into),
+                _ => None,
+            };
             let args = parse_args(&["--at=a:1", "--data=d", &flag]);
             let config = args.read_sources(Config::without_id(), variables);
             assert_eq!(config.unwrap().start_mode, expected, "{flag}");
         }
     }
+
     for wrong in ["", "leed", "join=", "a:1,,b:1", "1=a:1"] {
         let error = config_error_text(&[&format!("--cluster-start={wrong}")], &[], None);
         let names_forms = error.contains("lead or join=HOST:PORT");
@@ -153,6 +158,7 @@ fn every_start_can_be_selected_by_flag_variable_or_file() {
             "{error}"
         );
     }
+
     let error = config_error_text(&["--cluster-start=a:1"], &[], None);
     assert!(error.starts_with("at is not set"), "{error}");
 }
@@ -233,10 +239,10 @@ fn the_manual_lists_all_settings() {
         ..
     } in SETTINGS
     {
-        let range = ranges.iter().find(|range| range.setting_name == *name);
-        let range = range.map_or(String::new(), |range| {
-            format!("{}–{}", range.min, range.max)
-        });
+        let range = match ranges.iter().find(|range| range.setting_name == *name) {
+            Some(range) => format!("{}–{}", range.min, range.max),
+            None => String::new(),
+        };
         let row = format!("| {name} | {default} | {range} | {help}. |");
         assert_eq!(rows.next(), Some(&*row), "update docs/settings.md");
     }
@@ -294,6 +300,7 @@ fn the_error_for_an_invalid_value_names_the_expected_form() {
         let error = config_error_text(&[flag], &[], None);
         assert!(error.starts_with(expected), "{error}");
     }
+
     let file = temp_config_file("id = 1\nmax_pending_proposals = 1.5");
     let error = config_error_text(&[], &[], Some(file.path()));
     assert!(
@@ -342,6 +349,7 @@ fn tls_needs_three_files_and_the_error_names_the_missing_one() {
         ("ca.pem".into(), "1.pem".into(), "1.key".into())
     );
     assert_eq!(names.len(), 1);
+
     assert!(
         read_config(&[], &[], None)
             .unwrap()
@@ -349,6 +357,7 @@ fn tls_needs_three_files_and_the_error_names_the_missing_one() {
             .unwrap()
             .is_none()
     );
+
     let incomplete = "tls_ca is given, but tls_key is not: TLS needs tls_ca, tls_cert and tls_key";
     assert_eq!(
         config_error_text(&flags[..2], &[], None),
@@ -359,6 +368,7 @@ fn tls_needs_three_files_and_the_error_names_the_missing_one() {
         message.starts_with("RAFT_TLS_KEY: tls_key is given, but tls_ca is not"),
         "{message}"
     );
+
     let message = config_error_text(&["--tls-names=1=10.0.0.1"], &[], None);
     assert_eq!(
         message,
@@ -408,6 +418,7 @@ fn the_error_for_an_unknown_key_names_file_and_line() {
             .ends_with(":3: there is no setting \"sesion_timeout\": did you mean session_timeout?"),
         "{message}"
     );
+
     // `config`, the path of the configuration file, is not a valid key either.
     let nested = temp_config_file("config = \"other.toml\"");
     let message = config_error_text(&[], &[], Some(nested.path()));
@@ -415,12 +426,14 @@ fn the_error_for_an_unknown_key_names_file_and_line() {
         message.contains(":1: there is no setting \"config\": --help lists the settings"),
         "{message}"
     );
+
     let broken = temp_config_file("id = 1\nid = 2\n");
     let message = config_error_text(&[], &[], Some(broken.path()));
     assert!(
         message.contains(":2: ") && message.contains("duplicate"),
         "{message}"
     );
+
     let broken = temp_config_file("id = 1\n\ndata = [\n");
     assert!(
         config_error_text(&[], &[], Some(broken.path())).contains(":"),

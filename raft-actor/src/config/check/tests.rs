@@ -73,6 +73,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
                 "{name} {limit:?}"
             );
         }
+
         for beyond in below.into_iter().chain([above]) {
             assert_eq!(
                 setting_out_of_range(&set(valid_config(), beyond)),
@@ -81,6 +82,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
             );
         }
     }
+
     // The heartbeat interval must stay below the election timeout, so both are set together.
     let beat: Setter<Duration> = |config, beat| {
         let wait = (beat + 10 * MILLISECOND).min(DAY - TICK);
@@ -96,6 +98,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         DAY - 20 * MILLISECOND,
         DAY + NANOSECOND,
     );
+
     let shortest: Setter<Duration> =
         |config, min| config.election_timeout(min, (min + TICK).min(DAY));
     check_limits(
@@ -106,6 +109,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         DAY - 10 * MILLISECOND,
         DAY + NANOSECOND,
     );
+
     let longest: Setter<Duration> = |config, max| config.election_timeout(500 * MILLISECOND, max);
     check_limits(
         "election_timeout_max",
@@ -115,6 +119,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         DAY,
         DAY + NANOSECOND,
     );
+
     let command: Setter<usize> = Config::max_command_bytes;
     check_limits(
         "max_command_bytes",
@@ -124,6 +129,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         4 << 20,
         (4 << 20) + 1,
     );
+
     let count: Setter<usize> = |config, count| config.max_pending_proposals(count, 64 << 20);
     check_limits(
         "max_pending_proposals",
@@ -133,6 +139,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 24,
         (1 << 24) + 1,
     );
+
     let bytes: Setter<usize> = |config, bytes| config.max_pending_proposals(1, bytes);
     check_limits(
         "max_pending_proposal_bytes",
@@ -142,6 +149,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
+
     let wait: Setter<Duration> = Config::propose_timeout;
     check_limits(
         "propose_timeout",
@@ -151,6 +159,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         DAY,
         DAY + NANOSECOND,
     );
+
     let session: Setter<Duration> = Config::session_timeout;
     let least = 10_000 * MILLISECOND;
     let most = 30 * DAY;
@@ -162,6 +171,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         most,
         most + NANOSECOND,
     );
+
     let entries: Setter<u64> = |config, every_entries| {
         config.snapshots(SnapshotPolicy {
             every_entries,
@@ -176,6 +186,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
+
     let size: Setter<u64> = |config, every_bytes| {
         config.snapshots(SnapshotPolicy {
             every_bytes,
@@ -190,6 +201,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
+
     let margin: Setter<u64> = |config, margin_entries| {
         config.snapshots(SnapshotPolicy {
             margin_entries,
@@ -204,6 +216,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
+
     let kept: Setter<u64> = |config, entries| config.retention(entries);
     check_limits(
         "retention_entries",
@@ -213,6 +226,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
+
     let behind: Setter<usize> = Config::max_unapplied_bytes;
     check_limits(
         "max_unapplied_bytes",
@@ -222,6 +236,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
+
     let rate: Setter<u64> = |config, rate| config.max_snapshot_bytes_per_second(rate);
     check_limits(
         "max_snapshot_bytes_per_second",
@@ -231,6 +246,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
+
     let drift: Setter<Duration> = |config, drift| config.lease_reads(drift);
     check_limits(
         "lease_clock_drift",
@@ -345,6 +361,7 @@ fn wildcard_addresses_are_rejected_as_node_addresses() {
             matches!(result, Err(ConfigError::OwnAddress { setting: "at", .. })),
             "{result:?}"
         );
+
         let result = valid_config().advertise(address).validate();
         let is_advertised = matches!(
             result,
@@ -354,6 +371,7 @@ fn wildcard_addresses_are_rejected_as_node_addresses() {
             })
         );
         assert!(is_advertised, "{result:?}");
+
         for listed in [NodeId(1), NodeId(2)] {
             let other = NodeId(3 - listed.0);
             let config = Config::new(NodeId(1)).peers([(listed, address), (other, "h:1")]);
@@ -363,6 +381,7 @@ fn wildcard_addresses_are_rejected_as_node_addresses() {
             };
             assert_eq!(config.validate(), Err(expected));
         }
+
         // If a different address is advertised, the wildcard address only determines where the node listens.
         assert!(Config::at(address).advertise("h:1").validate().is_ok());
         let listed = Config::new(NodeId(1)).peers([(NodeId(1), address)]);
@@ -387,16 +406,19 @@ fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
             .validate()
             .is_ok()
     );
+
     let flags = SettingSyntax::CommandLineFlags.own_address_error("at", "[::]:7001");
     assert!(
         flags.contains("for example --at 10.0.0.2:7001, and add --listen [::]:7001"),
         "{flags}"
     );
+
     let listed = SettingSyntax::CommandLineFlags.listed_address_error(NodeId(1), "0.0.0.0:7001");
     assert!(
         listed.contains("for example 10.0.0.2:7001, and start node 1 with --listen 0.0.0.0:7001"),
         "{listed}"
     );
+
     let url = SettingSyntax::ConfigMethods.own_address_error("at", "http://node-1:7001");
     assert_eq!(
         url,

@@ -27,8 +27,10 @@ impl<P: ApplierPorts> Applier<P> {
     /// Applies entries for at most one time slice, and schedules the rest for later.
     pub(crate) fn apply_committed(&mut self) {
         if self.has_ended || self.replica.borrow().is_halted {
-            return self.answer_reads();
+            self.answer_reads();
+            return;
         }
+
         let began = self.ports.now();
         let mut settled = Vec::new();
         if let Err(failure) = self.apply_batch(began, &mut settled) {
@@ -37,6 +39,7 @@ impl<P: ApplierPorts> Applier<P> {
             if matches!(failure, NodeFailure::StateMachine { index, .. } if index < last) {
                 self.ports.send_to_node(FromDelivery::BatchFailed(last));
             }
+
             if self.report_damage() || self.replica.borrow().is_outvoted() {
                 tracing::error!(
                     "this node applies nothing more until it is rebuilt or restarted: {failure}"
@@ -45,15 +48,19 @@ impl<P: ApplierPorts> Applier<P> {
             } else {
                 self.fail(failure);
             }
+
             if self.is_on_disk {
                 // The transaction was rolled back, so nothing of this batch may be published.
-                return self.answer_reads();
+                self.answer_reads();
+                return;
             }
         }
+
         let ended = self.ports.now();
         if ended >= began + SLOW_TIME_SLICE {
             self.expects_slow_commands_until = ended + SLOW_COMMAND_MEMORY;
         }
+
         let progress = self.replica.borrow().progress();
         let has_advanced = self.published_progress != progress;
         // A caller on another thread must see the new progress when it receives its answer. On the same thread, no
@@ -67,6 +74,7 @@ impl<P: ApplierPorts> Applier<P> {
         if self.shares_caller_thread {
             self.publish_if_changed(progress);
         }
+
         if has_advanced {
             let now = self.ports.now();
             self.metrics.applied(now.saturating_duration_since(began));
@@ -91,6 +99,7 @@ impl<P: ApplierPorts> Applier<P> {
         let Some(mut run) = self.next_run(replica) else {
             return Ok(());
         };
+
         let checkpoint = self
             .is_checkpoint_wanted
             .then(|| replica.capture_checkpoint());
@@ -101,42 +110,46 @@ impl<P: ApplierPorts> Applier<P> {
             loop {
                 // If the state machine needs a larger stack, that stack is allocated once for the whole run.
                 stack::with_machine_stack(|| self.apply(replica, batch, &run, began, settled))?;
-                if run
-                    .last()
-                    .is_none_or(|last| last.id.index <= replica.last_applied().index)
-                {
+                let applied = replica.last_applied().index;
+                if run.last().is_none_or(|last| last.id.index <= applied) {
                     self.committed_batches.pop_front();
                     self.memory.record_applied(&run);
                 }
-                match self.next_run(replica) {
-                    Some(next)
-                        if !batch.is_full()
-                            && !self.is_at_marker
-                            && first > replica.notes.failed_batch
-                            && !self.is_time_up(began) =>
-                    {
-                        run = next
-                    }
-                    Some(_) => break self.resume_later(),
-                    None => break,
+
+                let Some(next) = self.next_run(replica) else {
+                    break;
+                };
+                let ends_batch = batch.is_full()
+                    || self.is_at_marker
+                    || first <= replica.notes.failed_batch
+                    || self.is_time_up(began);
+                if ends_batch {
+                    self.resume_later();
+                    break;
                 }
+                run = next;
             }
             Ok(())
         })?;
-        if std::mem::take(&mut self.is_at_marker) && replica.has_machine() {
+
+        let was_at_marker = std::mem::take(&mut self.is_at_marker);
+        if was_at_marker && replica.has_machine() {
             // Pinning can clone the state, and no comparison waits for a marker from before this start.
-            let message = match replica.last_applied() <= replica.last_at_start {
-                true => FromDelivery::OldMarker(replica.ledger.log_time_ms()),
-                false => FromDelivery::Pinned(Box::new(replica.pin())),
+            let message = if replica.last_applied() <= replica.last_at_start {
+                FromDelivery::OldMarker(replica.ledger.log_time_ms())
+            } else {
+                FromDelivery::Pinned(Box::new(replica.pin()))
             };
             self.ports.send_to_node(message);
         }
+
         if let Some(journal) = &mut replica.journal {
             self.memory
                 .add_growth(std::mem::take(&mut journal.new_bytes));
         }
-        if let Some(checkpoint) =
-            checkpoint.filter(|it| it.last_index() < replica.last_applied().index)
+
+        if let Some(checkpoint) = checkpoint
+            && checkpoint.last_index() < replica.last_applied().index
         {
             self.is_checkpoint_wanted = false;
             let checkpoint = replica.check_files(checkpoint);
@@ -153,10 +166,11 @@ impl<P: ApplierPorts> Applier<P> {
         {
             return None;
         }
+
         let through = match self.committed_batches.front() {
-            Some(run) => match run.first().filter(|first| first.id.index > next) {
-                Some(first) => first.id.index.prev(),
-                None => return Some(Arc::clone(run)),
+            Some(run) => match run.first() {
+                Some(first) if first.id.index > next => first.id.index.prev(),
+                _ => return Some(Arc::clone(run)),
             },
             None => self.commit_index,
         };
@@ -174,44 +188,48 @@ impl<P: ApplierPorts> Applier<P> {
         settled: &mut Outcomes,
     ) -> Result<(), NodeFailure> {
         let start = run.partition_point(|entry| entry.id.index <= replica.last_applied().index);
-        let mut end = start;
         let has_callers = !self.memory.proposals.lock().is_empty();
         if has_callers {
             settled.reserve(run.len() - start);
         }
+
         let is_slow = began < self.expects_slow_commands_until;
+        let mut end = start;
         for entry in &run[start..] {
             // Reading the clock costs as much as applying a small command, so it is not read after every entry. But
             // it is read often at first, because one large command can exceed the time slice.
             let done = end - start;
             let checks_clock =
                 is_slow || done.is_power_of_two() || done.is_multiple_of(ENTRIES_PER_CLOCK_CHECK);
-            if checks_clock && done > 0 && self.is_time_up(began)
-                || batch.is_full()
-                || replica.check_stall(entry)
-            {
+            let is_time_up = checks_clock && done > 0 && self.is_time_up(began);
+            if is_time_up || batch.is_full() || replica.check_stall(entry) {
                 break;
             }
+
             end += 1;
             let settlement = replica.apply(entry, batch)?;
             self.digests.push(entry.id.index, replica.ledger.digest());
             if has_callers {
                 settled.push((entry.id, settlement));
             }
+
             self.is_at_marker = crate::ledger::empty::is_marker(entry);
             if self.is_at_marker || entry.id.index <= replica.notes.failed_batch {
                 break;
             }
         }
+
         self.ports.log().recent.borrow_mut().extend(run, start..end);
         Ok(())
     }
 
     /// Requests entries from the log, unless a read is already in progress.
     fn read_log(&mut self, from: LogIndex, through: LogIndex) {
-        if std::mem::replace(&mut self.is_reading_log, true) {
+        if self.is_reading_log {
             return;
         }
+
+        self.is_reading_log = true;
         self.ports.read(ReadEntries {
             from,
             through,
@@ -246,9 +264,11 @@ impl<P: ApplierPorts> Applier<P> {
         if self.has_ended || self.applied_index() >= last.index {
             return;
         }
+
         for run in self.committed_batches.drain(..) {
             self.memory.record_applied(&run);
         }
+
         let began = self.ports.now();
         self.memory.direct_reads.publish(None, None);
         let restored = self
@@ -256,31 +276,38 @@ impl<P: ApplierPorts> Applier<P> {
             .borrow_mut()
             .restore(self.snapshots.as_ref(), last);
         if let Err(why) = restored {
-            let index = last.index;
-            let message = format!("cannot restore the snapshot: {why}");
-            return self.fail(NodeFailure::StateMachine { index, message });
+            self.fail(NodeFailure::StateMachine {
+                index: last.index,
+                message: format!("cannot restore the snapshot: {why}"),
+            });
+            return;
         }
+
         self.replica.borrow_mut().is_halted = false;
         self.publish_database();
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");
+
         self.digests.forget_reports();
         self.commit_index = self.commit_index.max(last.index);
         // Clear the cached entries: the snapshot has replaced the old log, and does not record which of the old
         // commands were skipped, for example as duplicates.
         self.ports.log().recent.borrow_mut().clear();
         self.set_log_start(last.index.next(), last);
+
         let cluster = self.replica.borrow().snapshot_cluster_id;
         let bytes = snapshot_file::size_bytes(self.snapshots.as_ref(), last);
         self.ports
             .send_to_node(FromDelivery::Restored { cluster, bytes });
+
         let mut answers = self.new_answers();
         let covered = self.memory.proposals.lock().take_through(last.index);
         for proposal in covered {
-            let at = last;
             let replica = self.replica.borrow();
             match proposal.id().map(|id| replica.ledger.lookup(id)) {
-                Some(Lookup::Found(outcome)) => answers.resolve(proposal, Settled { at, outcome }),
+                Some(Lookup::Found(outcome)) => {
+                    answers.resolve(proposal, Settled { at: last, outcome })
+                }
                 _ => answers.on_unknown(proposal, UnknownCause::Compacted),
             }
         }

@@ -64,6 +64,7 @@ impl Digests {
         if index != self.last_index.next() {
             self.own_digests.clear();
         }
+
         self.last_index = index;
         self.own_digests.push_back(digest);
         if self.own_digests.len() > MAX_OWN_DIGESTS {
@@ -79,9 +80,11 @@ impl Digests {
 
     /// Returns the next digest for the leader to announce, or `None` if nothing was applied since the last one.
     pub(crate) fn next_announcement(&mut self) -> Option<(LogIndex, u128)> {
-        let digest = self
-            .digest_at(self.last_index)
-            .filter(|_| self.last_index > self.last_announced_index)?;
+        if self.last_index <= self.last_announced_index {
+            return None;
+        }
+
+        let digest = self.digest_at(self.last_index)?;
         self.last_announced_index = self.last_index;
         self.record_own(self.last_index, digest);
         Some((self.last_index, digest))
@@ -97,9 +100,11 @@ impl Digests {
     ) {
         let too_old = index.0 + MAX_OWN_DIGESTS as u64 <= self.last_index.0;
         let known = self.reported.contains_key(&index);
-        if too_old || (!announced && !known && self.reported.len() >= MAX_COMPARED_ENTRIES) {
+        let is_full = self.reported.len() >= MAX_COMPARED_ENTRIES;
+        if too_old || (is_full && !announced && !known) {
             return;
         }
+
         self.record(from, index, report);
         if announced && index > self.last_answered_index && !self.unanswered.contains(&index) {
             self.unanswered.push(index);
@@ -137,8 +142,11 @@ impl Digests {
     }
 
     fn record_own(&mut self, index: LogIndex, digest: u128) {
-        let is_vote = true;
-        self.record(self.own_id, index, DigestReport { digest, is_vote });
+        let report = DigestReport {
+            digest,
+            is_vote: true,
+        };
+        self.record(self.own_id, index, report);
     }
 
     fn record(&mut self, from: NodeId, index: LogIndex, report: DigestReport) {
@@ -167,6 +175,7 @@ impl Digests {
                 self.unanswered.push(index);
                 continue;
             }
+
             self.last_answered_index = self.last_answered_index.max(index);
             if let Some(digest) = self.digest_at(index) {
                 self.record_own(index, digest);
@@ -179,15 +188,18 @@ impl Digests {
     /// Returns the last entry at which a majority of `voters` has the same digest as this node. A sole voter does not
     /// confirm itself.
     pub(crate) fn last_confirmed(&self, voters: &BTreeSet<NodeId>) -> Option<LogIndex> {
+        if voters.len() <= 1 {
+            return None;
+        }
+
         let confirms = |reported| {
             let found = compare_digests(reported, self.own_id, voters, true);
             matches!(found, Comparison::Majority { own_digest, majority_digest } if own_digest == majority_digest)
         };
-        let last = self
-            .reported
+        self.reported
             .iter()
-            .rfind(|(_, reported)| confirms(reported));
-        last.map(|(index, _)| *index).filter(|_| voters.len() > 1)
+            .rfind(|(_, reported)| confirms(reported))
+            .map(|(index, _)| *index)
     }
 
     /// Compares the digests of `voters`. If no majority agrees, the node reports the disagreement but keeps running. For
@@ -209,14 +221,14 @@ impl Digests {
             all_reported && digests.all(|digest| Some(digest) == first)
         };
         let agreed = self.reported.iter().rfind(|(_, reported)| agree(reported));
-        if let Some(index) = agreed.map(|(index, _)| *index) {
+        if let Some((&index, _)) = agreed {
             self.reported = self.reported.split_off(&index);
         }
+
         // A majority that agrees on an entry also agrees on all entries before it.
         let mut last_agreed = None;
-        let mut differ = None;
-        for (index, reported) in &self.reported {
-            let index = *index;
+        let mut differ: Option<(LogIndex, bool)> = None;
+        for (&index, reported) in &self.reported {
             match compare_digests(reported, self.own_id, voters, is_copy) {
                 Comparison::Majority {
                     own_digest: own,
@@ -228,14 +240,19 @@ impl Digests {
                         majority,
                     });
                 }
-                Comparison::Majority { .. } => (last_agreed, differ) = (Some(index), None),
+                Comparison::Majority { .. } => {
+                    last_agreed = Some(index);
+                    differ = None;
+                }
                 Comparison::NoMajority { is_final } => {
-                    let before = differ.filter(|(_, before)| *before || !is_final);
-                    differ = before.or(Some((index, is_final)));
+                    if differ.is_none_or(|(_, was_final)| is_final && !was_final) {
+                        differ = Some((index, is_final));
+                    }
                 }
                 Comparison::Inconclusive => {}
             }
         }
+
         Ok(self
             .disagreement
             .record_comparison(now, last_agreed, differ))
@@ -270,15 +287,19 @@ fn compare_digests(
     let Some(own_digest) = reported.get(&own_id).map(|it| it.digest) else {
         return Comparison::Inconclusive;
     };
+
     let reports = voters.iter().filter_map(|voter| reported.get(voter));
     let count = |digest: u128| {
-        let counts = |it: &&DigestReport| it.digest == digest && (it.is_vote || counts_all);
-        reports.clone().filter(counts).count()
+        reports
+            .clone()
+            .filter(|report| report.digest == digest && (report.is_vote || counts_all))
+            .count()
     };
     let digests = reports.clone().map(|it| it.digest);
     let Some(majority) = digests.clone().max_by_key(|digest| count(*digest)) else {
         return Comparison::Inconclusive;
     };
+
     let missing = voters.len() - digests.clone().count();
     let needed = raft_core::quorum::majority(voters.len());
     // A sole voter may be the one that is wrong, so it cannot outvote a learner.
@@ -307,8 +328,10 @@ mod tests {
     });
 
     fn vote(digest: u128) -> DigestReport {
-        let is_vote = true;
-        DigestReport { digest, is_vote }
+        DigestReport {
+            digest,
+            is_vote: true,
+        }
     }
 
     fn node_digests(own: u64, through: u64, digest: impl Fn(u64) -> u128) -> Digests {
@@ -324,6 +347,7 @@ mod tests {
         let mut sent: Vec<(NodeId, LogIndex, u128, bool)> = Vec::new();
         let (index, digest) = nodes[0].next_announcement().unwrap();
         sent.push((nodes[0].own_id, index, digest, true));
+
         while let Some((from, index, digest, announced)) = sent.pop() {
             for node in nodes.iter_mut().filter(|node| node.own_id != from) {
                 node.record_peer_digest(from, index, vote(digest), announced);
@@ -331,6 +355,7 @@ mod tests {
                 sent.extend(answers.into_iter().map(|(i, d)| (node.own_id, i, d, false)));
             }
         }
+
         let voters = nodes.iter().map(|node| node.own_id).collect();
         let check = |node: &mut Digests| {
             node.check_divergence(&voters, false, Instant::now())
@@ -345,6 +370,7 @@ mod tests {
         let bad = |index: u64| u128::from(index) + u128::from(index >= 7);
         let mut same = [1, 2, 3].map(|id| node_digests(id, 9, good));
         assert!(exchange_digests(&mut same).iter().all(Result::is_ok));
+
         for wrong in 1..=3 {
             let digest = |id| move |i| if id == wrong { bad(i) } else { good(i) };
             let mut nodes = [1, 2, 3].map(|id| node_digests(id, 9, digest(id)));
@@ -374,6 +400,7 @@ mod tests {
                 node.record_peer_digest(NodeId(2), LogIndex(far), vote(0), index % 2 == 0);
             }
         }
+
         assert_eq!(
             exchange_digests(&mut nodes),
             [Ok(()), Ok(()), DIVERGED_FAILURE]
@@ -397,6 +424,7 @@ mod tests {
             }
             digests
         };
+
         let check = |is_copy| after([9, 9]).check_divergence(&voters, is_copy, Instant::now());
         assert_eq!(check(false), Ok(Some((LogIndex::ZERO, LogIndex(9)))));
         assert_eq!(check(true).map(drop), DIVERGED_FAILURE);
@@ -415,17 +443,16 @@ mod tests {
         let mut answers = digests.take_due_digests();
         answers.sort_unstable();
         assert_eq!(answers, [(LogIndex(8), 8), (LogIndex(9), 9)]);
+
         digests.record_peer_digest(NodeId(2), LogIndex(9), vote(9), true);
         digests.record_peer_digest(NodeId(2), LogIndex(7), vote(7), true);
         assert_eq!(digests.take_due_digests(), []);
     }
 
     fn replicas_differ_warning(agreed: u64, index: u64) -> Option<HealthWarning> {
-        let agreed = LogIndex(agreed);
-        let index = LogIndex(index);
         Some(HealthWarning::ReplicasDiffer {
-            agreed,
-            index,
+            agreed: LogIndex(agreed),
+            index: LogIndex(index),
             is_in_minority: false,
         })
     }
@@ -437,6 +464,7 @@ mod tests {
         let mut nodes = [1, 2, 3].map(|id| node_digests(id, 6, differ(id)));
         assert!(exchange_digests(&mut nodes).iter().all(Result::is_ok));
         assert!(nodes.iter().all(|node| node.warning().is_none()));
+
         for through in 7..=9 {
             for (node, id) in nodes.iter_mut().zip(1..) {
                 node.push(LogIndex(through), differ(id)(through));
@@ -450,6 +478,7 @@ mod tests {
                     .all(|node| node.warning() == replicas_differ_warning(6, 7))
             );
         }
+
         // Node 3 takes over the state of node 1.
         for (node, id) in nodes.iter_mut().zip([1, 2, 1]) {
             node.push(LogIndex(10), differ(id)(10));
@@ -471,6 +500,7 @@ mod tests {
             Ok(())
         );
         assert!(digests.disagreement.differ_since.is_some());
+
         digests.next_announcement();
         digests.record_peer_digest(NodeId(3), LogIndex(9), vote(9), false);
         assert_eq!(
@@ -488,6 +518,7 @@ mod tests {
         let digest = |id| move |index| u128::from(index) + u128::from(id > 3);
         let mut nodes = [1, 2, 3, 4, 5, 6].map(|id| node_digests(id, 9, digest(id)));
         exchange_digests(&mut nodes);
+
         for (node, id) in nodes.iter_mut().zip(1..) {
             let expected = if id > 3 { DIVERGED_FAILURE } else { Ok(()) };
             assert_eq!(
@@ -504,14 +535,17 @@ mod tests {
         let mut late = node_digests(2, 5, u128::from);
         late.record_peer_digest(NodeId(1), LogIndex(7), vote(7), true);
         assert_eq!(late.take_due_digests(), []);
+
         late.push(LogIndex(6), 6);
         late.push(LogIndex(7), 7);
         assert_eq!(late.take_due_digests(), [(LogIndex(7), 7)]);
         assert_eq!(late.take_due_digests(), []);
+
         // A restored snapshot leaves a gap, and the digests before the gap are no longer known.
         late.push(LogIndex(70_000), 1);
         late.record_peer_digest(NodeId(1), LogIndex(69_000), vote(7), true);
         assert_eq!(late.take_due_digests(), []);
+
         let own_digests = late.reported.len();
         for index in 0..1000 {
             late.record_peer_digest(NodeId(3), LogIndex(80_000 + index), vote(0), index % 2 == 0);

@@ -29,7 +29,8 @@ impl<P: ApplierPorts> Applier<P> {
     pub(super) fn set_notes(&mut self, notes: Notes) {
         let before = std::mem::replace(&mut self.replica.borrow_mut().notes, notes);
         self.digests.set_tied(notes.differs_at.is_some());
-        if (before.outvoted_at, before.is_rebuilding) != (notes.outvoted_at, notes.is_rebuilding) {
+
+        if before.outvoted_at != notes.outvoted_at || before.is_rebuilding != notes.is_rebuilding {
             self.digests.forget_reports();
             self.publish_outvoting();
             self.resume_later();
@@ -39,8 +40,10 @@ impl<P: ApplierPorts> Applier<P> {
     fn publish_outvoting(&mut self) {
         let mut progress = self.published_progress;
         let replica = self.replica.borrow();
-        (progress.is_outvoted, progress.is_halted) = (replica.is_outvoted(), replica.is_halted);
+        progress.is_outvoted = replica.is_outvoted();
+        progress.is_halted = replica.is_halted;
         drop(replica);
+
         self.publish_if_changed(progress);
     }
 
@@ -60,6 +63,7 @@ impl<P: ApplierPorts> Applier<P> {
             self.digest_announced_at = now;
             self.send_digest(index, digest, true);
         }
+
         self.repeat_digest_if_idle(now);
         self.compare_digests(now);
     }
@@ -67,12 +71,13 @@ impl<P: ApplierPorts> Applier<P> {
     /// Repeats this node's digest while the cluster is idle. The leader then announces no digests, but all nodes are at
     /// the same entry. The repeated digests let a node notice that it has diverged before a restart.
     fn repeat_digest_if_idle(&mut self, now: Instant) {
-        let (index, (before, since)) = (self.applied_index(), self.idle_since);
+        let index = self.applied_index();
+        let (before, since) = self.idle_since;
         if index != before {
             self.idle_since = (index, now);
         } else if now >= since + IDLE_DIGEST_INTERVAL && self.replica.borrow().has_machine() {
             let digest = self.replica.borrow().ledger.digest();
-            self.idle_since.1 = now;
+            self.idle_since = (index, now);
             self.digests.record_own_digest(index, digest);
             self.send_digest(index, digest, false);
         }
@@ -81,22 +86,28 @@ impl<P: ApplierPorts> Applier<P> {
     /// Returns the notes, unless the state is about to be replaced and its digests therefore mean nothing.
     fn notes_for_digests(&self) -> Option<Notes> {
         let replica = self.replica.borrow();
-        (!replica.notes.is_rebuilding && !replica.is_halted).then_some(replica.notes)
+        if replica.notes.is_rebuilding || replica.is_halted {
+            return None;
+        }
+        Some(replica.notes)
     }
 
     pub(super) fn compare_digests(&mut self, now: Instant) {
         let Some(notes) = self.notes_for_digests() else {
             return;
         };
+
         for (index, digest) in self.digests.take_due_digests() {
             self.send_digest(index, digest, false);
         }
+
         if notes.outvoted_at.is_some() {
             if let Some(index) = self.digests.last_confirmed(&self.voters) {
                 self.ports.send_to_node(FromDelivery::ResponsesAgree(index));
             }
             return;
         }
+
         match self
             .digests
             .check_divergence(&self.voters, notes.is_copy, now)
@@ -120,8 +131,10 @@ impl<P: ApplierPorts> Applier<P> {
         };
         if notes.is_copy || notes.outvoted_at.is_some() {
             let message = FromDelivery::DigestWithoutVote(index, digest, announced);
-            return self.ports.send_to_node(message);
+            self.ports.send_to_node(message);
+            return;
         }
+
         let frame = Frame::Digest {
             index,
             digest,
@@ -142,26 +155,32 @@ impl<P: ApplierPorts> Applier<P> {
         if request.snapshot.index <= applied || is_catching_up {
             return Err(SetAsideError::Outdated(applied));
         }
+
         let replica = Rc::clone(&self.replica);
         let snapshots = self.snapshots.clone();
         let check =
             |replica: &mut Replica| replica.check_restore(snapshots.as_ref(), request.snapshot);
+
         if !self.is_on_disk {
-            let (replica, mut state) = (&mut *replica.borrow_mut(), Vec::new());
+            let replica = &mut *replica.borrow_mut();
+            let mut state = Vec::new();
             replica.write_state(&mut state)?;
             self.save(
                 request,
                 SavedState::Snapshot(&mut |to| to.write_all(&state)),
             )?;
+
             let checked = check(replica);
             if let Err(why) = replica.put_back(&state) {
-                let message = format!("it cannot restore its own snapshot: {why}");
-                let index = applied;
-                self.fail(NodeFailure::StateMachine { index, message });
+                self.fail(NodeFailure::StateMachine {
+                    index: applied,
+                    message: format!("it cannot restore its own snapshot: {why}"),
+                });
                 return Err(SetAsideError::Restore(why));
             }
             return checked.map_err(SetAsideError::Restore);
         }
+
         check(&mut replica.borrow_mut()).map_err(SetAsideError::RestoreDatabase)?;
         if !request.is_damaged && !replica.borrow().is_halted {
             let write = &mut |to: &mut dyn std::io::Write| replica.borrow_mut().write_state(to);
@@ -171,6 +190,7 @@ impl<P: ApplierPorts> Applier<P> {
                 saved => return saved,
             }
         }
+
         self.halt();
         replica.borrow_mut().close();
         self.save(request, SavedState::Files)

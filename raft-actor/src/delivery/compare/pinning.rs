@@ -14,18 +14,23 @@ impl Replica {
     /// Pins the state for its fingerprint.
     pub(crate) fn pin(&mut self) -> PinnedState {
         let pinned = self.call_machine(|machine| with_large_stack(|| machine.fingerprint()));
-        let writer =
-            pinned.and_then(|it| it.transpose().map_err(|error| self.record_error(&error)));
+        let writer = match pinned {
+            Ok(Some(Ok(writer))) => Ok(writer),
+            Ok(Some(Err(error))) => Err(self.record_error(&error)),
+            Ok(None) => Ok(None),
+            Err(panic) => Err(panic),
+        };
+
         PinnedState {
             index: self.last_applied().index,
             log_time_ms: self.ledger.log_time_ms(),
             digest: self.ledger.digest(),
-            writer: writer.map(|writer| DropOnLargeStack(writer.flatten())),
+            writer: writer.map(DropOnLargeStack),
         }
     }
 
     pub(crate) fn has_fingerprints(&mut self) -> bool {
-        !self.pin().writer.is_ok_and(|writer| writer.0.is_none())
+        !matches!(self.pin().writer, Ok(DropOnLargeStack(None)))
     }
 
     /// Whether the state may be wrong, so that nothing that depends on it may reach a caller or a subscriber.
@@ -35,7 +40,8 @@ impl Replica {
 
     /// Whether a rebuild has stopped applying, so that the leader's snapshot can be newer than the state.
     pub(crate) fn awaits_rebuild(&self) -> bool {
-        self.notes.is_rebuilding && self.notes.outvoted_at <= Some(self.last_applied().index)
+        let applied = self.last_applied().index;
+        self.notes.is_rebuilding && self.notes.outvoted_at.is_none_or(|index| index <= applied)
     }
 
     /// Whether a rebuild waits for the state to reach the entry at which it has differed.
@@ -50,6 +56,7 @@ impl Replica {
                 "this program does not support the cluster's version",
             ));
         }
+
         let written = self.call_machine(|machine| with_large_stack(|| machine.snapshot()(to)));
         written.map_err(io::Error::other)?.unwrap_or(Ok(()))
     }
@@ -68,6 +75,7 @@ impl Replica {
                 return Err(format!("this program does not support {versions}"));
             }
             let mut from = opened.machine_reader.ok_or("it has no state")?;
+
             let own = std::mem::replace(&mut replica.ledger, opened.ledger);
             let restored = match replica.journal {
                 Some(_) => {

@@ -23,34 +23,39 @@ pub(crate) enum SavedState<'a> {
 
 /// Whether a state was set aside in this data folder.
 pub(crate) fn exists(data_dir: &Path) -> bool {
-    let mut files = data_dir
-        .join(FOLDER)
-        .read_dir()
-        .into_iter()
-        .flatten()
-        .flatten();
-    files.any(|file| file.file_name() != PARTIAL_NAME)
+    let Ok(files) = data_dir.join(FOLDER).read_dir() else {
+        return false;
+    };
+    files.flatten().any(|file| file.file_name() != PARTIAL_NAME)
 }
 
 /// Saves the state after the entry at `index`. Blocks until it is durable.
 pub(crate) fn save(data_dir: &Path, index: LogIndex, state: SavedState<'_>) -> io::Result<()> {
     let folder = data_dir.join(FOLDER);
     let partial = folder.join(PARTIAL_NAME);
-    let remove_partial =
-        || drop(fs::remove_file(&partial).or_else(|_| fs::remove_dir_all(&partial)));
+    let remove_partial = || {
+        if fs::remove_file(&partial).is_err() {
+            let _ = fs::remove_dir_all(&partial);
+        }
+    };
     fs::create_dir_all(&folder)?;
     remove_partial();
+
     let written = match state {
-        SavedState::Snapshot(write) => {
-            let mut options = platform::file_options(0o600);
-            let file = options.write(true).create_new(true).open(&partial);
-            file.and_then(|file| write_and_sync(file, write))
-        }
+        SavedState::Snapshot(write) => platform::file_options(0o600)
+            .write(true)
+            .create_new(true)
+            .open(&partial)
+            .and_then(|file| write_and_sync(file, write)),
         SavedState::Files => StateFolders::new(data_dir)
             .copy_current(&partial)
             .map_err(io::Error::other),
     };
-    written.inspect_err(|_| remove_partial())?;
+    if let Err(error) = written {
+        remove_partial();
+        return Err(error);
+    }
+
     // An earlier attempt or an older release may have saved another state under the same index.
     let mut path = folder.join(format!("entry-{index}"));
     for number in 2.. {
@@ -59,6 +64,7 @@ pub(crate) fn save(data_dir: &Path, index: LogIndex, state: SavedState<'_>) -> i
         }
         path.set_extension(u32::to_string(&number));
     }
+
     fs::rename(&partial, &path)?;
     platform::sync_folder(&folder)?;
     platform::sync_folder(data_dir)?;
@@ -85,6 +91,7 @@ mod tests {
         let folder = dir.path().join(FOLDER);
         fs::create_dir_all(folder.join(PARTIAL_NAME)).unwrap();
         assert!(!exists(dir.path()));
+
         for state in ["first", "second"] {
             let write = &mut |to: &mut dyn Write| to.write_all(state.as_bytes());
             save(dir.path(), LogIndex(7), SavedState::Snapshot(write)).unwrap();

@@ -67,18 +67,22 @@ pub(crate) struct CallResult {
 pub(super) fn read_records(disk: &dyn DiskHook, from: u64) -> Result<Vec<BatchRecord>, Fatal> {
     let mut lowest = from;
     let decode = |value: Vec<u8>| {
-        let body = value.strip_prefix(&[RECORD_FORMAT]);
-        let record = body.and_then(|body| rmp_serde::from_slice::<BatchRecord>(body).ok());
-        let record = record.ok_or_else(|| {
-            damaged_database("a record is damaged, or comes from a newer program")
-        })?;
-        if std::mem::replace(&mut lowest, record.last.saturating_add(1)) > record.last {
+        let record = value
+            .strip_prefix(&[RECORD_FORMAT])
+            .and_then(|body| rmp_serde::from_slice::<BatchRecord>(body).ok())
+            .ok_or_else(|| {
+                damaged_database("a record is damaged, or comes from a newer program")
+            })?;
+
+        if record.last < lowest {
             return Err(
                 "`records` must begin at `from`, and follow the numerical order of the keys".into(),
             );
         }
+        lowest = record.last.saturating_add(1);
         Ok(record)
     };
+
     disk.records(from)?.into_iter().map(decode).collect()
 }
 
@@ -109,26 +113,27 @@ impl Batch<'_> {
         call: MachineCall<'_>,
         deadline_ms: &mut Option<u64>,
     ) -> Result<Bytes, ApplyError> {
-        let mut answer = Ok(Bytes::new());
-        match (self, machine) {
-            (Self::InMemory, None) => {}
-            (Self::InMemory, Some(machine)) => {
+        match self {
+            Self::InMemory => {
+                let Some(machine) = machine else {
+                    return Ok(Bytes::new());
+                };
+
+                let mut answer = Ok(Bytes::new());
                 match call {
                     MachineCall::Apply(at, command) => answer = machine.apply(at, command),
                     MachineCall::Deadline(at) => machine.on_deadline(at),
                     MachineCall::VersionChanged(from, to) => machine.version_changed(from, to),
                 }
                 *deadline_ms = machine.next_deadline();
+                answer
             }
-            (
-                Self::Recording {
-                    transaction,
-                    results,
-                    bytes,
-                },
-                _,
-            ) => {
-                answer = transaction.call(call);
+            Self::Recording {
+                transaction,
+                results,
+                bytes,
+            } => {
+                let answer = transaction.call(call);
                 let response = match &answer {
                     Ok(response) => response.to_vec(),
                     Err(error) if error.is_fatal => return answer,
@@ -137,25 +142,27 @@ impl Batch<'_> {
                 *deadline_ms = transaction
                     .next_deadline()
                     .map_err(ApplyError::of_database)?;
+
                 *bytes += response.len() + size_of::<CallResult>();
                 results.push(CallResult {
                     is_refusal: answer.is_err(),
                     response: ByteBuf::from(response),
                     deadline_ms: *deadline_ms,
                 });
+                answer
             }
-            (Self::Replaying(results), _) => {
+            Self::Replaying(results) => {
                 let result = results
                     .next()
                     .ok_or_else(|| ApplyError::fatal("no record"))?;
                 *deadline_ms = result.deadline_ms;
-                answer = match result.is_refusal {
-                    true => Err(ApplyError::new(String::from_utf8_lossy(&result.response))),
-                    false => Ok(result.response.into_vec().into()),
-                };
+                if result.is_refusal {
+                    Err(ApplyError::new(String::from_utf8_lossy(&result.response)))
+                } else {
+                    Ok(result.response.into_vec().into())
+                }
             }
         }
-        answer
     }
 }
 
@@ -168,9 +175,11 @@ impl Replica {
         let mut machine = self.machine.take();
         let library = self.ledger.versions().library;
         let disk = machine.as_mut().and_then(|machine| machine.disk_hook());
+
         let run = || call(self, disk.ok_or("the state machine has no database")?);
         let result = call_catching_panic(|| codec::with_library_version(library, run));
         self.machine = machine;
+
         result?.map_err(|error| self.record_error(&error))
     }
 
@@ -205,8 +214,9 @@ impl Replica {
                 bytes: 0,
             };
             let applied = apply(replica, &mut batch);
-            (record.last, record.digest) =
-                (replica.last_applied().index.0, replica.ledger.digest());
+
+            record.last = replica.last_applied().index.0;
+            record.digest = replica.ledger.digest();
             if applied.is_ok() && record.last >= record.first {
                 replica.commit(transaction, &record, obsolete)?;
                 // Check now that the record can be read. The log is about to be compacted, and then it is too late.
@@ -219,6 +229,7 @@ impl Replica {
             }
             Ok(applied)
         });
+
         let mut result =
             committed.unwrap_or_else(|mut message| {
             let last = self.last_applied().index;
@@ -230,6 +241,7 @@ impl Replica {
             }
             Err(NodeFailure::StateMachine { index, message })
         });
+
         if let Err(NodeFailure::StateMachine { message, .. }) = &mut result {
             message.push_str(
                 ". Correct the cause, and start the node again. Only if its database is damaged, first move `state` out \
@@ -272,15 +284,16 @@ impl Replica {
 
     /// Returns the keys of a few records that end before the snapshot.
     fn find_obsolete_records(&mut self, disk: &dyn DiskHook) -> Result<Vec<u64>, Fatal> {
-        let Some(journal) =
-            (self.journal.as_mut()).filter(|it| it.lowest_key < it.snapshot_index.0)
-        else {
-            return Ok(Vec::new());
+        let journal = match &mut self.journal {
+            Some(journal) if journal.lowest_key < journal.snapshot_index.0 => journal,
+            _ => return Ok(Vec::new()),
         };
-        let keys = read_records(disk, journal.lowest_key)?
+
+        let keys: Vec<_> = read_records(disk, journal.lowest_key)?
             .into_iter()
-            .map(|record| record.last);
-        let keys: Vec<_> = keys.filter(|key| *key < journal.snapshot_index.0).collect();
+            .map(|record| record.last)
+            .filter(|key| *key < journal.snapshot_index.0)
+            .collect();
         if keys.is_empty() {
             journal.lowest_key = journal.snapshot_index.0;
         }
@@ -293,15 +306,18 @@ impl Replica {
         record: &BatchRecord,
         obsolete: Vec<u64>,
     ) -> Result<(), Fatal> {
-        let key = record.last;
         let mut value = vec![RECORD_FORMAT];
         rmp_serde::encode::write(&mut value, record)?;
+
         if let Some(journal) = &mut self.journal {
             journal.new_bytes += value.len() as u64;
-            journal.lowest_key = obsolete.last().map_or(journal.lowest_key, |key| key + 1);
+            if let Some(key) = obsolete.last() {
+                journal.lowest_key = key + 1;
+            }
         }
+
         transaction.commit(&Record {
-            key,
+            key: record.last,
             value,
             obsolete,
         })
@@ -311,12 +327,14 @@ impl Replica {
     pub(super) fn adopt_restored_database(&mut self) -> Result<(), String> {
         let empty = self.empty_record();
         if let Some(journal) = &mut self.journal {
-            (journal.snapshot_index.0, journal.lowest_key) = (empty.last, 0);
+            journal.snapshot_index = LogIndex(empty.last);
+            journal.lowest_key = 0;
         }
+
         self.with_database(|replica, disk| {
             match read_records(disk, empty.last)?.as_slice() {
                 [] => replica.commit(disk.begin(true)?, &empty, Vec::new())?,
-                [own] if (own.last, own.digest) == (empty.last, empty.digest) => {}
+                [own] if own.last == empty.last && own.digest == empty.digest => {}
                 _ if empty.last == 1 => replica.replace_records(disk, &empty)?,
                 _ => {
                     disk.clear()?;
@@ -331,12 +349,15 @@ impl Replica {
     fn replace_records(&mut self, disk: &mut dyn DiskHook, own: &BatchRecord) -> Result<(), Fatal> {
         let mut keys = Vec::new();
         let mut next = 0;
-        while let records = read_records(disk, next)?
-            && let Some(newest) = records.last()
-        {
+        loop {
+            let records = read_records(disk, next)?;
+            let Some(newest) = records.last() else {
+                break;
+            };
             next = newest.last + 1;
             keys.extend(records.iter().map(|record| record.last));
         }
+
         // Each commit must store a record, but an old record may have the key of `own`. So the commit that deletes the
         // old records stores a temporary record.
         let temporary = BatchRecord {

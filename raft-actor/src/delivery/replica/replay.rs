@@ -25,16 +25,14 @@ pub(super) const MAX_READ_BYTES: usize = 1 << 20;
 
 /// Returns the error for a database that the node does not use.
 fn refusal(why: &str, can_rebuild: bool) -> RecoverError {
-    let remedy = match can_rebuild {
-        false => {
-            "replace the node: once `raftctl status` shows a healthy majority without it, move its data folder away and \
-             let it join again. Without such a majority, restore a backup"
-        }
-        true => {
-            "move `state` out of the data folder, and the node rebuilds the database from its snapshot and log, or from \
-             other nodes. Keep the old one until you have checked the result"
-        }
+    let remedy = if can_rebuild {
+        "move `state` out of the data folder, and the node rebuilds the database from its snapshot and log, or from \
+         other nodes. Keep the old one until you have checked the result"
+    } else {
+        "replace the node: once `raftctl status` shows a healthy majority without it, move its data folder away and \
+         let it join again. Without such a majority, restore a backup"
     };
+
     RecoverError::MachineStorage(format!(
         "{why}. Nothing was deleted. Check that this is the right data folder, that its volumes are mounted, that \
          nothing else has the database in `state` open, and that this is the right program. Only if the database itself \
@@ -44,7 +42,7 @@ fn refusal(why: &str, can_rebuild: bool) -> RecoverError {
 
 /// Whether `record` is the record without entries that remains if a founding with a first state is interrupted.
 fn is_founding(record: &BatchRecord) -> bool {
-    (record.first, record.last) == (2, 1)
+    record.first == 2 && record.last == 1
 }
 
 fn check_not_ahead(disk: &dyn DiskHook, log_end: LogIndex) -> Result<(), Fatal> {
@@ -77,18 +75,22 @@ impl Replica {
                 // The records do not reach back to entry 1. So to rebuild the ledger, the node must also rebuild the
                 // database.
                 Err(_) if can_replace_damaged_snapshot(store, last) => {
-                    let checked = self.with_database(|_, disk| match disk.open(data_dir)? {
-                        true => check_not_ahead(disk, store.recovered.last.index),
-                        false => Ok(()),
-                    });
-                    checked.map_err(|why| refusal(&why, true))?;
+                    self.with_database(|_, disk| {
+                        if disk.open(data_dir)? {
+                            check_not_ahead(disk, store.recovered.last.index)?;
+                        }
+                        Ok(())
+                    })
+                    .map_err(|why| refusal(&why, true))?;
                     return self.rebuild(store, last);
                 }
                 Err(reason) => return Err(RecoverError::Snapshot { last, reason }),
             };
-            (self.ledger, self.snapshot_cluster_id) = (opened.ledger, opened.cluster);
+            self.ledger = opened.ledger;
+            self.snapshot_cluster_id = opened.cluster;
             kind = opened.kind;
         }
+
         if let Some(journal) = &mut self.journal {
             journal.snapshot_index = self.ledger.last_applied().index;
             journal.kind_at_start = kind;
@@ -97,47 +99,53 @@ impl Replica {
             self.stall_until_upgrade(Stall::StateNotRestored, self.ledger.versions());
             return Ok(());
         }
+
         let refuse =
             |why: String| refusal(&why, kind == SnapshotKind::Full || has_whole_log(store));
         let log = store.store.reader();
         let log_end = store.recovered.last.index;
         let digest = self.ledger.digest();
-        let is_complete = self.with_database(|replica, disk| {
-            Ok(disk.open(data_dir)? && replica.replay(disk, log.as_ref(), log_end)?)
-        });
-        match (is_complete.map_err(refuse)?, snapshot) {
-            (true, _) => Ok(()),
-            (false, Some(last))
-                if kind == SnapshotKind::Checkpoint && has_whole_log(store)
-                    || can_replace_damaged_snapshot(store, last) =>
-            {
-                tracing::warn!(%last, "the database is missing or does not reach the snapshot");
-                self.rebuild(store, last)?;
-                match self.ledger.digest() == digest {
-                    true => Ok(()),
-                    false => Err(RecoverError::MachineStorage(format!(
-                        "the database was rebuilt from the log, but the commands up to entry {last} gave other \
-                         responses than before. Check that this is the right program, and that it is deterministic"
-                    ))),
-                }
+        let is_complete = self
+            .with_database(|replica, disk| {
+                Ok(disk.open(data_dir)? && replica.replay(disk, log.as_ref(), log_end)?)
+            })
+            .map_err(refuse)?;
+        if is_complete {
+            return Ok(());
+        }
+
+        let Some(last) = snapshot else {
+            self.ledger = Ledger::new();
+            return self.clear_database().map_err(RecoverError::MachineStorage);
+        };
+
+        let is_checkpoint = kind == SnapshotKind::Checkpoint;
+        if (is_checkpoint && has_whole_log(store)) || can_replace_damaged_snapshot(store, last) {
+            tracing::warn!(%last, "the database is missing or does not reach the snapshot");
+            self.rebuild(store, last)?;
+            if self.ledger.digest() != digest {
+                return Err(RecoverError::MachineStorage(format!(
+                    "the database was rebuilt from the log, but the commands up to entry {last} gave other \
+                     responses than before. Check that this is the right program, and that it is deterministic"
+                )));
             }
-            (false, Some(last)) if kind == SnapshotKind::Checkpoint => Err(refuse(format!(
+            Ok(())
+        } else if is_checkpoint {
+            Err(refuse(format!(
                 "the database is missing, outdated or from another node, and only it had the state up to entry {last}"
-            ))),
-            (false, Some(last)) => {
-                tracing::warn!(%last, "the database is missing or does not reach the snapshot: replacing it with the snapshot");
-                let restored = self.restore(snapshots.as_ref(), last);
-                restored.map_err(|reason| RecoverError::Snapshot { last, reason })
-            }
-            (false, None) => {
-                self.ledger = Ledger::new();
-                self.clear_database().map_err(RecoverError::MachineStorage)
-            }
+            )))
+        } else {
+            tracing::warn!(%last, "the database is missing or does not reach the snapshot: replacing it with the snapshot");
+            self.restore(snapshots.as_ref(), last)
+                .map_err(|reason| RecoverError::Snapshot { last, reason })
         }
     }
 
     pub(super) fn clear_database(&mut self) -> Result<(), String> {
-        self.with_database(|replica, disk| disk.clear().and_then(|()| replica.read_deadline(disk)))
+        self.with_database(|replica, disk| {
+            disk.clear()?;
+            replica.read_deadline(disk)
+        })
     }
 
     /// Advances the ledger to the last record. Returns `false` if records are missing.
@@ -153,14 +161,18 @@ impl Replica {
                 "at entry {last}, the database differs from the log, as one of another cluster would"
             )
         };
+
         let mut from = self.last_applied().index.0;
         let mut is_connected = false;
         let has_snapshot = from > 0;
         let mut entries = Vec::new().into_iter();
         let mut bytes = 0;
-        while let records = read_records(disk, from)?
-            && !records.is_empty()
-        {
+        loop {
+            let records = read_records(disk, from)?;
+            if records.is_empty() {
+                break;
+            }
+
             for record in records {
                 let applied = self.last_applied().index.0;
                 let follows = record.first == applied + 1 && (is_connected || applied == 0);
@@ -173,8 +185,11 @@ impl Replica {
                         Err(foreign(applied + 1).into())
                     };
                 }
-                (from, is_connected) = (record.last + 1, true);
+
+                from = record.last + 1;
+                is_connected = true;
                 self.deadline_ms = record.deadline_ms;
+
                 let mut batch = Batch::Replaying(record.results.into_iter());
                 for index in applied + 1..=record.last {
                     if entries.len() == 0 {
@@ -187,6 +202,7 @@ impl Replica {
                         self.upgrade_stall = Stall::StateNotRestored;
                         return Ok(true);
                     }
+
                     let outcome = self.apply(&entry, &mut batch).map_err(|_| foreign(index))?;
                     bytes += entry.size_bytes() as u64;
                     if let Some(EntryOutcome::Applied {
@@ -197,11 +213,13 @@ impl Replica {
                         bytes += response.len() as u64;
                     }
                 }
+
                 if record.digest != self.ledger.digest() {
                     return Err(foreign(record.last).into());
                 }
             }
         }
+
         if is_connected {
             self.journal.get_or_insert_default().new_bytes = bytes;
             self.read_deadline(disk)?;

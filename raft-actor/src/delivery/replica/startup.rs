@@ -27,11 +27,15 @@ pub(super) fn has_whole_log(store: &OpenedStore) -> bool {
 
 /// Whether the snapshot that ends at `last` is damaged, and the log can take its place.
 pub(super) fn can_replace_damaged_snapshot(store: &OpenedStore, last: LogId) -> bool {
-    let find = || snapshot_file::find_damage(store.store.snapshots().as_ref(), last);
-    let damage = has_whole_log(store).then(find).flatten();
-    damage
-        .inspect(|error| tracing::error!("found damage, so check this disk: {error}"))
-        .is_some()
+    if !has_whole_log(store) {
+        return false;
+    }
+
+    let damage = snapshot_file::find_damage(store.store.snapshots().as_ref(), last);
+    if let Some(error) = &damage {
+        tracing::error!("found damage, so check this disk: {error}");
+    }
+    damage.is_some()
 }
 
 impl Replica {
@@ -40,13 +44,16 @@ impl Replica {
         &mut self,
         opened: &OpenedStore,
     ) -> Result<RecoveredState, NodeFailure> {
-        (self.notes, self.last_at_start) = (Notes::of(&opened.cursors), opened.recovered.last);
-        let applied = self.apply_through_difference(opened.store.reader().as_ref());
-        applied.map_err(|message| NodeFailure::StateMachine {
-            index: self.last_applied().index,
-            message,
-        })?;
+        self.notes = Notes::of(&opened.cursors);
+        self.last_at_start = opened.recovered.last;
+
+        self.apply_through_difference(opened.store.reader().as_ref())
+            .map_err(|message| NodeFailure::StateMachine {
+                index: self.last_applied().index,
+                message,
+            })?;
         self.set_log_start(opened.recovered.log_start.index.next());
+
         Ok(RecoveredState {
             progress: self.progress(),
             cluster: self.snapshot_cluster_id,
@@ -75,9 +82,11 @@ impl Replica {
         } else {
             self.notify_version()?;
         }
+
         self.apply_log(store.store.reader().as_ref(), last)??;
         if let Some(journal) = &mut self.journal {
-            (journal.snapshot_index, journal.new_bytes) = (last, 0);
+            journal.snapshot_index = last;
+            journal.new_bytes = 0;
         }
         Ok(())
     }
@@ -88,11 +97,10 @@ impl Replica {
     /// # Errors
     /// The state machine has failed.
     pub(crate) fn apply_through_difference(&mut self, log: &dyn LogReader) -> Result<(), String> {
-        let last = self
-            .notes
-            .differs_at
-            .filter(|it| *it <= self.last_at_start.index);
-        if let Some(last) = last.filter(|_| self.has_machine() && !self.is_waiting_for_upgrade())
+        if let Some(last) = self.notes.differs_at
+            && last <= self.last_at_start.index
+            && self.has_machine()
+            && !self.is_waiting_for_upgrade()
             && let Err(why) = self.apply_log(log, last)?
         {
             tracing::warn!("cannot apply the log up to entry {last} yet: {why}");
@@ -115,10 +123,14 @@ impl Replica {
             return Err("this program does not support the version of the state".into());
         }
         self.apply_log(log, last)??;
+
         let written = self.call_machine(|machine| {
             stack::with_large_stack(|| {
-                let exported = machine.disk_hook().and_then(|disk| disk.export());
-                Ok(exported.unwrap_or_else(|| Ok(machine.snapshot()))?(to)?)
+                let write = match machine.disk_hook().and_then(|disk| disk.export()) {
+                    Some(exported) => exported?,
+                    None => machine.snapshot(),
+                };
+                Ok(write(to)?)
             })
         });
         written?.unwrap_or(Ok(()))
@@ -138,10 +150,11 @@ impl Replica {
                     Err(error) => return Ok(Err(error.to_string())),
                 };
             }
+
             // The database must be durable through the checkpoint.
             let sync = last.0 - self.last_applied().index.0 <= MAX_BATCH_ENTRIES as u64;
             let mut entries = entries.by_ref().take(MAX_BATCH_ENTRIES);
-            let applied = self.apply_batch(sync, |replica, batch| {
+            self.apply_batch(sync, |replica, batch| {
                 stack::with_machine_stack(|| {
                     while !batch.is_full()
                         && let Some(entry) = entries.next()
@@ -151,8 +164,9 @@ impl Replica {
                     }
                     Ok(())
                 })
-            });
-            applied.map_err(|failure| failure.to_string())?;
+            })
+            .map_err(|failure| failure.to_string())?;
+
             if self.is_waiting_for_upgrade() {
                 return Ok(Err("this program is too old for the log".to_owned()));
             }
@@ -172,7 +186,6 @@ pub(crate) fn recover_replica(
     config: &Config,
 ) -> Result<Replica, StartError> {
     let mut replica = Replica::new(machine);
-    let recovered = &opened.recovered;
     let result = match replica.journal {
         Some(_) => replica.recover_database(opened, config.data_folder()),
         None => replica.recover(opened),
@@ -181,10 +194,13 @@ pub(crate) fn recover_replica(
         RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
         RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
     })?;
+
+    let recovered = &opened.recovered;
     let applied = replica.last_applied();
     if term_at(recovered, applied.index) == Some(applied.term) {
         return Ok(replica);
     }
+
     let log = match recovered.last {
         LogId::ZERO => "the data folder has no log".to_owned(),
         last => format!("the log, which ends at entry {last}, does not"),
@@ -201,6 +217,9 @@ fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
     if index > recovered.last.index || index < recovered.log_start.index {
         return None;
     }
-    let mut runs = std::iter::once(&recovered.log_start).chain(&recovered.terms);
-    runs.rfind(|run| run.index <= index).map(|run| run.term)
+
+    std::iter::once(&recovered.log_start)
+        .chain(&recovered.terms)
+        .rfind(|run| run.index <= index)
+        .map(|run| run.term)
 }

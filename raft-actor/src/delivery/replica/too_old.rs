@@ -22,9 +22,13 @@ impl Replica {
     }
 
     fn check_variant(&mut self, entry: &Entry) -> bool {
-        let Some(variants) = self.variants.filter(|_| entry.kind == EntryKind::Command) else {
+        let Some(variants) = self.variants else {
             return false;
         };
+        if entry.kind != EntryKind::Command {
+            return false;
+        }
+
         let Ok((_, Request::Plain { command } | Request::InSession { command, .. })) =
             Request::decode_borrowed(&entry.data)
         else {
@@ -33,6 +37,7 @@ impl Replica {
         let Some(name) = variants.missing_in(command).map(String::from_utf8_lossy) else {
             return false;
         };
+
         let remedy = match self.journal {
             Some(_) => {
                 "check with `raftctl compare` that the other replicas are equal. Then run `raftctl compare --trust NODE` \
@@ -98,6 +103,7 @@ mod tests {
         let switch = leader.supported.to_switch(0);
         let entry = Entry::new(Term(1), LogIndex(1), EntryKind::Command, switch);
         leader.apply(&entry, &mut Batch::InMemory).unwrap();
+
         let meta = SnapshotMeta {
             last: leader.last_applied(),
             configuration: Arc::new(Configuration::of([NodeId(1)])),

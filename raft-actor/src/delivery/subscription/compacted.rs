@@ -20,17 +20,20 @@ impl Subscription {
         if self.compaction_recipient.is_none() && !self.wants_updates() {
             return Err(SubscriptionEnd::Compacted { first }.into());
         }
+
         let from = self.next_index;
         if !self.log.replica.borrow().has_machine() {
             self.send_compacted(Compacted::Gap { from, first }, first.prev());
             return Ok(());
         }
+
         if last.index.next() < first || last.index < from {
             // `LogReads` has reported that the log begins later, but this actor has not received the id of the snapshot
             // that covers the removed entries yet. An older snapshot would repeat entries, or leave a gap.
             sleep(Duration::from_millis(10)).await;
             return Ok(());
         }
+
         // Opening the file is quick. The subscriber then reads the file on its own thread.
         let (reading, machine_version) =
             match snapshot_file::open(self.log.snapshots.as_ref(), last) {
@@ -61,6 +64,7 @@ impl Subscription {
         let Some(reading) = reading else {
             return Err(SubscriptionEnd::Compacted { first }.into());
         };
+
         let snapshot = SnapshotReader {
             last,
             machine_version,

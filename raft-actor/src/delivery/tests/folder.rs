@@ -89,10 +89,12 @@ pub(crate) fn folder_of(entries: &[Entry], covered: usize, removed: usize) -> Te
         ..MetadataUpdate::default()
     };
     store.record(&identity).unwrap();
-    let term = entries[entries.len() - 1].id.term;
-    let voted_for = None;
+    let hard_state = HardState {
+        term: entries[entries.len() - 1].id.term,
+        voted_for: None,
+    };
     let mut batch = Batch::new();
-    batch.push(Some(HardState { term, voted_for }), None, entries.into());
+    batch.push(Some(hard_state), None, entries.into());
     store.write(&batch).unwrap();
 
     if covered > 0 {
@@ -122,7 +124,11 @@ pub(crate) fn open_with_damaged_snapshot(folder: &TempDir) -> OpenedStore {
     let opened = open(folder);
     for file in fs::read_dir(folder.path().join("snapshots")).unwrap() {
         let path = file.unwrap().path();
-        let bytes = Vec::from_iter(fs::read(&path).unwrap().into_iter().map(|byte| !byte));
+        let bytes: Vec<_> = fs::read(&path)
+            .unwrap()
+            .into_iter()
+            .map(|byte| !byte)
+            .collect();
         fs::write(path, bytes).unwrap();
     }
     opened

@@ -28,6 +28,7 @@ async fn subscribers_receive_everything_once_in_order_from_any_position() {
         .send(apply_message([commit_of_range(1, 1, 500)]))
         .await
         .unwrap();
+
     let mut seen = Vec::new();
     for from in [1, 250, 500, 501, 700] {
         let collected = Arc::new(Mutex::new(Vec::new()));
@@ -39,6 +40,7 @@ async fn subscribers_receive_everything_once_in_order_from_any_position() {
         assert_eq!(subscribed.next, LogIndex(from));
         seen.push((from, collected));
     }
+
     delivery
         .send(apply_message([commit_of_range(1, 501, 1000)]))
         .await
@@ -53,6 +55,7 @@ async fn subscribers_receive_everything_once_in_order_from_any_position() {
             (from..=1000).collect::<Vec<_>>()
         );
     }
+
     let to = EventCollector(Arc::default())
         .start()
         .recipient::<crate::Delivered>();
@@ -79,14 +82,17 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
     const COMMIT_COUNT: u64 = 50;
     let delivery = start_delivery();
     let collected = Arc::new(Mutex::new(Vec::new()));
-    let to = EventCollector(Arc::clone(&collected)).start();
-    let to = to.recipient::<crate::DeliveredBatch>();
+    let to = EventCollector(Arc::clone(&collected))
+        .start()
+        .recipient::<crate::DeliveredBatch>();
     let subscribe = Subscribe::from_index(LogIndex(1), to);
     delivery.send(subscribe).await.unwrap().unwrap();
+
     let mut data = Vec::new();
     let command = Bytes::from(vec![0; MAX_RECENT_BYTES / 16]);
     LedgerRequest::Plain { command }.encode_into(0, &mut data);
     let data = Bytes::from(data);
+
     // Each reply from `Delivery` triggers the next commit at once, so the runtime runs no other task for dozens of
     // commits.
     let rounds = async move {
@@ -101,6 +107,7 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
         }
     };
     actix_rt::spawn(rounds).await.unwrap();
+
     wait_until("all events", async || {
         collected.lock().unwrap().len() as u64 == COMMIT_COUNT
     })
@@ -179,7 +186,8 @@ async fn entries_that_the_store_still_has_after_a_compaction_are_not_read() {
     let log = commit_with_duplicates(1, 9).entries;
     let next = commit_of_range(1, 10, 10);
     let folder = folder::folder_of(&[&log[..], &next.entries].concat(), 0, 0);
-    let (opened, replica) = (folder::open(&folder), folder::replica_after(&log));
+    let opened = folder::open(&folder);
+    let replica = folder::replica_after(&log);
     let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
     delivery.do_send(apply_message([next]));
     assert_eq!(read_commands(&delivery, 1).await, Ok(vec![2, 10]));
@@ -244,13 +252,11 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
         log_start: last,
         replaces_log: true,
     });
-    let term = last.term;
-    let voted_for = None;
-    batch.push(
-        Some(raft_core::HardState { term, voted_for }),
-        None,
-        [].into(),
-    );
+    let hard_state = raft_core::HardState {
+        term: last.term,
+        voted_for: None,
+    };
+    batch.push(Some(hard_state), None, [].into());
     opened.store.write(&batch).unwrap();
 
     let delivery = delivery_with_store(&FakeNode::default(), opened);
@@ -328,6 +334,7 @@ async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() 
             ..Notes::default()
         })
     };
+
     // The subscription wakes up with this task, and lets it run first.
     let node = delivery.clone();
     let outvote = async move {
@@ -337,10 +344,12 @@ async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() 
         node.send(notes(Some(LogIndex(1)))).await.unwrap();
     };
     actix_rt::spawn(outvote).await.unwrap();
+
     for _ in 0..100 {
         yield_now().await;
     }
     assert!(collected.lock().unwrap().is_empty());
+
     delivery.do_send(notes(None));
     wait_until("the first event", async || {
         *collected.lock().unwrap() == [1]

@@ -47,62 +47,75 @@ impl<P: Ports> Group<P> {
     pub(crate) fn adopt_notes(&mut self) {
         let notes = self.notes.summary();
         let serving = &self.view.serving;
+
         // A start treats the entries up to a difference as committed, but a repair may have shortened the log.
-        if notes.differs_at > Some(serving.last_at_start) {
+        if notes
+            .differs_at
+            .is_some_and(|index| index > serving.last_at_start)
+        {
             self.set_note(TIE, Some(serving.progress.index));
         } else if notes.outvoted_at.is_some() {
             // An older release notes no difference when it is outvoted.
             self.note_difference(serving.progress.index);
         }
+
         self.publish_notes();
     }
 
     pub(crate) fn comparison_warning(&self) -> Option<HealthWarning> {
         let notes = self.notes.summary();
-        let outvoted = notes.outvoted_at.map(|index| HealthWarning::Outvoted {
-            index,
-            is_rebuilding: notes.is_rebuilding && self.comparer.rebuild.is_active(),
-            log_bytes: self.log_growth_bytes(),
-        });
-        outvoted.or(notes.differs_at.map(|index| HealthWarning::ReplicasDiffer {
+        if let Some(index) = notes.outvoted_at {
+            return Some(HealthWarning::Outvoted {
+                index,
+                is_rebuilding: notes.is_rebuilding && self.comparer.rebuild.is_active(),
+                log_bytes: self.log_growth_bytes(),
+            });
+        }
+
+        notes.differs_at.map(|index| HealthWarning::ReplicasDiffer {
             agreed: self.comparer.findings.agreed,
             index,
             is_in_minority: notes.is_in_minority,
-        }))
+        })
     }
 
     /// Acts on the verdict for the newest marker. A late result or a membership change can still change that verdict.
     pub(super) fn conclude_comparison(&mut self) {
-        if let Some(found) = self.new_verdict() {
-            if self.counts_here(&found) {
-                self.record_verdict(&found);
-            }
-            // A node that has just started also learns of an earlier comparison, but not of its time.
-            let now = self.view.now.instant;
-            let age_ms = self
-                .view
-                .log_clock
-                .read(now)
-                .ms
-                .saturating_sub(self.comparer.marker_time_ms);
-            let at = now.checked_sub(Duration::from_millis(age_ms));
-            self.comparer.last_at = found.member(self.view.id).and(at);
-            self.comparer.last = Some(found);
+        let Some(found) = self.new_verdict() else {
+            return;
+        };
+        if self.counts_here(&found) {
+            self.record_verdict(&found);
         }
+
+        // A node that has just started also learns of an earlier comparison, but not of its time.
+        let now = self.view.now.instant;
+        let now_ms = self.view.log_clock.read(now).ms;
+        let age_ms = now_ms.saturating_sub(self.comparer.marker_time_ms);
+        self.comparer.last_at = if found.member(self.view.id).is_some() {
+            now.checked_sub(Duration::from_millis(age_ms))
+        } else {
+            None
+        };
+        self.comparer.last = Some(found);
     }
 
     /// Returns the result for the newest marker, unless this node has already acted on the same result.
     fn new_verdict(&self) -> Option<Comparison> {
-        let index = self.comparer.marker.0;
+        let (index, _) = self.comparer.marker;
         let configuration = self.view.life.running()?.configuration();
         if index == LogIndex::ZERO || !configuration.contains(self.view.id) {
             return None;
         }
+
         let found = Comparison::of(index, configuration, |id| self.replica_status(id));
+
         // A member forgets its result when it restarts, which must not change the verdict.
         let has_lost = |old: &ComparedMember| {
-            let mut members = found.members.iter();
-            members.any(|it| it.id == old.id && it.missing.is_some())
+            found
+                .members
+                .iter()
+                .any(|member| member.id == old.id && member.missing.is_some())
         };
         let is_known = self.comparer.last.as_ref().is_some_and(|last| {
             let is_same = last.compared().eq(found.compared()) && last.verdict == found.verdict;
@@ -114,14 +127,15 @@ impl<P: Ports> Group<P> {
     /// Whether a result is about this node's current state, and no operator has overruled it.
     fn counts_here(&self, found: &Comparison) -> bool {
         let decided_at = self.comparer.requests.decided_at;
-        found.member(self.view.id).is_some()
-            && (found.index > decided_at
-                || found.index == decided_at && found.verdict == Verdict::Equal)
+        let is_overruled = found.index < decided_at
+            || (found.index == decided_at && found.verdict != Verdict::Equal);
+        found.member(self.view.id).is_some() && !is_overruled
     }
 
     fn record_verdict(&mut self, found: &Comparison) {
         let index = found.index;
         let parts = found.describe_parts();
+
         match found.verdict {
             Verdict::Equal => {
                 tracing::info!(%index, "the replicas are equal");
@@ -134,6 +148,7 @@ impl<P: Ports> Group<P> {
             }
             Verdict::Incomplete => {
                 tracing::info!(%index, "no replica differs, but not all voters were compared");
+
                 // Outvoted nodes have a warning of their own. They may also wait for a snapshot, which a leader does
                 // not send while it knows of a difference.
                 let votes = |id| {
@@ -141,18 +156,28 @@ impl<P: Ports> Group<P> {
                         .raft()
                         .is_some_and(|it| it.configuration().votes(id))
                 };
-                let mut missing = found.members.iter().filter(|it| it.missing.is_some());
-                if missing.all(|it| self.is_outvoted(it.id) || !votes(it.id)) {
+                let covers_serving_voters = found
+                    .members
+                    .iter()
+                    .filter(|member| member.missing.is_some())
+                    .all(|member| self.is_outvoted(member.id) || !votes(member.id));
+                if covers_serving_voters {
                     self.clear_difference();
                 }
             }
             Verdict::MinorityDiffers => {
-                let minority = found.compared().filter(|it| it.is_in_minority);
-                let minority = Vec::from_iter(minority.map(|it| it.id.0));
+                let minority: Vec<_> = found
+                    .compared()
+                    .filter(|member| member.is_in_minority)
+                    .map(|member| member.id.0)
+                    .collect();
                 tracing::error!(%index, ?minority, "a minority of the replicas differs in {parts}: take that minority away from its clients, replace no node, and run `raftctl compare`");
+
                 self.note_difference(index);
-                let own = found.member(self.view.id);
-                self.set_note(MINORITY, own.filter(|it| it.is_in_minority).map(|_| index));
+                let is_in_minority = found
+                    .member(self.view.id)
+                    .is_some_and(|own| own.is_in_minority);
+                self.set_note(MINORITY, is_in_minority.then_some(index));
             }
             Verdict::Tie => {
                 tracing::error!(%index, "the replicas differ in {parts}, and no majority agrees: stop the clients that write, replace no node, and run `raftctl compare`");
@@ -199,6 +224,7 @@ impl<P: Ports> Group<P> {
         if self.view.has_machine && self.notes.get(OUTVOTED).is_none() {
             tracing::error!(%index, "this node no longer serves, because {why}");
             self.record(HistoryKind::Outvoted, self.view.id, why, None);
+
             // An older release does not delete this note when it finishes a rebuild.
             self.set_note(REBUILD, None);
             self.note_difference(index);

@@ -25,17 +25,24 @@ const MIN_RECHECK_PAUSE: Duration = Duration::from_secs(5);
 impl<P: Ports> Group<P> {
     /// Whether a running member has yet to deliver its result for the newest marker.
     pub(super) fn is_comparing(&self) -> bool {
-        let ((marker, since), view) = (self.comparer.marker, &self.view);
+        let view = &self.view;
+        let (marker, since) = self.comparer.marker;
         let waited = view.now.instant - since;
+
         let is_awaited = |(id, status): (NodeId, &ReplicaStatus)| {
-            if status.is_paused() || status.marker == marker {
-                return !status.is_paused() && status.parts.is_none();
+            if status.is_paused() {
+                return false;
             }
+            if status.marker == marker {
+                return status.parts.is_none();
+            }
+
             let report = view.peers.get(&id).and_then(|peer| peer.report());
             let is_behind = report.map_or(view.serving.progress.index, |it| it.applied) < marker;
             waited < MAX_WAIT_FOR_STATUS
-                || is_behind && (view.can_serve(id) || waited < MAX_WAIT_FOR_MARKER)
+                || (is_behind && (view.can_serve(id) || waited < MAX_WAIT_FOR_MARKER))
         };
+
         // A node ignores the statuses that arrive before its cluster is created, so it may not have one from each peer.
         let lacks_status = view.peers.values().any(|peer| {
             peer.connected
@@ -43,37 +50,46 @@ impl<P: Ports> Group<P> {
                 && peer.abilities.has(Abilities::COMPARISONS)
                 && peer.record.replica.is_none()
         });
+        let awaits_status = lacks_status && waited < MAX_WAIT_FOR_STATUS;
+
         marker > LogIndex::ZERO
             && waited < MAX_WAIT_FOR_FINGERPRINT
-            && (lacks_status && waited < MAX_WAIT_FOR_STATUS
-                || self.live_statuses().any(is_awaited))
+            && (awaits_status || self.live_statuses().any(is_awaited))
     }
 
     /// Returns the index after which this node needs a comparison.
     pub(super) fn wanted_marker(&self) -> Option<LogIndex> {
         let comparer = &self.comparer;
-        let marker = self.comparer.marker.0;
+        let (marker, _) = comparer.marker;
         let notes = self.notes.summary();
         let view = &self.view;
         let differs = notes.differs_at.is_some();
+
         // The verdict probably changes if a member has missed the last comparison, or has begun a rebuild since.
-        let has_changed =
-            |(id, it): (NodeId, &ReplicaStatus)| match it.marker < marker.max(LogIndex(1)) {
-                true => view.can_serve(id),
-                false => it.is_rebuilding && differs,
-            };
+        let has_changed = |(id, status): (NodeId, &ReplicaStatus)| {
+            if status.marker < marker.max(LogIndex(1)) {
+                view.can_serve(id)
+            } else {
+                status.is_rebuilding && differs
+            }
+        };
         let has_doubt = (notes.is_copy || differs)
             && view.can_serve(view.id)
             && self.live_statuses().any(has_changed);
+
         // A command or an edit can also end a difference.
         let since = comparer.findings.differs_since;
         let checked_at = comparer.busy_at.map_or(since, |at| at.max(since));
         let is_recheck_due = differs
             && !notes.is_rebuilding
             && view.now.instant >= checked_at + MIN_RECHECK_PAUSE.max(checked_at - since);
-        ((has_doubt || is_recheck_due) && !self.is_comparing())
-            .then_some(marker)
-            .max(comparer.requests.wanted_marker())
+
+        let requested = comparer.requests.wanted_marker();
+        if (has_doubt || is_recheck_due) && !self.is_comparing() {
+            requested.max(Some(marker))
+        } else {
+            requested
+        }
     }
 
     pub(super) fn write_due_marker(&mut self) {
@@ -82,27 +98,33 @@ impl<P: Ports> Group<P> {
         let applied = self.ports.applied();
         let is_current =
             self.view.leads() && self.view.raft().is_some_and(|it| it.term() == applied.term);
-        if !is_current
-            || comparer.own.is_paused()
-            || comparer
-                .busy_at
-                .is_some_and(|at| now < at + STATUS_INTERVAL)
-        {
+        let was_just_busy = comparer
+            .busy_at
+            .is_some_and(|at| now < at + STATUS_INTERVAL);
+        if !is_current || comparer.own.is_paused() || was_just_busy {
             return;
         }
-        let newest = comparer.marker.0;
+
+        let (newest, _) = comparer.marker;
         let is_wanted = self
             .live_statuses()
-            .any(|(_, it)| it.wants_marker_after >= Some(newest));
+            .filter_map(|(_, status)| status.wants_marker_after)
+            .any(|index| index >= newest);
+
         // The periods are fixed in log time, so restarts and elections do not postpone a comparison.
-        let every = self
-            .view
-            .config
-            .compare_every
-            .filter(|_| comparer.has_fingerprints);
-        let period = |time_ms| every.map(|every| u128::from(time_ms) / every.as_millis());
-        let is_due = period(comparer.marker_time_ms) < period(self.log_time_ms());
-        let is_pending = self.comparer.written > Some(LogId::new(applied.term, applied.index));
+        let now_ms = self.log_time_ms();
+        let is_due = match self.view.config.compare_every {
+            Some(every) if self.comparer.has_fingerprints => {
+                let period = |time_ms: u64| u128::from(time_ms) / every.as_millis();
+                period(self.comparer.marker_time_ms) < period(now_ms)
+            }
+            _ => false,
+        };
+
+        let is_pending = self
+            .comparer
+            .written
+            .is_some_and(|written| written > LogId::new(applied.term, applied.index));
         if (is_wanted || is_due) && !is_pending {
             self.comparer.written = self.write_empty_entry(MARKER_SESSION);
             self.comparer.busy_at = Some(now);

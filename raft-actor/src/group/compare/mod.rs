@@ -83,6 +83,7 @@ impl Comparer {
         let is_scheduled = has_fingerprints && view.config.compare_every.is_some();
         let agreement_gauge = metrics.gauge("raft_last_agreement_timestamp_seconds", &[]);
         agreement_gauge.set(if is_scheduled { 0.0 } else { -1.0 });
+
         Self {
             has_fingerprints,
             ignored_through: LogIndex::ZERO,
@@ -107,7 +108,8 @@ impl Comparer {
     fn record_marker(&mut self, index: LogIndex, now: Instant) {
         if index > self.marker.0 {
             self.own.newest_marker = index;
-            (self.marker, self.busy_at) = ((index, now), Some(now));
+            self.marker = (index, now);
+            self.busy_at = Some(now);
         }
     }
 
@@ -126,33 +128,45 @@ impl<P: Ports> Group<P> {
         if index <= comparer.ignored_through {
             return;
         }
+
         comparer.record_marker(index, self.view.now.instant);
         comparer.has_fingerprints = !pinned.writer.as_ref().is_ok_and(|it| it.0.is_none());
         comparer.own.is_copy = self.notes.get(COPY).is_some();
         comparer.own.version = comparer
             .has_fingerprints
             .then_some(self.ports.applied().supported.machine);
-        (comparer.own.marker, comparer.own.parts) = (index, None);
-        let requester = Arc::downgrade(&comparer.hashing.insert((pinned.digest, Arc::default())).1);
-        let bytes_per_second = self.view.config.max_snapshot_bytes_per_second;
-        match pinned.writer.map(|mut it| it.0.take()) {
+        comparer.own.marker = index;
+        comparer.own.parts = None;
+
+        let token = Arc::new(());
+        let requester = Arc::downgrade(&token);
+        comparer.hashing = Some((pinned.digest, token));
+
+        match pinned.writer.map(|mut writer| writer.0.take()) {
             Ok(Some(writer)) => self.ports.start(Task::Fingerprint {
                 index,
                 writer,
-                bytes_per_second,
+                bytes_per_second: self.view.config.max_snapshot_bytes_per_second,
                 requester,
             }),
-            other => self.on_fingerprint(index, other.map(|_| Parts::new())),
+            Ok(None) => self.on_fingerprint(index, Ok(Parts::new())),
+            Err(why) => self.on_fingerprint(index, Err(why)),
         }
     }
 
     pub(crate) fn on_fingerprint(&mut self, index: LogIndex, mut parts: Result<Parts, String>) {
         let comparer = &mut self.comparer;
-        let Some((hash, _)) = comparer.hashing.take_if(|_| comparer.own.marker == index) else {
+        if comparer.own.marker != index {
+            return;
+        }
+        let Some((hash, _)) = comparer.hashing.take() else {
             return;
         };
+
         match &mut parts {
-            Ok(parts) => drop(parts.insert(RESPONSES.to_owned(), PartHash { rows: 1, hash })),
+            Ok(parts) => {
+                parts.insert(RESPONSES.to_owned(), PartHash { rows: 1, hash });
+            }
             Err(why) => {
                 tracing::warn!(%index, "cannot compare this node's state with the other replicas: {why}");
                 *why = clean_text(&format!("its fingerprint has failed: {why}"));
@@ -163,7 +177,8 @@ impl<P: Ports> Group<P> {
 
     /// Cancels the fingerprint and answers the callers, because the node is stopping.
     pub(crate) fn cancel_comparison(&mut self) {
-        (self.comparer.hashing, self.comparer.requests) = Default::default();
+        self.comparer.hashing = None;
+        self.comparer.requests = request::Requests::default();
     }
 
     /// Advances comparisons and rebuilds. Called on every tick.
@@ -173,6 +188,7 @@ impl<P: Ports> Group<P> {
             return;
         }
         self.comparer.updated_at = now;
+
         self.update_own_status();
         if self.is_comparing() {
             self.comparer.busy_at = Some(now);
@@ -180,6 +196,7 @@ impl<P: Ports> Group<P> {
             self.conclude_comparison();
         }
         self.answer_compare_requests();
+
         if self.view.life.running().is_some() {
             self.comparer.own.wants_marker_after = self.wanted_marker();
             self.write_due_marker();

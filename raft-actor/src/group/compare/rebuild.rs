@@ -60,7 +60,8 @@ impl Rebuild {
     }
 
     pub(super) fn retry_now(&mut self) {
-        (self.retry_at, self.pause) = Default::default();
+        self.retry_at = None;
+        self.pause = Duration::ZERO;
     }
 }
 
@@ -74,13 +75,17 @@ impl<P: Ports> Group<P> {
     pub(crate) fn snapshot_refusal(&self) -> Option<&'static str> {
         let notes = self.notes.summary();
         let rebuild = &self.comparer.rebuild;
+
         if notes.outvoted_at.is_some() && !notes.is_rebuilding {
             Some(
                 "the receiving node is outvoted, and keeps its state until an operator runs `raftctl compare --trust`",
             )
         } else if !matches!(rebuild.stage, Stage::Idle) {
             Some("the receiving node is busy with an earlier snapshot")
-        } else if rebuild.retry_at > Some(self.view.now.instant) {
+        } else if rebuild
+            .retry_at
+            .is_some_and(|at| self.view.now.instant < at)
+        {
             Some("the receiving node could not use the last snapshot, and its log says why")
         } else {
             None
@@ -89,15 +94,23 @@ impl<P: Ports> Group<P> {
 
     /// Whether the applier works with the received snapshot that ends at `last`.
     pub(crate) fn is_preparing_for(&self, last: LogId) -> bool {
-        matches!(&self.comparer.rebuild.stage, Stage::Preparing(it, _) if it.message.snapshot.last == last)
+        match &self.comparer.rebuild.stage {
+            Stage::Preparing(arrived, _) => arrived.message.snapshot.last == last,
+            _ => false,
+        }
     }
 
     /// Whether this node has accepted the snapshot for its rebuild.
     pub(super) fn has_rebuild_snapshot(&self) -> bool {
-        let copied_at = self.notes.get(COPY);
+        let Some(copied_at) = self.notes.get(COPY) else {
+            return false;
+        };
         self.notes.summary().is_rebuilding
-            && copied_at > self.notes.get(REBUILD)
-            && copied_at.is_some_and(|index| !self.snapshots.is_older_than(index))
+            && self
+                .notes
+                .get(REBUILD)
+                .is_none_or(|decided| copied_at > decided)
+            && !self.snapshots.is_older_than(copied_at)
     }
 
     /// Returns the index after which a snapshot for a rebuild must end. The node accepts that snapshot even if it has
@@ -106,7 +119,11 @@ impl<P: Ports> Group<P> {
         let is_wanted = self.view.serving.is_outvoted
             && self.notes.summary().is_rebuilding
             && !self.has_rebuild_snapshot();
-        let decided = self.notes.get(REBUILD).filter(|_| is_wanted)?;
+        if !is_wanted {
+            return None;
+        }
+
+        let decided = self.notes.get(REBUILD)?;
         Some(decided.max(self.comparer.rebuild.applied))
     }
 
@@ -126,10 +143,15 @@ impl<P: Ports> Group<P> {
         let Stage::Preparing(arrived, reply) = std::mem::take(&mut rebuild.stage) else {
             return;
         };
+
         let pause = (2 * rebuild.pause).clamp(RETRY_DELAY, MAX_FAILURE_PAUSE);
         rebuild.retry_now();
+
         match result {
-            Ok(()) => return self.install_snapshot(arrived, reply),
+            Ok(()) => {
+                self.install_snapshot(arrived, reply);
+                return;
+            }
             Err(SetAsideError::Outdated(applied)) => rebuild.applied = applied,
             Err(error @ SetAsideError::Restore(_)) if is_rebuilding => {
                 tracing::error!("gave up the rebuild: {error}. Then trust the node again");
@@ -137,9 +159,11 @@ impl<P: Ports> Group<P> {
             }
             Err(error) => {
                 tracing::error!("trying again after {pause:?}: {error}");
-                (rebuild.retry_at, rebuild.pause) = (Some(self.view.now.instant + pause), pause);
+                rebuild.retry_at = Some(self.view.now.instant + pause);
+                rebuild.pause = pause;
             }
         }
+
         self.remove_if_unused(arrived.message.snapshot.last);
         reply.send(false);
     }
@@ -155,9 +179,11 @@ impl<P: Ports> Group<P> {
             .life
             .running()
             .and_then(|raft| raft.snapshot_at(last.index));
-        let Some(meta) = meta.filter(|meta| is_wanted && meta.last == last) else {
+        let Some(meta) = meta else { return false };
+        if !is_wanted || meta.last != last {
             return false;
-        };
+        }
+
         // The snapshot's ledger may have forgotten which earlier commands were duplicates, so subscribers must not
         // receive those entries from this node's log.
         if let Lifecycle::Running(raft) = &mut self.view.life {
@@ -172,8 +198,11 @@ impl<P: Ports> Group<P> {
     pub(crate) fn become_copy(&mut self, last: LogIndex) {
         let is_copy = self.comparer.has_fingerprints || self.is_state_disputed();
         let comparer = &mut self.comparer;
-        (comparer.own.marker, comparer.own.parts) = Default::default();
-        (comparer.ignored_through, comparer.hashing) = (last, None);
+        comparer.own.marker = LogIndex::ZERO;
+        comparer.own.parts = None;
+        comparer.ignored_through = last;
+        comparer.hashing = None;
+
         if self.notes.summary().is_rebuilding {
             // A node that is far behind also accepts a snapshot from before the decision.
             self.set_note(REBUILD, Some(last.prev()));
@@ -191,11 +220,14 @@ impl<P: Ports> Group<P> {
             self.outbox.applies.push(Apply::Restore(meta.clone()));
             self.comparer.rebuild.stage = Stage::Idle;
         }
+
         let applied = self.ports.applied().index;
-        if self.has_rebuild_snapshot() && self.notes.get(COPY) <= Some(applied) {
+        if self.has_rebuild_snapshot() && self.notes.get(COPY).is_none_or(|index| index <= applied)
+        {
             tracing::warn!("this node has rebuilt its state from the leader's snapshot");
             self.end_outvoting();
         }
+
         self.comparer.rebuild.applied = self.comparer.rebuild.applied.max(applied);
         self.comparer.own.wants_snapshot_after = self.wanted_snapshot();
     }
@@ -216,15 +248,19 @@ impl<P: Ports> Group<P> {
 
     /// Sends a snapshot to each peer that has asked this leader for one after an operator's decision.
     pub(super) fn serve_rebuilds(&mut self) {
-        let (is_in_doubt, now) = (self.notes.get(TIE).is_some(), self.view.now.instant);
+        let is_in_doubt = self.notes.get(TIE).is_some();
         if !self.view.leads() || !self.view.can_serve(self.view.id) || is_in_doubt {
             return;
         }
-        let wanted = self
+
+        let wanted: Vec<_> = self
             .live_statuses()
             .filter(|(id, _)| !self.rebuilds_on_its_own(*id))
-            .filter_map(|(id, it)| Some((id, it.wants_snapshot_after?.next())));
-        for (to, index) in Vec::from_iter(wanted) {
+            .filter_map(|(id, status)| Some((id, status.wants_snapshot_after?.next())))
+            .collect();
+
+        let now = self.view.now.instant;
+        for (to, index) in wanted {
             let next_at = self
                 .comparer
                 .rebuild

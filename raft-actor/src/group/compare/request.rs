@@ -56,6 +56,7 @@ impl<P: Ports> Group<P> {
             _ if self.comparer.requests.callers.len() >= MAX_CALLERS => Err(CompareError::Busy),
             _ => trusted.map_or(Ok(()), |id| self.begin_trust(id)),
         };
+
         match result {
             Err(error) => reply.send(Err(error)),
             Ok(()) => self.comparer.requests.callers.push(Caller {
@@ -78,6 +79,7 @@ impl<P: Ports> Group<P> {
             .live_statuses()
             .find(|(id, _)| *id == trusted)
             .map(|(_, it)| it.clone());
+
         let why = match status {
             _ if !self.view.raft().is_some_and(is_voter) => {
                 "it is not a voter. If it is a learner, promote it first"
@@ -106,30 +108,33 @@ impl<P: Ports> Group<P> {
 
     pub(super) fn answer_compare_requests(&mut self) {
         let now = self.view.now.instant;
-        if self.comparer.requests.repeats_decision_until < Some(now) {
+        if self
+            .comparer
+            .requests
+            .repeats_decision_until
+            .is_none_or(|until| until < now)
+        {
             self.comparer.own.decision = None;
         }
+
         let timeout = super::STATUS_INTERVAL + self.view.config.propose_timeout;
         for mut caller in std::mem::take(&mut self.comparer.requests.callers) {
             let active_at = self
                 .comparer
                 .busy_at
                 .map_or(caller.since, |at| at.max(caller.since));
-            if let Some(found) = self
-                .comparer
-                .last
-                .clone()
-                .filter(|it| it.index > caller.after)
+
+            if let Some(found) = self.comparer.last.clone()
+                && found.index > caller.after
             {
                 let trusted = caller.trusted.map_or(Ok(()), |id| self.trust(id, &found));
                 caller.reply.send(trusted.map(|()| found));
             } else if now <= active_at + timeout {
                 self.comparer.requests.callers.push(caller);
-            } else if caller
-                .trusted
-                .take()
-                .is_some_and(|id| self.trust_leader_without_comparison(id))
+            } else if let Some(id) = caller.trusted
+                && self.trust_leader_without_comparison(id)
             {
+                caller.trusted = None;
                 caller.since = now;
                 self.comparer.requests.callers.push(caller);
             } else {
@@ -141,11 +146,12 @@ impl<P: Ports> Group<P> {
     /// An outvoted node that is far behind refuses the leader's snapshot. If the majority depends on that node, no marker
     /// is committed until the node is rebuilt. Returns whether a rebuild has begun.
     fn trust_leader_without_comparison(&mut self, trusted: NodeId) -> bool {
-        let wrong = Vec::from_iter(self.members().filter(|id| self.is_outvoted(*id)));
-        self.view.leader() == Some(trusted)
-            && !wrong.is_empty()
-            && !wrong.contains(&trusted)
-            && self.decide(self.undecided_index(), trusted, wrong).is_ok()
+        let wrong: Vec<_> = self.members().filter(|id| self.is_outvoted(*id)).collect();
+        if self.view.leader() != Some(trusted) || wrong.is_empty() || wrong.contains(&trusted) {
+            return false;
+        }
+
+        self.decide(self.undecided_index(), trusted, wrong).is_ok()
     }
 
     fn trust(&mut self, trusted: NodeId, found: &Comparison) -> Result<(), CompareError> {
@@ -157,17 +163,30 @@ impl<P: Ports> Group<P> {
                 why.unwrap_or("it was removed".into()),
             ));
         };
-        let wrong = found.members.iter().filter(|it| match it.missing {
-            _ if self.has_damaged_database(it.id) => true,
-            None => it.parts != right.parts,
-            Some(_) => self.is_outvoted(it.id) || self.waits_at_removed_variant(it.id, trusted),
-        });
-        self.decide(found.index, trusted, wrong.map(|it| it.id).collect())
+
+        let wrong = found
+            .members
+            .iter()
+            .filter(|member| {
+                if self.has_damaged_database(member.id) {
+                    true
+                } else if member.missing.is_some() {
+                    self.is_outvoted(member.id) || self.waits_at_removed_variant(member.id, trusted)
+                } else {
+                    member.parts != right.parts
+                }
+            })
+            .map(|member| member.id)
+            .collect();
+        self.decide(found.index, trusted, wrong)
     }
 
     /// Whether the digests of peers may come from states that an operator has just declared wrong.
     pub(crate) fn ignores_digests(&self) -> bool {
-        self.comparer.requests.ignores_digests_until > Some(self.view.now.instant)
+        self.comparer
+            .requests
+            .ignores_digests_until
+            .is_some_and(|until| self.view.now.instant < until)
     }
 
     /// Stops repeating the operator's decision, so that a node that restarts does not follow it a second time. Called
@@ -189,6 +208,7 @@ impl<P: Ports> Group<P> {
                 "its database is damaged".into(),
             ));
         }
+
         // The format of a state in memory belongs to the program, and an older release ends if it cannot restore it.
         if let Some(id) = wrong.iter().find(|id| !self.keeps_disputed_state(**id))
             && self.keeps_disputed_state(trusted)
@@ -199,6 +219,7 @@ impl<P: Ports> Group<P> {
             );
             return Err(CompareError::CannotTrust(trusted, why));
         }
+
         let decision = Decision {
             index,
             trusted,
@@ -216,24 +237,32 @@ impl<P: Ports> Group<P> {
             trusted,
             ref wrong,
         } = *decision;
-        let is_replaced = self.notes.get(COPY) > Some(index) || self.has_rebuild_snapshot();
+
+        let is_replaced = self.notes.get(COPY).is_some_and(|copied| copied > index)
+            || self.has_rebuild_snapshot();
         let requests = &mut self.comparer.requests;
         if index <= requests.decided_at || is_replaced {
             return;
         }
-        (requests.decided_at, requests.declared_wrong) = (index, wrong.clone());
+
+        requests.decided_at = index;
+        requests.declared_wrong = wrong.clone();
         requests.ignores_digests_until = Some(self.view.now.instant + DECISION_TIME);
+
         if wrong.contains(&self.view.id) {
             let applied = self.ports.applied().index;
             let why = format!("an operator has decided that node {trusted} is right");
             self.become_outvoted(index.min(applied), &why);
+
             if self.ports.applied().waits_at_variant
                 && !self.waits_at_removed_variant(self.view.id, trusted)
             {
-                return tracing::error!(
+                tracing::error!(
                     "this program lacks a command, so upgrade this node, and trust node {trusted} again"
                 );
+                return;
             }
+
             self.comparer.rebuild.retry_now();
             self.set_note(REBUILD, self.notes.get(OUTVOTED).max(Some(index)));
         } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {

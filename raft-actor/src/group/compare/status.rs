@@ -77,12 +77,15 @@ impl<P: Ports> Group<P> {
     pub(crate) fn update_own_status(&mut self) {
         let is_damaged = self.is_database_damaged();
         let notes = self.notes.summary();
+
         let own = &mut self.comparer.own;
         own.is_halted = self.ports.applied().is_halted;
         own.is_outvoted = notes.outvoted_at.is_some() || own.is_halted;
-        (own.is_rebuilding, own.is_in_minority) = (notes.is_rebuilding, notes.is_in_minority);
+        own.is_rebuilding = notes.is_rebuilding;
+        own.is_in_minority = notes.is_in_minority;
         own.is_damaged = is_damaged;
         own.waits_at_variant = self.ports.applied().waits_at_variant && self.snapshots.is_on_disk;
+
         self.view.serving.is_outvoted = own.is_outvoted;
         self.comparer
             .outvoted_gauge
@@ -98,24 +101,23 @@ impl<P: Ports> Group<P> {
 
     pub(super) fn replica_status(&self, id: NodeId) -> Option<&ReplicaStatus> {
         match self.view.peers.get(&id) {
-            Some(peer) => peer
-                .record
-                .replica
-                .as_ref()
-                .filter(|_| peer.abilities.has(Abilities::COMPARISONS)),
-            None => (id == self.view.id).then_some(&self.comparer.own),
+            Some(peer) if peer.abilities.has(Abilities::COMPARISONS) => {
+                peer.record.replica.as_ref()
+            }
+            None if id == self.view.id => Some(&self.comparer.own),
+            _ => None,
         }
     }
 
     /// Returns the statuses of this node, and of the members that are running.
     pub(super) fn live_statuses(&self) -> impl Iterator<Item = (NodeId, &ReplicaStatus)> {
-        let peers = self
-            .view
+        self.view
             .peers
             .iter()
-            .filter(|(id, peer)| !peer.is_provisional && self.view.has_reported(**id));
-        let ids = peers.map(|(id, _)| *id).chain([self.view.id]);
-        ids.filter_map(|id| Some((id, self.replica_status(id)?)))
+            .filter(|(id, peer)| !peer.is_provisional && self.view.has_reported(**id))
+            .map(|(id, _)| *id)
+            .chain([self.view.id])
+            .filter_map(|id| Some((id, self.replica_status(id)?)))
     }
 
     pub(crate) fn is_outvoted(&self, id: NodeId) -> bool {
@@ -125,10 +127,13 @@ impl<P: Ports> Group<P> {
     /// Whether member `id` waits at a variant, although it has the same program as member `other`, which does not wait.
     pub(crate) fn waits_at_removed_variant(&self, id: NodeId, other: NodeId) -> bool {
         let waits = |id| self.replica_status(id).map(|it| it.waits_at_variant);
-        let abilities = |id| {
-            (self.view.peers.get(&id)).map_or_else(|| self.view.abilities(), |it| it.abilities)
+        let abilities = |id| match self.view.peers.get(&id) {
+            Some(peer) => peer.abilities,
+            None => self.view.abilities(),
         };
-        (waits(id), waits(other)) == (Some(true), Some(false))
+
+        waits(id) == Some(true)
+            && waits(other) == Some(false)
             && abilities(id).has_same_program(&abilities(other))
     }
 
@@ -141,20 +146,21 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn receive_replica_status(&mut self, from: NodeId, data: &[u8]) {
-        if let Some(peer) = self
-            .view
-            .peers
-            .get_mut(&from)
-            .filter(|peer| !peer.is_provisional)
+        if let Some(peer) = self.view.peers.get_mut(&from)
+            && !peer.is_provisional
             && self.view.life.running().is_some()
             && let Some(mut status) = decode::<ReplicaStatus>(COMPARISON_TAG, data)
         {
             // An older release begins a rebuild as soon as it is outvoted.
-            status.is_rebuilding |=
-                status.is_outvoted && !peer.abilities.has(Abilities::KEEPS_DISPUTED_STATE);
+            if status.is_outvoted && !peer.abilities.has(Abilities::KEEPS_DISPUTED_STATE) {
+                status.is_rebuilding = true;
+            }
             self.comparer
                 .record_marker(status.newest_marker, self.view.now.instant);
-            if let Some(decision) = peer.record.replica.insert(status).decision.clone() {
+
+            let decision = status.decision.clone();
+            peer.record.replica = Some(status);
+            if let Some(decision) = decision {
                 self.follow_decision(&decision);
             }
         }
@@ -163,26 +169,27 @@ impl<P: Ports> Group<P> {
     pub(super) fn send_replica_status(&mut self) {
         let comparer = &mut self.comparer;
         let now = self.view.now.instant;
-        if comparer.own == comparer.sent.0 && now < comparer.sent.1 + STATUS_INTERVAL {
+        let (sent, sent_at) = &comparer.sent;
+        if comparer.own == *sent && now < *sent_at + STATUS_INTERVAL {
             return;
         }
+
         comparer.sent = (comparer.own.clone(), now);
-        for id in Vec::from_iter(self.view.peers.keys().copied()) {
+        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
             self.send_replica_status_to(id);
         }
     }
 
     pub(crate) fn send_replica_status_to(&mut self, id: NodeId) {
         if self.view.has_machine
-            && self
-                .view
-                .peers
-                .get(&id)
-                .is_some_and(|peer| peer.abilities.has(Abilities::COMPARISONS))
+            && let Some(peer) = self.view.peers.get(&id)
+            && peer.abilities.has(Abilities::COMPARISONS)
         {
             // An older release gives a copy no vote, so this node never becomes part of a majority against it.
             let mut status = self.comparer.own.clone();
-            status.is_copy |= !self.keeps_disputed_state(id);
+            if !self.keeps_disputed_state(id) {
+                status.is_copy = true;
+            }
             self.send_without_answer(id, encode(COMPARISON_TAG, &status));
         }
     }
@@ -195,7 +202,7 @@ impl<P: Ports> Group<P> {
         announced: bool,
     ) {
         let data = encode(DIGEST_WITHOUT_VOTE_TAG, &(index, digest, announced));
-        for id in Vec::from_iter(self.view.peers.keys().copied()) {
+        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
             if self.keeps_disputed_state(id) {
                 self.send_without_answer(id, data.clone());
             }
@@ -204,8 +211,11 @@ impl<P: Ports> Group<P> {
 
     pub(crate) fn receive_digest_without_vote(&mut self, from: NodeId, data: &[u8]) {
         if let Some((index, digest, announced)) = decode(DIGEST_WITHOUT_VOTE_TAG, data) {
-            let is_vote = false;
-            self.forward_digest(from, index, DigestReport { digest, is_vote }, announced);
+            let report = DigestReport {
+                digest,
+                is_vote: false,
+            };
+            self.forward_digest(from, index, report, announced);
         }
     }
 }

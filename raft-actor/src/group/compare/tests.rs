@@ -122,7 +122,8 @@ async fn a_comparison_waits_briefly_for_the_first_status_of_a_connected_peer() {
         let (mut node, ids) = leader_with(features);
         report(&mut node, ids, MARKER, [1, 2, 0]);
         let peer = node.group().view.peers.get_mut(&ids[2]).unwrap();
-        (peer.connected, peer.is_provisional) = (is_connected, is_provisional);
+        peer.connected = is_connected;
+        peer.is_provisional = is_provisional;
         peer.record.replica = None;
         assert_eq!(node.group().is_comparing(), waits);
         node.group().view.now.instant += 2 * STATUS_INTERVAL;
@@ -297,8 +298,11 @@ async fn a_node_that_is_being_rebuilt_can_be_trusted_unless_its_state_is_unusabl
     for (is_halted, is_damaged) in [(false, false), (true, false), (false, true)] {
         let (mut node, ids) = leader();
         let own = status(&mut node, ids[2]);
-        (own.is_rebuilding, own.is_halted, own.is_damaged) = (true, is_halted, is_damaged);
-        let others = Vec::from_iter([ids[0].min(ids[1]), ids[0].max(ids[1])]);
+        own.is_rebuilding = true;
+        own.is_halted = is_halted;
+        own.is_damaged = is_damaged;
+
+        let others = vec![ids[0].min(ids[1]), ids[0].max(ids[1])];
         assert_eq!(
             trust(&mut node, ids[2], |_| {}),
             (!is_halted && !is_damaged).then_some(others)
@@ -438,6 +442,7 @@ async fn a_node_that_waits_at_a_variant_is_rebuilt_only_with_a_database_and_the_
 async fn a_node_that_waits_at_a_variant_cannot_be_trusted() {
     let (mut node, ids) = leader();
     let own = status(&mut node, ids[2]);
-    (own.is_rebuilding, own.waits_at_variant) = (true, true);
+    own.is_rebuilding = true;
+    own.waits_at_variant = true;
     assert_eq!(trust(&mut node, ids[2], |_| {}), None);
 }

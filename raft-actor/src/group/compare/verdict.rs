@@ -23,17 +23,21 @@ impl Comparison {
     ) -> Self {
         let ids = configuration.members();
         let current = |id: &NodeId| status_of(*id).filter(|it| it.marker == index);
+
         let versions = ids.iter().filter_map(current).map(|it| it.version);
-        let count = |version: &Option<u32>| {
-            (
-                versions.clone().filter(|it| it == version).count(),
-                *version,
-            )
+        let version = versions
+            .clone()
+            .max_by_key(|version| {
+                let count = versions.clone().filter(|other| other == version).count();
+                (count, *version)
+            })
+            .flatten();
+
+        let result_of = |id: &NodeId| {
+            let status = current(id)?;
+            Some((status.version, status.parts.as_ref()?))
         };
-        let version = versions.clone().max_by_key(count).flatten();
-        let parts_of = |id: &NodeId| match current(id)
-            .and_then(|it| Some((it.version, it.parts.as_ref()?)))
-        {
+        let parts_of = |id: &NodeId| match result_of(id) {
             Some((_, Err(why))) => Err(why.as_str()),
             Some((own, Ok(parts))) if own == version => Ok(parts),
             Some(_) => Err("its program has another version"),
@@ -54,6 +58,7 @@ impl Comparison {
                 Err("it is unreachable, is behind, has just restarted, or has an older release")
             }
         };
+
         let is_copy = |id: &NodeId| current(id).is_some_and(|it| it.is_copy);
         let groups = [&configuration.voters, &configuration.voters_outgoing];
         let has_majority = |parts: &&Parts| {
@@ -66,39 +71,44 @@ impl Comparison {
         };
         let all: Vec<_> = ids.iter().filter_map(|id| parts_of(id).ok()).collect();
         let right = all.iter().copied().find(has_majority);
+
         let names: BTreeSet<_> = all.iter().flat_map(|parts| parts.keys()).collect();
         let differs = |name: &&String| {
             all.iter()
                 .any(|parts| parts.get(*name) != all[0].get(*name))
         };
         let names: Vec<_> = names.into_iter().filter(differs).collect();
+
         let select = |parts: &Parts| {
-            let hashes = names.iter().map(|name| {
-                (
-                    (*name).clone(),
-                    parts.get(*name).copied().unwrap_or_default(),
-                )
-            });
-            hashes.collect()
+            names
+                .iter()
+                .map(|&name| (name.clone(), parts.get(name).copied().unwrap_or_default()))
+                .collect()
         };
         let members = ids.iter().map(|id| ComparedMember {
             id: *id,
             missing: parts_of(id).err().map(str::to_owned),
             is_copy: is_copy(id),
-            is_in_minority: parts_of(id)
-                .ok()
-                .zip(right)
-                .is_some_and(|(own, right)| own != right),
+            is_in_minority: match (parts_of(id), right) {
+                (Ok(own), Some(right)) => own != right,
+                _ => false,
+            },
             parts: parts_of(id).map(select).unwrap_or_default(),
         });
-        let verdict = match (names.is_empty(), right) {
-            (true, _) if groups.into_iter().flatten().all(|id| parts_of(id).is_ok()) => {
+
+        let verdict = if names.is_empty() {
+            let is_complete = groups.into_iter().flatten().all(|id| parts_of(id).is_ok());
+            if is_complete {
                 Verdict::Equal
+            } else {
+                Verdict::Incomplete
             }
-            (true, _) => Verdict::Incomplete,
-            (false, Some(_)) => Verdict::MinorityDiffers,
-            (false, None) => Verdict::Tie,
+        } else if right.is_some() {
+            Verdict::MinorityDiffers
+        } else {
+            Verdict::Tie
         };
+
         Self {
             index,
             verdict,
@@ -118,8 +128,13 @@ impl Comparison {
 
     /// Lists the first few parts that differ, for a log line.
     pub(super) fn describe_parts(&self) -> String {
-        let names = self.compared().take(1).flat_map(|it| it.parts.keys());
-        format!("{:?}", Vec::from_iter(names.take(10)))
+        let names: Vec<_> = self
+            .compared()
+            .take(1)
+            .flat_map(|member| member.parts.keys())
+            .take(10)
+            .collect();
+        format!("{names:?}")
     }
 }
 
@@ -135,10 +150,12 @@ mod tests {
         let mut configuration = Configuration::default();
         let mut statuses = BTreeMap::new();
         for (id, word) in (1..).map(NodeId).zip(states.split(' ')) {
-            match word.contains('~') {
-                true => configuration.learners.insert(id),
-                false => configuration.voters.insert(id),
-            };
+            if word.contains('~') {
+                configuration.learners.insert(id);
+            } else {
+                configuration.voters.insert(id);
+            }
+
             let hash = PartHash {
                 rows: 1,
                 hash: word.as_bytes()[0].into(),
@@ -152,15 +169,14 @@ mod tests {
             };
             statuses.insert(id, status);
         }
+
         let found = Comparison::of(LogIndex(9), &configuration, |id| statuses.get(&id));
-        (
-            found.verdict,
-            found
-                .compared()
-                .filter(|it| it.is_in_minority)
-                .map(|it| it.id.0)
-                .collect(),
-        )
+        let minority = found
+            .compared()
+            .filter(|member| member.is_in_minority)
+            .map(|member| member.id.0)
+            .collect();
+        (found.verdict, minority)
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(crate) struct DatabaseDamage {
 impl DatabaseDamage {
     /// Whether the log must keep its entries, because a rebuild of the database may need them.
     pub(crate) fn stops_checkpoints(&self) -> bool {
-        self.known > Some(Damage::Index)
+        self.known.is_some_and(|damage| damage > Damage::Index)
     }
 }
 
@@ -75,6 +75,7 @@ impl<P: Ports> Group<P> {
             _ => {}
         }
         self.healing.database.known = damage;
+
         let since = self
             .notes
             .get(DAMAGED)
@@ -111,27 +112,31 @@ impl<P: Ports> Group<P> {
     /// Returns the worst damage that a snapshot for a follower or a backup may contain now.
     pub(crate) fn tolerated_damage(&self) -> Option<Damage> {
         let view = &self.view;
-        let raft = self.view.raft()?;
+        let raft = view.raft()?;
         let log_start = raft.status().log_start.index;
+
         let mut is_any_unknown = false;
-        for id in raft
-            .configuration()
-            .voters
-            .iter()
-            .filter(|id| **id != view.id)
-        {
-            let report = view.peers.get(id).and_then(|peer| peer.report());
-            match report.filter(|_| view.has_reported(*id)) {
-                // A voter that needs a snapshot itself cannot provide one.
-                Some(report) if !report.is_damaged && report.applied >= log_start => return None,
-                Some(_) => {}
-                None => is_any_unknown = true,
+        for id in &raft.configuration().voters {
+            if *id == view.id {
+                continue;
+            }
+
+            match view.peers.get(id).and_then(|peer| peer.report()) {
+                Some(report) if view.has_reported(*id) => {
+                    // A voter that needs a snapshot itself cannot provide one.
+                    if !report.is_damaged && report.applied >= log_start {
+                        return None;
+                    }
+                }
+                _ => is_any_unknown = true,
             }
         }
+
         // The repair of an index needs a commit, and that commit may need the follower that waits for the snapshot.
-        Some(match is_any_unknown || self.can_rebuild_database() {
-            true => Damage::Index,
-            false => Damage::Page,
-        })
+        if is_any_unknown || self.can_rebuild_database() {
+            Some(Damage::Index)
+        } else {
+            Some(Damage::Page)
+        }
     }
 }

@@ -90,7 +90,11 @@ impl Healing {
 
     /// The index through which the log is compacted as soon as a snapshot covers it.
     pub(crate) fn compaction_target(&self) -> Option<LogIndex> {
-        self.log_through.filter(|_| self.has_machine)
+        if self.has_machine {
+            self.log_through
+        } else {
+            None
+        }
     }
 
     /// If a new snapshot would repair damage, returns the index that the snapshot must cover. While a follower waits
@@ -98,14 +102,15 @@ impl Healing {
     /// follower.
     pub(crate) fn snapshot_target(&self, applied: LogIndex, now: Instant) -> Option<LogIndex> {
         let target = self.compaction_target().max(self.snapshot)?;
-        Some(match self.is_follower_waiting(now) {
-            true => target.min(applied),
-            false => target,
-        })
+        if self.is_follower_waiting(now) {
+            Some(target.min(applied))
+        } else {
+            Some(target)
+        }
     }
 
     pub(crate) fn is_follower_waiting(&self, now: Instant) -> bool {
-        self.is_damaged() && self.follower_waits_until > Some(now)
+        self.is_damaged() && self.follower_waits_until.is_some_and(|until| now < until)
     }
 
     /// Whether the snapshot at `index` is damaged, and has no substitute yet.
@@ -119,6 +124,7 @@ impl Healing {
             self.follower_waits_until = Some(now + FOLLOWER_WAIT_TIME);
             return None;
         }
+
         let substitute = self.substitute.filter(|it| it.index == last.index);
         Some(substitute.unwrap_or(last))
     }
@@ -126,8 +132,13 @@ impl Healing {
     /// Forgets the damage in the entries and the snapshot that a new durable snapshot has replaced.
     pub(crate) fn on_snapshot_recorded(&mut self, log: &NewLogStart) {
         let was_damaged = self.is_damaged();
-        self.log_through.take_if(|through| *through < log.first);
-        self.snapshot.take_if(|last| *last < log.snapshot.index);
+        if self.log_through.is_some_and(|through| through < log.first) {
+            self.log_through = None;
+        }
+        if self.snapshot.is_some_and(|last| last < log.snapshot.index) {
+            self.snapshot = None;
+        }
+
         if was_damaged && !self.is_damaged() {
             let NewLogStart { first, snapshot } = log;
             tracing::info!(%first, %snapshot, "repaired the damage with a new snapshot: no data was lost");
@@ -155,6 +166,7 @@ impl<P: Ports> Group<P> {
         let Some(raft) = self.view.life.running() else {
             return;
         };
+
         let healing = &mut self.healing;
         let (known, index) = match *part {
             DamagedPart::Log(through) if through > raft.status().log_start.index => {
@@ -164,11 +176,13 @@ impl<P: Ports> Group<P> {
                 (&mut healing.snapshot, last.index)
             }
             DamagedPart::Snapshot(last) if healing.substitute == Some(last) => {
-                return healing.substitute = None;
+                healing.substitute = None;
+                return;
             }
             _ => return,
         };
-        if *known < Some(index) {
+
+        if known.is_none_or(|known| known < index) {
             *known = Some(index);
             healing.found_at = Some(self.view.now.instant);
             self.observer.metrics.node.damage_found.increment(1);
@@ -184,28 +198,35 @@ impl<P: Ports> Group<P> {
         let Some(raft) = self.view.life.running() else {
             return;
         };
-        if let Some((_, position)) = healing.next_check.take_if(|(at, _)| *at <= now) {
+
+        if let Some((at, position)) = healing.next_check
+            && at <= now
+        {
+            healing.next_check = None;
             let start = || CheckPosition::start(raft.snapshot().map(|it| it.last));
             self.ports
                 .start(Task::Check(position.unwrap_or_else(start)));
         }
+
         // A new leader may have replaced the damaged entries with fewer ones.
-        healing.log_through = healing.log_through.min(Some(raft.last().index));
-        if healing.retry_at.take_if(|at| *at <= now).is_some() {
+        if let Some(through) = healing.log_through {
+            healing.log_through = Some(through.min(raft.last().index));
+        }
+        if healing.retry_at.is_some_and(|at| at <= now) {
+            healing.retry_at = None;
             self.retry_failed_reads();
         }
+
         let warning = self.is_damaged().then(|| self.damage_warning());
-        if std::mem::replace(&mut self.healing.warning, warning) != warning {
+        if self.healing.warning != warning {
+            self.healing.warning = warning;
             self.observer
                 .metrics
                 .node
                 .damaged
                 .set_count(warning.is_some().into());
-            if let Some(
-                warning @ HealthWarning::Damaged {
-                    can_heal: false, ..
-                },
-            ) = warning
+            if let Some(warning @ HealthWarning::Damaged { can_heal, .. }) = warning
+                && !can_heal
             {
                 tracing::error!("{warning}");
             }
@@ -217,11 +238,12 @@ impl<P: Ports> Group<P> {
     fn retry_failed_reads(&mut self) {
         let now = self.view.now.instant;
         let hands_over = self.healing.log_through.is_some()
-            && self.healing.next_handover_at <= Some(now)
+            && self.healing.next_handover_at.is_none_or(|at| at <= now)
             && self.hand_over(Reason::DamagedEntries);
         if hands_over {
             self.healing.next_handover_at = Some(now + HANDOVER_INTERVAL);
         }
+
         let needs_snapshot = !hands_over && self.healing.compaction_target().is_some();
         for (request, read) in std::mem::take(&mut self.healing.failed_reads) {
             match request {
@@ -245,16 +267,19 @@ impl<P: Ports> Group<P> {
         let healing = &self.healing;
         let now = view.now.instant;
         let applied = self.ports.applied().index;
+
         // A new snapshot needs a committed entry after the current snapshot, and a commit needs a majority.
-        let is_applied =
-            healing.log_through <= Some(applied) && self.snapshots.is_older_than(applied);
+        let is_applied = healing.log_through.is_none_or(|through| through <= applied)
+            && self.snapshots.is_older_than(applied);
+        let expects_snapshot = is_applied
+            || healing.found_at.is_some_and(|at| now < at + STALL_TIME)
+            || self.snapshots.has_pending_write();
         let is_in_database = self.is_database_damaged();
         let can_heal = !is_in_database
             && (healing.has_machine || healing.log_through.is_none())
-            && (is_applied
-                || healing.found_at.is_some_and(|at| now < at + STALL_TIME)
-                || self.snapshots.has_pending_write())
+            && expects_snapshot
             && self.snapshots.warning(now).is_none();
+
         let is_intact = |id| {
             let report = view.peers.get(&id).and_then(|peer| peer.report());
             view.has_reported(id) && view.can_serve(id) && report.is_some_and(|it| !it.is_damaged)
@@ -263,6 +288,7 @@ impl<P: Ports> Group<P> {
         let can_be_replaced = voters.is_some_and(|all| {
             all.iter().filter(|id| is_intact(**id)).count() >= majority(all.len())
         });
+
         HealthWarning::Damaged {
             can_heal,
             can_be_replaced,
@@ -276,11 +302,14 @@ impl<P: Ports> Group<P> {
     /// begins.
     pub(crate) fn schedule_check(&mut self, bytes: u64, next: Option<CheckPosition>) {
         let config = &self.view.config;
-        if let Some(rate) = config
-            .check_bytes_per_second
-            .filter(|_| config.data_folder().is_some())
+        if let Some(rate) = config.check_bytes_per_second
+            && config.data_folder().is_some()
         {
-            let bytes = bytes + next.map_or(REST_BYTES, |_| 0);
+            let bytes = if next.is_some() {
+                bytes
+            } else {
+                bytes + REST_BYTES
+            };
             let pause = Duration::from_secs_f64(bytes as f64 / rate as f64);
             self.healing.next_check = Some((self.view.now.instant + pause, next));
         }
@@ -289,11 +318,13 @@ impl<P: Ports> Group<P> {
     pub(crate) fn on_checked(&mut self, bytes: u64, next: Option<CheckPosition>) {
         self.observer.metrics.node.checked_bytes.increment(bytes);
         self.schedule_check(bytes, next);
+
         let healing = &mut self.healing;
         if next.is_none() {
             healing.checked_at = Some(self.view.now.instant);
             healing.clean_passes = healing.clean_passes.saturating_add(1);
-            if healing.clean_passes == 2 && healing.log_through.take().is_some() {
+            if healing.clean_passes == 2 && healing.log_through.is_some() {
+                healing.log_through = None;
                 tracing::info!("the log is readable again");
             }
         }

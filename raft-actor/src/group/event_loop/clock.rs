@@ -59,6 +59,7 @@ impl TickClock {
         let all = u32::try_from(elapsed_ticks.as_nanos() / self.tick_interval.as_nanos())
             .unwrap_or(u32::MAX);
         self.counted_until += self.tick_interval * all;
+
         let ticks = all.min(self.max_ticks_per_event);
         ElapsedTicks {
             ticks,
@@ -79,8 +80,10 @@ mod tests {
             let elapsed_ticks = clock.elapsed_ticks(start + Duration::from_millis(ms));
             (elapsed_ticks.ticks, elapsed_ticks.paused_ticks)
         };
+
         let few = [at(9), at(10), at(25), at(30), at(30)];
         assert_eq!(few, [(0, 0), (1, 0), (1, 0), (1, 0), (0, 0)]);
+
         let pause = [at(5036), at(5039), at(5040), at(5140), at(5250)];
         assert_eq!(pause, [(10, 490), (0, 0), (1, 0), (10, 0), (10, 1)]);
     }

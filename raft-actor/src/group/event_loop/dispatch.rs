@@ -145,6 +145,7 @@ impl<P: Ports> Group<P> {
         if !self.view.peers.contains_key(&from) {
             return; // The peer was removed.
         }
+
         let accepts = self.admit_frames(from, starts, &frames);
         for frame in frames {
             // The disk loss check applies only to Raft messages, because other frames do not depend on the sender's
@@ -153,6 +154,7 @@ impl<P: Ports> Group<P> {
                 self.handle_frame(from, frame);
             }
         }
+
         if self.router.has_work() {
             self.flush_proposals();
         }

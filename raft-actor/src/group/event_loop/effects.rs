@@ -39,6 +39,7 @@ impl<P: Ports> Group<P> {
         else {
             return None;
         };
+
         let is_request = matches!(
             input,
             Input::Propose(_)
@@ -52,6 +53,7 @@ impl<P: Ports> Group<P> {
         };
         let mut proposed = None;
         let mut elected = false;
+
         for effect in raft.step(input) {
             match effect {
                 Effect::Persist(persist) => {
@@ -134,7 +136,10 @@ impl<P: Ports> Group<P> {
                 Effect::Restore(meta) => self.outbox.applies.push(Apply::Restore(meta)),
             }
         }
-        if let Some(from) = accepted_from.filter(|from| self.view.peers.contains_key(from)) {
+
+        if let Some(from) = accepted_from
+            && self.view.peers.contains_key(&from)
+        {
             self.observer.metrics.count_accepted_message(from);
         }
         if elected {
@@ -145,8 +150,10 @@ impl<P: Ports> Group<P> {
 
     /// Appends the [empty entry](crate::ledger::empty) that closes `session`.
     pub(crate) fn write_empty_entry(&mut self, session: SessionId) -> Option<LogId> {
-        let (request, mut data): (Request, _) = (Request::Close { session }, Vec::new());
+        let request: Request = Request::Close { session };
+        let mut data = Vec::new();
         request.encode_into(self.log_time_ms(), &mut data);
+
         match self.append_requests(vec![data.into()])? {
             Proposed::Appended {
                 first_index, term, ..
@@ -224,8 +231,12 @@ impl<P: Ports> Group<P> {
 
     /// Sends the commit index notifications for `peer` that were delayed.
     fn send_delayed(&mut self, peer: NodeId) {
-        let left = self.outbox.delayed.extract_if(.., |(to, _)| *to == peer);
-        for (to, message) in left.collect::<Vec<_>>() {
+        let left: Vec<_> = self
+            .outbox
+            .delayed
+            .extract_if(.., |(to, _)| *to == peer)
+            .collect();
+        for (to, message) in left {
             self.send(to, message.into());
         }
     }
@@ -241,8 +252,10 @@ impl<P: Ports> Group<P> {
             return;
         };
         if peer.is_first_release && has_version_switch(&message) {
-            return self.disconnect_old_peer(to);
+            self.disconnect_old_peer(to);
+            return;
         }
+
         // Replicating entries to a follower takes more work than writing them locally, so the first entries that an
         // event produces are sent immediately. Later entries from the same event are batched.
         let is_first = matches!(message, Message::Open(OpenMessage::AppendEntries(_)))
@@ -253,6 +266,7 @@ impl<P: Ports> Group<P> {
         } else {
             Urgency::Batched
         };
+
         // A send error is ignored here, because the connection itself counts the frames that it drops.
         let _ = self.ports.send(&peer.link, Frame::Raft(message), urgency);
     }
@@ -266,9 +280,11 @@ impl<P: Ports> Group<P> {
     pub(crate) fn log_time_ms(&mut self) -> u64 {
         let clock = &mut self.view.log_clock;
         let now = self.view.now.instant;
+
         // Advance the clock to the applied log time, because the last entries that an older release wrote can have
         // lower timestamps than the entries before them.
-        let (term, ms) = (clock.read(now).term, self.ports.applied().log_time_ms);
+        let term = clock.read(now).term;
+        let ms = self.ports.applied().log_time_ms;
         clock.adjust(LogTime { term, ms }, false, now);
         clock.read(now).ms
     }
@@ -277,11 +293,15 @@ impl<P: Ports> Group<P> {
     /// timestamps of the new entries.
     fn update_view_for_write(&mut self, write: &Persist) {
         let view = &mut self.view;
-        let replaced = write.snapshot.as_ref().filter(|new| new.replaces_log);
-        let replaced = replaced.map(|new| new.log_start.index.next());
+        let replaced = write
+            .snapshot
+            .as_ref()
+            .filter(|new| new.replaces_log)
+            .map(|new| new.log_start.index.next());
         if let Some(first) = write.truncate_from.or(replaced) {
             view.serving.on_truncated(first);
         }
+
         // The timestamps of the entries may be old, so they can move a follower's log clock backwards only if the
         // leader does not report its log time directly.
         if let Some(time) = view.log_clock.track_write(write)
@@ -301,6 +321,7 @@ impl<P: Ports> Group<P> {
                 _ => self.read_first_entry(),
             }
         }
+
         self.memory.add_commit(&mut commit);
         self.outbox.add_commit(commit);
     }
@@ -326,13 +347,19 @@ impl<P: Ports> Group<P> {
             Some(leader) => tracing::info!("following node {leader}"),
             None => tracing::info!("no leader is known"),
         });
+
         self.record_leader(term, leader);
-        self.view.has_known_leader |= leader.is_some();
+        if leader.is_some() {
+            self.view.has_known_leader = true;
+        }
+
         let is_leader = leader == Some(self.view.id);
         let now = self.view.now.instant;
         self.view.leader_since = is_leader.then_some(now);
-        let clock = &mut self.view.log_clock;
-        clock.on_leader_changed(leader.is_some(), is_leader.then_some(term), now);
+        self.view
+            .log_clock
+            .on_leader_changed(leader.is_some(), is_leader.then_some(term), now);
+
         if matches!(self.view.life, Lifecycle::Running(_)) {
             self.ports
                 .deliver(ToDelivery::LeadershipChanged { is_leader });

@@ -36,6 +36,7 @@ impl<P: Ports> Group<P> {
     /// Fails the node if one of its components has stopped unexpectedly, for example because of a panic.
     pub(crate) fn check_components(&mut self) {
         self.advance_shutdown();
+
         if let Lifecycle::Failed {
             failed_at,
             is_reported: false,
@@ -45,6 +46,7 @@ impl<P: Ports> Group<P> {
         {
             self.report_failure();
         }
+
         if !self.view.life.has_ended()
             && let Some(part) = self.ports.stopped_component()
         {
@@ -63,23 +65,26 @@ impl<P: Ports> Group<P> {
         else {
             return;
         };
+
         let late = self.view.now.instant >= *deadline;
-        let is_handing_over = *is_handing_over;
-        if is_handing_over {
+        if *is_handing_over {
             if late || self.has_transferred_leadership() {
                 self.close_node(StopMode::Clean);
             }
         } else if late || self.has_applied_own_proposals() {
             if !self.transfer_before_shutdown() {
-                return self.close_node(StopMode::Clean);
+                self.close_node(StopMode::Clean);
+                return;
             }
+
             if let Lifecycle::Draining {
                 deadline,
                 is_handing_over,
                 ..
             } = &mut self.view.life
             {
-                (*deadline, *is_handing_over) = (self.view.now.instant + HANDOVER_TIMEOUT, true);
+                *deadline = self.view.now.instant + HANDOVER_TIMEOUT;
+                *is_handing_over = true;
             }
         }
     }
@@ -97,6 +102,7 @@ impl<P: Ports> Group<P> {
         if self.view.life.has_ended() {
             return;
         }
+
         match why {
             NodeFailure::Removed { .. } => tracing::info!("stopping: {why}"),
             _ => tracing::error!("the node has failed: {why}"),
@@ -108,12 +114,14 @@ impl<P: Ports> Group<P> {
             is_closed: false,
             is_reported: false,
         };
+
         self.fail_pending_proposals(&ProposeError::Failed(why.clone()));
         self.pending_reads.fail_all(&ReadError::Failed(why.clone()));
         self.memory.direct_reads.end();
         self.fail_all_requests(&MembershipError::Failed(why.clone()));
         self.leave_state
             .answer_callers(&Err(MembershipError::Failed(why)));
+
         self.close_components(StopMode::Abrupt);
         self.publish_status();
     }
@@ -136,10 +144,10 @@ impl<P: Ports> Group<P> {
         self.router.stop_waiting_for_ids();
         self.flush_all_proposals();
         self.confirm_reads();
+
         self.queue.close();
         self.leave_state
             .answer_callers(&Err(MembershipError::NodeEnded));
-        let now = self.view.now.instant;
         if let Lifecycle::Failed {
             why,
             is_closed: true,
@@ -148,6 +156,8 @@ impl<P: Ports> Group<P> {
         {
             answer_all(&mut self.stop_waiters.components, &Err(why.clone()));
         }
+
+        let now = self.view.now.instant;
         let draining = |raft, deadline| Lifecycle::Draining {
             raft,
             deadline,
@@ -158,6 +168,7 @@ impl<P: Ports> Group<P> {
             Lifecycle::Forming { .. } => draining(None, now),
             other => other,
         };
+
         self.router.refuse_waiting(now);
         self.check_components();
     }
@@ -166,6 +177,7 @@ impl<P: Ports> Group<P> {
         tracing::info!("shutting down");
         self.memory.stop_failures.begin_ending();
         self.view.life = Lifecycle::Closing;
+
         self.fail_pending_proposals(&ProposeError::ShuttingDown);
         self.pending_reads.fail_all(&ReadError::NodeEnded);
         self.fail_all_requests(&MembershipError::NodeEnded);
@@ -177,11 +189,14 @@ impl<P: Ports> Group<P> {
         if let Err(error) = &result {
             tracing::error!("could not close the node cleanly: {error}");
         }
+
         if let Lifecycle::Failed { why, is_closed, .. } = &mut self.view.life {
             *is_closed = true;
             answer_all(&mut self.stop_waiters.components, &Err(why.clone()));
-            return self.report_failure();
+            self.report_failure();
+            return;
         }
+
         self.leave_state
             .answer_callers(&result.clone().map_err(MembershipError::Failed));
         answer_all(&mut self.stop_waiters.waiting_for_node, &result);
@@ -206,6 +221,7 @@ impl<P: Ports> Group<P> {
             peer.connected = false;
         }
         self.cancel_comparison();
+
         // Closing a connection drops its queued frames, one of which tells the peer that this node has diverged.
         let delay = match self.view.life {
             Lifecycle::Failed {
@@ -223,11 +239,15 @@ impl<P: Ports> Group<P> {
         let Some(raft) = self.view.as_leader() else {
             return false;
         };
+        if !self.view.peers.values().any(|peer| peer.connected) {
+            return false;
+        }
+
         // If no voter is healthy, the protocol chooses the successor. That is still faster than an election after the
         // shutdown.
         let to = self.view.best_successor(raft, |_| true);
-        self.view.peers.values().any(|peer| peer.connected)
-            && self.step(Input::TransferLeadership { to }).is_none()
+        let rejection = self.step(Input::TransferLeadership { to });
+        rejection.is_none()
     }
 
     /// Whether another node has become the leader.

@@ -108,6 +108,7 @@ impl<L: Link> RecoveredGroup<L> {
                 .compaction_margin_entries
                 .saturating_mul(MARGIN_FACTOR);
         }
+
         let OpenedStore {
             store,
             mut recovered,
@@ -117,13 +118,16 @@ impl<L: Link> RecoveredGroup<L> {
         let (notes, cursors) = cursors
             .into_iter()
             .partition(|(name, _)| name.starts_with(raft_storage::notes::PREFIX));
+
         describe_only_member(id, &config, identity.known.as_mut(), &mut recovered);
         let snapshot = recovered.snapshot.as_ref().map(|snapshot| snapshot.last);
         recovered.applied = state.progress.index;
+
         // Each process uses a different seed for election timeouts, so that nodes do not repeatedly campaign at the
         // same time.
         core_config.seed = (identity.incarnation.0 as u64) ^ identity.starts.rotate_left(32);
         core_config.start = identity.starts;
+
         let disk_state = DiskState {
             term: recovered.hard_state.term,
             last: recovered.last,
@@ -133,6 +137,7 @@ impl<L: Link> RecoveredGroup<L> {
         let progress = state.progress;
         let log_clock = LogClock::recover(store.reader().as_ref(), &progress, last)
             .map_err(NodeFailure::from)?;
+
         let life = match &identity.known {
             None => {
                 let listed = addresses.keys().copied().collect();
@@ -149,6 +154,7 @@ impl<L: Link> RecoveredGroup<L> {
                 Lifecycle::Running(Box::new(raft))
             }
         };
+
         let known = identity.known.unwrap_or_default();
         let recorded = known.about.get(&id).map(|about| about.address.clone());
         let view = GroupView {
@@ -175,6 +181,7 @@ impl<L: Link> RecoveredGroup<L> {
             variants: state.variants,
             config,
         };
+
         let start = Self {
             view,
             disk_state,
@@ -232,19 +239,19 @@ impl<L: Link> RecoveredGroup<L> {
         if let Some(own) = members.get_mut(&view.id) {
             own.incarnation = Some(view.incarnation);
         }
-        let starts = view.core_config.start;
-        let disk = self.disk_state;
+
         let mut local = LocalNode::new(
             view.id,
             view.incarnation,
-            starts,
+            view.core_config.start,
             view.cluster,
             members,
-            disk,
+            self.disk_state,
         );
         if let Some(tls) = tls {
             local = local.with_tls(tls);
         }
+
         for (id, address) in found.iter().chain(&view.known_members.configured_addresses) {
             local.list(*id, address);
         }
@@ -261,17 +268,24 @@ impl<L: Link> RecoveredGroup<L> {
         now: Now,
     ) -> Group<P> {
         let mut view = self.view;
-        let recovered_at = std::mem::replace(&mut view.now, now).since_boot;
+        let recovered_at = view.now.since_boot;
+        view.now = now;
         let config = &view.config;
+
         // With lease reads, each event advances Raft by at most one tick, because a tick must not count time that
         // passed before a message that Raft has already received.
         let max_ticks = match view.core_config.lease_drift_ticks {
             Some(_) => 1,
             None => view.core_config.heartbeat_ticks,
         };
-        let retention = config.retention.filter(|_| !view.has_machine);
+        let retention = if view.has_machine {
+            None
+        } else {
+            config.retention
+        };
         let starts = view.core_config.start;
         let uses_tls = ports.local().tls_stats().is_some();
+
         Group {
             ports,
             clock: TickClock::new(TICK, max_ticks, recovered_at, now.since_boot),
@@ -332,6 +346,7 @@ fn check_configured_peers(
             listed: addresses.keys().copied().collect(),
         });
     }
+
     for id in addresses.keys().filter(|id| !members.contains(id)) {
         if !members.is_empty() {
             tracing::warn!(peer = %id, "node {id} is in the list of peers, but is not a member of the cluster");

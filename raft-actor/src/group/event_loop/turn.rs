@@ -50,10 +50,12 @@ impl<P: Ports> Group<P> {
         self.exclude_pause_from_log_time(now);
         self.view.now = now;
         self.count_late_syncs();
+
         // Acknowledgements from peers that have lost data must be discarded before anything can advance the commit
         // index.
         self.discard_lost_acknowledgements();
         self.handle_write_results();
+
         self.dispatch(event);
         self.finish_event();
     }
@@ -75,6 +77,7 @@ impl<P: Ports> Group<P> {
     /// collected for the event.
     fn finish_event(&mut self) {
         self.outbox.sent_entries_to.clear();
+
         let ElapsedTicks {
             ticks,
             paused_ticks,
@@ -86,10 +89,12 @@ impl<P: Ports> Group<P> {
         for _ in 0..ticks {
             self.step(Input::Tick);
         }
+
         self.continue_membership();
         self.update_peers();
         self.record_commit_index();
         self.publish_snapshot_filter();
+
         if self.view.life.has_ended() {
             self.outbox.clear();
         }
@@ -98,12 +103,15 @@ impl<P: Ports> Group<P> {
                 .on_writes_started(&self.outbox.writes, self.view.now.instant);
             self.ports.write(std::mem::take(&mut self.outbox.writes));
         }
+
         self.admissions.report_join_steps(&self.view);
         self.sample_syncs();
         self.update_pacer();
+
         for apply in std::mem::take(&mut self.outbox.applies) {
             self.ports.deliver(ToDelivery::Apply(apply));
         }
+
         // Commit index notifications are sent last, because no caller waits for them. If more entries are expected
         // soon, those entries carry the commit index instead.
         if !self.router.pacer.expects_next_batch(self.view.now.instant)
@@ -113,6 +121,7 @@ impl<P: Ports> Group<P> {
                 self.send(to, message.into());
             }
         }
+
         self.finish_write_handling();
         self.queue.set_lagging(self.is_lagging());
         self.publish_status();
@@ -125,26 +134,26 @@ impl<P: Ports> Group<P> {
         let Lifecycle::Running(raft) = &self.view.life else {
             return;
         };
+
         let filter = SnapshotFilter {
             term: raft.term(),
             leader: raft.leader(),
             commit_index: self
                 .wanted_snapshot()
-                .map_or(raft.commit(), |it| it.min(raft.commit())),
+                .map_or(raft.commit(), |wanted| wanted.min(raft.commit())),
             refusal: self.snapshot_refusal(),
             cluster: self.view.cluster,
             refused_snapshot: None,
         };
         let before = std::mem::replace(&mut *self.incoming_snapshots.lock_filter(), filter);
+
         if let Some((leader, last)) = before.refused_snapshot
             && raft.contradicts_committed(last)
         {
-            let term = raft.term();
-            let index = last.index;
             let violation = raft_core::Violation::CommittedConflict {
                 leader,
-                term,
-                index,
+                term: raft.term(),
+                index: last.index,
             };
             self.fail(violation.into());
         }
@@ -156,14 +165,15 @@ impl<P: Ports> Group<P> {
             durable,
             error: failed,
         } = self.ports.take_written();
+
         for (through, at) in &durable {
             self.observer.on_writes_durable(*through, *at);
         }
-        if let Some((through, _)) = durable.last() {
-            let through = *through;
+        if let Some(&(through, _)) = durable.last() {
             self.step(Input::Persisted { through });
             self.outbox.last_durable_write = Some(through);
         }
+
         if let Some(error) = failed {
             self.fail(error.into());
         }
@@ -177,6 +187,7 @@ impl<P: Ports> Group<P> {
         if let Some(through) = self.outbox.last_durable_write.take() {
             self.on_snapshots_recorded(through);
         }
+
         let awaited = self.snapshots.has_pending_write()
             || self.holds_proposals_for_sync()
             || self.view.raft().is_some_and(Raft::awaits_disk);

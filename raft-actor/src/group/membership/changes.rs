@@ -136,13 +136,17 @@ impl<P: Ports> Group<P> {
         if !self.changes.end_finished_requests(&self.view) {
             return;
         }
+
         loop {
             while let Some((origin, kind, result)) = self.changes.ended.pop_front() {
-                if let (RequestKind::Change, Some(outcome)) = (kind, metrics_outcome(&result)) {
+                if matches!(kind, RequestKind::Change)
+                    && let Some(outcome) = metrics_outcome(&result)
+                {
                     self.observer.metrics.count_membership_change(outcome);
                 }
                 self.report_result(origin, result);
             }
+
             if !self.begin_first_request() {
                 return;
             }
@@ -151,8 +155,10 @@ impl<P: Ports> Group<P> {
 
     /// Handles the end of a leadership transfer to `to`, whether or not it has succeeded.
     pub(crate) fn on_transfer_ended(&mut self, to: NodeId) {
-        let raft = self.view.raft();
-        let still_leads = raft.is_some_and(|raft| raft.role() == Role::Leader);
+        let still_leads = self
+            .view
+            .raft()
+            .is_some_and(|raft| raft.role() == Role::Leader);
         if still_leads {
             tracing::info!(%to, "node {to} did not take over the leadership");
         } else {
@@ -179,6 +185,7 @@ impl Changes {
             action,
             skip_handover: false,
         };
+
         if !view.leads() {
             self.end_request(pending, Err(RequestFailure::NotLeader));
         } else if self.is_duplicate(origin, deadline) {
@@ -196,11 +203,12 @@ impl Changes {
         if !matches!(origin, Origin::Local(_) | Origin::Peer { .. }) {
             return false; // Only nodes repeat their requests.
         }
-        let mut queue = self.queue.iter_mut();
-        if let Some(pending) = queue.find(|pending| pending.origin == origin) {
+
+        if let Some(pending) = self.queue.iter_mut().find(|queued| queued.origin == origin) {
             pending.deadline = pending.deadline.max(deadline);
             return true;
         }
+
         match self.in_progress {
             Some(
                 InProgress::Change { origin: other, .. } | InProgress::Transfer { origin: other },
@@ -220,16 +228,20 @@ impl Changes {
         if self.queue.is_empty() && self.in_progress.is_none() {
             return !self.ended.is_empty();
         }
-        if let (Some(in_progress), Some(raft)) = (self.in_progress, view.raft())
+
+        if let Some(in_progress) = self.in_progress
+            && let Some(raft) = view.raft()
             && self.try_finish(in_progress, ended_transfer, raft, view)
         {
             self.in_progress = None;
         }
+
         let now = view.now.instant;
         let leads = view.leads();
         if leads && self.in_progress.is_some() {
             return true;
         }
+
         for pending in std::mem::take(&mut self.queue) {
             if !leads {
                 self.end_request(pending, Err(RequestFailure::NotLeader));
@@ -263,8 +275,10 @@ impl Changes {
                 // the term is unchanged, the committed entry at this index is the requested change.
                 let is_same_term = raft.term() == term;
                 let configuration = raft.committed_configuration();
-                let result = if is_same_term && raft.commit() >= first && !configuration.is_joint()
-                {
+                let is_committed =
+                    is_same_term && raft.commit() >= first && !configuration.is_joint();
+
+                let result = if is_committed {
                     tracing::debug!(at = first.0, "the membership is committed: {configuration}");
                     Ok(change_response(Some(first), configuration, raft))
                 } else if is_same_term && leads {
@@ -335,12 +349,16 @@ fn change_response(
     configuration: &Configuration,
     raft: &Raft,
 ) -> Response {
-    let joining = configuration.joining.iter().copied();
     let will_vote = |id: &NodeId| raft.is_promotion_pending(*id) || raft.configuration().votes(*id);
     Response::Changed(MembershipChanged {
         index,
         configuration: configuration.clone(),
-        catching_up: joining.filter(will_vote).collect(),
+        catching_up: configuration
+            .joining
+            .iter()
+            .copied()
+            .filter(will_vote)
+            .collect(),
     })
 }
 
@@ -360,6 +378,7 @@ mod tests {
             action: Action::Transfer { target: None },
             skip_handover: false,
         };
+
         let mut changes = Changes::default();
         let later = now + 2 * QUEUE_TIMEOUT;
         assert!(!changes.is_duplicate(origin, later));
@@ -368,12 +387,14 @@ mod tests {
         assert_eq!(changes.queue[0].deadline, later);
         assert!(changes.is_duplicate(origin, now));
         assert_eq!(changes.queue[0].deadline, later);
+
         // A request is no duplicate if it has the same number but comes from another peer or from this node, or if it
         // comes from the same peer with another number.
         for (node, request) in [(NodeId(3), 7), (node, 8)] {
             assert!(!changes.is_duplicate(Origin::Peer { node, request }, later));
         }
         assert!(!changes.is_duplicate(Origin::Local(7), later));
+
         // The leader's own changes never count as duplicates.
         let upkeep = Origin::Maintenance("test");
         changes.queue.push_back(pending(upkeep));

@@ -77,13 +77,19 @@ impl<P: Ports> Group<P> {
     /// Starts to leave the cluster, at a caller's request.
     pub(crate) fn leave(&mut self, message: &Leave, reply: Reply<LeaveResult>) {
         if self.view.life.running().is_none() {
-            let while_forming = Err(MembershipError::NotAMember(self.view.id));
-            return reply.send(self.check_not_stopping().and(while_forming));
+            let error = match self.check_not_stopping() {
+                Ok(()) => MembershipError::NotAMember(self.view.id),
+                Err(error) => error,
+            };
+            reply.send(Err(error));
+            return;
         }
+
         self.leave_state.callers.push(reply);
         if self.leave_state.stage != LeaveStage::NotLeaving {
             return; // All callers receive the same result.
         }
+
         tracing::info!("leaving the cluster");
         self.view.config.steps.reach(Step::LeaveAsked);
         let now = self.view.now.instant;
@@ -92,6 +98,7 @@ impl<P: Ports> Group<P> {
             until: now + DRAIN_TIMEOUT.min(timeout),
             deadline: now + timeout.min(MAX_TIMEOUT),
         };
+
         self.flush_all_proposals();
         self.queue.close();
     }
@@ -103,6 +110,7 @@ impl<P: Ports> Group<P> {
         };
         let committed = raft.committed_configuration();
         let now = self.view.now.instant;
+
         match self.leave_state.stage {
             LeaveStage::RecordingRemoval => {}
             _ if committed.has_departed(self.view.id) => self.record_removal(committed.clone()),
@@ -110,10 +118,12 @@ impl<P: Ports> Group<P> {
                 if now >= until || self.queue.waiting_count() == 0 =>
             {
                 self.leave_state.stage = LeaveStage::RemovalRequested;
-                let steps = vec![MemberChange::Remove(self.view.id)];
-                let forced = false;
+                let op = Op::Change {
+                    steps: vec![MemberChange::Remove(self.view.id)],
+                    forced: false,
+                };
                 let timeout = deadline.saturating_duration_since(now);
-                self.ask_leader(Op::Change { steps, forced }, timeout, Requester::Leaving);
+                self.ask_leader(op, timeout, Requester::Leaving);
             }
             LeaveStage::NotLeaving | LeaveStage::Draining { .. } | LeaveStage::RemovalRequested => {
             }
@@ -127,13 +137,16 @@ impl<P: Ports> Group<P> {
         {
             return; // The log or the peers have reported the removal first, or the node is stopping for another reason.
         }
+
         let error = match result {
             Ok(Response::Changed(changed)) if changed.configuration.has_departed(self.view.id) => {
-                return self.record_removal(changed.configuration);
+                self.record_removal(changed.configuration);
+                return;
             }
             Ok(_) => MembershipError::Malformed,
             Err(error) => error,
         };
+
         tracing::warn!("could not leave the cluster: {error}");
         self.leave_state.stage = LeaveStage::NotLeaving;
         self.queue.reopen();
@@ -147,7 +160,7 @@ impl<P: Ports> Group<P> {
     /// may also have been removed while this node was offline.
     pub(crate) fn stop_if_removed(&mut self, refusal: &Refusal) -> bool {
         let view = &self.view;
-        let node = self.view.id;
+        let node = view.id;
         if *refusal != (Refusal::Removed { node }) {
             return false;
         }
@@ -157,18 +170,23 @@ impl<P: Ports> Group<P> {
         let Lifecycle::Running(raft) = &view.life else {
             return false; // A new data folder with an id that was used before: this node has never been a member.
         };
-        let committed = raft.committed_configuration();
+
         let memberships = [
             raft.configuration(),
-            committed,
+            raft.committed_configuration(),
             &view.known_members.recorded,
         ];
         let Some(last) = memberships.into_iter().find(|of| is_removed_by(of, view)) else {
             return false;
         };
-        let voters = last.voters.union(&last.voters_outgoing);
-        let mut others =
-            last.reduced_to(voters.copied().filter(|id| *id != node).collect::<Vec<_>>());
+
+        let voters: Vec<_> = last
+            .voters
+            .union(&last.voters_outgoing)
+            .copied()
+            .filter(|id| *id != node)
+            .collect();
+        let mut others = last.reduced_to(voters);
         others.last_id = others.last_id.max(node);
         self.record_removal(others);
         true
@@ -180,12 +198,15 @@ impl<P: Ports> Group<P> {
         self.leave_state.stage = LeaveStage::RecordingRemoval;
         tracing::info!("this node is no longer a member: {without}");
         self.view.config.steps.reach(Step::LeaveCommitted);
+
         let update = MetadataUpdate {
             known: Some(without),
             ..MetadataUpdate::default()
         };
-        let then = AfterMetadataWrite::StopAsRemoved;
-        self.ports.start(Task::Record { update, then });
+        self.ports.start(Task::Record {
+            update,
+            then: AfterMetadataWrite::StopAsRemoved,
+        });
     }
 
     /// Stops the node, now that its removal is recorded on disk.
@@ -194,11 +215,13 @@ impl<P: Ports> Group<P> {
         if self.view.raft().is_none() {
             return; // The node has failed in the meantime.
         }
+
         if self.leave_state.is_requested() {
             self.close_node(StopMode::Clean);
         } else {
-            let cluster = self.view.cluster;
-            self.fail(NodeFailure::Removed { cluster });
+            self.fail(NodeFailure::Removed {
+                cluster: self.view.cluster,
+            });
         }
     }
 }

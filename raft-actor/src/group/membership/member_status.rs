@@ -19,18 +19,24 @@ pub(crate) const MAX_REASON_BYTES: usize = 200;
 impl<L: Link> GroupView<L> {
     /// Returns why node `id` is unhealthy, or `None` if it is healthy. `status` is this leader's Raft status.
     pub(crate) fn unhealthy_reason(&self, id: NodeId, status: &Status) -> Option<UnhealthyReason> {
-        let unapplied = || UnhealthyReason::Behind(self.unapplied_count(id));
-        let cannot_serve = (!self.can_serve(id)).then(unapplied);
+        let cannot_serve = if self.can_serve(id) {
+            None
+        } else {
+            Some(UnhealthyReason::Behind(self.unapplied_count(id)))
+        };
         if id == self.id {
             return cannot_serve;
         }
+
         let peer = self.peers.get(&id);
         let timeout = 2 * self.core_config.election_timeout_ticks_min;
         let is_overdue = || {
-            let overdue = self.as_leader().and_then(|raft| raft.overdue_ticks(id));
-            overdue.is_some_and(|ticks| ticks >= timeout)
+            self.as_leader()
+                .and_then(|raft| raft.overdue_ticks(id))
+                .is_some_and(|ticks| ticks >= timeout)
         };
         let trouble = || truncate_reason(&self.disconnect_reason_of(id)).to_owned();
+
         let progress = status.peers.iter().find(|progress| progress.id == id);
         match progress {
             Some(progress) if progress.active => {
@@ -44,9 +50,11 @@ impl<L: Link> GroupView<L> {
                     PeerState::Probe => Some(UnhealthyReason::Behind(behind)),
                     // A hanging disk delays acknowledgements of entries, but not the answers to heartbeats.
                     PeerState::Replicate => {
-                        let is_behind = behind > MAX_MISSING_ENTRIES || behind > 0 && is_overdue();
-                        let reason = is_behind.then_some(UnhealthyReason::Behind(behind));
-                        reason.or(cannot_serve)
+                        if behind > MAX_MISSING_ENTRIES || (behind > 0 && is_overdue()) {
+                            Some(UnhealthyReason::Behind(behind))
+                        } else {
+                            cannot_serve
+                        }
                     }
                 }
             }
@@ -73,10 +81,13 @@ impl<L: Link> GroupView<L> {
 
     /// Like [`Self::failure_tolerance`], but uses a Raft `status` that the caller already has.
     pub(crate) fn failure_tolerance_from(&self, status: &Status) -> Option<FailureTolerance> {
-        let members = status.configuration.members();
-        let unhealthy = members.into_iter();
-        let unhealthy = unhealthy.filter_map(|id| Some((id, self.unhealthy_reason(id, status)?)));
-        let unhealthy: BTreeMap<NodeId, UnhealthyReason> = unhealthy.collect();
+        let unhealthy: BTreeMap<NodeId, UnhealthyReason> = status
+            .configuration
+            .members()
+            .into_iter()
+            .filter_map(|id| Some((id, self.unhealthy_reason(id, status)?)))
+            .collect();
+
         let known = unhealthy.is_empty() || self.knows_peer_health();
         known.then(|| compute_tolerance(&status.configuration, &unhealthy))
     }
@@ -88,33 +99,42 @@ impl<L: Link> GroupView<L> {
         let mut ids: BTreeSet<NodeId> = self.peers.keys().copied().collect();
         ids.insert(self.id);
         ids.extend(configuration.iter().flat_map(|c| c.members()));
+
         let member = |id| {
             let about = configuration.and_then(|c| c.about.get(&id));
             let peer = self.peers.get(&id);
             let progress =
                 leads.and_then(|status| status.peers.iter().find(|progress| progress.id == id));
+
             let address = match peer {
                 Some(peer) => peer.link.address(),
                 None if id == self.id => self.own_address.clone(),
                 None => about.map(|about| about.address.clone()).unwrap_or_default(),
             };
-            let incarnation = match id == self.id {
-                true => Some(self.incarnation),
-                false => about.and_then(|about| about.incarnation),
+            let incarnation = if id == self.id {
+                Some(self.incarnation)
+            } else {
+                about.and_then(|about| about.incarnation)
             };
+
             // Only the leader knows whether a node has caught up.
-            let raft = self.as_leader();
-            let catches_up =
-                raft.filter(|raft| raft.is_promotion_pending(id) || !raft.has_caught_up(id));
-            let rounds = progress
-                .filter(|_| catches_up.is_some())
-                .map(|progress| progress.rounds);
-            let role = configuration.and_then(|c| role(c, id, rounds));
+            let catches_up = self
+                .as_leader()
+                .is_some_and(|raft| raft.is_promotion_pending(id) || !raft.has_caught_up(id));
+            let rounds = match progress {
+                Some(progress) if catches_up => Some(progress.rounds),
+                _ => None,
+            };
+            let role = match configuration.and_then(|c| role(c, id, rounds)) {
+                None if progress.is_some() => Some(MemberRole::Leaving),
+                role => role,
+            };
+
             MemberStatus {
                 id,
                 address,
                 connected: id == self.id || peer.is_some_and(|peer| peer.connected),
-                role: role.or(progress.map(|_| MemberRole::Leaving)),
+                role,
                 priority: configuration.map_or(0, |c| c.priority(id)),
                 incarnation,
                 healthy: leads.map(|status| self.unhealthy_reason(id, status).is_none()),
@@ -134,6 +154,7 @@ impl<L: Link> GroupView<L> {
         for member in &mut members {
             member.queue = None;
         }
+
         Some(Members {
             leader: self.id,
             term: status.term,
@@ -148,25 +169,30 @@ impl<L: Link> GroupView<L> {
 
 /// The longest prefix of `text` that fits into [`MAX_REASON_BYTES`].
 pub(crate) fn truncate_reason(text: &str) -> &str {
-    let ends = text.char_indices().map(|(at, char)| at + char.len_utf8());
-    let end = ends.take_while(|end| *end <= MAX_REASON_BYTES).last();
-    &text[..end.unwrap_or(0)]
+    let end = text
+        .char_indices()
+        .map(|(at, char)| at + char.len_utf8())
+        .take_while(|end| *end <= MAX_REASON_BYTES)
+        .last()
+        .unwrap_or(0);
+    &text[..end]
 }
 
 /// The role of `id`, if it is a member. `rounds` is `Some` while the member is catching up.
 fn role(configuration: &Configuration, id: NodeId, rounds: Option<u32>) -> Option<MemberRole> {
-    let joins = configuration.joining.contains(&id);
-    Some(if let Some(rounds) = rounds.filter(|_| joins) {
-        MemberRole::Joining { rounds }
+    if let Some(rounds) = rounds
+        && configuration.joining.contains(&id)
+    {
+        Some(MemberRole::Joining { rounds })
     } else if configuration.voters.contains(&id) {
-        MemberRole::Voter
+        Some(MemberRole::Voter)
     } else if configuration.learners.contains(&id) || configuration.learners_next.contains(&id) {
-        MemberRole::Learner
+        Some(MemberRole::Learner)
     } else if configuration.voters_outgoing.contains(&id) {
-        MemberRole::Leaving
+        Some(MemberRole::Leaving)
     } else {
-        return None;
-    })
+        None
+    }
 }
 
 #[cfg(test)]

@@ -122,8 +122,9 @@ impl PendingRequests {
     pub(super) fn mark_sent(&mut self, request: u64, leader: NodeId, now: Instant) {
         if let Some(request) = self.pending.get_mut(&request) {
             request.earlier_attempt_may_be_executed |= request.may_be_executed;
-            (request.sent_to, request.may_be_executed, request.resend_at) =
-                (Some(leader), true, now + RESEND_INTERVAL);
+            request.sent_to = Some(leader);
+            request.may_be_executed = true;
+            request.resend_at = now + RESEND_INTERVAL;
         }
     }
 
@@ -145,8 +146,10 @@ impl<P: Ports> Group<P> {
             .check_not_stopping()
             .and_then(|()| self.leader_requests.check_limits(&op))
         {
-            return self.finish_request(requester, Err(error));
+            self.finish_request(requester, Err(error));
+            return;
         }
+
         let requests = &mut self.leader_requests;
         let now = self.view.now.instant;
         let request = PendingRequest {
@@ -178,6 +181,7 @@ impl<P: Ports> Group<P> {
         if self.leader_requests.pending.is_empty() {
             return;
         }
+
         let now = self.view.now.instant;
         let leader = self.view.life.running().and_then(|raft| raft.leader());
         let mut due = Vec::new();
@@ -196,6 +200,7 @@ impl<P: Ports> Group<P> {
                 _ => {}
             }
         }
+
         for (request, leader, op) in due {
             if leader == self.view.id {
                 self.leader_requests.mark_sent(request, leader, now);
@@ -205,6 +210,7 @@ impl<P: Ports> Group<P> {
                 self.leader_requests.mark_sent(request, leader, now);
             }
         }
+
         for (number, result) in ended {
             self.finish_pending_request(number, result);
         }
@@ -217,15 +223,15 @@ impl<P: Ports> Group<P> {
         frame: impl FnOnce(Bytes) -> Frame,
         data: Result<Bytes, CodecError>,
     ) -> bool {
-        let peer = self.view.peers.get(&to).filter(|peer| peer.connected);
-        let Some(peer) = peer else {
+        let Some(peer) = self.view.peers.get(&to).filter(|peer| peer.connected) else {
             return false;
         };
+
         match data {
-            Ok(data) => {
-                let sent = self.ports.send(&peer.link, frame(data), Urgency::Batched);
-                sent.is_ok()
-            }
+            Ok(data) => self
+                .ports
+                .send(&peer.link, frame(data), Urgency::Batched)
+                .is_ok(),
             Err(error) => {
                 tracing::error!(peer = %to, "cannot send a request or its answer: {error}");
                 false
@@ -242,10 +248,13 @@ impl<P: Ports> Group<P> {
 
     /// Handles the answer to a request. The answer is ignored if the request has since been sent to another node.
     pub(super) fn handle_leader_answer(&mut self, from: NodeId, number: u64, answer: LeaderAnswer) {
-        let request = self.leader_requests.pending.get_mut(&number);
-        let Some(request) = request.filter(|request| request.sent_to == Some(from)) else {
+        let Some(request) = self.leader_requests.pending.get_mut(&number) else {
             return;
         };
+        if request.sent_to != Some(from) {
+            return;
+        }
+
         match answer {
             LeaderAnswer::NotLeader => {
                 request.may_be_executed = false;
@@ -300,9 +309,11 @@ impl<P: Ports> Group<P> {
             Op::Transfer { target } => Action::Transfer { target },
             Op::GetMembers => {
                 let members = self.view.members_as_leader().map(Response::Members);
-                return self.report_result(origin, members.ok_or(RequestFailure::NotLeader));
+                self.report_result(origin, members.ok_or(RequestFailure::NotLeader));
+                return;
             }
         };
+
         self.changes
             .enqueue(origin, goal, QUEUE_TIMEOUT, &self.view);
     }
@@ -311,12 +322,13 @@ impl<P: Ports> Group<P> {
     pub(super) fn report_result(&mut self, origin: Origin, result: RequestResult) {
         let answer = match (origin, result) {
             (Origin::JoiningNode(folder), result) => {
-                return self
-                    .admissions
+                self.admissions
                     .handle_admission_result(folder, result, &self.view);
+                return;
             }
             (Origin::Maintenance(what), Err(RequestFailure::Error(error))) => {
-                return tracing::warn!("could not {what}, trying again: {error}");
+                tracing::warn!("could not {what}, trying again: {error}");
+                return;
             }
             // The change may still be committed, so there is no answer: the request is repeated to the next leader.
             (_, Err(RequestFailure::LeadershipLost)) => return,
@@ -324,6 +336,7 @@ impl<P: Ports> Group<P> {
             (_, Err(RequestFailure::Error(error))) => LeaderAnswer::Error(error),
             (_, Ok(done)) => LeaderAnswer::Success(done),
         };
+
         match origin {
             Origin::Local(request) => self.handle_leader_answer(self.view.id, request, answer),
             Origin::Peer { node, request } => {
@@ -381,16 +394,21 @@ mod tests {
             (2, MembershipError::LastVoter, MembershipError::LastVoter),
         ] {
             let mut node = Node::from_view(&mut follower_view(NodeId(1)));
-            let (group, (caller, mut result)) = (node.group(), oneshot::channel());
-            let steps = vec![MemberChange::Remove(NodeId(4))];
-            let forced = false;
+            let group = node.group();
+            let (caller, mut result) = oneshot::channel();
+            let op = Op::Change {
+                steps: vec![MemberChange::Remove(NodeId(4))],
+                forced: false,
+            };
             let requester = Requester::Caller(Box::new(|result| drop(caller.send(result))));
-            group.ask_leader(Op::Change { steps, forced }, QUEUE_TIMEOUT, requester);
+            group.ask_leader(op, QUEUE_TIMEOUT, requester);
+
             let number = group.leader_requests.last_request;
             let now = group.view.now.instant;
             for _ in 0..attempts {
                 group.leader_requests.mark_sent(number, leader, now);
             }
+
             group.handle_leader_answer(leader, number, LeaderAnswer::Error(refusal));
             assert_eq!(result.try_recv(), Ok(Err(expected)));
         }

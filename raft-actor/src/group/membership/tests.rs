@@ -250,8 +250,11 @@ async fn peer_certificate(names: &[&str]) -> PeerCertificate {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = params.self_signed(&ca_key).unwrap();
     let names: Vec<_> = names.iter().map(ToString::to_string).collect();
-    let cert = CertificateParams::new(names).unwrap();
-    let cert = cert.signed_by(&key, &Issuer::new(params, ca_key)).unwrap();
+    let cert = CertificateParams::new(names)
+        .unwrap()
+        .signed_by(&key, &Issuer::new(params, ca_key))
+        .unwrap();
+
     let files = [ca.pem(), cert.pem(), key.serialize_pem()].map(|pem| {
         let mut file = NamedTempFile::new().unwrap();
         file.write_all(pem.as_bytes()).unwrap();
@@ -263,7 +266,8 @@ async fn peer_certificate(names: &[&str]) -> PeerCertificate {
     let bound = Listener::bind("127.0.0.1:0").unwrap();
     let address = bound.local_addr().to_string();
     let limits = Limits::default();
-    let ((inquiries, mut received), (attempts, _)) = (mpsc::channel(1), mpsc::channel(1));
+    let (inquiries, mut received) = mpsc::channel(1);
+    let (attempts, _) = mpsc::channel(1);
     let listener = bound.start_joining(Some(tls.clone()), limits.clone(), inquiries, attempts);
     let _listener = listener.unwrap();
     tokio::select! {
@@ -366,7 +370,8 @@ fn a_node_that_reaches_no_leader_asks_its_peers_and_dials_new_nodes() {
 
 #[test]
 fn a_search_drops_unreached_non_members_only_once_there_is_a_leader() {
-    let ([mut leader, ..], mut leaderless) = (cluster_views(), follower_view(NodeId(1)));
+    let [mut leader, ..] = cluster_views();
+    let mut leaderless = follower_view(NodeId(1));
     let mut search = MemberSearch::new(&Config::new(NodeId(1)));
     for (id, is_provisional, connected) in [(4, true, true), (5, false, false), (6, true, false)] {
         search.check_reported_address(NodeId(id), "new:7001", &leaderless);

@@ -16,8 +16,6 @@ pub(crate) fn compute_tolerance(
     configuration: &Configuration,
     unhealthy: &BTreeMap<NodeId, UnhealthyReason>,
 ) -> FailureTolerance {
-    let halves = [&configuration.voters, &configuration.voters_outgoing];
-    let halves = halves.into_iter().filter(|voters| !voters.is_empty());
     let of = |voters: &BTreeSet<NodeId>| {
         let healthy = voters
             .iter()
@@ -27,13 +25,23 @@ pub(crate) fn compute_tolerance(
         let possible = voters.len() - needed;
         (healthy.saturating_sub(needed), possible, voters.len())
     };
-    let (now, possible, voters) = halves.map(of).min().unwrap_or((0, 0, 0));
-    let why = unhealthy.iter().filter(|(id, _)| configuration.votes(**id));
+    let (now, possible, voters) = [&configuration.voters, &configuration.voters_outgoing]
+        .into_iter()
+        .filter(|voters| !voters.is_empty())
+        .map(of)
+        .min()
+        .unwrap_or((0, 0, 0));
+
+    let why = unhealthy
+        .iter()
+        .filter(|(id, _)| configuration.votes(**id))
+        .map(|(id, why)| (*id, why.clone()))
+        .collect();
     FailureTolerance {
         now,
         possible,
         voters,
-        why: why.map(|(id, why)| (*id, why.clone())).collect(),
+        why,
     }
 }
 
@@ -87,22 +95,22 @@ impl ToleranceMonitor {
         if let Some(notice) = self.update_single_copy(tolerance, now) {
             return Some(notice);
         }
+
         if !tolerance.is_reduced() {
             self.reduced_since = None;
-            return self
-                .last_warning
-                .take()
-                .map(|_| ToleranceNotice::Restored(tolerance));
+            let has_warned = self.last_warning.take().is_some();
+            return has_warned.then_some(ToleranceNotice::Restored(tolerance));
         }
+
         let since = *self.reduced_since.get_or_insert(now);
-        let due = self
-            .last_warning
-            .map_or(since + WARNING_DELAY, |last_warning| {
-                last_warning + WARNING_INTERVAL
-            });
+        let due = match self.last_warning {
+            Some(last_warning) => last_warning + WARNING_INTERVAL,
+            None => since + WARNING_DELAY,
+        };
         if now < due {
             return None;
         }
+
         self.last_warning = Some(now);
         Some(ToleranceNotice::Reduced(tolerance))
     }
@@ -112,20 +120,23 @@ impl ToleranceMonitor {
         tolerance: &FailureTolerance,
         now: Instant,
     ) -> Option<ToleranceNotice<'static>> {
-        let (single_copy, notice) = match self.single_copy {
-            SingleCopyState::Logged if !tolerance.is_single_copy() => (
-                SingleCopyState::NotSingleCopy,
-                Some(ToleranceNotice::MultipleCopies(tolerance.voters)),
-            ),
-            _ if !tolerance.is_single_copy() => (SingleCopyState::NotSingleCopy, None),
-            SingleCopyState::NotSingleCopy => (SingleCopyState::SingleCopySince(now), None),
-            SingleCopyState::SingleCopySince(since) if now >= since + WARNING_DELAY => {
-                (SingleCopyState::Logged, Some(ToleranceNotice::SingleCopy))
+        if !tolerance.is_single_copy() {
+            let was_logged = self.single_copy == SingleCopyState::Logged;
+            self.single_copy = SingleCopyState::NotSingleCopy;
+            return was_logged.then_some(ToleranceNotice::MultipleCopies(tolerance.voters));
+        }
+
+        match self.single_copy {
+            SingleCopyState::NotSingleCopy => {
+                self.single_copy = SingleCopyState::SingleCopySince(now);
+                None
             }
-            other => (other, None),
-        };
-        self.single_copy = single_copy;
-        notice
+            SingleCopyState::SingleCopySince(since) if now >= since + WARNING_DELAY => {
+                self.single_copy = SingleCopyState::Logged;
+                Some(ToleranceNotice::SingleCopy)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -142,6 +153,7 @@ impl fmt::Display for FailureTolerance {
         if self.is_reduced() {
             write!(f, ", instead of {}", self.possible)?;
         }
+
         for (at, (id, why)) in self.why.iter().enumerate() {
             let comma = if at == 0 { ":" } else { "," };
             write!(f, "{comma} node {id}: {why}")?;
@@ -189,6 +201,7 @@ mod tests {
                 (now, possible),
                 "{voters} {down:?}"
             );
+
             let blamed: Vec<u64> = found.why.iter().map(|(id, _)| id.0).collect();
             let voting: Vec<u64> = down.iter().copied().filter(|id| *id <= voters).collect();
             assert_eq!((found.voters as u64, blamed), (voters, voting));
@@ -199,15 +212,14 @@ mod tests {
     fn joint_tolerance_is_that_of_the_weaker_voter_set() {
         // The voters change from {1, 2, 3} to {1, 4, 5}. If a voter in one half has failed, that half tolerates no more
         // failures.
-        let steps = [2, 3].map(|id| MemberChange::Remove(NodeId(id)));
-        let steps = steps
-            .into_iter()
-            .chain([4, 5].map(|id| MemberChange::AddVoter(NodeId(id))));
+        let removals = [2, 3].map(|id| MemberChange::Remove(NodeId(id)));
+        let additions = [4, 5].map(|id| MemberChange::AddVoter(NodeId(id)));
         let change = Change::EnterJoint {
-            steps: steps.collect(),
+            steps: removals.into_iter().chain(additions).collect(),
             auto_leave: true,
         };
         let joint = apply(&Configuration::of([1, 2, 3].map(NodeId)), &change).unwrap();
+
         for (down, now) in [(&[][..], 1), (&[2], 0), (&[4], 0), (&[2, 4], 0)] {
             let found = compute_tolerance(&joint, &unhealthy_nodes(down));
             assert_eq!((found.now, found.possible), (now, 1), "{down:?}");
@@ -236,11 +248,13 @@ mod tests {
             let now = begin + Duration::from_secs_f64(seconds);
             alarm.update(tolerance, now)
         };
+
         // A short outage of a node is not logged.
         assert_eq!(update(Some(&whole), 0.0), None);
         assert_eq!(update(Some(&reduced), 1.0), None);
         assert_eq!(update(Some(&reduced), 2.9), None);
         assert_eq!(update(Some(&whole), 3.0), None);
+
         // A long outage is logged once, and then every minute until it ends.
         for (seconds, is_logged) in [
             (4.0, false),
@@ -258,6 +272,7 @@ mod tests {
             Some(ToleranceNotice::Restored(&whole))
         );
         assert_eq!(update(Some(&whole), 76.0), None);
+
         // While another node is the leader, that node logs the tolerance, and this node's state is reset.
         assert_eq!(update(Some(&reduced), 80.0), None);
         assert_eq!(
@@ -279,6 +294,7 @@ mod tests {
             one.to_string(),
             "0 of 1 voters may fail; only this voter's disk is guaranteed to contain all acknowledged data"
         );
+
         let mut alarm = ToleranceMonitor::default();
         let begin = Instant::now();
         for (tolerance, seconds, notice) in [
@@ -302,6 +318,7 @@ mod tests {
         let whole = compute_tolerance(&of, &BTreeMap::new());
         assert_eq!(whole.to_string(), "1 of 3 voters may fail");
         assert!(!whole.is_reduced());
+
         let why = BTreeMap::from([
             (
                 NodeId(2),

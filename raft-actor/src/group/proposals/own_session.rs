@@ -68,7 +68,8 @@ impl OwnSession {
 
     /// Whether the cluster has room for a session, as far as this node knows. If not, proposals have no ids.
     pub(crate) fn cluster_has_room(&mut self, now: Instant) -> bool {
-        if matches!(self.state, OwnSessionState::SessionLimitReached { retry_at: until } if until <= now)
+        if let OwnSessionState::SessionLimitReached { retry_at } = self.state
+            && retry_at <= now
         {
             self.state = OwnSessionState::NotOpen;
         }
@@ -84,6 +85,7 @@ impl OwnSession {
         } else {
             OwnSessionState::NotOpen
         };
+
         let is_ending = matches!(
             error,
             ProposeError::ShuttingDown
@@ -95,6 +97,7 @@ impl OwnSession {
         if is_ending || self.last_logged_error.as_ref() == Some(&error) {
             return;
         }
+
         if is_full {
             tracing::warn!(
                 "cannot open a session for this node's proposals, because the cluster has 10,000 sessions, which is the \
@@ -130,6 +133,7 @@ impl OwnSession {
             return None;
         }
         *last_used_at = now;
+
         let end = *next_sequence + count as u64;
         let room = outstanding.lowest_pending() + MAX_OUTSTANDING;
         let sequences = *next_sequence..end.min(room);
@@ -137,11 +141,13 @@ impl OwnSession {
         outstanding
             .lock_done()
             .extend(sequences.clone().map(|_| false));
+
         let session = *id;
         let outstanding = Arc::clone(outstanding);
         if end > room {
             self.state = OwnSessionState::NotOpen;
         }
+
         Some(sequences.map(move |sequence| AssignedId {
             id: ProposalId { session, sequence },
             tracker: SequenceTracker {
@@ -214,9 +220,13 @@ mod tests {
     fn many_proposals_get_ids_at_once_if_there_is_room() {
         let mut own = opened_session();
         let now = Instant::now();
-        let few = own.next_ids(now, 3).unwrap();
-        let few: Vec<_> = few.map(|named| named.id.sequence).collect();
+        let few: Vec<_> = own
+            .next_ids(now, 3)
+            .unwrap()
+            .map(|named| named.id.sequence)
+            .collect();
         assert_eq!(few, [1, 2, 3]);
+
         let all = MAX_OUTSTANDING as usize;
         let rest: Vec<_> = own.next_ids(now, all).unwrap().collect();
         assert_eq!(rest.len(), all - 3);
@@ -231,6 +241,7 @@ mod tests {
         let mut next_ids: Vec<_> = (0..4).map(|_| next_id(&mut own, now).unwrap()).collect();
         let sequences: Vec<_> = next_ids.iter().map(|named| named.id.sequence).collect();
         assert_eq!(sequences, [1, 2, 3, 4]);
+
         let last = next_ids.pop().unwrap().tracker;
         let third = next_ids.pop().unwrap().tracker;
         let second = next_ids.pop().unwrap().tracker;
@@ -238,6 +249,7 @@ mod tests {
         assert_eq!(last.lowest_pending(), 1);
         next_ids.pop().unwrap().tracker.mark_done();
         assert_eq!(last.lowest_pending(), 3);
+
         drop(third);
         assert_eq!(last.lowest_pending(), 3);
         last.mark_done();
@@ -251,6 +263,7 @@ mod tests {
         assert!(own.cluster_has_room(now) && own.begin_opening());
         own.record_open_failure(ProposeError::Busy, now);
         assert!(own.cluster_has_room(now) && own.begin_opening());
+
         own.record_open_failure(ProposeError::TooManySessions, now);
         let later = now + SESSION_RETRY_DELAY / 2;
         assert!(
@@ -258,6 +271,7 @@ mod tests {
                 && !own.begin_opening()
                 && own.next_ids(later, 1).is_none()
         );
+
         assert!(own.cluster_has_room(now + SESSION_RETRY_DELAY) && own.begin_opening());
         own.on_opened(SessionId(7), now + SESSION_RETRY_DELAY);
         assert!(

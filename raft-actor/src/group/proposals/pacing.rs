@@ -65,7 +65,7 @@ enum Phase {
     Idle,
     /// A batch is in the log but not committed. New proposals have been held back since `held_at`.
     Uncommitted { held_at: Option<Instant> },
-    /// The batch is committed, and the leader waits until `deadline` for `count` callers to propose again.
+    /// The batch is committed, and the leader waits for `count` callers to propose again, but not beyond `until`.
     AwaitingCallers { count: usize, until: Instant },
 }
 
@@ -95,7 +95,11 @@ impl BatchPacer {
             }
             (Phase::Uncommitted { .. }, false) => {
                 // With distant followers, the sync ends before any caller is answered.
-                let count = outstanding.min(if self.is_majority_far { 0 } else { MAX_HELD });
+                let count = if self.is_majority_far {
+                    0
+                } else {
+                    outstanding.min(MAX_HELD)
+                };
                 let until = now + MAX_CALLER_WAIT;
                 self.phase = Phase::AwaitingCallers { count, until };
                 return Some(count);
@@ -111,12 +115,14 @@ impl BatchPacer {
             self.pause_batches_left -= 1;
             return false;
         }
+
         match &mut self.phase {
             _ if queued_len >= MAX_HELD => {}
             Phase::Idle => {}
             Phase::Uncommitted { .. } if queued_len == 0 => return true,
             Phase::Uncommitted { held_at } => {
-                if now < *held_at.get_or_insert(now) + MAX_HOLD_TIME {
+                let held_at = *held_at.get_or_insert(now);
+                if now < held_at + MAX_HOLD_TIME {
                     return true;
                 }
                 self.pause_holding();
@@ -135,6 +141,7 @@ impl BatchPacer {
             Phase::AwaitingCallers { .. } if queued_len == 0 => self.steady_rounds = 0,
             Phase::AwaitingCallers { .. } => self.pause_holding(),
         }
+
         self.phase = Phase::Idle;
         false
     }
@@ -176,6 +183,7 @@ impl<P: Ports> Group<P> {
         let should_hold_proposals = self.view.leads()
             && self.queue.waiting_bytes() < MAX_HELD_BYTES
             && router.pacer.should_hold(queued_len, self.view.now.instant);
+
         if should_hold_proposals {
             if router.pacer.has_uncommitted_batch() {
                 // The hold time starts with the first queued proposal.
@@ -184,7 +192,8 @@ impl<P: Ports> Group<P> {
             }
         } else {
             router.pacer.stop_holding();
-            if std::mem::take(&mut router.is_hold_timer_set) {
+            if router.is_hold_timer_set {
+                router.is_hold_timer_set = false;
                 self.ports.set_batch_timer(None);
             }
         }
@@ -196,14 +205,15 @@ impl<P: Ports> Group<P> {
     pub(crate) fn update_pacer(&mut self) {
         let is_far = self.router.pacer.is_majority_far;
         let is_uncommitted = |raft: &Raft| {
-            raft.last().index
-                > if is_far {
-                    raft.durable()
-                } else {
-                    raft.commit()
-                }
+            let settled = if is_far {
+                raft.durable()
+            } else {
+                raft.commit()
+            };
+            raft.last().index > settled
         };
         let has_uncommitted = self.view.leads() && self.view.raft().is_some_and(is_uncommitted);
+
         let outstanding = self.queue.waiting_count();
         let queued_len = self.queued_count();
         let pacer = &mut self.router.pacer;
@@ -211,6 +221,7 @@ impl<P: Ports> Group<P> {
         else {
             return;
         };
+
         if queued_len >= count {
             // All expected callers have already proposed again, so there is no reason to wait.
             pacer.stop_holding();
@@ -220,9 +231,10 @@ impl<P: Ports> Group<P> {
             }
             return;
         }
+
         self.queue.notify_at_len(count);
-        let alone = count <= 1;
-        if !alone || !self.outbox.delayed.is_empty() && !pacer.is_steady() {
+        let needs_timer = count > 1 || (!self.outbox.delayed.is_empty() && !pacer.is_steady());
+        if needs_timer {
             self.router.is_hold_timer_set = true;
             self.ports.set_batch_timer(Some(MAX_CALLER_WAIT));
         }
@@ -233,14 +245,18 @@ impl<P: Ports> Group<P> {
         let Some(raft) = self.view.as_leader() else {
             return;
         };
+
         let voters = &raft.configuration().voters;
-        let peers = voters.iter().filter_map(|id| self.view.peers.get(id));
-        let far = peers.filter(|peer| {
-            let round_trip = peer.link.stats().round_trip;
-            !peer.connected
-                || round_trip.is_some_and(|it| it.last.min(it.smoothed) > MAX_ROUND_TRIP)
-        });
-        self.router.pacer.is_majority_far = voters.len() - far.count() < majority(voters.len());
+        let far = voters
+            .iter()
+            .filter_map(|id| self.view.peers.get(id))
+            .filter(|peer| {
+                let round_trip = peer.link.stats().round_trip;
+                !peer.connected
+                    || round_trip.is_some_and(|trip| trip.last.min(trip.smoothed) > MAX_ROUND_TRIP)
+            })
+            .count();
+        self.router.pacer.is_majority_far = voters.len() - far < majority(voters.len());
     }
 
     /// Whether proposals are held back until this leader's own sync has ended.
@@ -288,10 +304,12 @@ mod tests {
         assert!(!pacer.should_hold(30, now));
         pacer.update_phase(true, 30, now);
         assert!(pacer.should_hold(1, now), "a batch is on its way");
+
         // The second group of 34 callers has already queued its proposals when the first group's batch is committed.
         assert_eq!(pacer.update_phase(false, 64, now), Some(64));
         assert!(pacer.should_hold(34, now) && pacer.should_hold(63, now));
         assert!(!pacer.should_hold(64, now));
+
         pacer.update_phase(true, 64, now);
         assert_eq!(pacer.update_phase(false, 64, now), Some(64));
         assert!(pacer.expects_next_batch(now));
@@ -308,6 +326,7 @@ mod tests {
             !pacer.should_hold(1, start + MAX_CALLER_WAIT),
             "that was long enough"
         );
+
         let mut pauses = [0, 0];
         for pause in &mut pauses {
             pacer.update_phase(true, 8, start);
@@ -360,12 +379,14 @@ mod tests {
         pacer.update_phase(true, 1, start);
         pacer.update_phase(false, 1, start);
         assert!(!pacer.should_hold(1, start));
+
         pacer.update_phase(true, 1, start);
         pacer.update_phase(false, 1, start);
         assert!(
             pacer.expects_next_batch(start) && !pacer.expects_next_batch(start + MAX_CALLER_WAIT)
         );
         assert!(!pacer.should_hold(0, start + MAX_CALLER_WAIT));
+
         pacer.update_phase(true, 1, start);
         pacer.update_phase(false, 1, start);
         assert!(
@@ -388,6 +409,7 @@ mod tests {
             );
             (expected, pacer.is_steady())
         };
+
         assert_eq!(commit(start), (false, false));
         for _ in 2..STEADY_ROUND_THRESHOLD {
             assert_eq!(commit(start), (true, false));

@@ -153,11 +153,10 @@ impl ProposalQueue {
                 self.budget.record_refusal(&error);
                 Err(error.clone())
             };
-            (
-                DeferredReply::ready(messages.iter().map(refuse).collect()),
-                false,
-            )
+            let results = messages.iter().map(refuse).collect();
+            (DeferredReply::ready(results), false)
         };
+
         let bytes = messages.iter().map(|message| message.command.len()).sum();
         if let Err(error) = self.check_accepting(OnBusy::Fail) {
             return refuse_all(error);
@@ -165,6 +164,7 @@ impl ProposalQueue {
         if !self.budget.has_room(messages.len(), bytes) {
             return refuse_all(ProposeError::Busy);
         }
+
         self.note_batch_start(now);
         let (reply, answer) = deferred_reply(Vec::new);
         let slots = replies(messages.len(), answer);
@@ -177,6 +177,7 @@ impl ProposalQueue {
                 }
             }
         }
+
         (reply, self.must_notify(self.len()))
     }
 
@@ -208,6 +209,7 @@ impl ProposalQueue {
         if id.sequence == 0 {
             return self.refuse(ProposeError::SequenceZero);
         }
+
         let request = Request::Cancel {
             id,
             lowest_pending: 0,
@@ -225,6 +227,7 @@ impl ProposalQueue {
             Ok(permit) => permit,
             Err(error) => return self.refuse(error),
         };
+
         self.note_batch_start(now);
         let (reply, answer) = deferred_reply(node_ended);
         let waiter = self.new_waiter(self.batch_started_at.get(), to(answer), None, permit);
@@ -254,6 +257,7 @@ impl ProposalQueue {
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
+
         match message.id_source {
             IdSource::Client { id, .. } if id.sequence == 0 => Err(ProposeError::SequenceZero),
             _ => self.reserve_permit(len, message.on_busy),
@@ -329,13 +333,13 @@ impl ProposalQueue {
             },
             IdSource::OwnSession | IdSource::NoId => Request::Plain { command },
         };
-        let mut proposal = self.accept(
-            request,
-            self.new_waiter(self.batch_started_at.get(), to, timeout, permit),
-        );
-        (proposal.needs_id, proposal.nested_encoding) =
-            (id_source == IdSource::OwnSession, nested_encoding);
-        (proposal.on_busy, proposal.repeat_flag) = (on_busy, repeat_flag);
+
+        let waiter = self.new_waiter(self.batch_started_at.get(), to, timeout, permit);
+        let mut proposal = self.accept(request, waiter);
+        proposal.needs_id = id_source == IdSource::OwnSession;
+        proposal.nested_encoding = nested_encoding;
+        proposal.on_busy = on_busy;
+        proposal.repeat_flag = repeat_flag;
         proposal
     }
 
@@ -349,7 +353,12 @@ impl ProposalQueue {
 
     /// Whether the node must be notified at this queue length. Returns true only once for each notification.
     fn must_notify(&self, queued_len: usize) -> bool {
-        queued_len >= self.notify_at_len.get() && !self.is_notification_pending.replace(true)
+        if queued_len < self.notify_at_len.get() || self.is_notification_pending.get() {
+            return false;
+        }
+
+        self.is_notification_pending.set(true);
+        true
     }
 
     /// Delays notifying the node until the queue holds `count` proposals. The setting lasts until a batch is taken.

@@ -129,8 +129,9 @@ impl ProposalRouter {
     /// Creates the budget for the proposals that `peer` forwards.
     pub(crate) fn add_peer(&mut self, peer: NodeId) {
         let (count, bytes) = self.peer_budget_limits;
-        let budget = || Budget::new(count, bytes);
-        self.peer_budgets.entry(peer).or_insert_with(budget);
+        self.peer_budgets
+            .entry(peer)
+            .or_insert_with(|| Budget::new(count, bytes));
     }
 
     pub(crate) fn remove_peer(&mut self, peer: NodeId) {
@@ -144,8 +145,11 @@ impl ProposalRouter {
     /// Keeps a proposal of this process until there is a leader.
     pub(crate) fn wait_for_leader(&mut self, proposal: Proposal) {
         self.track_deadline(proposal.waiter.deadline);
-        let is_later = |last: &Proposal| last.position > proposal.position;
-        self.is_waiting_unsorted |= self.waiting.back().is_some_and(is_later);
+        if let Some(last) = self.waiting.back()
+            && last.position > proposal.position
+        {
+            self.is_waiting_unsorted = true;
+        }
         self.waiting.push_back(proposal);
     }
 
@@ -168,25 +172,40 @@ impl ProposalRouter {
     ) {
         if let Some(first) = self.awaiting_id.front() {
             if first.needs_id && self.own_session.is_opening() {
-                return gathered.drain(..).for_each(|p| self.wait_for_id(p));
+                for proposal in gathered.drain(..) {
+                    self.wait_for_id(proposal);
+                }
+                return;
             }
             move_to_front(&mut self.awaiting_id, gathered);
             gathered.sort_unstable_by_key(|proposal| proposal.position);
         }
+
         if let Some(first) = gathered.iter().position(|p| p.nested_encoding.is_some()) {
-            match library {
-                Some(library) => gathered.iter_mut().for_each(|p| p.choose_encoding(library)),
-                None => gathered.drain(first..).for_each(|p| self.wait_for_id(p)),
+            if let Some(library) = library {
+                for proposal in gathered.iter_mut() {
+                    proposal.choose_encoding(library);
+                }
+            } else {
+                for proposal in gathered.drain(first..) {
+                    self.wait_for_id(proposal);
+                }
             }
         }
+
         let count = gathered.iter().filter(|proposal| proposal.needs_id).count();
         if count < gathered.len() {
             self.protect_own_session(gathered, now);
         }
+
         // If the cluster has no room for a session, the proposals get no ids and are sent only once.
         let uses_session = count > 0 && self.own_session.cluster_has_room(now);
-        let next_ids = uses_session.then(|| self.own_session.next_ids(now, count));
-        let mut next_ids = next_ids.flatten();
+        let mut next_ids = if uses_session {
+            self.own_session.next_ids(now, count)
+        } else {
+            None
+        };
+
         let mut ready = 0;
         for proposal in gathered.iter_mut() {
             match &mut proposal.request {
@@ -194,16 +213,13 @@ impl ProposalRouter {
                     let Some(named) = next_ids.as_mut().and_then(Iterator::next) else {
                         break;
                     };
-                    let id = named.id;
-                    let lowest_pending = 0;
-                    let command = std::mem::take(command);
                     proposal.request = Request::InSession {
-                        id,
-                        lowest_pending,
-                        command,
+                        id: named.id,
+                        lowest_pending: 0,
+                        command: std::mem::take(command),
                     };
                     proposal.ticket = Some(named.tracker);
-                    self.last_id_session = Some(id.session);
+                    self.last_id_session = Some(named.id.session);
                 }
                 Request::Plain { .. } | Request::InSession { .. } => {
                     self.last_other_position = self.last_other_position.max(proposal.position);
@@ -213,8 +229,11 @@ impl ProposalRouter {
             proposal.needs_id = false;
             ready += 1;
         }
+
         if ready < gathered.len() {
-            gathered.drain(ready..).for_each(|p| self.wait_for_id(p));
+            for proposal in gathered.drain(ready..) {
+                self.wait_for_id(proposal);
+            }
         }
     }
 
@@ -230,10 +249,14 @@ impl ProposalRouter {
             else {
                 return false;
             };
-            let next = self.own_session.next_sequence(id.session);
-            next.inspect(|_| *lowest_pending = 0)
-                .is_some_and(|next| id.sequence >= next)
+            let Some(next) = self.own_session.next_sequence(id.session) else {
+                return false;
+            };
+
+            *lowest_pending = 0;
+            id.sequence >= next
         };
+
         for proposal in gathered.extract_if(.., is_unissued) {
             let error = proposal
                 .id()
@@ -251,23 +274,33 @@ impl ProposalRouter {
     /// `knows_runs` is whether the leader checks [`RunMark`]s.
     pub(crate) fn next_forward_frame(&mut self, knows_runs: bool) -> (usize, Frame) {
         self.sort_waiting();
+
         let mut bytes = 0;
-        let fits = |proposal: &&Proposal| {
-            let before = bytes;
+        let mut count = 0;
+        for proposal in self.waiting.iter().take(MAX_FRAME_ITEMS) {
+            if bytes >= MAX_FRAME_BYTES {
+                break;
+            }
             bytes += proposal.encoded_len();
-            before < MAX_FRAME_BYTES
-        };
-        let fitting = self.waiting.iter().take(MAX_FRAME_ITEMS).take_while(fits);
-        let count = fitting.count();
+            count += 1;
+        }
+
         let is_new_run = self.run.state != RunState::Open;
-        let marks = match knows_runs {
-            true => [is_new_run, false].map(|begins| RunMark::new(self.run.term, begins).0),
-            false => [RunMark::NONE.0; 2],
+        let marks = if knows_runs {
+            let first = RunMark::new(self.run.term, is_new_run);
+            let later = RunMark::new(self.run.term, false);
+            [first.0, later.0]
+        } else {
+            [RunMark::NONE.0; 2]
         };
         let data = encode_proposals(self.waiting.range_mut(..count), marks);
-        let name = |(data, request)| Forwarded { request, data };
-        let named = data.into_iter().zip(self.last_request + 1..).map(name);
-        (count, Frame::Forward(named.collect()))
+
+        let proposals = data
+            .into_iter()
+            .zip(self.last_request + 1..)
+            .map(|(data, request)| Forwarded { request, data })
+            .collect();
+        (count, Frame::Forward(proposals))
     }
 
     /// The number of proposals in the router that are ready to be appended or forwarded.
@@ -300,9 +333,11 @@ impl ProposalRouter {
 
     /// Records that the first `count` waiting proposals were sent to `leader`.
     pub(crate) fn mark_forwarded(&mut self, leader: NodeId, count: usize) {
-        if std::mem::replace(&mut self.run.state, RunState::Open) != RunState::Open {
+        if self.run.state != RunState::Open {
+            self.run.state = RunState::Open;
             self.begin_run();
         }
+
         for _ in 0..count {
             let Some(mut proposal) = self.waiting.pop_front() else {
                 break;
@@ -324,6 +359,7 @@ impl ProposalRouter {
         if in_flight.get().leader != leader {
             return None;
         }
+
         let proposal = in_flight.remove().proposal;
         self.forwarded_bytes -= proposal.encoded_len();
         Some(proposal)
@@ -331,13 +367,13 @@ impl ProposalRouter {
 
     /// Removes all forwarded proposals that meet `condition`, oldest first.
     fn take_forwarded(&mut self, condition: impl Fn(&ForwardedProposal) -> bool) -> Vec<Proposal> {
-        let met = self
+        let mut met: Vec<(u64, Proposal)> = self
             .forwarded
-            .extract_if(|_, in_flight| condition(in_flight));
-        let mut met: Vec<(u64, Proposal)> = met
+            .extract_if(|_, in_flight| condition(in_flight))
             .map(|(request, in_flight)| (request, in_flight.proposal))
             .collect();
         met.sort_unstable_by_key(|(request, _)| *request);
+
         let proposals: Vec<Proposal> = met.into_iter().map(|(_, proposal)| proposal).collect();
         self.forwarded_bytes -= proposals.iter().map(Proposal::encoded_len).sum::<usize>();
         proposals
@@ -349,8 +385,10 @@ impl ProposalRouter {
         for proposal in waiting.filter(|proposal| proposal.waiter.timeout_starts_after_formation) {
             let waiter = &mut proposal.waiter;
             let timeout = waiter.deadline.saturating_duration_since(waiter.start);
-            (waiter.start, waiter.deadline) = (now, now + timeout);
+            waiter.start = now;
+            waiter.deadline = now + timeout;
         }
+
         // This value is only a lower bound. The next call to `answer_due` computes the actual next deadline.
         self.next_deadline = Some(now);
     }
@@ -361,13 +399,16 @@ impl ProposalRouter {
         if !has_outcomes && self.next_deadline.is_none_or(|due| now < due) {
             return;
         }
+
         for proposal in self.take_forwarded(|sent| sent.proposal.is_due(now)) {
             proposal.answer_unknown(UnknownCause::TimedOut, now);
         }
+
         let late = |proposal: &Proposal| {
             let waiter = &proposal.waiter;
-            waiter.deadline <= now && !(is_forming && waiter.timeout_starts_after_formation)
-                || proposal.is_settled_locally(false, now)
+            let awaits_formation = is_forming && waiter.timeout_starts_after_formation;
+            let has_timed_out = waiter.deadline <= now && !awaits_formation;
+            has_timed_out || proposal.is_settled_locally(false, now)
         };
         for queue in [&mut self.waiting, &mut self.awaiting_id] {
             let (out, left): (Vec<_>, Vec<_>) = std::mem::take(queue).into_iter().partition(late);
@@ -381,9 +422,14 @@ impl ProposalRouter {
                 proposal.refuse(error, UnknownCause::TimedOut, now);
             }
         }
-        let waiting = self.waiting.iter().chain(&self.awaiting_id);
-        let all = waiting.chain(self.forwarded.values().map(|sent| &sent.proposal));
-        self.next_deadline = all.map(|proposal| proposal.waiter.deadline).min();
+
+        self.next_deadline = self
+            .waiting
+            .iter()
+            .chain(&self.awaiting_id)
+            .chain(self.forwarded.values().map(|sent| &sent.proposal))
+            .map(|proposal| proposal.waiter.deadline)
+            .min();
     }
 
     /// Used at shutdown: proposals that are waiting for the node's session are sent once, without an id.
@@ -434,12 +480,12 @@ fn encode_proposals<'p>(
     let bytes = proposals.peek().map_or(0, |first| first.encoded_len()) * count;
     let mut envelopes = Vec::with_capacity(bytes);
     let mut ends = Vec::with_capacity(count);
+
     for proposal in proposals {
         // The lowest outstanding sequence number is read only now, so that it is as high as possible.
-        if let (
-            Request::InSession { lowest_pending, .. } | Request::Cancel { lowest_pending, .. },
-            Some(ticket),
-        ) = (&mut proposal.request, &proposal.ticket)
+        if let Request::InSession { lowest_pending, .. } | Request::Cancel { lowest_pending, .. } =
+            &mut proposal.request
+            && let Some(ticket) = &proposal.ticket
         {
             *lowest_pending = ticket.lowest_pending();
         }
@@ -447,8 +493,11 @@ fn encode_proposals<'p>(
         time = later_time;
         ends.push(envelopes.len());
     }
+
     let all = Bytes::from(envelopes);
     let starts = std::iter::once(0).chain(ends.iter().copied());
-    let envelope = |(start, end): (usize, &usize)| all.slice(start..*end);
-    starts.zip(&ends).map(envelope).collect()
+    starts
+        .zip(&ends)
+        .map(|(start, end)| all.slice(start..*end))
+        .collect()
 }

@@ -25,31 +25,49 @@ impl<L> GroupView<L> {
     /// Returns a member whose program lacks the variant `name`, and that therefore prevents such commands.
     fn member_without(&self, name: &str) -> Option<NodeId> {
         let members = self.raft()?.configuration();
+
         // A disconnected peer may come back with an older program.
         let has_variant = |id: &&NodeId| {
-            let connected = self.peers.get(id).filter(|it| it.connected);
-            let peer = connected.map(|it| &it.abilities);
-            **id == self.id || peer.is_some_and(|it| it.has_variants() && !it.lacks_variant(name))
+            **id == self.id
+                || self.peers.get(id).is_some_and(|peer| {
+                    peer.connected
+                        && peer.abilities.has_variants()
+                        && !peer.abilities.lacks_variant(name)
+                })
         };
         let has_majority = |voters: &BTreeSet<NodeId>| {
             voters.is_empty() || voters.iter().filter(has_variant).count() >= majority(voters.len())
         };
-        let mut lacking = (self.peers.iter())
-            .filter(|(id, peer)| peer.abilities.lacks_variant(name) && members.contains(**id));
-        let found = lacking.find(|(id, peer)| {
-            peer.connected && (peer.report().is_none() || self.can_serve(**id))
+
+        for (&id, peer) in &self.peers {
+            if !peer.abilities.lacks_variant(name) || !members.contains(id) {
+                continue;
+            }
+
+            let may_serve = peer.connected && (peer.report().is_none() || self.can_serve(id));
+            if may_serve
                 || self.is_switch_pending()
-                || !(has_majority(&members.voters) && has_majority(&members.voters_outgoing))
-        });
-        found.map(|(id, _)| *id)
+                || !has_majority(&members.voters)
+                || !has_majority(&members.voters_outgoing)
+            {
+                return Some(id);
+            }
+        }
+        None
     }
 
     /// Returns the variants of this program's command that the program of peer `id` lacks.
     pub(crate) fn missing_variants(&self, id: NodeId) -> Vec<String> {
-        let names = self.variants.iter().flat_map(|it| it.names);
-        let peer = self.peers.get(&id);
-        let missing = names.filter(|name| peer.is_some_and(|it| it.abilities.lacks_variant(name)));
-        missing.map(ToString::to_string).collect()
+        let Some(peer) = self.peers.get(&id) else {
+            return Vec::new();
+        };
+
+        self.variants
+            .iter()
+            .flat_map(|variants| variants.names)
+            .filter(|name| peer.abilities.lacks_variant(name))
+            .map(ToString::to_string)
+            .collect()
     }
 
     /// Whether this program supports a newer version of the state machine than the applied entries have.
@@ -68,6 +86,7 @@ impl<L> GroupView<L> {
         let Some(variants) = &self.variants else {
             return;
         };
+
         for proposal in proposals {
             if !matches!(proposal.variant_check, VariantCheck::LackedBy(_)) {
                 proposal.variant_check =
@@ -85,31 +104,35 @@ impl<L> GroupView<L> {
         let (Request::Plain { command } | Request::InSession { command, .. }) = request else {
             return VariantCheck::Done;
         };
-        let Some(name) = Name::of(command).filter(|_| command.len() <= max_bytes) else {
-            // A later program might take a number for one of its variants.
-            if Name::is_number(command) && !(variants.decodes)(prefix::strip(command)) {
+
+        let name = match Name::of(command) {
+            Some(name) if command.len() <= max_bytes => name,
+            _ => {
+                // A later program might take a number for one of its variants.
+                if Name::is_number(command) && !(variants.decodes)(prefix::strip(command)) {
+                    *command = invalid(command, max_bytes);
+                }
+                return VariantCheck::Done;
+            }
+        };
+
+        let Some(known) = variants.find(name.text()) else {
+            if !(variants.decodes)(prefix::strip(command)) {
                 *command = invalid(command, max_bytes);
             }
             return VariantCheck::Done;
         };
-        match variants
-            .find(name.text())
-            .map(|known| self.member_without(known))
-        {
-            Some(Some(member)) => {
-                *command = invalid(command, max_bytes);
-                return VariantCheck::LackedBy(member);
+
+        if let Some(member) = self.member_without(known) {
+            *command = invalid(command, max_bytes);
+            return VariantCheck::LackedBy(member);
+        }
+
+        if !name.is_marked() && !self.is_switch_pending() {
+            let marked = name.marked_command();
+            if marked.len() <= max_bytes {
+                *command = marked;
             }
-            Some(None) if !name.is_marked() && !self.is_switch_pending() => {
-                let marked = name.marked_command();
-                if marked.len() <= max_bytes {
-                    *command = marked;
-                }
-            }
-            None if !(variants.decodes)(prefix::strip(command)) => {
-                *command = invalid(command, max_bytes)
-            }
-            _ => {}
         }
         VariantCheck::Done
     }
@@ -140,6 +163,7 @@ mod tests {
             peer.abilities.features = raft_net::Abilities::PROGRESS_REPORTS;
             peer.connected = id == new.id;
         }
+
         change(&mut view, old.id, new.id);
         view.member_without("New").is_some()
     }
@@ -172,11 +196,13 @@ mod tests {
             decodes: |_| true,
         });
         view.serving.progress.supported.machine = 1;
+
         let now = view.now.instant;
         let permit = Budget::new(1, 1).try_reserve(1).unwrap();
         let waiter = Waiter::new(ReplyTo::OwnSession(Box::new(drop)), now, now, permit);
         let command = b"\xa3New"[..].into();
         let mut proposal = Proposal::new(Request::Plain { command }, waiter);
+
         let marks = [0, 1].map(|version| {
             view.serving.progress.versions.machine = version;
             view.check_variants([&mut proposal].into_iter(), 100);
@@ -197,6 +223,7 @@ mod tests {
         assert!(refuses(
             |view, _, new| peer(view, new).abilities = Default::default()
         ));
+
         let remove = |view: &mut View, ids: &[NodeId]| {
             let steps = ids.iter().map(|id| MemberChange::Remove(*id)).collect();
             view.step(Input::ChangeMembership(Change::EnterJoint {

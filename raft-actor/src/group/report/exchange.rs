@@ -113,6 +113,7 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         let reporter = &mut self.reporter;
         let is_recent = |at: Instant| now < at + REUSE_TIME;
+
         let measured_at = reporter.resources.as_ref().map(|(at, _)| *at);
         if reporter.measuring_since.is_none() && !measured_at.is_some_and(is_recent) {
             reporter.measuring_since = Some(now);
@@ -125,18 +126,26 @@ impl<P: Ports> Group<P> {
                 log_time_ms: self.view.log_clock.read(now).ms,
             });
         }
+
         reporter.waiting.push((request, now, caller));
         if request.asks_peers && !reporter.last_round.is_some_and(is_recent) {
             reporter.last_round = Some(now);
             self.ask_peers();
         }
+
         self.finish_reports();
     }
 
     fn ask_peers(&mut self) {
-        let peers = self.view.peers.iter();
-        let able = peers.filter(|(_, peer)| peer.abilities.has(Abilities::REPORTS));
-        for id in able.map(|(id, _)| *id).collect::<Vec<_>>() {
+        let able: Vec<_> = self
+            .view
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.abilities.has(Abilities::REPORTS))
+            .map(|(id, _)| *id)
+            .collect();
+
+        for id in able {
             let request = Ok(Bytes::from_static(&summary::TAG));
             if self.send_encoded(id, |data| Frame::Manage { request: 0, data }, request)
                 && let Some(peer) = self.view.peers.get_mut(&id)
@@ -155,17 +164,20 @@ impl<P: Ports> Group<P> {
     pub(crate) fn on_summary(&mut self, from: NodeId, data: &[u8]) {
         let now = self.view.now.instant;
         if let Some(Peer { record, .. }) = self.view.peers.get_mut(&from)
-            && record.asked_at.take().is_some()
-            && let Some(mut summary) = Summary::decode(data)
+            && record.asked_at.is_some()
         {
-            for event in std::mem::take(&mut summary.events) {
-                if (summary.starts, event.sequence) > record.last_event {
-                    record.last_event = (summary.starts, event.sequence);
-                    self.reporter.history.copy(from, event, now);
+            record.asked_at = None;
+            if let Some(mut summary) = Summary::decode(data) {
+                for event in std::mem::take(&mut summary.events) {
+                    if (summary.starts, event.sequence) > record.last_event {
+                        record.last_event = (summary.starts, event.sequence);
+                        self.reporter.history.copy(from, event, now);
+                    }
                 }
+                record.answer = Some((now, summary));
             }
-            record.answer = Some((now, summary));
         }
+
         self.finish_reports();
     }
 
@@ -182,16 +194,26 @@ impl<P: Ports> Group<P> {
         if self.reporter.waiting.is_empty() {
             return;
         }
+
         let now = self.view.now.instant;
         let is_awaited = |since: Option<Instant>| since.is_some_and(|at| now < at + MAX_WAIT);
-        let mut peers = self.view.peers.values();
-        let awaits_peer = peers.any(|peer| is_awaited(peer.record.asked_at));
+        let awaits_peer = self
+            .view
+            .peers
+            .values()
+            .any(|peer| is_awaited(peer.record.asked_at));
         let awaits_resources = is_awaited(self.reporter.measuring_since);
-        let done = self.reporter.waiting.extract_if(.., |(request, at, ..)| {
-            !(is_awaited(Some(*at)) && (awaits_resources || awaits_peer && request.asks_peers))
-        });
+        let done: Vec<_> = self
+            .reporter
+            .waiting
+            .extract_if(.., |(request, at, ..)| {
+                let is_incomplete = awaits_resources || (awaits_peer && request.asks_peers);
+                !is_incomplete || !is_awaited(Some(*at))
+            })
+            .collect();
+
         let mut report = None;
-        for (_, at, ReportCaller { time, reply }) in done.collect::<Vec<_>>() {
+        for (_, at, ReportCaller { time, reply }) in done {
             let report = report.get_or_insert_with(|| self.merge_report(time + (now - at)));
             reply.send(Ok(report.clone()));
         }

@@ -60,21 +60,34 @@ impl History {
 
     fn add(&mut self, at: Instant, mut event: HistoryEvent) {
         let is_election = |event: &HistoryEvent| matches!(event.kind, Election | Transfer);
-        let mut events = self.events.iter_mut().filter(|_| is_election(&event));
-        if let Some(known) = events.find(|(_, it)| is_election(it) && it.term == event.term) {
+        let is_election_of_term =
+            |known: &HistoryEvent| is_election(known) && known.term == event.term;
+        if is_election(&event)
+            && let Some((known_at, known)) = self
+                .events
+                .iter_mut()
+                .find(|(_, known)| is_election_of_term(known))
+        {
             // Only a copied event has a sequence number yet. This node's own observation does not replace it.
             if event.sequence > 0 {
-                event.sequence = known.1.sequence;
-                *known = (at, event.clone());
+                event.sequence = known.sequence;
+                *known_at = at;
+                *known = event.clone();
             }
         } else {
             self.last_sequence += 1;
             event.sequence = self.last_sequence;
             self.events.push((at, event.clone()));
         }
-        let newest_first = self.events.iter().enumerate().rev();
-        let mut same_kind = newest_first.filter(|(_, (_, it))| it.kind == event.kind);
-        if let Some((oldest, _)) = same_kind.nth(MAX_EVENTS_PER_KIND) {
+
+        let excess = self
+            .events
+            .iter()
+            .enumerate()
+            .rev()
+            .filter(|(_, (_, known))| known.kind == event.kind)
+            .nth(MAX_EVENTS_PER_KIND);
+        if let Some((oldest, _)) = excess {
             self.events.remove(oldest);
         }
     }
@@ -82,7 +95,9 @@ impl History {
     /// Adds an event from the summary of `node`, unless its kind is unknown or its age is impossible.
     pub(super) fn copy(&mut self, node: NodeId, shared: SharedEvent, now: Instant) {
         let kind = SHARED_KINDS.into_iter().find(|it| *it as u8 == shared.kind);
-        if let Some((kind, at)) = kind.zip(now.checked_sub(shared.age)) {
+        if let Some(kind) = kind
+            && let Some(at) = now.checked_sub(shared.age)
+        {
             let event = HistoryEvent {
                 sequence: shared.sequence,
                 time: SystemTime::UNIX_EPOCH,
@@ -98,9 +113,12 @@ impl History {
 
     /// Returns the events that the node `own` shares with its peers.
     pub(super) fn shared(&self, own: NodeId, now: Instant) -> Vec<SharedEvent> {
-        let events = self.events.iter();
-        let events = events.filter(|(_, it)| it.node == own && SHARED_KINDS.contains(&it.kind));
+        let events = self
+            .events
+            .iter()
+            .filter(|(_, event)| event.node == own && SHARED_KINDS.contains(&event.kind));
         let too_many = events.clone().count().saturating_sub(MAX_SHARED_EVENTS);
+
         let share = |(at, event): &(Instant, HistoryEvent)| SharedEvent {
             sequence: event.sequence,
             age: now - *at,
@@ -142,6 +160,7 @@ impl<P: Ports> Group<P> {
             duration: since.map(|since| now - since),
         };
         self.reporter.history.add(now, event);
+
         if !matches!(kind, SnapshotTaken | CheckpointTaken) {
             self.reporter.last_round = None;
         }
@@ -155,18 +174,20 @@ impl<P: Ports> Group<P> {
             // Only this node's role has changed.
             return;
         }
-        if let Some((old, _)) = history.last_leader {
-            history.leader_lost.get_or_insert_with(|| {
-                let peer = self.view.peers.get(&old);
-                let since = peer.and_then(|it| it.record.lost_at.or(it.record.quiet_since(now)));
-                let cause = match peer {
-                    None => "stepped down",
-                    Some(peer) if !peer.connected => "became unreachable",
-                    Some(_) => "sent no heartbeats",
-                };
-                (since.unwrap_or(now), format!("node {old} {cause}"))
-            });
+
+        if let Some((old, _)) = history.last_leader
+            && history.leader_lost.is_none()
+        {
+            let peer = self.view.peers.get(&old);
+            let since = peer.and_then(|it| it.record.lost_at.or(it.record.quiet_since(now)));
+            let cause = match peer {
+                None => "stepped down",
+                Some(peer) if !peer.connected => "became unreachable",
+                Some(_) => "sent no heartbeats",
+            };
+            history.leader_lost = Some((since.unwrap_or(now), format!("node {old} {cause}")));
         }
+
         let Some(leader) = leader else { return };
         let previous = history.last_leader.replace((leader, term));
         let (since, cause) = history.leader_lost.take().unzip();
@@ -197,9 +218,12 @@ impl<P: Ports> Group<P> {
         let Some(peer) = self.view.peers.get_mut(&id) else {
             return;
         };
+
         self.reporter.last_round = None;
         let lost_at = peer.record.lost_at.take();
-        if std::mem::replace(&mut peer.record.has_connected, true) && lost_at.is_some() {
+        let is_regained = peer.record.has_connected && lost_at.is_some();
+        peer.record.has_connected = true;
+        if is_regained {
             self.record(ConnectionRegained, id, "the node answers again", lost_at);
         }
     }
@@ -210,7 +234,8 @@ impl<P: Ports> Group<P> {
             && record.lost_at.is_none()
         {
             record.lost_at = Some(record.quiet_since(now).unwrap_or(now));
-            (record.progress_at, record.asked_at) = (None, None);
+            record.progress_at = None;
+            record.asked_at = None;
             self.record(ConnectionLost, id, cause, None);
         }
     }
@@ -218,18 +243,21 @@ impl<P: Ports> Group<P> {
     /// Records how the members have changed. A node that joins skips the changes from before it was added.
     pub(crate) fn record_members(&mut self) {
         let known = &mut self.reporter.history.configuration;
-        let new = self.view.raft().map(Raft::configuration);
-        let Some(new) = new.filter(|new| !new.is_joint() && *new != known).cloned() else {
-            return;
+        let new = match self.view.raft().map(Raft::configuration) {
+            Some(new) if !new.is_joint() && *new != *known => new.clone(),
+            _ => return,
         };
         let old = std::mem::replace(known, new.clone());
+
         // Two nodes that have become learners no longer send each other progress reports.
         for peer in self.view.peers.values_mut() {
             peer.record.progress_at = None;
         }
+
         if !old.contains(self.view.id) {
             return;
         }
+
         self.report_replacements(&old, &new);
         for id in &old.members() | &new.members() {
             let priority = new.priority(id);
@@ -257,17 +285,19 @@ impl<P: Ports> Group<P> {
     pub(crate) fn record_snapshot_taken(&mut self, last: LogId, took: Duration) {
         let cause = format!("it covers the log up to entry {}", last.index);
         let began = self.view.now.instant.checked_sub(took);
-        let kind = match self.snapshots.is_taking_checkpoint() {
-            true => CheckpointTaken,
-            false => SnapshotTaken,
+        let kind = if self.snapshots.is_taking_checkpoint() {
+            CheckpointTaken
+        } else {
+            SnapshotTaken
         };
         self.record(kind, self.view.id, &cause, began);
     }
 
     pub(crate) fn record_snapshot_installed(&mut self, from: NodeId) {
-        let cause = match self.view.serving.is_outvoted {
-            true => format!("the state of node {from} replaces the outvoted one"),
-            false => format!("node {from} no longer had the missing entries"),
+        let cause = if self.view.serving.is_outvoted {
+            format!("the state of node {from} replaces the outvoted one")
+        } else {
+            format!("node {from} no longer had the missing entries")
         };
         let began = self.reporter.snapshot_progress.began();
         self.record(SnapshotInstalled, self.view.id, &cause, began);

@@ -34,6 +34,7 @@ impl<P: Ports> Group<P> {
             .as_ref()
             .and_then(|it| it.get(crate::message::labels::URL));
         let space = self.view.space.status(self.ports.applied().index);
+
         Summary {
             url: url.filter(|url| is_valid_url(url)).cloned(),
             starts: view.core_config.start,
@@ -54,6 +55,7 @@ impl<P: Ports> Group<P> {
     fn view_as_leader(&self) -> Option<BTreeMap<NodeId, MemberView>> {
         let status = self.view.as_leader()?.status();
         self.view.failure_tolerance_from(&status)?;
+
         let view = |member: MemberStatus| {
             let unhealthy = self.view.unhealthy_reason(member.id, &status);
             let lag = match (&unhealthy, &member.progress) {
@@ -65,8 +67,15 @@ impl<P: Ports> Group<P> {
             };
             (member.id, self.member_view(&member, unhealthy, lag))
         };
-        let members = self.view.member_statuses(Some(&status)).into_iter();
-        Some(members.filter(|it| it.role.is_some()).map(view).collect())
+
+        let members = self
+            .view
+            .member_statuses(Some(&status))
+            .into_iter()
+            .filter(|member| member.role.is_some())
+            .map(view)
+            .collect();
+        Some(members)
     }
 
     /// Returns why a member is unhealthy, as far as a node that does not lead can tell.
@@ -79,14 +88,19 @@ impl<P: Ports> Group<P> {
         } else if of.is_some_and(|it| it.snapshot_progress.is_some()) {
             Some(UnhealthyReason::Snapshot)
         } else {
-            let serves = of.map_or_else(|| view.can_serve(id), |it| it.serves);
+            let serves = match of {
+                Some(summary) => summary.serves,
+                None => view.can_serve(id),
+            };
             (!serves).then(|| UnhealthyReason::Behind(view.unapplied_count(id)))
         }
     }
 
     fn is_silent(&self, id: NodeId) -> bool {
-        let peer = self.view.peers.get(&id);
-        peer.is_some_and(|peer| peer.is_silent(self.view.now.instant))
+        self.view
+            .peers
+            .get(&id)
+            .is_some_and(|peer| peer.is_silent(self.view.now.instant))
     }
 
     /// Adds what this node's connection shows to an opinion about a member.
@@ -98,19 +112,29 @@ impl<P: Ports> Group<P> {
     ) -> MemberView {
         use UnhealthyReason::{NotConnected, Refuses, Silent};
         let now = self.view.now.instant;
-        let unhealthy = self.is_silent(member.id).then_some(Silent).or(unhealthy);
+        let unhealthy = if self.is_silent(member.id) {
+            Some(Silent)
+        } else {
+            unhealthy
+        };
         let is_unreachable = matches!(unhealthy, Some(NotConnected(_) | Refuses(_) | Silent));
+
         let record = self.view.peers.get(&member.id).map(|peer| &peer.record);
         let since = record.and_then(|it| it.lost_at.or(it.progress_at).or(it.asked_at));
         let ping = member.queue.and_then(|stats| stats.round_trip);
         let waited = since.map(|at| now - at).or(ping.map(|ping| ping.last));
+
         MemberView {
             // While the cluster forms, the listed nodes have no role yet.
             role: member.role.unwrap_or(MemberRole::Voter),
             unhealthy,
             unreachable_for: is_unreachable.then(|| waited.unwrap_or_default()),
             lag,
-            round_trip: ping.filter(|_| !is_unreachable).map(|ping| ping.smoothed),
+            round_trip: if is_unreachable {
+                None
+            } else {
+                ping.map(|ping| ping.smoothed)
+            },
         }
     }
 
@@ -123,22 +147,34 @@ impl<P: Ports> Group<P> {
             Some(peer) => peer.record.answer.as_ref(),
             None => (id == status.id).then_some(&own),
         };
+
         let is_there = |id: &NodeId| {
             !self.is_silent(*id) && self.view.peers.get(id).is_none_or(|peer| peer.connected)
         };
-        let leader = status.leader.filter(is_there).and_then(answer_of);
-        let leader = leader.filter(|(at, it)| it.term == status.term && now < *at + MAX_VIEW_AGE);
+        let leader = status
+            .leader
+            .filter(is_there)
+            .and_then(answer_of)
+            .filter(|(at, summary)| summary.term == status.term && now < *at + MAX_VIEW_AGE);
+
         let configuration = &status.configuration;
-        let is_listed = |it: &&MemberStatus| it.role.is_some() || configuration.voters.is_empty();
-        let listed = status.members.iter().filter(is_listed);
-        let commits = listed.clone().filter_map(|it| answer_of(it.id));
-        let commit = commits.fold(status.commit, |max, (_, it)| max.max(it.commit));
+        let listed = status
+            .members
+            .iter()
+            .filter(|member| member.role.is_some() || configuration.voters.is_empty());
+        let commit = listed
+            .clone()
+            .filter_map(|member| answer_of(member.id))
+            .map(|(_, summary)| summary.commit)
+            .fold(status.commit, Ord::max);
+
         let progress = self.ports.applied();
         let report = |member: &MemberStatus| {
             let id = member.id;
-            let answer = answer_of(member.id);
+            let answer = answer_of(id);
             let summary = answer.map(|(_, summary)| summary);
             let lag = summary.map(|it| commit.0.saturating_sub(it.applied.0));
+
             let of_leader = leader.and_then(|(at, it)| Some((now - *at, it.members.get(&id)?)));
             let view = match of_leader {
                 // The leader needs two election timeouts to notice that a member is silent.
@@ -147,25 +183,36 @@ impl<P: Ports> Group<P> {
                 }
                 Some((age, view)) => MemberView {
                     // A leader that has just started does not know how long a member was missing before.
-                    unreachable_for: view.unreachable_for.map(|it| {
-                        let lost_at = self.view.peers.get(&id).and_then(|it| it.record.lost_at);
-                        it.saturating_add(age)
-                            .max(lost_at.map_or(Duration::ZERO, |at| now - at))
+                    unreachable_for: view.unreachable_for.map(|reported| {
+                        let lost_at = self
+                            .view
+                            .peers
+                            .get(&id)
+                            .and_then(|peer| peer.record.lost_at);
+                        let observed = lost_at.map_or(Duration::ZERO, |at| now - at);
+                        reported.saturating_add(age).max(observed)
                     }),
                     lag: view.lag.or(lag),
                     ..view.clone()
                 },
                 None => self.member_view(member, self.own_opinion(member, summary), lag),
             };
+
             let versions = match self.view.peers.get(&id) {
-                Some(peer) => peer
-                    .record
-                    .has_connected
-                    .then(|| Versions::of(peer.abilities)),
-                None => (id == status.id).then_some(progress.supported),
+                Some(peer) if peer.record.has_connected => Some(Versions::of(peer.abilities)),
+                None if id == status.id => Some(progress.supported),
+                _ => None,
             };
             let is_behind = matches!(view.unhealthy, Some(UnhealthyReason::Behind(_)));
             let missing_variants = self.view.missing_variants(id);
+            let is_too_old = versions.is_some_and(|versions| {
+                let is_as_old =
+                    progress.supported.supports(versions) && (id == status.id || is_behind);
+                !versions.supports(progress.versions)
+                    || (progress.is_waiting_for_upgrade && is_as_old)
+                    || (is_behind && !missing_variants.is_empty())
+            });
+
             MemberReport {
                 id,
                 address: member.address.clone(),
@@ -180,16 +227,11 @@ impl<P: Ports> Group<P> {
                 has_damaged_database: self.has_damaged_database(id),
                 is_outvoted: self.is_outvoted(id),
                 is_in_minority: self.is_in_minority(id),
-                is_too_old: versions.is_some_and(|it| {
-                    let is_as_old =
-                        progress.supported.supports(it) && (id == status.id || is_behind);
-                    !it.supports(progress.versions)
-                        || progress.is_waiting_for_upgrade && is_as_old
-                        || is_behind && !missing_variants.is_empty()
-                }),
+                is_too_old,
                 missing_variants,
-                waits_at_removed_variant: (status.leader)
-                    .is_some_and(|it| self.waits_at_removed_variant(id, it)),
+                waits_at_removed_variant: status
+                    .leader
+                    .is_some_and(|leader| self.waits_at_removed_variant(id, leader)),
                 unreachable_for: view.unreachable_for,
                 lag: view.lag,
                 round_trip: view.round_trip,
@@ -199,21 +241,35 @@ impl<P: Ports> Group<P> {
             }
         };
         let members: Vec<_> = listed.map(report).collect();
-        let unhealthy = members.iter();
-        let unhealthy = unhealthy.filter_map(|it| Some((it.id, it.unhealthy.clone()?)));
-        let unhealthy: BTreeMap<_, _> = unhealthy.collect();
+
+        let unhealthy: BTreeMap<_, _> = members
+            .iter()
+            .filter_map(|member| Some((member.id, member.unhealthy.clone()?)))
+            .collect();
         let tolerance = compute_tolerance(configuration, &unhealthy);
-        let groups = [&configuration.voters, &configuration.voters_outgoing].into_iter();
-        let groups = groups.filter(|voters| voters.len() == tolerance.voters);
-        let healthy = groups.map(|it| it.iter().filter(|id| !unhealthy.contains_key(id)).count());
+        let healthy_voters = [&configuration.voters, &configuration.voters_outgoing]
+            .into_iter()
+            .filter(|voters| voters.len() == tolerance.voters)
+            .map(|voters| {
+                voters
+                    .iter()
+                    .filter(|id| !unhealthy.contains_key(id))
+                    .count()
+            })
+            .min()
+            .unwrap_or(0);
+
         // A measurement waits for the applier, so the warnings must not depend on it.
         let warnings = self.publish_warnings();
-        let unmeasured = (!warnings.is_empty()).then(|| (now, NodeResources::default()));
-        let resources = self.reporter.resources.clone().or(unmeasured);
+        let mut resources = self.reporter.resources.clone();
+        if resources.is_none() && !warnings.is_empty() {
+            resources = Some((now, NodeResources::default()));
+        }
+
+        let name = &self.view.config.cluster_name;
         ClusterReport {
             time,
-            cluster_name: Some(self.view.config.cluster_name.clone())
-                .filter(|name| !name.is_empty()),
+            cluster_name: (!name.is_empty()).then(|| name.clone()),
             health: self.observer.shared.health(),
             missing_leader: self.observer.shared.missing_leader(),
             versions: self.version_status(),
@@ -223,7 +279,7 @@ impl<P: Ports> Group<P> {
                 ..it
             }),
             commit,
-            healthy_voters: healthy.min().unwrap_or(0),
+            healthy_voters,
             needed_voters: majority(tolerance.voters),
             tolerance,
             members,

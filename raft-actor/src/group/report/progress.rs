@@ -37,8 +37,11 @@ impl SnapshotProgress {
     /// Returns the received and the total bytes, as long as the transfer's sink exists.
     pub(super) fn bytes(&self) -> Option<(u64, u64)> {
         let latest = lock(&self.0);
-        let it = latest.as_ref().filter(|it| Arc::strong_count(it) > 1)?;
-        Some((it.received_bytes.load(Ordering::Relaxed), it.total_bytes))
+        let transfer = latest
+            .as_ref()
+            .filter(|transfer| Arc::strong_count(transfer) > 1)?;
+        let received_bytes = transfer.received_bytes.load(Ordering::Relaxed);
+        Some((received_bytes, transfer.total_bytes))
     }
 
     pub(super) fn began(&self) -> Option<Instant> {

@@ -79,7 +79,9 @@ impl Summary {
     pub(super) fn decode(data: &[u8]) -> Option<Self> {
         let mut rest = data.strip_prefix(&TAG)?;
         let mut summary: Self = rmp_serde::from_read(&mut rest).ok()?;
-        (summary.missing_disk_bytes,) = rmp_serde::from_read(rest).unwrap_or_default();
+        let (missing_disk_bytes,): (Option<u64>,) = rmp_serde::from_read(rest).unwrap_or_default();
+        summary.missing_disk_bytes = missing_disk_bytes;
+
         summary.url = summary.url.filter(|url| is_valid_url(url));
         for member in summary.members.values_mut() {
             if let Some(UnhealthyReason::NotConnected(text) | UnhealthyReason::Refuses(text)) =
@@ -91,6 +93,7 @@ impl Summary {
         for event in &mut summary.events {
             event.cause = clean_text(&event.cause);
         }
+
         // A joint configuration has the members of two.
         let is_short = summary.members.len() <= 2 * MEMBERS_MAX
             && summary.events.len() <= MAX_SHARED_EVENTS

@@ -52,13 +52,21 @@ impl LeaderStalls {
         let max_lag = view.max_lag();
         let leader = view.leader().and_then(|id| view.peers.get(&id)?.report());
         let is_stalled = leader.is_some_and(|it| it.leads && !it.serves) && view.can_serve(view.id);
-        self.since = is_stalled.then(|| self.since.unwrap_or(now));
+        if is_stalled {
+            self.since.get_or_insert(now);
+        } else {
+            self.since = None;
+        }
+
         // Ignore short stalls, because a command that is slow on all nodes does not run at exactly the same time on
         // each node.
         if self.since.is_some_and(|since| now >= since + max_lag / 4) {
             let term = view.raft().map(Raft::term).unwrap_or_default();
-            let is_new = std::mem::replace(&mut self.last_counted, term) != term;
-            self.count = (self.count + u32::from(is_new)).clamp(1, MAX_COUNTED_STALLS);
+            if self.last_counted != term {
+                self.last_counted = term;
+                self.count += 1;
+            }
+            self.count = self.count.clamp(1, MAX_COUNTED_STALLS);
             self.last_seen = Some(now);
         } else if self
             .last_seen
@@ -110,11 +118,14 @@ impl<P: Ports> Group<P> {
         let activity = self.memory.applier_activity();
         self.view.serving.watch_applier(progress, activity, now);
         self.view.update_required_index();
+
         self.leader_handover.stalls.update(&self.view);
         if self.view.leader().is_some() {
             self.leader_handover.leader_seen_at = now;
         }
-        let (report, (last, at)) = (self.status_report(), self.leader_handover.last_report);
+
+        let report = self.status_report();
+        let (last, at) = self.leader_handover.last_report;
         let urgent = |it: StatusReport| {
             (
                 it.serves,
@@ -141,7 +152,11 @@ impl<P: Ports> Group<P> {
             applied: view.serving.progress.index,
             due: view.serving.own_due,
             time: view.log_clock.read(view.now.instant),
-            library: self.encoding_version().filter(|_| view.leads()),
+            library: if view.leads() {
+                self.encoding_version()
+            } else {
+                None
+            },
             last: view.raft().map(Raft::last),
             best: Some(view.serving.own_best.index),
             is_damaged: self.is_damaged(),
@@ -166,8 +181,11 @@ impl<P: Ports> Group<P> {
         to: NodeId,
         data: Result<bytes::Bytes, crate::CodecError>,
     ) {
-        let request = NO_ANSWER_REQUEST_NUMBER;
-        self.send_encoded(to, |data| Frame::Manage { request, data }, data);
+        let frame = |data| Frame::Manage {
+            request: NO_ANSWER_REQUEST_NUMBER,
+            data,
+        };
+        self.send_encoded(to, frame, data);
     }
 
     pub(crate) fn receive_report(&mut self, from: NodeId, data: &[u8]) {
@@ -183,11 +201,12 @@ impl<P: Ports> Group<P> {
     pub(crate) fn handle_report(&mut self, from: NodeId, report: StatusReport) {
         let view = &mut self.view;
         view.record_report(from, report);
+
         let is_member = view.peers.get(&from).is_some_and(|p| !p.is_provisional);
         // While there is a leader, followers do not adjust their log clocks to each other, because all would then
         // follow the fastest clock.
         let is_leader = view.leader() == Some(from);
-        if is_leader || view.leader().is_none() && is_member {
+        if is_leader || (view.leader().is_none() && is_member) {
             // The leader may have restarted without this node knowing yet, and a restart sets its log clock back.
             let exact = is_leader && report.leads;
             view.log_clock.adjust(report.time, exact, view.now.instant);
@@ -199,11 +218,17 @@ impl<P: Ports> Group<P> {
         let state = &mut self.leader_handover;
         let now = view.now.instant;
         let progress = view.serving.progress;
+
         let is_stuck = view.leads() && !view.can_serve(view.id);
-        let Some(raft) = view.raft().filter(|_| is_stuck) else {
-            (state.stalled_since, state.successor_ready_since) = (None, None);
-            return;
+        let raft = match view.raft() {
+            Some(raft) if is_stuck => raft,
+            _ => {
+                state.stalled_since = None;
+                state.successor_ready_since = None;
+                return;
+            }
         };
+
         let index = if view.serving.is_outvoted {
             LogIndex::ZERO
         } else if view.is_applier_blocked() {
@@ -212,20 +237,24 @@ impl<P: Ports> Group<P> {
         } else {
             progress.index.next()
         };
+
         let (since, is_logged) = state.stalled_since.get_or_insert((now, false));
-        if now >= *since + view.max_lag() / 2 && !std::mem::replace(is_logged, true) {
+        if now >= *since + view.max_lag() / 2 && !*is_logged {
+            *is_logged = true;
             tracing::warn!(
                 unapplied = view.unapplied_count(view.id),
                 "this leader cannot serve: its state machine is slow, too old, outvoted, or blocked in a command or a read. A \
                  voter that can serve and has applied entry {index} will take over"
             );
         }
+
         let has_successor = self.successor(Reason::CannotServe(index)).is_some();
         let state = &mut self.leader_handover;
         if !has_successor {
             state.successor_ready_since = None;
             return;
         }
+
         let since = *state.successor_ready_since.get_or_insert(now);
         state.stalls.last_seen = Some(now);
         let wait = state.stalls.transfer_delay(view.max_lag());
@@ -252,8 +281,10 @@ impl<P: Ports> Group<P> {
             && !self.view.can_serve(leader)
             && self.would_serve_as_leader()
         {
-            let target = Some(self.view.id);
-            self.send_without_answer(leader, Op::Transfer { target }.encode());
+            let op = Op::Transfer {
+                target: Some(self.view.id),
+            };
+            self.send_without_answer(leader, op.encode());
         }
     }
 
@@ -269,7 +300,18 @@ impl<P: Ports> Group<P> {
         let Some(raft) = view.raft() else {
             return false;
         };
+
+        let sender_serves = view.can_serve(from);
+        let is_sender_fit = sender_serves && !view.has_wrong_clock(from);
+        if vote.transfer || !raft.configuration().votes(from) || is_sender_fit {
+            return false;
+        }
+
         let limit = TICK * view.core_config.election_timeout_ticks_max * MAX_IGNORED_ELECTIONS;
+        if view.now.instant >= self.leader_handover.leader_seen_at + limit {
+            return false;
+        }
+
         let voters = &raft.configuration().voters;
         let mut others = voters.iter().copied().filter(|id| *id != from);
         let serves = |id| {
@@ -279,21 +321,19 @@ impl<P: Ports> Group<P> {
                 view.has_reported(id) && view.can_serve(id)
             }
         };
-        let sender_serves = view.can_serve(from);
         let mut better = others
             .clone()
             .filter(|id| serves(*id) && !(sender_serves && view.has_wrong_clock(*id)));
 
-        let last_of = |id| match id == view.id {
-            true => Some(raft.last()),
-            false => view.peers.get(&id)?.report()?.last,
+        let last_of = |id| {
+            if id == view.id {
+                Some(raft.last())
+            } else {
+                view.peers.get(&id)?.report()?.last
+            }
         };
-        !vote.transfer
-            && raft.configuration().votes(from)
-            && (!sender_serves || view.has_wrong_clock(from))
-            && view.now.instant < self.leader_handover.leader_seen_at + limit
-            && (better.clone().count() >= majority(voters.len())
-                || better.any(|id| last_of(id) >= Some(vote.last))
-                || others.any(|id| view.awaits_first_report(id)))
+        better.clone().count() >= majority(voters.len())
+            || better.any(|id| last_of(id).is_some_and(|last| last >= vote.last))
+            || others.any(|id| view.awaits_first_report(id))
     }
 }

@@ -116,6 +116,7 @@ impl StatusReport {
             is_damaged: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             ..report
         };
+
         let labels = rest;
         if rmp_serde::from_read::<_, Option<Labels>>(&mut rest).is_ok() {
             report.has_failed_snapshot = rmp_serde::from_read(&mut rest).unwrap_or_default();
@@ -144,7 +145,11 @@ impl PeerReportState {
     /// Returns how far this node's system clock is ahead of the peer's, if the report is recent.
     fn clock_difference_ms(&self, now: Now) -> Option<i64> {
         let is_recent = now.instant < self.received + 5 * REPORT_INTERVAL;
-        let peer_ms = self.report.unix_time_ms.filter(|_| is_recent)?;
+        if !is_recent {
+            return None;
+        }
+
+        let peer_ms = self.report.unix_time_ms?;
         Some(now.unix_time_ms.wrapping_sub(peer_ms).cast_signed())
     }
 }
@@ -172,9 +177,11 @@ struct DelayedIndex {
 impl DelayedIndex {
     /// Records the current value, and returns the highest one that was known `delay` ago.
     fn update(&mut self, current: LogIndex, now: Instant, delay: Duration) -> LogIndex {
-        if self.recent.back().map_or(self.index, |it| it.1) < current {
+        let newest = self.recent.back().map_or(self.index, |(_, index)| *index);
+        if newest < current {
             self.recent.push_back((now, current));
         }
+
         while let Some(&(at, index)) = self.recent.front()
             && at + delay <= now
         {
@@ -194,11 +201,12 @@ struct Standstill {
 
 impl Standstill {
     fn update(&mut self, count: u64, now: Instant) {
-        self.duration = match self.last_check.replace((count, now)) {
+        self.duration = match self.last_check {
             // A pause of the whole process does not count.
             Some((last, at)) if last == count => self.duration + (now - at).min(REPORT_INTERVAL),
             _ => Duration::ZERO,
         };
+        self.last_check = Some((count, now));
     }
 }
 
@@ -264,8 +272,10 @@ impl<L> Peer<L> {
 
     /// The peer's latest status report, or `None` if the peer now runs a release that sends no reports.
     pub(crate) fn report(&self) -> Option<&StatusReport> {
-        let reported = self.reported.as_ref().filter(|_| self.reports());
-        reported.map(|reported| &reported.report)
+        match &self.reported {
+            Some(reported) if self.reports() => Some(&reported.report),
+            _ => None,
+        }
     }
 }
 
@@ -287,37 +297,50 @@ impl<L> GroupView<L> {
         let max_lag = self.max_lag();
         let Some(raft) = self.life.raft() else { return };
         let serving = &mut self.serving;
+        if raft.leader().is_some() {
+            serving.first_term.get_or_insert(raft.term());
+        }
+
         let commit = raft.commit();
-        serving.first_term = serving.first_term.or(raft.leader().map(|_| raft.term()));
         let delayed = serving.commits.update(commit, now, max_lag);
         serving.own_due = delayed.max(commit.min(serving.last_at_start));
-        let peers = self.peers.iter();
-        let members =
-            peers.filter(|(id, peer)| !peer.is_provisional || raft.leader() == Some(**id));
-        let states = members
+
+        let members = self
+            .peers
+            .iter()
+            .filter(|(id, peer)| !peer.is_provisional || raft.leader() == Some(**id));
+        serving.missed = members
             .clone()
-            .filter_map(|(_, peer)| peer.reported.as_ref());
-        serving.missed = states
-            .map(|it| it.applied_at_start)
+            .filter_map(|(_, peer)| peer.reported.as_ref())
+            .map(|state| state.applied_at_start)
             .max()
             .unwrap_or_default();
+
         let reports = members.clone().filter_map(|(_, peer)| peer.report());
-        let due = reports.clone().map(|report| report.due);
-        serving.due = due.fold(serving.own_due, Ord::max);
+        serving.due = reports
+            .clone()
+            .map(|report| report.due)
+            .fold(serving.own_due, Ord::max);
 
         let applied = members.filter_map(|(id, peer)| match peer.report() {
             Some(report) => Some((*id, report.applied)),
-            None => (peer.connected && !peer.reports()).then_some((*id, commit)),
+            None if peer.connected && !peer.reports() => Some((*id, commit)),
+            None => None,
         });
         let best = applied
             .chain([(self.id, serving.progress.index)])
             .filter(|(id, _)| raft.configuration().votes(*id) || raft.leader() == Some(*id))
             .fold(LogIndex::ZERO, |best, (_, index)| best.max(index));
         let own_best = serving.own_best.update(best, now, max_lag);
+
         // Also use the peers' values, because a node that was cut off has missed their earlier reports. An older
         // release sends no `best`, but it serves only if it has applied `due`.
-        let reported = reports.filter_map(|it| it.best.or(it.serves.then_some(it.due)));
-        serving.best = reported.fold(own_best, Ord::max);
+        serving.best = reports
+            .filter_map(|report| match report.best {
+                None if report.serves => Some(report.due),
+                best => best,
+            })
+            .fold(own_best, Ord::max);
     }
 
     /// Whether the applier's thread is stuck, for example in a command or in the closure of a read.
@@ -329,8 +352,11 @@ impl<L> GroupView<L> {
         let now = self.now.instant;
         let max_gap = self.max_report_gap();
         let wait = 3 * self.max_lag();
+
         // Later on, the entries from before the start are due anyway.
-        let is_starting = now < *self.serving.first_report_at.get_or_insert(now) + self.max_lag();
+        let first_report_at = *self.serving.first_report_at.get_or_insert(now);
+        let is_starting = now < first_report_at + self.max_lag();
+
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -345,49 +371,62 @@ impl<L> GroupView<L> {
             reliable_from: None,
             failures: 0,
         });
+
         match last.reliable_from {
             None => last.reliable_from = report.serves.then_some(now),
             Some(from) if !report.serves || now > last.received + max_gap => {
                 if last.received > from + FAILURE_EXPIRY {
                     last.failures = 0;
                 }
-                last.failures += u32::from(last.report.leads && last.report.serves);
+                if last.report.leads && last.report.serves {
+                    last.failures += 1;
+                }
                 let doublings = last.failures.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS);
                 last.reliable_from = Some(now + wait * (1 << doublings));
             }
             Some(_) => {}
         }
-        (last.report, last.received) = (report, now);
+
+        last.report = report;
+        last.received = now;
         self.update_required_index();
     }
 
     /// Whether node `id` can serve requests: see the [module](self).
     pub(crate) fn can_serve(&self, id: NodeId) -> bool {
         let serving = &self.serving;
-        let progress = &self.serving.progress;
+        let progress = &serving.progress;
         let due_under_backlog = serving.due.min(serving.best);
         let Some(raft) = self.raft() else {
             return false;
         };
+
         if id != self.id {
             return self.peers.get(&id).is_some_and(|peer| match peer.report() {
                 Some(report) => report.serves && report.applied >= due_under_backlog,
                 None => !peer.reports() && Versions::of(peer.abilities).supports(progress.versions),
             });
         }
+
         // A follower also needs a recent status report from the leader. Heartbeats are not enough: they use a separate
         // connection, and do not reveal entries that the follower lacks.
         let leader = raft.leader().and_then(|leader| self.peers.get(&leader));
-        let is_informed = leader.filter(|peer| peer.reports()).is_none_or(|peer| {
-            let at = peer.reported.as_ref().map(|reported| reported.received);
-            at.is_some_and(|at| self.now.instant < at + self.max_lag())
-        });
+        let is_informed = match leader {
+            Some(peer) if peer.reports() => peer
+                .reported
+                .as_ref()
+                .is_some_and(|last| self.now.instant < last.received + self.max_lag()),
+            _ => true,
+        };
+
         let is_working_off_backlog = serving.not_applying.duration < self.max_lag()
             && serving.first_term.is_some_and(|term| progress.term >= term);
-        let due = match is_working_off_backlog {
-            true => due_under_backlog,
-            false => serving.due,
+        let due = if is_working_off_backlog {
+            due_under_backlog
+        } else {
+            serving.due
         };
+
         is_informed
             && !progress.is_waiting_for_upgrade
             && !serving.is_outvoted
@@ -402,9 +441,10 @@ impl<L> GroupView<L> {
             Lifecycle::Running(raft) if raft.role() == Role::Leader => {
                 let leading = LeaderState::Leading(raft.term());
                 let is_current = self.serving.progress.term == raft.term();
-                match previous == leading || is_current && !is_leaving && self.can_serve(self.id) {
-                    true => leading,
-                    false => LeaderState::Waiting,
+                if previous == leading || (is_current && !is_leaving && self.can_serve(self.id)) {
+                    leading
+                } else {
+                    LeaderState::Waiting
                 }
             }
             Lifecycle::Running(_) | Lifecycle::Forming { .. } => LeaderState::Waiting,
@@ -414,9 +454,11 @@ impl<L> GroupView<L> {
 
     /// Whether a peer has sent a report very recently, which shows that its process is not paused.
     pub(crate) fn has_reported(&self, id: NodeId) -> bool {
-        let peer = self.peers.get(&id).filter(|peer| peer.connected);
-        let reported = peer.and_then(|peer| peer.reported.as_ref());
-        reported.is_some_and(|last| self.now.instant <= last.received + self.max_report_gap())
+        self.peers
+            .get(&id)
+            .filter(|peer| peer.connected)
+            .and_then(|peer| peer.reported.as_ref())
+            .is_some_and(|last| self.now.instant <= last.received + self.max_report_gap())
     }
 
     /// Whether this process has just started, and the first report of a connected peer is about to arrive.
@@ -429,20 +471,31 @@ impl<L> GroupView<L> {
 
     /// Whether a peer can serve requests, and has been able to do so without a recent interruption.
     pub(crate) fn is_reliable(&self, id: NodeId) -> bool {
-        let now = self.now.instant;
+        if !self.can_serve(id) {
+            return false;
+        }
+
         let peer = self.peers.get(&id).filter(|peer| peer.reports());
-        let reported = peer.and_then(|peer| peer.reported.as_ref());
-        self.can_serve(id)
-            && reported.is_none_or(|last| last.reliable_from <= Some(now) && self.has_reported(id))
+        let Some(last) = peer.and_then(|peer| peer.reported.as_ref()) else {
+            return true;
+        };
+        last.reliable_from.is_none_or(|at| at <= self.now.instant) && self.has_reported(id)
     }
 
     /// How many committed entries this node or a peer has not applied, as far as is known.
     pub(crate) fn unapplied_count(&self, id: NodeId) -> u64 {
-        let reported = || Some(self.peers.get(&id)?.report()?.applied);
-        let own = (id == self.id).then_some(self.serving.progress.index);
+        let Some(raft) = self.raft() else { return 0 };
         let required = self.serving.due.max(self.serving.missed);
-        let commit = self.raft().map(|raft| raft.commit().max(required));
-        let applied = own.or_else(reported).unwrap_or_default();
-        commit.map_or(0, |commit| commit.0.saturating_sub(applied.0))
+        let commit = raft.commit().max(required);
+
+        let applied = if id == self.id {
+            self.serving.progress.index
+        } else {
+            self.peers
+                .get(&id)
+                .and_then(|peer| peer.report())
+                .map_or(LogIndex::ZERO, |report| report.applied)
+        };
+        commit.0.saturating_sub(applied.0)
     }
 }

@@ -54,7 +54,10 @@ struct Sample {
 impl<L> GroupView<L> {
     /// Whether this leader has found the disk of a follower to be slow.
     pub(super) fn has_slow_disk(&self, id: NodeId) -> bool {
-        self.serving.late_syncs.get(&id) >= Some(&SLOW_FOLLOWER_SYNCS)
+        self.serving
+            .late_syncs
+            .get(&id)
+            .is_some_and(|count| *count >= SLOW_FOLLOWER_SYNCS)
     }
 }
 
@@ -65,6 +68,7 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         let disk = &mut self.slow_disk;
         let view = &mut self.view;
+
         if let Some(sample) = &mut disk.sample
             && !sample.is_counted
             && sample.late_at.is_some_and(|at| now >= at)
@@ -87,24 +91,35 @@ impl<P: Ports> Group<P> {
     pub(crate) fn sample_syncs(&mut self) {
         let disk = &mut self.slow_disk;
         let now = self.view.now.instant;
+
         // Writing or sending a snapshot slows the disk down only for a while.
-        let Some(raft) = self
-            .view
-            .as_leader()
-            .filter(|_| !self.snapshots.uses_disk())
-        else {
-            disk.sample = None;
-            return;
+        let raft = match self.view.as_leader() {
+            Some(raft) if !self.snapshots.uses_disk() => raft,
+            _ => {
+                disk.sample = None;
+                return;
+            }
         };
+
         // One long stall of the leader's disk counts only once.
-        disk.sample
-            .take_if(|it| it.is_counted && raft.durable() >= it.index);
-        if let Some(sample) = disk.sample.as_mut().filter(|it| raft.commit() >= it.index) {
+        if let Some(sample) = &disk.sample
+            && sample.is_counted
+            && raft.durable() >= sample.index
+        {
+            disk.sample = None;
+        }
+
+        if let Some(sample) = &mut disk.sample
+            && raft.commit() >= sample.index
+        {
             let allowed = MIN_DELAY.max(2 * (now - sample.appended_at));
             sample.late_at.get_or_insert(now + allowed);
         }
+
         let index = raft.last().index;
-        if std::mem::replace(&mut disk.last, index) < index {
+        let has_new_entry = index > disk.last;
+        disk.last = index;
+        if has_new_entry {
             disk.sample.get_or_insert(Sample {
                 index,
                 appended_at: now,
@@ -121,14 +136,16 @@ impl<P: Ports> Group<P> {
         if !view.leads() {
             view.serving.late_syncs.clear();
         }
+
         let has_lasted = disk
             .late_since
             .is_some_and(|since| now >= since + MIN_DURATION);
         let late_syncs = &mut view.serving.late_syncs;
         let is_slow = late_syncs.get(&view.id) == Some(&MAX_LATE_SYNCS) && has_lasted;
-        if !is_slow || disk.paused_until > Some(now) {
+        if !is_slow || disk.paused_until.is_some_and(|until| now < until) {
             return;
         }
+
         late_syncs.remove(&view.id);
         if self.hand_over(Reason::SlowDisk) {
             let disk = &mut self.slow_disk;

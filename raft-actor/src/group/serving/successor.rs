@@ -65,9 +65,10 @@ impl<L: Link> GroupView<L> {
                 && !self.peer_reports(peer.id, |it| it.is_stopping)
                 && self.unhealthy_reason(peer.id, &status).is_none()
         });
+
         let best = candidates.max_by_key(|peer| {
             let id = peer.id;
-            let is_fast = !self.has_slow_disk(peer.id);
+            let is_fast = !self.has_slow_disk(id);
             (
                 self.fitness(id),
                 configuration.priority(id),
@@ -96,11 +97,10 @@ impl<L: Link> GroupView<L> {
     }
 
     fn is_in_minority(&self, id: NodeId) -> bool {
-        let status = self
-            .peers
+        self.peers
             .get(&id)
-            .and_then(|peer| peer.record.replica.as_ref());
-        status.is_some_and(|it| it.is_in_minority)
+            .and_then(|peer| peer.record.replica.as_ref())
+            .is_some_and(|status| status.is_in_minority)
     }
 
     fn peer_reports(&self, id: NodeId, condition: impl Fn(&StatusReport) -> bool) -> bool {
@@ -127,10 +127,11 @@ impl<P: Ports> Group<P> {
     /// Returns the voter that should take over for `reason`, if this node leads and there is one.
     pub(super) fn successor(&self, reason: Reason) -> Option<NodeId> {
         let view = &self.view;
-        let raft = self.view.as_leader()?;
+        let raft = view.as_leader()?;
         let priority = |id| raft.configuration().priority(id);
         let is_fit = |id| !view.fitness(id).contains(&false);
         let would_stay = |id| is_fit(id) && !self.is_providing_snapshot();
+
         view.best_successor(raft, |id| match reason {
             Reason::CannotServe(index) => view.is_ahead(id, index),
             Reason::SnapshotFailed => !view.peer_reports(id, |it| it.has_failed_snapshot),
@@ -165,14 +166,16 @@ impl<P: Ports> Group<P> {
 
     /// Transfers the leadership if there is a [successor](Self::successor). Returns whether the transfer has begun.
     pub(crate) fn hand_over(&mut self, reason: Reason) -> bool {
-        let to = self.successor(reason).filter(|to| {
-            self.step(Input::TransferLeadership { to: Some(*to) })
-                .is_none()
-        });
-        to.inspect(
-            |to| tracing::warn!(%to, "transferring the leadership to node {to}, because {reason}"),
-        )
-        .is_some()
+        let Some(to) = self.successor(reason) else {
+            return false;
+        };
+        let rejection = self.step(Input::TransferLeadership { to: Some(to) });
+        if rejection.is_some() {
+            return false;
+        }
+
+        tracing::warn!(%to, "transferring the leadership to node {to}, because {reason}");
+        true
     }
 
     /// Checks the reasons for a transfer, the most urgent one first. Called on every tick.
@@ -181,17 +184,26 @@ impl<P: Ports> Group<P> {
         self.transfer_leadership_if_snapshot_failed();
         self.transfer_leadership_if_clock_is_wrong();
         self.transfer_leadership_if_disk_is_slow();
+
         // Raft decides when a voter with a higher priority takes over. Exclude all peers except the successor that this
         // node has chosen.
         let has_priorities = self
             .view
             .raft()
             .is_some_and(|it| !it.configuration().priorities.is_empty());
-        let preferred = has_priorities
-            .then(|| self.successor(Reason::Priority))
-            .flatten();
-        let peers = self.view.peers.keys().copied();
-        let excluded = peers.filter(|id| Some(*id) != preferred).collect();
+        let preferred = if has_priorities {
+            self.successor(Reason::Priority)
+        } else {
+            None
+        };
+
+        let excluded = self
+            .view
+            .peers
+            .keys()
+            .copied()
+            .filter(|id| Some(*id) != preferred)
+            .collect();
         if let Lifecycle::Running(raft) = &mut self.view.life {
             raft.set_unreliable(excluded);
         }
@@ -199,13 +211,13 @@ impl<P: Ports> Group<P> {
 
     fn transfer_leadership_if_snapshot_failed(&mut self) {
         let view = &self.view;
-        let now = self.view.now.instant;
+        let now = view.now.instant;
         if !self.snapshots.has_failed(now) {
             return;
         }
-        if view
-            .leader()
-            .is_some_and(|id| view.peer_reports(id, |it| it.has_failed_snapshot))
+
+        if let Some(leader) = view.leader()
+            && view.peer_reports(leader, |report| report.has_failed_snapshot)
         {
             // The leader cannot take a snapshot either, so try again. The result tells the leader whether this node
             // could take over. A node with a damaged database already tries again, without pausing its checkpoints.

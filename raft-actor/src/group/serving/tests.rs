@@ -14,7 +14,8 @@ fn serving() -> StatusReport {
 
 fn connect<L>(view: &mut GroupView<L>, id: NodeId) {
     let peer = view.peers.get_mut(&id).unwrap();
-    (peer.connected, peer.abilities.features) = (true, Abilities::PROGRESS_REPORTS);
+    peer.connected = true;
+    peer.abilities.features = Abilities::PROGRESS_REPORTS;
 }
 
 /// Delivers a [`serving`] report of node `id`, after `edit` has changed it.
@@ -50,8 +51,10 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         0xc2,
     ];
     assert_eq!(report.encode(None).unwrap(), bytes[..]);
+
     let labels = [("a".to_owned(), "b".to_owned())].into();
-    (report.is_stopping, report.unix_time_ms) = (true, Some(9));
+    report.is_stopping = true;
+    report.unix_time_ms = Some(9);
     report.has_wrong_clock = true;
     let labelled = report.encode(Some(&labels)).unwrap();
     assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3\x09\xc3");
@@ -61,11 +64,14 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         (decoded, rmp_serde::from_slice(rest).unwrap()),
         (report, labels)
     );
-    (report.is_stopping, report.unix_time_ms) = (false, None);
+
+    report.is_stopping = false;
+    report.unix_time_ms = None;
     report.has_wrong_clock = false;
     assert_eq!(StatusReport::decode(&bytes[..20]).unwrap().0, report);
     let longer = [&bytes[..], b"more"].concat();
     assert_eq!(StatusReport::decode(&longer).unwrap().0, report);
+
     report.has_failed_snapshot = false;
     assert_eq!(StatusReport::decode(&bytes[..16]).unwrap().0, report);
     report.best = None;
@@ -142,8 +148,10 @@ fn under_a_backlog_a_node_serves_while_it_keeps_up_with_the_best_voter() {
         let (mut view, leader, _) = follower();
         view.serving.progress.term = view.raft().unwrap().term();
         report(&mut view, leader, |_| {});
+
         let mut sent = serving();
-        (sent.due, sent.best) = (LogIndex(1_000), Some(LogIndex::ZERO));
+        sent.due = LogIndex(1_000);
+        sent.best = Some(LogIndex::ZERO);
         pass(&mut view, 3_000, false, |view| {
             view.serving.progress.index.0 += own;
             sent.applied.0 += theirs;
@@ -152,6 +160,7 @@ fn under_a_backlog_a_node_serves_while_it_keeps_up_with_the_best_voter() {
         });
         view.can_serve(view.id)
     };
+
     assert!(serves(1, 1, |_, _| {}));
     assert!(serves(9, 1, |_, _| {}), "it is the best voter");
     assert!(serves(1, 3, |_, _| {}), "it is 2 s behind");
@@ -159,11 +168,16 @@ fn under_a_backlog_a_node_serves_while_it_keeps_up_with_the_best_voter() {
     assert!(!serves(0, 0, |_, _| {}), "no node applies anything");
     let was_cut_off = |_: &mut View, it: &mut StatusReport| it.best = Some(LogIndex(41));
     assert!(!serves(1, 1, was_cut_off));
+
     // The node has restarted.
     assert!(!serves(1, 1, |v, _| v.serving.last_at_start = LogIndex(41)));
     assert!(!serves(1, 1, |v, _| v.serving.progress.term = Term(0)));
+
     // The leader runs an older release.
-    assert!(serves(1, 1, |_, it| (it.best, it.serves) = (None, false)));
+    assert!(serves(1, 1, |_, report| {
+        report.best = None;
+        report.serves = false;
+    }));
     assert!(!serves(1, 1, |_, it| it.best = None));
 }
 
@@ -208,7 +222,8 @@ fn a_transfer_is_delayed_for_a_while_after_another_leader_has_stalled_alone() {
         view.serving.progress.is_waiting_for_upgrade = !serves;
         pass(&mut view, ms, false, |view| {
             report(view, leader, |r| {
-                (r.leads, r.serves) = (true, leader_serves)
+                r.leads = true;
+                r.serves = leader_serves;
             });
             stalls.update(view);
         });
@@ -237,6 +252,7 @@ fn a_peer_serves_only_if_it_says_so_and_has_applied_what_is_due() {
 fn each_failure_as_the_leader_doubles_the_time_until_a_peer_is_reliable() {
     let (mut view, _, peer) = follower();
     report(&mut view, peer, |_| {});
+
     // Whether the peer leads, how long it serves before it fails, and how many seconds it then counts as unreliable.
     let brief = REPORT_INTERVAL;
     let long = FAILURE_EXPIRY + REPORT_INTERVAL;
@@ -251,6 +267,7 @@ fn each_failure_as_the_leader_doubles_the_time_until_a_peer_is_reliable() {
         while view.now.instant < until {
             serve(&mut view);
         }
+
         report(&mut view, peer, |r| r.serves = false);
         for _ in 0..seconds * 10 {
             assert!(!view.is_reliable(peer), "{seconds}");
@@ -258,6 +275,7 @@ fn each_failure_as_the_leader_doubles_the_time_until_a_peer_is_reliable() {
         }
         assert!(view.is_reliable(peer), "{seconds}");
     }
+
     view.now.instant += 2 * view.max_report_gap();
     assert!(!view.is_reliable(peer), "it is paused");
     report(&mut view, peer, |_| {});
@@ -306,7 +324,8 @@ fn a_leader_starts_its_tasks_once_it_serves_in_its_term() {
         (leading, term, false, true, leading),
     ] {
         let progress = &mut view.serving.progress;
-        (progress.term, progress.is_waiting_for_upgrade) = (applied_term, !serves);
+        progress.term = applied_term;
+        progress.is_waiting_for_upgrade = !serves;
         assert_eq!(view.leader_state(previous, is_leaving), expected);
     }
 }
@@ -392,7 +411,8 @@ mod group {
             report(view, from, |r| r.serves = false);
             if let Some((serves, count)) = third {
                 report(view, other, |r| {
-                    (r.serves, r.last) = (serves, Some(beyond(count)))
+                    r.serves = serves;
+                    r.last = Some(beyond(count));
                 });
             }
             let vote = |transfer| PreVote {
@@ -433,7 +453,9 @@ mod group {
             let mut node = Node::from_view(&mut view);
             node.connect_to(leader);
             let progress = &mut node.group().view.serving.progress;
-            (progress.versions.machine, progress.is_waiting_for_upgrade) = (version, !serves);
+            progress.versions.machine = version;
+            progress.is_waiting_for_upgrade = !serves;
+
             node.group().replace_outdated_leader();
             assert_eq!(!node.outputs().is_empty(), asks, "{version}, {serves}");
         }
@@ -451,7 +473,8 @@ mod group {
             (leader, true, 400, 400),
         ] {
             let mut report = serving();
-            (report.leads, report.time) = (leads, LogTime { term: Term(1), ms });
+            report.leads = leads;
+            report.time = LogTime { term: Term(1), ms };
             group.handle_report(from, report);
             assert_eq!(group.view.log_clock.read(view.now.instant).ms, expected);
         }

@@ -81,9 +81,15 @@ impl WrongClocks {
 impl<L> GroupView<L> {
     /// Returns how far this node's clock is ahead of that of node `id`, if that is known from a recent report.
     pub(crate) fn clock_difference_ms(&self, id: NodeId) -> Option<i64> {
-        let peer = self.peers.get(&id).filter(|it| it.connected);
-        let reported = peer.and_then(|it| it.reported.as_ref()?.clock_difference_ms(self.now));
-        reported.or((id == self.id).then_some(0))
+        let reported = self
+            .peers
+            .get(&id)
+            .filter(|peer| peer.connected)
+            .and_then(|peer| peer.reported.as_ref()?.clock_difference_ms(self.now));
+        match reported {
+            None if id == self.id => Some(0),
+            _ => reported,
+        }
     }
 
     /// Returns the verdict on the clock of node `id`, which can be this node.
@@ -148,7 +154,11 @@ impl<L> GroupView<L> {
         let now = self.now.instant;
         let state = &mut self.serving.wrong_clocks;
         state.peers = peers;
-        state.own_since = is_own_contradicted.then(|| state.own_since.unwrap_or(now));
+        if is_own_contradicted {
+            state.own_since.get_or_insert(now);
+        } else {
+            state.own_since = None;
+        }
         state.is_own_wrong = state
             .own_since
             .is_some_and(|since| now >= since + MIN_DIFFERENCE_TIME);
@@ -183,21 +193,16 @@ mod tests {
     /// should not lead.
     fn report_clocks(view: &mut View, ahead_ms: [Option<i64>; 2]) -> Vec<u64> {
         view.now.instant += MIN_DIFFERENCE_TIME;
-        for (id, ms) in (2..)
-            .map(NodeId)
-            .zip(ahead_ms)
-            .filter_map(|(id, ms)| Some((id, ms?)))
-        {
+        for (id, ms) in (2..).map(NodeId).zip(ahead_ms) {
+            let Some(ms) = ms else { continue };
             view.peers.get_mut(&id).unwrap().connected = true;
-            let unix_time_ms = view.now.unix_time_ms.checked_add_signed(ms);
-            view.record_report(
-                id,
-                StatusReport {
-                    unix_time_ms,
-                    ..StatusReport::default()
-                },
-            );
+            let report = StatusReport {
+                unix_time_ms: view.now.unix_time_ms.checked_add_signed(ms),
+                ..StatusReport::default()
+            };
+            view.record_report(id, report);
         }
+
         view.check_clocks();
         (1..=3)
             .filter(|id| view.has_wrong_clock(NodeId(*id)))

@@ -70,16 +70,17 @@ impl<P: Ports> Group<P> {
     ) {
         let schedule = &mut self.snapshots;
         let is_wanted = self.view.has_machine && index > LogIndex::ZERO;
-        let refusal = match self.view.life.running() {
-            _ if !schedule.is_on_disk && !is_wanted => SnapshotError::NothingNew,
-            None => SnapshotError::NodeEnded,
-            Some(_) => {
-                schedule.checkpoints.wanted_index =
-                    schedule.checkpoints.wanted_index.max(Some(index));
-                schedule.waiting_callers.extend(caller);
-                return self.take_wanted_snapshot();
-            }
+        let refusal = if !schedule.is_on_disk && !is_wanted {
+            SnapshotError::NothingNew
+        } else if self.view.life.running().is_none() {
+            SnapshotError::NodeEnded
+        } else {
+            schedule.checkpoints.wanted_index = schedule.checkpoints.wanted_index.max(Some(index));
+            schedule.waiting_callers.extend(caller);
+            self.take_wanted_snapshot();
+            return;
         };
+
         if let Some(caller) = caller {
             caller.send(Err(refusal));
         }
@@ -90,12 +91,15 @@ impl<P: Ports> Group<P> {
         let is_connected = self.view.peers.get(&to).is_some_and(|peer| peer.connected);
         let checkpoints = &mut self.snapshots.checkpoints;
         if checkpoints.newest != Some(last.index) {
-            checkpoints.transfers.extend(is_connected.then_some(to));
+            if is_connected {
+                checkpoints.transfers.insert(to);
+            }
             checkpoints.last_used_at = checkpoints
                 .last_used_at
                 .map(|at| at.min(self.view.now.instant));
             return false;
         }
+
         checkpoints.waiting_peers.push(to);
         if is_connected {
             checkpoints.wanted_index.get_or_insert_default();
@@ -109,6 +113,7 @@ impl<P: Ports> Group<P> {
         let Some(index) = schedule.checkpoints.wanted_index else {
             return;
         };
+
         // A checkpoint that waits for the next batch is given up.
         let is_free = matches!(
             (&schedule.stage, schedule.kind),
@@ -117,8 +122,10 @@ impl<P: Ports> Group<P> {
         if !is_free || schedule.has_pending_write() {
             return;
         }
+
         if schedule.is_full_through(index) {
-            (schedule.kind, schedule.checkpoints.last_used_at) = (SnapshotKind::Full, Some(now));
+            schedule.kind = SnapshotKind::Full;
+            schedule.checkpoints.last_used_at = Some(now);
             schedule.finish(&Err(SnapshotError::NothingNew));
         } else if schedule.may_try(SnapshotKind::Full, now)
             || !schedule.waiting_callers.is_empty()
@@ -131,6 +138,7 @@ impl<P: Ports> Group<P> {
     /// Takes a full snapshot if one is wanted, and returns whether checkpoints pause. Called on every tick.
     pub(super) fn serve_snapshot_requests(&mut self) -> bool {
         self.take_wanted_snapshot();
+
         // A follower keeps waiting after a failed attempt. Otherwise, Raft would wait longer before each new request.
         if self.view.leads() && self.snapshots.has_checkpoint() && self.has_waiting_follower() {
             self.snapshots
@@ -138,6 +146,7 @@ impl<P: Ports> Group<P> {
                 .wanted_index
                 .get_or_insert_default();
         }
+
         if self.snapshots.checkpoints.wanted_index.is_none() {
             // Raft then asks again, for the new snapshot.
             for to in std::mem::take(&mut self.snapshots.checkpoints.waiting_peers) {
@@ -148,11 +157,13 @@ impl<P: Ports> Group<P> {
                     Some(self.view.now.instant + longest_pause);
             }
         }
+
         let schedule = &mut self.snapshots;
         let now = self.view.now.instant;
         if !schedule.checkpoints.transfers.is_empty() {
             schedule.checkpoints.last_used_at = Some(now);
         }
+
         let is_recent = |at| now < at + self.view.config.snapshot_pause;
         !schedule.has_checkpoint()
             && schedule.checkpoints.last_used_at.is_some_and(is_recent)
@@ -169,17 +180,15 @@ impl<P: Ports> Group<P> {
             .view
             .raft()
             .is_some_and(|raft| raft.last().index == applied);
+
         if is_idle
             && self.view.leader().is_some()
             && self.queue.waiting_count() == 0
-            && *next_at <= Some(now)
+            && next_at.is_none_or(|at| at <= now)
         {
             *next_at = Some(now + EMPTY_ENTRY_INTERVAL);
-            if self
-                .queue
-                .close_session(CloseSession(SessionId(0)), || now)
-                .1
-            {
+            let (_, must_wake) = self.queue.close_session(CloseSession(SessionId(0)), || now);
+            if must_wake {
                 self.ports.wake(WakeReason::Proposals);
             }
         }

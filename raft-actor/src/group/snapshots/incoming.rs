@@ -61,6 +61,7 @@ impl SnapshotFilter {
         if term == own && self.leader.is_some_and(|leader| leader != from) {
             return Err(format!("node {from} is not the leader of term {term}"));
         }
+
         self.check_needed(message.snapshot.last)
     }
 
@@ -72,25 +73,35 @@ impl SnapshotFilter {
                 "this node does not need it, because its log is committed up to entry {commit}"
             ));
         }
-        self.refusal.map_or(Ok(()), |why| Err(why.to_owned()))
+        match self.refusal {
+            Some(why) => Err(why.to_owned()),
+            None => Ok(()),
+        }
     }
 }
 
 impl SnapshotReceiver for IncomingSnapshots {
     fn begin(&self, from: NodeId, offer: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String> {
-        let (mut filter, last) = (self.lock_filter(), offer.message.snapshot.last);
+        let last = offer.message.snapshot.last;
+        let mut filter = self.lock_filter();
         if last.index <= filter.commit_index && offer.message.term >= filter.term {
             filter.refused_snapshot = Some((from, last));
         }
         filter.check_offer(from, &offer.message)?;
         drop(filter);
-        let fits = self.space.check_offer(last.index, offer.bytes);
-        fits.map_err(|space| format!("on the receiving node, it {space}"))?;
-        let sink = self.snapshots.create(&offer.message.snapshot);
+
+        self.space
+            .check_offer(last.index, offer.bytes)
+            .map_err(|space| format!("on the receiving node, it {space}"))?;
+
+        let sink = self
+            .snapshots
+            .create(&offer.message.snapshot)
+            .map_err(error_text)?;
         Ok(Box::new(IncomingFile {
             incoming: self.clone(),
             last,
-            sink: sink.map_err(error_text)?,
+            sink,
         }))
     }
 }
@@ -112,6 +123,7 @@ impl ChunkSink for IncomingFile {
         let filter = incoming.lock_filter().clone();
         filter.check_needed(last)?;
         self.sink.finish().map_err(error_text)?;
+
         // The snapshot will replace the whole log, so its content is checked first.
         let opened = open(incoming.snapshots.as_ref(), last);
         let checked = opened.and_then(|opened| match (opened.cluster, filter.cluster) {
@@ -124,12 +136,14 @@ impl ChunkSink for IncomingFile {
             ),
             _ => Ok(()),
         });
-        checked.inspect_err(|error| {
+
+        if let Err(error) = &checked {
             tracing::warn!(%last, "a received snapshot cannot be used: {error}");
             if let Err(error) = incoming.snapshots.remove(last) {
                 tracing::warn!(%last, "cannot remove the received snapshot: {error}");
             }
-        })
+        }
+        checked
     }
 }
 
@@ -167,6 +181,7 @@ mod tests {
             |from, term, last| filter.check_offer(NodeId(from), &snapshot_offer(term, last));
         assert_eq!(check_offer(2, 3, 101), Ok(()));
         assert_eq!(check_offer(3, 4, 101), Ok(()));
+
         for (from, term, last, why) in [
             (3, 3, 101, "is not the leader"),
             (2, 2, 101, "is over"),

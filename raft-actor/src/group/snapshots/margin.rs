@@ -45,7 +45,9 @@ fn usual_bytes(config: &Config) -> u64 {
 /// Returns the size limit of the margin, regardless of the room.
 fn allowed_bytes(config: &Config, is_on_disk: bool) -> u64 {
     let factor = if is_on_disk { MAX_MARGIN_FACTOR } else { 1 };
-    (config.snapshot_margin_bytes).unwrap_or(usual_bytes(config).saturating_mul(factor))
+    config
+        .snapshot_margin_bytes
+        .unwrap_or(usual_bytes(config).saturating_mul(factor))
 }
 
 /// Returns the size limit of the margin if the user has chosen the margin, so that it does not adapt to the room. A
@@ -53,16 +55,17 @@ fn allowed_bytes(config: &Config, is_on_disk: bool) -> u64 {
 pub(crate) fn fixed_bytes(config: &Config, is_on_disk: bool) -> Option<u64> {
     let is_fixed = has_own_margin_entries(config)
         || config.snapshot_margin_bytes.is_some()
-        || config.keep_log > Some(DEFAULT_KEEP_LOG);
+        || config.keep_log.is_some_and(|age| age > DEFAULT_KEEP_LOG);
     is_fixed.then(|| allowed_bytes(config, is_on_disk))
 }
 
 impl<P: Ports> Group<P> {
     /// Returns the room divided by `divisor`, or `u64::MAX` if the log does not adapt to it.
     fn share_of_room(&self, divisor: u64) -> u64 {
-        let room = self.view.space.log_room_bytes();
-        room.filter(|_| self.view.has_machine)
-            .map_or(u64::MAX, |room| (room / divisor).max(MIB))
+        match self.view.space.log_room_bytes() {
+            Some(room) if self.view.has_machine => (room / divisor).max(MIB),
+            _ => u64::MAX,
+        }
     }
 
     /// The size limit of the margin on this disk.
@@ -78,7 +81,11 @@ impl<P: Ports> Group<P> {
     pub(super) fn is_log_too_large(&self, is_paused: bool) -> bool {
         let schedule = &self.snapshots;
         let is_on_request =
-            (schedule.interval_entries, schedule.interval_bytes) == (u64::MAX, u64::MAX);
+            schedule.interval_entries == u64::MAX && schedule.interval_bytes == u64::MAX;
+        if is_on_request {
+            return false;
+        }
+
         let min_growth = if schedule.is_on_disk {
             0
         } else {
@@ -87,14 +94,15 @@ impl<P: Ports> Group<P> {
         let growth = self
             .share_of_room(if is_paused { 4 } else { 8 })
             .max(min_growth);
+        if schedule.growth_bytes(self.memory.applied_bytes()) >= growth {
+            return true;
+        }
+
         let margin = self.margin_bytes();
         let has_shrunk = schedule
             .last_margin_bytes
             .is_none_or(|last| margin < last / 2);
-        !is_on_request
-            && (schedule.growth_bytes(self.memory.applied_bytes()) >= growth
-                || has_shrunk
-                    && self.memory.log_sizes.total_bytes() > margin.saturating_add(growth))
+        has_shrunk && self.memory.log_sizes.total_bytes() > margin.saturating_add(growth)
     }
 
     /// Tells Raft how many entries stay behind the new snapshot, which ends at `last`.
@@ -111,25 +119,33 @@ impl<P: Ports> Group<P> {
         let sizes = &self.memory.log_sizes;
         let config = &self.view.config;
         let mut margin = self.view.core_config.compaction_margin_entries;
+
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.
         if self.view.has_machine && margin != u64::MAX {
             let default_age = (!has_own_margin_entries(config)).then_some(DEFAULT_KEEP_LOG);
-            if let Some(age) = config.keep_log.or(default_age).filter(|age| !age.is_zero()) {
+            if let Some(age) = config.keep_log.or(default_age)
+                && !age.is_zero()
+            {
                 let now_ms = self.ports.applied().log_time_ms;
                 let since_ms = now_ms.saturating_sub(age.as_millis() as u64);
                 margin = margin.max(sizes.entries_since(last, since_ms));
             }
+
             let for_cursors = self.entries_for_cursors(last, margin);
             margin = margin
                 .min(sizes.entries_within(last, self.margin_bytes()))
                 .max(for_cursors);
         }
+
         // The entries that are kept for a follower are limited by size. With a limit on their number, the receiver of a
         // large snapshot would never catch up. Between two large snapshots, the log grows by at least the size of a
         // snapshot.
-        let held_bytes = usual_bytes(config).saturating_mul(MAX_MARGIN_FACTOR);
-        let held_bytes = held_bytes.max(snapshot_bytes.saturating_mul(3));
-        let held = sizes.entries_within(last, held_bytes.min(self.share_of_room(2)));
+        let held_bytes = usual_bytes(config)
+            .saturating_mul(MAX_MARGIN_FACTOR)
+            .max(snapshot_bytes.saturating_mul(3))
+            .min(self.share_of_room(2));
+        let held = sizes.entries_within(last, held_bytes);
+
         let damaged = self.healing.compaction_target();
         let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
         (margin.min(intact), held.min(intact))
@@ -143,22 +159,23 @@ impl<P: Ports> Group<P> {
         let allowed = allowed_bytes(&self.view.config, schedule.is_on_disk);
         let is_small = self.margin_bytes() < allowed
             || self.share_of_room(8) < self.view.config.snapshots.every_bytes;
+
         let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
         let cursor = self.memory.oldest_cursor(log_start.unwrap_or_default());
         let needed = cursor.map_or(0, |cursor| last.0.saturating_sub(cursor.0));
-        let longest = margin.saturating_add(schedule.interval_entries);
-        let longest = longest
+        let longest = margin
+            .saturating_add(schedule.interval_entries)
             .min(sizes.entries_within(last, allowed.saturating_add(schedule.interval_bytes)));
         if is_small { needed.min(longest) } else { 0 }
     }
 
     /// Returns a warning if the size limit of the margin cuts into a `keep_log` that the user has set.
     pub(crate) fn keep_log_warning(&self) -> Option<HealthWarning> {
-        let wanted = self
-            .view
-            .config
-            .keep_log
-            .filter(|_| self.view.has_machine)?;
+        let wanted = self.view.config.keep_log?;
+        if !self.view.has_machine {
+            return None;
+        }
+
         let margin_bytes = self.margin_bytes();
         let begins_ms = self.memory.log_sizes.time_within(margin_bytes)?;
         let now_ms = self.view.log_clock.read(self.view.now.instant).ms;

@@ -110,8 +110,10 @@ impl SnapshotSchedule {
         let mut checkpoints = Checkpoints::default();
         match stored.kind_on_disk {
             Some(SnapshotKind::Checkpoint) => checkpoints.newest = Some(index),
-            _ => checkpoints.last_used_at = (index > LogIndex::ZERO).then_some(now),
+            _ if index > LogIndex::ZERO => checkpoints.last_used_at = Some(now),
+            _ => {}
         }
+
         Self {
             interval_entries: or_never(policy.every_entries),
             interval_bytes: or_never(policy.every_bytes),
@@ -150,24 +152,31 @@ impl SnapshotSchedule {
     /// Whether the log has grown enough for a snapshot.
     fn is_due(&self, applied: LogIndex, applied_bytes: u64, now: Instant) -> bool {
         let entries = applied.0.saturating_sub(self.snapshot_index.0);
+        if entries == 0 {
+            return false;
+        }
+
         let bytes = self.growth_bytes(applied_bytes);
         let reaches = |value: u64, threshold: u64| {
             u128::from(value) * 1024 >= u128::from(threshold) * u128::from(self.threshold_share)
         };
         let is_worth_cost = reaches(bytes, self.min_growth_bytes());
-        let is_log_too_long = |retention: &Retention| retention.is_exceeded(entries, now);
-        entries > 0
-            && (is_worth_cost
-                && (reaches(entries, self.interval_entries) || reaches(bytes, self.interval_bytes))
-                || self.retention.as_ref().is_some_and(is_log_too_long))
+        let has_grown =
+            reaches(entries, self.interval_entries) || reaches(bytes, self.interval_bytes);
+        if is_worth_cost && has_grown {
+            return true;
+        }
+
+        self.retention
+            .as_ref()
+            .is_some_and(|retention| retention.is_exceeded(entries, now))
     }
 
     /// Whether a full snapshot is being written or sent.
     pub(crate) fn uses_disk(&self) -> bool {
-        matches!(
-            (&self.stage, self.kind),
-            (SnapshotStage::Writing(_), SnapshotKind::Full)
-        ) || !self.checkpoints.transfers.is_empty()
+        let is_writing =
+            matches!(self.stage, SnapshotStage::Writing(_)) && self.kind == SnapshotKind::Full;
+        is_writing || !self.checkpoints.transfers.is_empty()
     }
 
     pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {
@@ -180,23 +189,26 @@ impl SnapshotSchedule {
     }
 
     fn may_try(&self, kind: SnapshotKind, now: Instant) -> bool {
-        self.retries[kind as usize].0 <= Some(now)
+        let (retry_at, _) = self.retries[kind as usize];
+        retry_at.is_none_or(|at| at <= now)
     }
 
     /// Ends the warning and the pause after a failure whose cause a new database has removed.
     pub(crate) fn forget_failures_from_damage(&mut self) {
-        if self.failed_with.take().is_some() {
+        if self.failed_with.is_some() {
+            self.failed_with = None;
             self.retries = Default::default();
         }
     }
 
     /// Returns a warning if the last attempt to take a snapshot has failed recently.
     pub(crate) fn warning(&self, now: Instant) -> Option<HealthWarning> {
-        let recent = self
+        let attempts = self
             .retries
             .iter()
-            .filter(|(at, _)| at.is_some_and(|at| now < at + WARNING_TIME));
-        let attempts = recent.map(|(_, failures)| *failures).max()?;
+            .filter(|(at, _)| at.is_some_and(|at| now < at + WARNING_TIME))
+            .map(|(_, failures)| *failures)
+            .max()?;
         (attempts > 0).then_some(HealthWarning::SnapshotFailed { attempts })
     }
 
@@ -205,9 +217,8 @@ impl SnapshotSchedule {
     pub(crate) fn track_write(&mut self, persist: &Persist, applied_bytes: u64) {
         if let Some(write) = &persist.snapshot {
             let last = write.snapshot.last;
-            let first = write.log_start.index.next();
             let begins = NewLogStart {
-                first,
+                first: write.log_start.index.next(),
                 snapshot: last,
             };
             self.pending_writes.push_back((persist.write, begins));
@@ -223,8 +234,9 @@ impl SnapshotSchedule {
 
     /// Whether a log write is in progress that stores the metadata of the snapshot that ends at `last`.
     fn is_recording(&self, last: LogId) -> bool {
-        let mut writes = self.pending_writes.iter();
-        writes.any(|(_, begins)| begins.snapshot == last)
+        self.pending_writes
+            .iter()
+            .any(|(_, begins)| begins.snapshot == last)
     }
 
     /// Fails the current snapshot because this node has no usable state.
@@ -237,15 +249,21 @@ impl SnapshotSchedule {
         let (retry_at, failures) = &mut self.retries[self.kind as usize];
         let pause = (RETRY_DELAY * (1 << (*failures).min(6))).min(MAX_RETRY_DELAY);
         tracing::error!("cannot take a snapshot, trying again after {pause:?}: {why}");
-        (*retry_at, *failures) = (Some(now + pause), *failures + 1);
+
+        *retry_at = Some(now + pause);
+        *failures += 1;
         self.finish(&Err(SnapshotError::Write(why)));
     }
 
     fn finish(&mut self, result: &Result<LogId, SnapshotError>) {
         self.stage = SnapshotStage::Idle;
+
         // If a backup has asked for later entries in the meantime, all callers wait for the next snapshot.
-        let is_outdated = |last: &LogId| Some(last.index) < self.checkpoints.wanted_index;
-        if self.kind == SnapshotKind::Full && !result.as_ref().is_ok_and(is_outdated) {
+        let is_outdated = match (result, self.checkpoints.wanted_index) {
+            (Ok(last), Some(wanted)) => last.index < wanted,
+            _ => false,
+        };
+        if self.kind == SnapshotKind::Full && !is_outdated {
             self.checkpoints.wanted_index = None;
             for answer in self.waiting_callers.drain(..) {
                 answer.send(result.clone());
@@ -266,42 +284,46 @@ impl<P: Ports> Group<P> {
         if self.view.life.running().is_none() {
             return;
         }
+
         let is_paused = self.serve_snapshot_requests() && self.snapshots.is_on_disk;
         let progress = self.ports.applied();
         let bytes = self.memory.applied_bytes();
         let schedule = &self.snapshots;
         let now = self.view.now.instant;
+
         // A checkpoint needs a further commit, which may depend on the follower that waits.
         let is_awaited =
             self.healing.is_follower_waiting(now) && schedule.may_try(SnapshotKind::Full, now);
         // A full snapshot checks a damaged database again.
         let must_check = self.healing.database.stops_checkpoints()
-            || self.needs_database_check() && schedule.may_try(SnapshotKind::Full, now);
-        let kind = match schedule.is_on_disk && !is_awaited && !must_check {
-            true => SnapshotKind::Checkpoint,
-            false => SnapshotKind::Full,
+            || (self.needs_database_check() && schedule.may_try(SnapshotKind::Full, now));
+        let kind = if schedule.is_on_disk && !is_awaited && !must_check {
+            SnapshotKind::Checkpoint
+        } else {
+            SnapshotKind::Full
         };
+
         if progress.is_waiting_for_upgrade
             || self.view.serving.is_outvoted
             || !schedule.may_try(kind, now)
         {
             return;
         }
+
         // In two cases, the node does not wait for a threshold: it has found damage, or an unused full snapshot of its
         // database wastes space.
         let is_unused = schedule.is_on_disk && !is_paused && schedule.is_full_through(LogIndex(1));
-        let target = self
-            .healing
-            .snapshot_target(progress.index, now)
-            .or((is_unused || must_check).then_some(LogIndex::ZERO));
+        let target = match self.healing.snapshot_target(progress.index, now) {
+            None if is_unused || must_check => Some(LogIndex::ZERO),
+            target => target,
+        };
         let is_due = match target {
             Some(_) if is_awaited && self.healing.needs_substitute(progress.index) => true,
             Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
-            None => {
-                !is_paused && schedule.is_due(progress.index, bytes, now)
-                    || progress.index > schedule.snapshot_index && self.is_log_too_large(is_paused)
-            }
+            None if !is_paused && schedule.is_due(progress.index, bytes, now) => true,
+            None => progress.index > schedule.snapshot_index && self.is_log_too_large(is_paused),
         };
+
         match (&schedule.stage, schedule.kind) {
             (SnapshotStage::Idle, _) if is_due => self.capture_state(kind),
             (SnapshotStage::Capturing, SnapshotKind::Checkpoint) if is_due && is_awaited => {
@@ -330,51 +352,62 @@ impl<P: Ports> Group<P> {
         {
             SnapshotError::UnderWay
         } else if schedule.is_on_disk {
-            return self.request_full_snapshot(progress.index, Some(answer));
+            self.request_full_snapshot(progress.index, Some(answer));
+            return;
         } else if schedule.is_full_through(progress.index) {
             SnapshotError::NothingNew
         } else {
             schedule.waiting_callers.push(answer);
-            return self.capture_state(SnapshotKind::Full);
+            self.capture_state(SnapshotKind::Full);
+            return;
         };
         answer.send(Err(error));
     }
 
     fn capture_state(&mut self, kind: SnapshotKind) {
-        (self.snapshots.stage, self.snapshots.kind) = (SnapshotStage::Capturing, kind);
+        self.snapshots.stage = SnapshotStage::Capturing;
+        self.snapshots.kind = kind;
         self.ports.deliver(ToDelivery::CaptureState(kind));
     }
 
     /// Starts a thread that writes the captured state to a file.
     pub(crate) fn on_state_captured(&mut self, mut captured: Box<CapturedState>) {
         let Some(raft) = self.view.life.running() else {
-            return self.snapshots.on_shutdown();
+            self.snapshots.on_shutdown();
+            return;
         };
         if !matches!(self.snapshots.stage, SnapshotStage::Capturing)
             || captured.kind != self.snapshots.kind
         {
             return; // This checkpoint was given up.
         }
+
         let index = captured.last_index();
-        let substitute = (raft.snapshot().cloned())
-            .filter(|_| captured.kind == SnapshotKind::Full && self.healing.needs_substitute(index))
-            .map(|mut meta| {
-                meta.last = substitute_id(index);
-                meta
-            });
+        let needs_substitute =
+            captured.kind == SnapshotKind::Full && self.healing.needs_substitute(index);
+        let substitute = match raft.snapshot() {
+            Some(meta) if needs_substitute => Some(SnapshotMeta {
+                last: substitute_id(index),
+                ..meta.clone()
+            }),
+            _ => None,
+        };
         let Some(meta) = raft.snapshot_at(index).or(substitute) else {
             // Either a snapshot from another node covers more entries, or Raft cannot provide the metadata for the
             // captured index yet.
-            self.snapshots.retries[captured.kind as usize].0 =
-                Some(self.view.now.instant + RETRY_DELAY);
-            return self.snapshots.finish(&Err(SnapshotError::NothingNew));
+            let (retry_at, _) = &mut self.snapshots.retries[captured.kind as usize];
+            *retry_at = Some(self.view.now.instant + RETRY_DELAY);
+            self.snapshots.finish(&Err(SnapshotError::NothingNew));
+            return;
         };
+
         self.snapshots.stage = SnapshotStage::Writing(meta.last);
         captured.cluster = self.view.cluster;
-        captured.tolerated_damage = self
-            .is_snapshot_needed()
-            .then(|| self.tolerated_damage())
-            .flatten();
+        captured.tolerated_damage = if self.is_snapshot_needed() {
+            self.tolerated_damage()
+        } else {
+            None
+        };
         self.ports.start(Task::WriteSnapshot { captured, meta });
     }
 
@@ -392,8 +425,12 @@ impl<P: Ports> Group<P> {
         let older_checkpoint = self.snapshots.checkpoints.newest;
         let WrittenSnapshot { bytes, finding } = match result {
             Ok(written) => written,
-            Err(error) => return self.on_snapshot_failed(last.index, error),
+            Err(error) => {
+                self.on_snapshot_failed(last.index, error);
+                return;
+            }
         };
+
         if kind == SnapshotKind::Full {
             self.snapshots.failed_with = None;
             self.on_database_checked(last.index, finding.as_ref().and_then(|it| it.damage));
@@ -402,14 +439,17 @@ impl<P: Ports> Group<P> {
             tracing::warn!(%last, "this snapshot contains damage, because no intact node is known: {finding}");
             self.healing.database.in_snapshot = Some(last.index);
         }
+
         if last == substitute_id(last.index) {
             tracing::info!(
                 bytes,
                 "wrote a substitute for the damaged snapshot in {took:?}"
             );
             self.healing.substitute = Some(last);
-            return self.snapshots.finish(&Err(SnapshotError::NothingNew));
+            self.snapshots.finish(&Err(SnapshotError::NothingNew));
+            return;
         }
+
         self.observer.on_snapshot_taken(took);
         if let Some(retention) = &mut self.snapshots.retention {
             retention.on_snapshot_taken(took, now);
@@ -421,10 +461,13 @@ impl<P: Ports> Group<P> {
             self.snapshots.checkpoints.last_used_at = Some(now);
             tracing::info!(%last, bytes, "took a snapshot in {took:?}");
         }
-        self.snapshots.retries[kind as usize] = (finding.map(|_| now + RETRY_DELAY), 0);
+
+        let retry_at = finding.map(|_| now + RETRY_DELAY);
+        self.snapshots.retries[kind as usize] = (retry_at, 0);
         self.snapshots.stage = SnapshotStage::Recording(last);
         self.limit_log(last.index, bytes);
         self.step(Input::SnapshotTaken(meta));
+
         if self.snapshots.is_recording(last) {
             self.snapshots.snapshot_bytes = bytes;
         } else {
@@ -443,9 +486,11 @@ impl<P: Ports> Group<P> {
             if self.snapshots.checkpoints.wanted_index.is_some() && self.is_last_failure_tolerated()
             {
                 // The callers keep waiting, and the next tick repeats the snapshot.
-                return self.snapshots.stage = SnapshotStage::Idle;
+                self.snapshots.stage = SnapshotStage::Idle;
+                return;
             }
         }
+
         self.observer.snapshot(SnapshotEvent::CreationFailed);
         self.snapshots
             .on_write_failed(message, self.view.now.instant);
@@ -459,16 +504,24 @@ impl<P: Ports> Group<P> {
 
     /// Whether the last full snapshot has failed only because of damage that a snapshot may now contain.
     fn is_last_failure_tolerated(&self) -> bool {
-        let damage = self.snapshots.failed_with;
-        damage.is_some() && damage <= self.tolerated_damage()
+        let Some(damage) = self.snapshots.failed_with else {
+            return false;
+        };
+        self.tolerated_damage()
+            .is_some_and(|tolerated| damage <= tolerated)
     }
 
     /// Removes a snapshot's file, unless a log write refers to the snapshot or is about to. If Raft has stopped, the
     /// file is removed at the next restart instead.
     pub(crate) fn remove_if_unused(&mut self, last: LogId) {
         let Some(raft) = self.view.raft() else { return };
+        let is_being_taken = match self.snapshots.stage {
+            SnapshotStage::Writing(at) | SnapshotStage::Recording(at) => at == last,
+            _ => false,
+        };
+
         let is_used = raft.snapshot().is_some_and(|latest| latest.last == last)
-            || matches!(self.snapshots.stage, SnapshotStage::Writing(at) | SnapshotStage::Recording(at) if at == last)
+            || is_being_taken
             || self.snapshots.is_recording(last)
             || self.is_preparing_for(last);
         if !is_used {
@@ -479,15 +532,14 @@ impl<P: Ports> Group<P> {
     /// Completes the snapshots whose metadata was stored by the log writes up to `through`, which are now durable.
     pub(crate) fn on_snapshots_recorded(&mut self, through: WriteId) {
         let schedule = &mut self.snapshots;
-        while schedule
-            .pending_writes
-            .front()
-            .is_some_and(|(write, _)| *write <= through)
-            && let Some((_, begins)) = schedule.pending_writes.pop_front()
+        while let Some(&(write, begins)) = schedule.pending_writes.front()
+            && write <= through
         {
+            schedule.pending_writes.pop_front();
             if matches!(schedule.stage, SnapshotStage::Recording(at) if at == begins.snapshot) {
                 schedule.finish(&Ok(begins.snapshot));
             }
+
             self.memory.log_sizes.remove_through(begins.first.prev());
             self.healing.on_snapshot_recorded(&begins);
             self.ports.deliver(ToDelivery::NewLogStart(begins));
@@ -503,8 +555,10 @@ mod tests {
 
     fn new_schedule(id: u64, bytes: u64) -> SnapshotSchedule {
         let policy = crate::SnapshotPolicy::default();
-        let mut stored = StoredSnapshot::default();
-        stored.bytes = bytes;
+        let stored = StoredSnapshot {
+            bytes,
+            ..StoredSnapshot::default()
+        };
         SnapshotSchedule::new(NodeId(id), &policy, None, stored, Instant::now())
     }
 
@@ -537,6 +591,7 @@ mod tests {
             .waiting_callers
             .push(Reply::for_caller(caller, || Err(SnapshotError::NodeEnded)));
         schedule.stage = SnapshotStage::Capturing;
+
         schedule.on_capture_unsupported();
         let expected = Err(SnapshotError::Write(STALLED.into()));
         assert_eq!(answer.try_recv().unwrap(), expected);

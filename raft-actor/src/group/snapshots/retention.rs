@@ -60,10 +60,12 @@ mod tests {
             assert!(!retention.is_exceeded(excess - 1, now), "{entries}");
             assert!(retention.is_exceeded(excess, now), "{entries}");
         }
+
         let mut retention = Retention::new(1);
         retention.on_snapshot_taken(Duration::from_millis(1), now);
         assert!(!retention.is_exceeded(1_000, now + MIN_SNAPSHOT_INTERVAL / 2));
         assert!(retention.is_exceeded(1_000, now + MIN_SNAPSHOT_INTERVAL));
+
         retention.on_snapshot_taken(Duration::from_secs(1), now);
         assert!(!retention.is_exceeded(1_000, now + Duration::from_secs(19)));
         assert!(retention.is_exceeded(1_000, now + Duration::from_secs(20)));

@@ -30,8 +30,12 @@ impl SnapshotSchedule {
 impl<P: Ports> Group<P> {
     /// Whether a connected follower waits for a snapshot that this node has yet to take.
     pub(super) fn has_waiting_follower(&self) -> bool {
-        let mut waiting = self.snapshots.checkpoints.waiting_peers.iter();
-        waiting.any(|id| self.view.peers.get(id).is_some_and(|peer| peer.connected))
+        let is_connected = |id: &NodeId| self.view.peers.get(id).is_some_and(|peer| peer.connected);
+        self.snapshots
+            .checkpoints
+            .waiting_peers
+            .iter()
+            .any(is_connected)
             || self.healing.is_follower_waiting(self.view.now.instant)
     }
 
@@ -46,7 +50,7 @@ impl<P: Ports> Group<P> {
     /// Whether this node is taking a snapshot for a follower, or is sending one.
     pub(crate) fn is_providing_snapshot(&self) -> bool {
         !self.snapshots.checkpoints.transfers.is_empty()
-            || self.has_waiting_follower() && !self.is_withholding_snapshot()
+            || (self.has_waiting_follower() && !self.is_withholding_snapshot())
     }
 
     /// Sends this node's snapshot to a peer. The result of the transfer is later passed to Raft.
@@ -54,22 +58,29 @@ impl<P: Ports> Group<P> {
         if self.delays_transfer(to, message.snapshot.last) {
             return;
         }
+
         let now = self.view.now.instant;
         let file = self.healing.file_to_send(message.snapshot.last, now);
+
         // An older release of the library cannot read a snapshot that was taken after the cluster switched to a newer
         // version.
         let is_too_old = self.is_peer_too_old(to);
         if is_too_old {
             self.disconnect_old_peer(to);
         }
-        let peer = self.view.peers.get(&to).filter(|_| {
-            !is_too_old && !self.view.serving.is_outvoted && !self.rebuilds_on_its_own(to)
-        });
-        let address = peer.map(|peer| peer.link.address());
+
+        let may_send = file.is_some()
+            && !is_too_old
+            && !self.view.serving.is_outvoted
+            && !self.rebuilds_on_its_own(to);
+        let address = match self.view.peers.get(&to) {
+            Some(peer) if may_send => Some(peer.link.address()),
+            _ => None,
+        };
         self.ports.start(Task::SendSnapshot {
             cluster: self.view.cluster,
             to,
-            address: address.filter(|_| file.is_some()),
+            address,
             file: file.unwrap_or(message.snapshot.last),
             message,
         });
@@ -83,6 +94,7 @@ impl<P: Ports> Group<P> {
                 tracing::warn!(peer = %to, "node {to} has not received the snapshot: {error}")
             }
         }
+
         let arrived = arrived.is_ok();
         self.observer.snapshot(if arrived {
             SnapshotEvent::Sent
@@ -117,9 +129,10 @@ impl<P: Ports> Group<P> {
         // A leader sends a damaged database if no node that is up to date is intact. This node's older state may be.
         let may_be_better =
             self.has_damaged_database(arrived.from) && self.ports.applied().index > LogIndex::ZERO;
-        match (self.is_state_disputed() || may_be_better) && self.accepts_snapshot(&arrived) {
-            true => self.prepare_for_snapshot(arrived, reply),
-            false => self.install_snapshot(arrived, reply),
+        if (self.is_state_disputed() || may_be_better) && self.accepts_snapshot(&arrived) {
+            self.prepare_for_snapshot(arrived, reply);
+        } else {
+            self.install_snapshot(arrived, reply);
         }
     }
 
@@ -131,6 +144,7 @@ impl<P: Ports> Group<P> {
         if is_accepted && !self.record_snapshot_for_rebuild(last) {
             self.step(Input::SnapshotReceived { from, message });
         }
+
         let is_used = is_accepted && self.snapshots.is_recording(last);
         if is_used {
             self.become_copy(last.index);

@@ -22,19 +22,23 @@ pub(crate) struct PeerExitDetector {
 impl PeerExitDetector {
     /// Records that the peer has answered a dial, even if it then refused this node.
     pub(crate) fn on_connected(&mut self) {
-        (self.was_reset, self.was_dial_refused) = (false, false);
+        self.was_reset = false;
+        self.was_dial_refused = false;
     }
 
     /// Records that our connection to the peer was lost. `reset` says whether the other side closed it.
     pub(crate) fn on_connection_lost(&mut self, reset: bool) {
-        (self.was_reset, self.was_dial_refused) = (reset, false);
+        self.was_reset = reset;
+        self.was_dial_refused = false;
     }
 
     /// Records a failed dial. `refused` says whether the peer's host refused it.
     pub(crate) fn on_dial_failed(&mut self, refused: bool) {
         // A refused dial still counts as evidence if a later dial to another of the peer's addresses fails for a
         // different reason.
-        self.was_dial_refused |= self.was_reset && refused;
+        if self.was_reset && refused {
+            self.was_dial_refused = true;
+        }
     }
 
     /// Records that this node has accepted a connection from the peer.
@@ -74,11 +78,14 @@ mod tests {
     /// Counts how often these events lead to the conclusion that the peer's process has ended.
     fn count_detections(events: &[ConnectionEvent]) -> usize {
         let mut departure = PeerExitDetector::default();
-        let seen = events.iter().filter(|event| {
+        let mut count = 0;
+        for event in events {
             event(&mut departure);
-            departure.has_process_ended()
-        });
-        seen.count()
+            if departure.has_process_ended() {
+                count += 1;
+            }
+        }
+        count
     }
 
     #[test]
@@ -102,6 +109,7 @@ mod tests {
             ]),
             1
         );
+
         // The exit is reported only after the peer's last messages have been handled.
         assert_eq!(
             count_detections(&[INBOUND_ACCEPTED, CONNECTION_RESET, DIAL_REFUSED]),
@@ -116,6 +124,7 @@ mod tests {
             ]),
             1
         );
+
         // The peer's connection is read to the end only after another address has been dialled.
         assert_eq!(
             count_detections(&[
@@ -127,6 +136,7 @@ mod tests {
             ]),
             1
         );
+
         // The first dial gets no answer, because the host is still closing its sockets.
         assert_eq!(
             count_detections(&[CONNECTION_RESET, DIAL_UNANSWERED, DIAL_REFUSED]),

@@ -31,10 +31,15 @@ impl LogTime {
         if entry.kind != EntryKind::Command {
             return None;
         }
-        let request = Request::decode_borrowed(&entry.data).ok().map(|(ms, _)| ms);
-        let ms = request.or_else(|| Some(Versions::parse_switch(&entry.data)?.0))?;
-        let term = entry.id.term;
-        Some(Self { term, ms })
+
+        let ms = match Request::decode_borrowed(&entry.data) {
+            Ok((ms, _)) => ms,
+            Err(_) => Versions::parse_switch(&entry.data)?.0,
+        };
+        Some(Self {
+            term: entry.id.term,
+            ms,
+        })
     }
 }
 
@@ -60,22 +65,23 @@ impl LogClock {
         applied: &ApplyProgress,
         last: LogIndex,
     ) -> Result<Self, StorageError> {
-        let term = applied.term;
-        let ms = applied.log_time_ms;
-        let mut time = (applied.index > LogIndex::ZERO).then_some(LogTime { term, ms });
+        let mut time = (applied.index > LogIndex::ZERO).then_some(LogTime {
+            term: applied.term,
+            ms: applied.log_time_ms,
+        });
         for index in (applied.index.0 + 1..=last.0).rev().map(LogIndex) {
             if let Some(found) = log.read(index, index, 1)?.first().and_then(LogTime::parse) {
                 time = Some(found);
                 break;
             }
         }
+
+        // A first state ends at entry 1, which has no time.
+        let has_timed_entry = time.is_some_and(|time| time.ms > 0 || last > FIRST_ENTRY.index);
         Ok(Self {
             time: time.unwrap_or_default(),
             since: None,
-            // A first state ends at entry 1, which has no time.
-            first_timed_index: time
-                .filter(|it| it.ms > 0 || last > FIRST_ENTRY.index)
-                .map(|_| LogIndex::ZERO),
+            first_timed_index: has_timed_entry.then_some(LogIndex::ZERO),
         })
     }
 
@@ -95,8 +101,11 @@ impl LogClock {
     /// Sets the clock to `time`, unless its own reading is more recent. With `exact`, the clock can also move backward
     /// within a term.
     pub(crate) fn adjust(&mut self, time: LogTime, exact: bool, now: Instant) {
-        if time > self.read(now) || exact && time.term == self.time.term {
-            (self.time, self.since) = (time, self.since.map(|_| now));
+        if time > self.read(now) || (exact && time.term == self.time.term) {
+            self.time = time;
+            if self.since.is_some() {
+                self.since = Some(now);
+            }
         }
     }
 
@@ -105,13 +114,19 @@ impl LogClock {
         if write.snapshot.is_some() {
             self.first_timed_index = Some(LogIndex::ZERO);
         }
-        if write.truncate_from.is_some() && write.truncate_from <= self.first_timed_index {
+        if let Some(from) = write.truncate_from
+            && self.first_timed_index.is_some_and(|first| from <= first)
+        {
             self.first_timed_index = None;
         }
         if self.first_timed_index.is_none() {
-            let first = write.append.iter().find(|e| LogTime::parse(e).is_some());
-            self.first_timed_index = first.map(|entry| entry.id.index);
+            self.first_timed_index = write
+                .append
+                .iter()
+                .find(|entry| LogTime::parse(entry).is_some())
+                .map(|entry| entry.id.index);
         }
+
         write.append.iter().rev().find_map(LogTime::parse)
     }
 
@@ -123,8 +138,11 @@ impl LogClock {
         leads: Option<Term>,
         now: Instant,
     ) {
-        (self.time, self.since) = (self.read(now), has_leader.then_some(now));
-        self.time.term = leads.unwrap_or(self.time.term);
+        self.time = self.read(now);
+        self.since = has_leader.then_some(now);
+        if let Some(term) = leads {
+            self.time.term = term;
+        }
     }
 
     /// Excludes a pause of this process from the clock, because the cluster may have had no leader during the pause.
@@ -150,14 +168,17 @@ mod tests {
             since: None,
             first_timed_index: None,
         };
+
         clock.on_leader_changed(true, None, at(100));
         assert_eq!(clock.read(at(130)), time(1, 80));
         clock.adjust(time(1, 70), false, at(130));
         assert_eq!(clock.read(at(130)), time(1, 80));
+
         clock.adjust(time(1, 70), true, at(130));
         clock.skip(Duration::from_millis(500), at(640));
         clock.on_leader_changed(false, None, at(640));
         assert_eq!(clock.read(at(9000)), time(1, 80));
+
         clock.adjust(time(2, 60), false, at(9000));
         clock.adjust(time(1, 999), true, at(9000));
         clock.on_leader_changed(true, Some(Term(3)), at(9000));

@@ -42,16 +42,17 @@ impl KnownMembers {
     /// Returns the data that is needed to validate a handshake with node `id`. `bound` holds the node's data folder id
     /// and TLS name once they are final.
     fn known_member(&self, id: NodeId, bound: Option<&Member>, address: String) -> KnownMember {
-        let own = |bound: &Member| TlsName::new(bound.tls_name.clone()).ok();
-        let listed = || self.tls_names.get(&id).cloned();
+        let tls_name = bound.map(|bound| {
+            TlsName::new(bound.tls_name.clone())
+                .ok()
+                .or_else(|| self.tls_names.get(&id).cloned())
+                .unwrap_or_else(|| TlsName::of(id))
+        });
+
         KnownMember {
             incarnation: bound.and_then(|bound| bound.incarnation),
             address,
-            tls_name: bound.map(|bound| {
-                own(bound)
-                    .or_else(listed)
-                    .unwrap_or_else(|| TlsName::of(id))
-            }),
+            tls_name,
         }
     }
 
@@ -69,14 +70,14 @@ impl KnownMembers {
         if ids.is_empty() {
             ids.extend(self.configured_addresses.keys());
         }
-        let known = |id: NodeId| {
-            let about = self.recorded.about.get(&id).cloned().unwrap_or_default();
-            (
-                id,
-                self.known_member(id, Some(&about), about.address.clone()),
-            )
-        };
-        ids.into_iter().map(known).collect()
+
+        ids.into_iter()
+            .map(|id| {
+                let about = self.recorded.about.get(&id).cloned().unwrap_or_default();
+                let member = self.known_member(id, Some(&about), about.address.clone());
+                (id, member)
+            })
+            .collect()
     }
 
     /// What is known about the `wanted` nodes, and the highest node id that was ever assigned.
@@ -88,28 +89,25 @@ impl KnownMembers {
         let latest = raft.configuration();
         let committed = raft.committed_configuration();
         let none = Member::default();
+
         let known = |id: NodeId| {
             let about = |from: &'_ Configuration| -> Option<Member> {
-                let about = || from.about.get(&id).cloned().unwrap_or_default();
-                from.contains(id).then(about)
+                from.contains(id)
+                    .then(|| from.about.get(&id).cloned().unwrap_or_default())
             };
-            let bound = about(committed).into_iter().chain(about(&self.recorded));
             // A node's data folder never changes, so any record of the member has the same folder id.
-            let bound = bound.reduce(|one, other| {
-                if one.incarnation.is_some() {
-                    one
-                } else {
-                    other
-                }
-            });
+            let bound = match about(committed) {
+                Some(member) if member.incarnation.is_some() => Some(member),
+                Some(member) => Some(about(&self.recorded).unwrap_or(member)),
+                None => about(&self.recorded),
+            };
+
             let latest = latest.about.get(&id).or(bound.as_ref()).unwrap_or(&none);
-            (
-                id,
-                self.known_member(id, bound.as_ref(), latest.address.clone()),
-            )
+            self.known_member(id, bound.as_ref(), latest.address.clone())
         };
-        let known = wanted.iter().map(|id| known(*id)).collect();
-        (known, committed.highest_id())
+
+        let members = wanted.iter().map(|&id| (id, known(id))).collect();
+        (members, committed.highest_id())
     }
 }
 

@@ -197,6 +197,7 @@ impl<L> GroupView<L> {
         let mut abilities = Abilities::default();
         abilities.max_command_bytes = self.config.max_command_bytes as u64;
         abilities.set_cluster_name(&self.config.cluster_name);
+
         let supported = self.serving.progress.supported;
         supported.add_to_abilities(&mut abilities);
         if let Some(variants) = self.variants {
@@ -207,11 +208,10 @@ impl<L> GroupView<L> {
 
     /// Why a peer is not connected.
     pub(crate) fn disconnect_reason_of(&self, id: NodeId) -> String {
-        let trouble = self
-            .peers
+        self.peers
             .get(&id)
-            .and_then(|peer| peer.disconnect_reason.clone());
-        trouble.unwrap_or_else(|| "no answer yet".to_owned())
+            .and_then(|peer| peer.disconnect_reason.clone())
+            .unwrap_or_else(|| "no answer yet".to_owned())
     }
 
     /// After this time without a message from a node, a leader considers it offline.
@@ -223,9 +223,10 @@ impl<L> GroupView<L> {
 impl<L: Link> GroupView<L> {
     /// Returns the addresses of a peer: first the address of the current connection, then `others`.
     pub(crate) fn peer_addresses(&self, id: NodeId, others: Vec<String>) -> Vec<String> {
-        let peer = self.peers.get(&id).filter(|peer| peer.connected);
-        let reached = peer.map(|peer| peer.link.address());
-        let mut all: Vec<_> = reached.into_iter().collect();
+        let mut all = match self.peers.get(&id) {
+            Some(peer) if peer.connected => vec![peer.link.address()],
+            _ => Vec::new(),
+        };
         for address in others {
             if !all.contains(&address) {
                 all.push(address);

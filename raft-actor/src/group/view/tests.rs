@@ -29,6 +29,7 @@ pub(crate) fn follower_view(id: NodeId) -> View {
     let raft = Raft::new(core_config.clone(), Recovered::default()).unwrap();
     let log = MemoryDisk::new().open(Some(id)).unwrap().store.reader();
     let others = VOTERS.into_iter().filter(|other| *other != id);
+
     GroupView {
         now: Now::read(),
         id,
@@ -73,8 +74,9 @@ pub(crate) fn run_protocol(views: &mut [View]) {
                     Effect::Persist(persist) => {
                         let through = persist.write;
                         inputs.push_back((from, Input::Persisted { through }));
-                        let released = persist.then.release().into_iter();
-                        inputs.extend(released.map(|(to, message)| send(to, message.into())));
+                        for (to, message) in persist.then.release() {
+                            inputs.push_back(send(to, message.into()));
+                        }
                     }
                     _ => {}
                 }

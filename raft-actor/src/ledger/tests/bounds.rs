@@ -26,10 +26,12 @@ fn a_session_accepts_65536_unconfirmed_sequence_numbers() {
         Lookup::NoOutcomeYet
     );
     assert!(log.ledger.is_suppressed(LogIndex(2)));
+
     assert_eq!(
         log.apply(&session_request(s, WINDOW, 1)),
         applied_outcome(4)
     );
+
     // The command that was refused above is applied once the session's window of sequence numbers has advanced.
     assert_eq!(
         log.apply(&session_request(s, 1 + WINDOW, 2)),
@@ -40,6 +42,7 @@ fn a_session_accepts_65536_unconfirmed_sequence_numbers() {
         log.apply(&session_request(s, u64::MAX, u64::MAX)),
         applied_outcome(7)
     );
+
     assert_eq!(log.ledger.sessions.outcome_count, 1);
     assert_eq!(log.ledger, encode_and_decode(&log.ledger));
 }
@@ -54,6 +57,7 @@ fn outcomes_have_a_global_limit_and_a_per_session_minimum() {
         log.apply(&session_request(*s, WINDOW, 1));
     }
     assert_eq!(log.ledger.sessions.outcome_count, MAX_OUTCOMES);
+
     let sure = GUARANTEED_OUTCOMES as u64;
     let beyond = EntryOutcome::SequenceTooHigh { lowest_pending: 1 };
     assert_eq!(log.apply(&session_request(*last, sure + 1, 1)), beyond);
@@ -63,12 +67,14 @@ fn outcomes_have_a_global_limit_and_a_per_session_minimum() {
         applied_outcome(index)
     );
     assert_eq!(log.apply(&session_request(*last, sure + 1, 1)), beyond);
+
     // A proposal whose sequence number is below the highest one in its session needs no additional room for its
     // outcome.
     assert_eq!(
         log.apply(&session_request(others[0], 1, 1)),
         applied_outcome(index + 2)
     );
+
     log.apply(&close_request(others[0]));
     assert_eq!(
         log.apply(&session_request(*last, sure + 1, 1)),
@@ -101,6 +107,7 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
     let b = log.open_session(5000);
     let big = Bytes::from(vec![7; MIB]);
     let fit = (MAX_STORED_RESPONSE_BYTES / (MIB + RESPONSE_OVERHEAD_BYTES)) as u64;
+
     let sequences = |ledger: &Ledger, s| {
         let kept = |sequence: &u64| match ledger.lookup(proposal_id(s, *sequence)) {
             Lookup::Found(EntryOutcome::Applied { .. }) => true,
@@ -112,6 +119,7 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
         };
         (1..=fit).filter(kept).collect::<Vec<_>>()
     };
+
     for sequence in 1..=fit {
         let s = if sequence % 2 == 0 { a } else { b };
         log.apply_with_response(&session_request(s, sequence, 1), Ok(big.clone()));
@@ -119,13 +127,16 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
     }
     let all: Vec<_> = (1..=fit).collect();
     assert_eq!(sequences(&log.ledger, a), all);
+
     let before = log.ledger.encode();
     let mut copy = TestLog::new();
     copy.ledger = Ledger::decode(&before).unwrap();
+
     for log in [&mut log, &mut copy] {
         for sequence in fit + 1..=fit + 3 {
             log.apply_with_response(&session_request(b, sequence, 1), Ok(big.clone()));
         }
+
         // The responses to proposal 2 of session `a` and proposals 1 and 3 of `b` are dropped. Empty responses
         // use no memory, so they are kept.
         assert_eq!(sequences(&log.ledger, a), [&[1], &all[2..]].concat());
@@ -139,6 +150,7 @@ fn a_restored_ledger_also_drops_the_oldest_responses_first() {
         );
         assert_eq!(log.apply(&cancel_request(a, 2, 1)), forgotten);
     }
+
     assert_eq!(log.ledger, copy.ledger);
     assert!(log.ledger.encode().len() < MAX_STORED_RESPONSE_BYTES + MIB);
 }

@@ -69,6 +69,7 @@ fn invalid_request_encodings_are_reported_as_malformed() {
         encode_envelope(&cancel_request(7, 0, 0), 1),
         encode_envelope(&Request::OpenSession { timeout_ms: 0 }, 1),
     ];
+
     for (request, bytes) in requests_with_encodings() {
         let bytes = unhex(bytes);
         let least = 9 + 24;
@@ -83,6 +84,7 @@ fn invalid_request_encodings_are_reported_as_malformed() {
             wrong.push(Bytes::from([&bytes[..], b"!"].concat()));
         }
     }
+
     for data in wrong {
         assert_eq!(
             Request::decode(&data),

@@ -116,6 +116,7 @@ fn ledgers_that_violate_invariants_are_refused() {
             });
         }),
     ];
+
     for (what, corrupt) in wrong {
         let mut corrupted = good.clone();
         corrupt(&mut corrupted);

@@ -67,14 +67,15 @@ fn operation_strategy(big: bool) -> impl Strategy<Value = Operation> {
         1 => Just(StatedLowestPending::AboveSequence),
     ];
     let ahead = prop_oneof![30 => 0..10_u64, 1 => WINDOW - 2..WINDOW + 6];
-    let answer = match big {
-        true => Just(ResponseKind::Big).boxed(),
-        false => prop_oneof![
+    let answer = if big {
+        Just(ResponseKind::Big).boxed()
+    } else {
+        prop_oneof![
             Just(ResponseKind::Empty),
             Just(ResponseKind::Short),
             Just(ResponseKind::Refused)
         ]
-        .boxed(),
+        .boxed()
     };
     let propose = (
         0..4_usize,
@@ -83,6 +84,7 @@ fn operation_strategy(big: bool) -> impl Strategy<Value = Operation> {
         prop::bool::weighted(0.15),
         answer,
     );
+
     prop_oneof![
         3 => prop_oneof![Just(40_u64), Just(300), Just(5000)]
             .prop_map(|timeout_ms| Operation::OpenSession { timeout_ms }),
@@ -144,13 +146,15 @@ impl LedgerModel {
         let mut lowest_pending_sequence = 1;
         let mut timeout = 0;
         let mut deadline = 0;
+
         for done in &self.applied_entries {
             is_open &= done.time_ms < deadline;
             match &done.request {
                 Some(Request::OpenSession { timeout_ms })
                     if done.outcome == Some(EntryOutcome::SessionOpened { session }) =>
                 {
-                    (is_open, timeout) = (true, *timeout_ms);
+                    is_open = true;
+                    timeout = *timeout_ms;
                     deadline = done.time_ms + timeout;
                 }
                 Some(Request::Close { session: closed }) if *closed == session => is_open = false,
@@ -167,6 +171,7 @@ impl LedgerModel {
                 None => {}
             }
         }
+
         is_open &= now_ms < deadline;
         SessionState {
             is_open,
@@ -184,6 +189,7 @@ impl LedgerModel {
             named.is_some_and(|(named, _)| named == id)
                 && (done.response.is_some() || done.outcome == Some(cancelled))
         })?;
+
         let at = first.log_id;
         Some(match &first.response {
             None => EntryOutcome::Cancelled { cancelled_at: at },
@@ -191,17 +197,20 @@ impl LedgerModel {
                 applied_at: at,
                 response: empty_response(),
             },
-            Some(answer) => match self
-                .stored_responses
-                .iter()
-                .any(|(index, ..)| *index == at.index)
-            {
-                true => EntryOutcome::Applied {
-                    applied_at: at,
-                    response: answer.clone(),
-                },
-                false => EntryOutcome::ResponseForgotten { applied_at: at },
-            },
+            Some(answer) => {
+                let is_stored = self
+                    .stored_responses
+                    .iter()
+                    .any(|(index, ..)| *index == at.index);
+                if is_stored {
+                    EntryOutcome::Applied {
+                        applied_at: at,
+                        response: answer.clone(),
+                    }
+                } else {
+                    EntryOutcome::ResponseForgotten { applied_at: at }
+                }
+            }
         })
     }
 
@@ -221,6 +230,7 @@ impl LedgerModel {
                 let lowest_pending = session_state
                     .lowest_pending_sequence
                     .max((*lowest_pending).min(id.sequence));
+
                 if !session_state.is_open {
                     Some(EntryOutcome::SessionExpired)
                 } else if id.sequence < lowest_pending {
@@ -269,11 +279,13 @@ impl LedgerModel {
             .and_then(id_and_lowest_pending)
             .zip(done.response.clone());
         self.applied_entries.push(done);
+
         let mut kept = std::mem::take(&mut self.stored_responses);
         kept.retain(|(_, id, _)| {
             let session_state = self.session_state(id.session, now_ms);
             session_state.is_open && id.sequence >= session_state.lowest_pending_sequence
         });
+
         if let Some(((id, _), answer)) = applied_indexes
             && answer != empty_response()
         {
@@ -305,6 +317,7 @@ impl ModelTest {
         let at = LogId::new(Term(self.log.term), index);
         let time_ms = self.model.time_ms().max(self.log.time_ms);
         let expected = self.model.expected_outcome(&request, at, time_ms);
+
         let applied_indexes = self.log.applied_indexes.len();
         let settlement = self.log.apply_with_response(&request, response.clone());
         let runs = self.log.applied_indexes.len() > applied_indexes;
@@ -313,6 +326,7 @@ impl ModelTest {
             expected.is_none(),
             "{request:?} at {at}: {settlement:?}"
         );
+
         let response = runs.then_some(response);
         let expected = expected.unwrap_or_else(|| EntryOutcome::Applied {
             applied_at: at,
@@ -320,6 +334,7 @@ impl ModelTest {
         });
         // Use `assert!`, because a failing `assert_eq!` would print megabytes of response data.
         assert!(settlement == expected, "{request:?} at {at}");
+
         if let EntryOutcome::SessionOpened { session } = &settlement {
             self.session_ids.push(session.0);
         }
@@ -373,10 +388,13 @@ impl ModelTest {
                     StatedLowestPending::BelowSequence(below) => sequence.saturating_sub(below),
                     StatedLowestPending::AboveSequence => sequence + 5,
                 };
-                let request = match is_cancellation {
-                    true => super::cancel_request(session, sequence, lowest_pending),
-                    false => session_request(session, sequence, lowest_pending),
+
+                let request = if is_cancellation {
+                    super::cancel_request(session, sequence, lowest_pending)
+                } else {
+                    session_request(session, sequence, lowest_pending)
                 };
+
                 let response = match response {
                     ResponseKind::Empty => empty_response(),
                     ResponseKind::Short => Ok(Bytes::from(format!(
@@ -468,6 +486,7 @@ fn check_random_logs(cases: u32, big: bool) {
         ..ProptestConfig::default()
     };
     let bytes = Bytes::from(vec![7; if big { 9 << 20 } else { 0 }]);
+
     let tested = TestRunner::new(config).run(
         &prop::collection::vec(operation_strategy(big), 0..120),
         |ops| {
@@ -485,6 +504,7 @@ fn check_random_logs(cases: u32, big: bool) {
             Ok(())
         },
     );
+
     if let Err(failure) = tested {
         panic!("{failure}");
     }

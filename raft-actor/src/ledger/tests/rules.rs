@@ -102,6 +102,7 @@ fn confirmed_outcomes_are_forgotten_and_the_window_never_moves_back() {
         log.apply(&session_request(s, sequence, 1));
     }
     assert_eq!(log.apply(&session_request(s, 4, 3)), applied_outcome(5));
+
     for lowest_pending in [0, 1, 3] {
         assert_eq!(
             log.apply(&session_request(s, 2, lowest_pending)),
@@ -116,6 +117,7 @@ fn confirmed_outcomes_are_forgotten_and_the_window_never_moves_back() {
         log.apply(&cancel_request(s, 1, 1)),
         EntryOutcome::AlreadyAcknowledged
     );
+
     let acknowledged = Lookup::Found(EntryOutcome::AlreadyAcknowledged);
     assert_eq!(log.ledger.lookup(proposal_id(s, 2)), acknowledged);
     assert_eq!(log.ledger.sessions.responses.memory_bytes(), {
@@ -151,6 +153,7 @@ fn sessions_expire_by_log_time_only() {
     let mut log = TestLog::new();
     let s = log.set_time_ms(1000).open_session(500);
     log.set_time_ms(1499).apply(&session_request(s, 1, 1));
+
     // Each entry that uses the session moves its deadline to 500 ms later, whatever the entry's outcome.
     log.set_time_ms(1998).apply(&session_request(s, 1, 1));
     log.set_time_ms(2497).apply(&cancel_request(s, 1, 1));
@@ -158,19 +161,23 @@ fn sessions_expire_by_log_time_only() {
         log.set_time_ms(2996).apply(&session_request(s, 2, 1)),
         applied_outcome(5)
     );
+
     // The log time never decreases, so an entry with an earlier time neither extends nor shortens the session.
     log.set_time_ms(10).apply(&session_request(s, 2, 1));
     assert_eq!(log.ledger.log_time_ms(), 2996);
+
     // Entries without a timestamp never expire a session, however many there are.
     for _ in 0..1000 {
         log.append(EntryKind::Noop, Bytes::new(), empty_response());
     }
     assert_eq!(log.ledger.lookup(proposal_id(s, 3)), Lookup::NoOutcomeYet);
+
     let other = log.set_time_ms(3495).open_session(500);
     assert_eq!(
         log.ledger.lookup(proposal_id(s, 2)),
         Lookup::Found(applied_outcome(5))
     );
+
     // Sessions expire before the entry takes effect, so an entry at the deadline is too late.
     let expired = log.set_time_ms(3496).apply(&session_request(s, 3, 1));
     assert_eq!(expired, EntryOutcome::SessionExpired);
@@ -257,6 +264,7 @@ fn different_histories_have_different_digests() {
     let a = plain(Bytes::from_static(b"a"));
     let b = plain(Bytes::from_static(b"b"));
     let command = EntryKind::Command;
+
     let digests = [
         digest_of(command, &a, empty_response(), 3),
         digest_of(command, &a, empty_response(), 4),
@@ -268,6 +276,7 @@ fn different_histories_have_different_digests() {
         digest_of(EntryKind::Birth, &Bytes::new(), empty_response(), 3),
         Ledger::new().digest(),
     ];
+
     for (i, one) in digests.iter().enumerate() {
         for other in &digests[..i] {
             assert_ne!(one, other, "{digests:x?}");

@@ -16,14 +16,23 @@ impl Somes {
     fn of(value: &Value) -> Self {
         let part = |key: &Value, value: &Value| {
             let somes = Self::of(value);
-            (!somes.0.is_empty() || !Self::of(key).0.is_empty()).then(|| (key.to_string(), somes))
+            if somes.0.is_empty() && Self::of(key).0.is_empty() {
+                return None;
+            }
+            Some((key.to_string(), somes))
         };
+
         let mut parts: Vec<_> = match value {
             Value::Ext(NESTED_NIL, _) => vec![(value.to_string(), Self::default())],
-            Value::Array(items) => (items.iter().enumerate())
+            Value::Array(items) => items
+                .iter()
+                .enumerate()
                 .filter_map(|(index, item)| part(&index.into(), item))
                 .collect(),
-            Value::Map(entries) => entries.iter().filter_map(|it| part(&it.0, &it.1)).collect(),
+            Value::Map(entries) => entries
+                .iter()
+                .filter_map(|(key, value)| part(key, value))
+                .collect(),
             _ => Vec::new(),
         };
         parts.sort();

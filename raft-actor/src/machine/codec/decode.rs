@@ -45,15 +45,17 @@ pub(super) fn deserialize<T: DeserializeOwned>(
         depth,
     };
     let attempt = || context.read(&mut rmp_serde::Deserializer::new(source));
+
     attempt().or_else(|error| {
         let input = source.0.borrow();
-        if some_mode != NestedSomeMode::Lenient
-            || !input.has_buffered_nil
-            || input.is_start_discarded
-        {
+        let can_retry = some_mode == NestedSomeMode::Lenient
+            && input.has_buffered_nil
+            && !input.is_start_discarded;
+        if !can_retry {
             return Err(error);
         }
         drop(input);
+
         retry::with_fewer_somes(source, || attempt().ok()).ok_or(error)
     })
 }
@@ -61,18 +63,19 @@ pub(super) fn deserialize<T: DeserializeOwned>(
 /// Decodes a value directly from `bytes`, which avoids the copies that a [`Source`] needs. The value must have no
 /// nested `Some`s. Returns `None` if decoding fails, or if bytes remain after the value.
 pub(super) fn from_slice<T: DeserializeOwned>(bytes: &[u8], depth: &Depth) -> Option<T> {
-    let source = &Source::from_slice(&[]);
-    let some_mode = NestedSomeMode::Ignored;
-    let from = &mut rmp_serde::Deserializer::from_read_ref(bytes);
-    let value = DecodeContext {
-        source,
-        some_mode,
+    let context = DecodeContext {
+        source: &Source::from_slice(&[]),
+        some_mode: NestedSomeMode::Ignored,
         depth,
-    }
-    .read(&mut *from)
-    .ok()?;
+    };
+    let from = &mut rmp_serde::Deserializer::from_read_ref(bytes);
+    let value = context.read(&mut *from).ok()?;
+
     // Check that no bytes remain. A `bool` is a single byte, so reading its marker fails only at the end of the input.
-    matches!(bool::deserialize(from), Err(Error::InvalidMarkerRead(_))).then_some(value)
+    match bool::deserialize(from) {
+        Err(Error::InvalidMarkerRead(_)) => Some(value),
+        _ => None,
+    }
 }
 
 impl DecodeContext<'_, '_> {
@@ -146,9 +149,11 @@ impl<'c, 's, T> DecodeWrapper<'c, 's, T> {
     }
 
     fn peek_nested_nil(&self) -> Option<u8> {
-        let known = self.position == ReadPosition::Start
-            && self.context.some_mode != NestedSomeMode::Ignored;
-        known.then(|| self.context.source.peek_nested_nil())?
+        if self.position != ReadPosition::Start || self.context.some_mode == NestedSomeMode::Ignored
+        {
+            return None;
+        }
+        self.context.source.peek_nested_nil()
     }
 }
 
@@ -174,8 +179,10 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for DecodeWrapper<'_, '_, D> {
         if let Some(somes) = self.peek_nested_nil() {
             let omitted = self.context.source.record_buffered_nil(self.nesting_level);
             self.context.source.skip_nil();
-            return NilDeserializer::with_somes(somes - u8::from(omitted)).deserialize_any(visitor);
+            let kept = if omitted { somes - 1 } else { somes };
+            return NilDeserializer::with_somes(kept).deserialize_any(visitor);
         }
+
         let visitor = self.wrap(visitor);
         self.inner.deserialize_any(visitor)
     }
@@ -185,6 +192,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for DecodeWrapper<'_, '_, D> {
             self.context.source.skip_nil();
             return NilDeserializer::with_somes(somes).deserialize_option(visitor);
         }
+
         let visitor = self.wrap(visitor);
         self.inner.deserialize_option(visitor)
     }
@@ -314,6 +322,7 @@ impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for TypedSeed<'_, '_, T> {
             self.0.context.source.skip_nil();
             return Ok(value);
         }
+
         self.0.deserialize(value)
     }
 }
@@ -361,8 +370,10 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for DecodeWrapper<'_, '_, A> {
     fn next_entry<K: Deserialize<'de>, V: Deserialize<'de>>(
         &mut self,
     ) -> Result<Option<(K, V)>, A::Error> {
-        let key = self.next_key()?;
-        key.map(|key| Ok((key, self.next_value()?))).transpose()
+        match self.next_key()? {
+            Some(key) => Ok(Some((key, self.next_value()?))),
+            None => Ok(None),
+        }
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -382,7 +393,9 @@ impl<'de, 'c, 's, A: EnumAccess<'de>> EnumAccess<'de> for DecodeWrapper<'c, 's, 
     ) -> Result<(T::Value, Self::Variant), A::Error> {
         let position = self.wrap(());
         let mut seed = self.wrap(seed);
-        (seed.position, seed.nesting_level) = (ReadPosition::Extension, 0);
+        seed.position = ReadPosition::Extension;
+        seed.nesting_level = 0;
+
         let (name, variant) = self.inner.variant_seed(seed)?;
         Ok((name, position.wrap(variant)))
     }
@@ -428,8 +441,10 @@ struct NilDeserializer<E> {
 
 impl<E> NilDeserializer<E> {
     fn with_somes(somes: u8) -> Self {
-        let error = PhantomData;
-        Self { somes, error }
+        Self {
+            somes,
+            error: PhantomData,
+        }
     }
 }
 

@@ -93,9 +93,11 @@ impl<S: Serializer> EncodeWrapper<'_, S> {
         count(&mut nils);
         nils.some_count += usize::from(self.enclosing_somes);
         self.context.nil_counts.set(nils);
+
         if self.enclosing_somes == 0 || !self.context.uses_nil_extension {
             return self.inner.serialize_unit();
         }
+
         let count = [self.enclosing_somes];
         let extension = (NESTED_NIL, serde_bytes::Bytes::new(&count));
         self.inner
@@ -171,8 +173,10 @@ impl<'c, S: Serializer> Serializer for EncodeWrapper<'c, S> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
-        let somes = self.enclosing_somes.checked_add(1);
-        let somes = somes.ok_or_else(|| S::Error::custom("more than 255 nested options"))?;
+        let somes = self
+            .enclosing_somes
+            .checked_add(1)
+            .ok_or_else(|| S::Error::custom("more than 255 nested options"))?;
         let child = self.wrap_child(value, somes);
         self.inner.serialize_some(&child)
     }

@@ -19,6 +19,7 @@ pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T
         source.rewind();
         decode()
     };
+
     // Tries to decode the value without omitting any `Some` around the given nils. If that succeeds, later attempts
     // also keep those `Some`s.
     let try_unchanged = |nils: &[&[BufferedNil]]| {
@@ -27,30 +28,43 @@ pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T
         let mut input = source.0.borrow_mut();
         input.unchanged.get_or_insert_default().extend(positions);
         drop(input);
+
         let accepted = attempt().is_some();
         if !accepted {
             source.0.borrow_mut().unchanged = before;
         }
         accepted
     };
-    try_unchanged(&[]).then_some(())?;
+
+    if !try_unchanged(&[]) {
+        return None;
+    }
+
     let mut nils = std::mem::take(&mut source.0.borrow_mut().buffered);
     nils.sort();
     let fields: Vec<_> = nils.chunk_by(|a, b| a.field == b.field).collect();
+
     let mut untried = vec![&fields[..]];
     let mut refused = Vec::new();
     for _ in 0..MAX_ATTEMPTS {
         match untried.pop() {
             None => break,
             Some(fields) if try_unchanged(fields) => {}
-            Some([field]) => refused.extend(field.chunks(1).filter(|_| field.len() > 1)),
+            Some([field]) => {
+                if field.len() > 1 {
+                    refused.extend(field.chunks(1));
+                }
+            }
             Some(fields) => untried.extend(fields.chunks(fields.len().div_ceil(2))),
         }
     }
-    if refused.len() <= MAX_RETRY_BYTES / source.0.borrow().offset.max(1) {
+
+    let max_retries = MAX_RETRY_BYTES / source.0.borrow().offset.max(1);
+    if refused.len() <= max_retries {
         for nil in refused {
             try_unchanged(&[nil]);
         }
     }
-    untried.is_empty().then(attempt)?
+
+    if untried.is_empty() { attempt() } else { None }
 }

@@ -91,6 +91,7 @@ impl<'a> Source<'a> {
         let Some(unchanged) = &input.unchanged else {
             return false;
         };
+
         let position = input.offset;
         let key = &input.bytes[input.key_start..position.min(input.key_start + MAX_KEY_BYTES)];
         let field = (level, key.to_vec());
@@ -101,7 +102,9 @@ impl<'a> Source<'a> {
     /// Returns to the first byte, for another decoding attempt.
     pub(super) fn rewind(&self) {
         let input = &mut *self.0.borrow_mut();
-        (input.offset, input.key_start, input.max_kept) = (0, 0, usize::MAX);
+        input.offset = 0;
+        input.key_start = 0;
+        input.max_kept = usize::MAX;
         input.buffered.clear();
     }
 }
@@ -116,8 +119,11 @@ impl Input<'_> {
             let bytes = self.bytes.to_mut();
             if self.offset > self.max_kept {
                 *bytes = bytes.split_off(self.offset);
-                (self.offset, self.max_kept, self.is_start_discarded) = (0, 0, true);
+                self.offset = 0;
+                self.max_kept = 0;
+                self.is_start_discarded = true;
             }
+
             let read = match from.fill_buf() {
                 Ok([]) => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -126,6 +132,7 @@ impl Input<'_> {
             bytes.extend_from_slice(read);
             from.consume(from.buffer().len());
         }
+
         Ok(&self.bytes[self.offset..])
     }
 }

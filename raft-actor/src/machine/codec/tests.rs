@@ -86,6 +86,7 @@ fn nested_none_is_preserved_everywhere() {
     assert_round_trip(Some(Some(5)));
     assert_round_trip(Some(()));
     assert_round_trip(Some(Unit));
+
     assert_round_trip([None, Some(None), Some(Some(None)), Some(Some(Some(1)))]);
     assert_round_trip((Some(None::<u8>), 7, Some(Some(8))));
     assert_round_trip(vec![Some(None), None, Some(Some("x".to_owned()))]);
@@ -99,6 +100,7 @@ fn nested_none_is_preserved_everywhere() {
         (None, 2),
         (Some(Some(3)), 3),
     ]));
+
     assert_round_trip(Newtype(Some(None)));
     assert_round_trip(Some(Newtype(Some(None))));
     assert_round_trip(Some(InnerNewtype(None)));
@@ -109,6 +111,7 @@ fn nested_none_is_preserved_everywhere() {
         age: Some(None),
     });
     assert_round_trip(NestedOptionFields::default());
+
     for option in [None, Some(None), Some(Some(5))] {
         assert_round_trip(NestedOptionVariants::One(option));
         assert_round_trip(NestedOptionVariants::Two(option, 3));
@@ -173,6 +176,7 @@ fn each_version_decodes_by_its_own_rules() {
     };
     let Encoded { first, nested } = Encoded::encode(&cleared).unwrap();
     let nested = nested.unwrap();
+
     // The first version did not distinguish `Some(None)` from `None`, and its logs must keep their meaning.
     assert_eq!(
         with_library_version(0, || encode(&cleared)),
@@ -183,9 +187,11 @@ fn each_version_decodes_by_its_own_rules() {
         Ok(NestedOptionFields::default())
     );
     assert!(with_library_version(0, || decode::<NestedOptionFields>(&nested)).is_err());
+
     // The newest version can also read commands that were encoded before the switch.
     assert_eq!(decode(&first), Ok(NestedOptionFields::default()));
     assert_eq!(decode(&nested), Ok(cleared.clone()));
+
     let mut written = Vec::new();
     with_library_version(0, || write(&cleared, &mut written)).unwrap();
     assert_eq!(written, first);
@@ -419,16 +425,19 @@ fn every_kind_of_nesting_is_limited_on_a_small_stack() {
             DeeplyNested::Flat(Flattened { value }.into())
         }),
     ];
+
     let check = move || {
         for (levels, wrap) in kinds {
             let deep = (0..MAX_NESTING / levels).fold(DeeplyNested::End, |deep, _| wrap(deep));
             let bytes = encode(&deep).unwrap();
             let decoded = with_library_version(2, || decode::<BufferedEnum<DeeplyNested>>(&bytes));
             stack::with_large_stack(|| drop(decoded.unwrap()));
+
             let deeper = wrap(with_library_version(2, || decode(&bytes)).unwrap());
             assert!(Encoded::encode(&deeper).is_err() && write(&deeper, &mut io::sink()).is_err());
             let bytes = with_library_version(1, || encode(&deeper)).unwrap();
             assert!(with_library_version(2, || decode::<DeeplyNested>(&bytes)).is_err());
+
             let old = with_library_version(1, || {
                 (
                     decode::<DeeplyNested>(&bytes),
@@ -437,6 +446,7 @@ fn every_kind_of_nesting_is_limited_on_a_small_stack() {
             });
             stack::with_large_stack(|| drop((deep, deeper, old.0.unwrap(), old.1.unwrap())));
         }
+
         for level in [&b"\x81\x01"[..], b"\x91", b"\x81\x02\x92\x00"] {
             let bytes = level.repeat((1 << 20) / level.len());
             let refused = || {
@@ -449,6 +459,7 @@ fn every_kind_of_nesting_is_limited_on_a_small_stack() {
             (0..=2).for_each(|library| with_library_version(library, refused));
         }
     };
+
     let thread = std::thread::Builder::new().stack_size(128 << 10);
     thread.spawn(check).unwrap().join().unwrap();
 }

@@ -34,9 +34,11 @@ struct DamageError {
 impl Damage {
     /// Returns the error that reports this damage.
     pub fn error(self, cause: impl Display) -> io::Error {
-        let cause = cause.to_string();
-        let source = self;
-        io::Error::new(io::ErrorKind::InvalidData, DamageError { cause, source })
+        let error = DamageError {
+            cause: cause.to_string(),
+            source: self,
+        };
+        io::Error::new(io::ErrorKind::InvalidData, error)
     }
 
     /// Returns the damage that `error` or one of its sources reports.
@@ -68,16 +70,19 @@ pub struct StateError {
 
 impl From<String> for StateError {
     fn from(message: String) -> Self {
-        let damage = None;
-        Self { message, damage }
+        Self {
+            message,
+            damage: None,
+        }
     }
 }
 
 impl From<io::Error> for StateError {
     fn from(error: io::Error) -> Self {
-        let message = error.to_string();
-        let damage = Damage::of(&error);
-        Self { message, damage }
+        Self {
+            message: error.to_string(),
+            damage: Damage::of(&error),
+        }
     }
 }
 
@@ -95,6 +100,7 @@ mod tests {
             anyhow::Error::from(damage()).into(),
             anyhow::Error::from(damage()).context("in a table").into(),
         ];
+
         for error in wrapped {
             assert_eq!(Damage::of(&*error), Some(Damage::File), "{error}");
         }

@@ -113,8 +113,10 @@ impl<D: DiskStateMachine> StateMachine for OnDisk<D> {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let fail = |error| -> SnapshotWriter { Box::new(|_| Err(io::Error::other(error))) };
-        self.begin_snapshot().unwrap_or_else(fail)
+        match self.begin_snapshot() {
+            Ok(writer) => writer,
+            Err(error) => Box::new(|_| Err(io::Error::other(error))),
+        }
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -156,6 +158,7 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
         let Some(folder) = folders.current()? else {
             return Ok(false);
         };
+
         self.open_in(&folder)?;
         Ok(true)
     }
@@ -177,6 +180,7 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
                 "all files in {folder} were deleted"
             )));
         }
+
         self.database.as_ref().map_or(Ok(()), D::check_files)
     }
 
@@ -244,32 +248,33 @@ struct TypedTransaction<'a, D: DiskStateMachine>(D::Transaction<'a>);
 
 impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
     fn call(&mut self, call: MachineCall<'_>) -> Result<Bytes, ApplyError> {
-        let called = match call {
+        match call {
             MachineCall::Apply(at, command) => {
                 let mut command = &command[..];
                 if let Some((prefix, rest)) = prefix::split(command) {
-                    let applied = D::apply_prefix(&mut self.0, at, prefix, !rest.is_empty());
-                    let response = applied.map_err(ApplyError::of_database)??;
+                    let response = D::apply_prefix(&mut self.0, at, prefix, !rest.is_empty())
+                        .map_err(ApplyError::of_database)??;
                     if rest.is_empty() {
                         return Ok(response.into());
                     }
                     command = rest;
                 }
-                let apply = |command| {
+
+                apply_encoded(at, command, |command| {
                     D::apply(&mut self.0, at, command).map_err(ApplyError::of_database)?
-                };
-                return apply_encoded(at, command, apply);
+                })
             }
             MachineCall::Deadline(at) => {
-                let called = D::try_deadline(&mut self.0, at).map_err(ApplyError::of_database)?;
-                return called.map(|()| Bytes::new());
+                D::try_deadline(&mut self.0, at).map_err(ApplyError::of_database)??;
+                Ok(Bytes::new())
             }
-            MachineCall::VersionChanged(from, to) if from == to => Ok(()),
-            MachineCall::VersionChanged(from, to) => D::version_changed(&mut self.0, from, to),
-        };
-        called
-            .map(|()| Bytes::new())
-            .map_err(ApplyError::of_database)
+            MachineCall::VersionChanged(from, to) => {
+                if from != to {
+                    D::version_changed(&mut self.0, from, to).map_err(ApplyError::of_database)?;
+                }
+                Ok(Bytes::new())
+            }
+        }
     }
 
     fn next_deadline(&mut self) -> Result<Option<u64>, Fatal> {

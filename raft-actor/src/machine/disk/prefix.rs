@@ -36,8 +36,11 @@ impl Propose {
         let len = (prefix.len() as u32).to_be_bytes();
         let add =
             |command: &mut Bytes| *command = [MARKER, &len[..], prefix, command].concat().into();
+
         add(&mut self.command);
-        self.nested_encoding.as_deref_mut().map(add);
+        if let Some(nested) = self.nested_encoding.as_deref_mut() {
+            add(nested);
+        }
         self.has_prefix = true;
         self
     }

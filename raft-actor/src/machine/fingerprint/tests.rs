@@ -36,7 +36,7 @@ enum Shape {
 
 #[test]
 fn correct_replicas_are_equal() {
-    let map = || HashMap::<u8, HashSet<u8>>::from_iter((0..50).map(|n| (n, (0..n).collect())));
+    let map = || -> HashMap<u8, HashSet<u8>> { (0..50).map(|n| (n, (0..n).collect())).collect() };
     assert_eq!(of(map()), of(map()));
     assert_eq!(of(vec![f64::NAN, 0.0, 0.5]), of(vec![-f32::NAN, -0.0, 0.5]));
     assert_eq!(of((7_u8, -7_i8)), of((7_i64, -7_i128)));
@@ -78,6 +78,7 @@ fn different_states_differ() {
         of(Shape::Named { a: 0 }),
         of(Shape::Named { a: 1 }),
     ];
+
     for (position, parts) in all.iter().enumerate() {
         assert!(!all[..position].contains(parts), "state {position}");
     }

@@ -35,10 +35,10 @@ pub fn fingerprint_of(state: impl Serialize + Send + 'static) -> FingerprintWrit
                 level: 0,
                 is_root: true,
             })
-        });
-        hashed
-            .map_err(io::Error::other)?
-            .add_as_part(WHOLE_STATE, fingerprint);
+        })
+        .map_err(io::Error::other)?;
+
+        hashed.add_as_part(WHOLE_STATE, fingerprint);
         Ok(())
     })
 }
@@ -115,20 +115,20 @@ impl<'a> Hasher<'a> {
         value: &T,
         is_root: bool,
     ) -> Result<Hashed, Error> {
-        let fingerprint = &mut *self.fingerprint;
-        let depth = self.depth;
-        let level = self.level + 1;
-        fingerprint
+        self.fingerprint
             .pacer
             .pace(BYTES_PER_VALUE)
             .map_err(Error::custom)?;
+
+        let level = self.level + 1;
         let child = Hasher {
-            fingerprint,
-            depth,
+            fingerprint: self.fingerprint,
+            depth: self.depth,
             level,
             is_root,
         };
-        depth.run_at_level(level, Error::custom, || value.serialize(child))
+        self.depth
+            .run_at_level(level, Error::custom, || value.serialize(child))
     }
 
     fn begin(self, kind: Kind, variant: Option<&'static str>) -> Result<Items<'a>, Error> {
@@ -194,23 +194,26 @@ impl<'a> Serializer for Hasher<'a> {
         serialize_tuple_struct(_: Name, _: usize) -> SerializeTupleStruct = Kind::Tuple, None;
         serialize_tuple_variant(_: Name, _: u32, name: Name, _: usize) -> SerializeTupleVariant = Kind::Tuple, Some(name);
         // Serde presents a struct with a flattened field as a map of unknown length.
-        serialize_map(len: Option<usize>) -> SerializeMap = len.map_or(Kind::Struct, |_| Kind::Map), None;
+        serialize_map(len: Option<usize>) -> SerializeMap = if len.is_some() { Kind::Map } else { Kind::Struct }, None;
         serialize_struct(_: Name, _: usize) -> SerializeStruct = Kind::Struct, None;
         serialize_struct_variant(_: Name, _: u32, name: Name, _: usize) -> SerializeStructVariant = Kind::Struct, Some(name);
     }
 
     fn serialize_i128(self, value: i128) -> Result<Hashed, Error> {
-        match value {
-            0.. => self.serialize_u128(value.unsigned_abs()),
-            _ => Ok(Hashed::new(Kind::Negative, value.unsigned_abs())),
+        if value >= 0 {
+            self.serialize_u128(value.unsigned_abs())
+        } else {
+            Ok(Hashed::new(Kind::Negative, value.unsigned_abs()))
         }
     }
 
     fn serialize_f64(self, value: f64) -> Result<Hashed, Error> {
-        match value {
-            _ if value.is_nan() => Ok(Hashed::new(Kind::Float, u128::MAX)),
-            _ if value as i128 as f64 == value => self.serialize_i128(value as i128),
-            _ => Ok(Hashed::new(Kind::Float, value.to_bits().into())),
+        if value.is_nan() {
+            Ok(Hashed::new(Kind::Float, u128::MAX))
+        } else if value as i128 as f64 == value {
+            self.serialize_i128(value as i128)
+        } else {
+            Ok(Hashed::new(Kind::Float, value.to_bits().into()))
         }
     }
 
@@ -219,8 +222,13 @@ impl<'a> Serializer for Hasher<'a> {
             .pacer
             .pace(value.len())
             .map_err(Error::custom)?;
-        let content = (!value.is_empty()).then(|| XxHash3_128::oneshot(value));
-        Ok(Hashed::new(Kind::Bytes, content.unwrap_or(0)))
+
+        let content = if value.is_empty() {
+            0
+        } else {
+            XxHash3_128::oneshot(value)
+        };
+        Ok(Hashed::new(Kind::Bytes, content))
     }
 
     fn serialize_some<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Hashed, Error> {
@@ -270,7 +278,10 @@ impl Items<'_> {
             let hash = pair(self.key, item.hash);
             self.total.add(PartHash { rows: 1, hash });
         }
-        self.key += u128::from(self.kind == Kind::Tuple);
+
+        if self.kind == Kind::Tuple {
+            self.key += 1;
+        }
         Ok(())
     }
 
@@ -285,6 +296,7 @@ impl Items<'_> {
             field.add_as_part(name, self.hasher.fingerprint);
             return Ok(());
         }
+
         self.set_key(name)?;
         self.add(value)
     }

@@ -72,6 +72,7 @@ pub(crate) fn answer_inquiry(
         ) => (Ok(InquiryAnswer::retry_after(500, state)), None),
         None => (Err(unknown_request_refusal()), None),
     };
+
     // Sending fails only if the other node has stopped waiting.
     let _ = inquiry.reply.send(answer.map(|answer| answer.encode()));
     invited
@@ -101,6 +102,7 @@ impl JoinListener {
         let Some(bound) = prepared.listener.take() else {
             unreachable!("a node that is prepared listens")
         };
+
         let listener =
             bound.start_joining(prepared.tls.clone(), Limits::default(), sender, dials)?;
         Ok(Self {
@@ -175,6 +177,7 @@ impl JoinAttempt {
         let (invitations, mut invited) = mpsc::channel(1);
         let mut inquiries = listening.inquiries;
         let expected_by = self.expected_by.clone();
+
         // The leader admits only nodes that it can reach, so the listener must answer during the request.
         let responder = actix_rt::spawn(async move {
             loop {
@@ -190,18 +193,22 @@ impl JoinAttempt {
                     },
                     attempt = listening.connection_attempts.recv() => match attempt {
                         Some(ConnectionAttempt { cluster: None, .. }) => {}
-                        Some(attempt) => _ = expected_by.send_replace(attempt.cluster),
+                        Some(attempt) => {
+                            expected_by.send_replace(attempt.cluster);
+                        }
                         None => return,
                     },
                 }
             }
         });
+
         let result = tokio::select! {
             result = self.ask_until_admitted(&mut invited) => result,
             () = sleep_until(until) => Ok(None),
         };
         responder.abort();
         let bound = listening.listener.stop().await;
+
         let (welcome, address) = result?.ok_or(JoinError::TimedOut {
             waited: self.timeout,
             asked: self.results,
@@ -226,15 +233,18 @@ impl JoinAttempt {
                 self.request.learner = invitation.stays_learner;
                 self.request.replacing = invitation.replaced_member_id;
             }
+
             let pause = match self.ask_each(&self.seed_addresses.clone()).await? {
                 NextStep::Admitted(welcome, address) => return Ok(Some((welcome, address))),
                 NextStep::Pause(pause) => pause,
                 NextStep::Redirect(_) => RETRY_PAUSE,
             };
+
             if self.started_at.elapsed() >= NO_LEADER_WARNING_DELAY
                 && all_wait_to_join(&self.results)
-                && !std::mem::replace(&mut self.warned_of_no_leader, true)
+                && !self.warned_of_no_leader
             {
+                self.warned_of_no_leader = true;
                 tracing::warn!("{NO_LEADER_ADVICE}");
             }
             sleep(pause).await;
@@ -243,21 +253,23 @@ impl JoinAttempt {
 
     /// Sends the join request to `addresses` and follows redirects, until this node is admitted or all have answered.
     pub(crate) async fn ask_each(&mut self, addresses: &[String]) -> Result<NextStep, JoinError> {
-        let seeds = resolve_addresses(addresses).await.into_iter();
-        let mut next: VecDeque<_> = seeds.map(|address| (address, true)).collect();
+        let seeds = resolve_addresses(addresses).await;
+        let mut next: VecDeque<_> = seeds.into_iter().map(|address| (address, true)).collect();
+
         // Each address is tried at most once per round. This includes the leader's address, to which all other nodes
         // may redirect.
         let mut asked = BTreeSet::new();
         let mut pause = RETRY_PAUSE;
         while let Some((address, is_seed)) = next.pop_front() {
-            // The target of a redirect needs no check of its cluster name. It is in the same cluster as a node that has
-            // passed the check.
-            if asked.contains(&address)
-                || asked.len() >= MAX_ADDRESSES
-                || is_seed && !self.is_intended_cluster(&address).await?
-            {
+            if asked.contains(&address) || asked.len() >= MAX_ADDRESSES {
                 continue;
             }
+            // The target of a redirect needs no check of its cluster name. It is in the same cluster as a node that has
+            // passed the check.
+            if is_seed && !self.is_intended_cluster(&address).await? {
+                continue;
+            }
+
             asked.insert(address.clone());
             match self.send_join_request(&address).await? {
                 admitted @ NextStep::Admitted(..) => return Ok(admitted),
@@ -278,14 +290,8 @@ impl JoinAttempt {
         address: &str,
         request: InquiryRequest,
     ) -> Result<Option<Bytes>, JoinError> {
-        match inquire(
-            address,
-            request.encode(),
-            self.tls.as_ref(),
-            &Limits::default(),
-        )
-        .await
-        {
+        let limits = Limits::default();
+        match inquire(address, request.encode(), self.tls.as_ref(), &limits).await {
             Ok(bytes) => return Ok(Some(bytes)),
             Err(InquiryError::Refused { refusal, .. }) => {
                 self.record_result(address, refusal.to_string());
@@ -307,6 +313,7 @@ impl JoinAttempt {
         else {
             return Ok(false);
         };
+
         let ours = &self.cluster_name;
         let checked = match InquiryAnswer::decode_with_name(&bytes) {
             Some((InquiryAnswer::Wait { why, .. }, _)) => Err(why),
@@ -314,9 +321,11 @@ impl JoinAttempt {
             Some((_, name)) => check_cluster_name(&name, ours),
             None => Err("its answer is invalid".to_owned()),
         };
-        Ok(checked
-            .map_err(|why| self.record_result(address, why))
-            .is_ok())
+        if let Err(why) = checked {
+            self.record_result(address, why);
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     /// Sends the join request to one address.
@@ -326,6 +335,7 @@ impl JoinAttempt {
         let Some(bytes) = self.ask(address, request).await? else {
             return Ok(NextStep::Pause(RETRY_PAUSE));
         };
+
         match InquiryAnswer::decode(&bytes) {
             Some(InquiryAnswer::Welcome(welcome)) => {
                 Ok(NextStep::Admitted(welcome, address.to_owned()))
@@ -361,6 +371,7 @@ impl JoinAttempt {
             Refusal::TlsName { .. } if self.request.tls_name.is_empty() => TLS_NAME_RETRY_PERIOD,
             _ => Duration::ZERO,
         };
+
         let since = *self.refused_since.get_or_insert_with(Instant::now);
         if since.elapsed() < retry_period {
             return Ok(());
@@ -377,6 +388,7 @@ impl JoinAttempt {
         if found.is_some_and(|at| self.results[at].1 == what) {
             return;
         }
+
         tracing::info!("asked {address} to join: {what}");
         match found {
             Some(at) => self.results[at].1 = what,

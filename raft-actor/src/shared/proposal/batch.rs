@@ -28,17 +28,19 @@ pub(crate) fn replies(count: usize, answer: Reply<Vec<ProposeResult>>) -> Vec<Ba
         answer.send(Vec::new());
         return Vec::new();
     }
+
     let batch = Arc::new(Mutex::new(BatchState {
         outcomes: vec![None; count],
         missing_outcomes: count,
         reply: Some(answer),
     }));
-    let place = |at| BatchReply {
-        batch: Arc::clone(&batch),
-        index_in_batch: at,
-        is_filled: false,
-    };
-    (0..count).map(place).collect()
+    (0..count)
+        .map(|index_in_batch| BatchReply {
+            batch: Arc::clone(&batch),
+            index_in_batch,
+            is_filled: false,
+        })
+        .collect()
 }
 
 impl BatchReply {
@@ -51,6 +53,7 @@ impl BatchReply {
         let mut batch = raft_net::lock(&self.batch);
         batch.outcomes[self.index_in_batch] = Some(outcome);
         batch.missing_outcomes -= 1;
+
         if batch.missing_outcomes == 0
             && let Some(answer) = batch.reply.take()
         {

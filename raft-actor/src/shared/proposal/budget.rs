@@ -75,6 +75,7 @@ impl Budget {
         if !self.has_room(1, bytes) {
             return None;
         }
+
         self.count.fetch_add(1, Ordering::AcqRel);
         self.bytes.fetch_add(bytes, Ordering::AcqRel);
         Some(Permit {

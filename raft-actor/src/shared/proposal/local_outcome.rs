@@ -58,8 +58,12 @@ impl Watches {
             } else {
                 LogId::ZERO
             };
-            let found = OnceLock::new();
-            let watch = proposal.watch.insert(Arc::new(Watch { id, older, found }));
+
+            let watch = proposal.watch.insert(Arc::new(Watch {
+                id,
+                older,
+                found: OnceLock::new(),
+            }));
             watches
                 .get_or_insert_with(|| lock(&self.0))
                 .push(Arc::clone(watch));
@@ -74,12 +78,9 @@ impl Watches {
 
     /// Records the outcomes that `ledger` holds. The ledger must not be in the middle of a batch.
     pub(crate) fn look_up(&self, ledger: &Ledger, now: Instant) {
-        for watch in self
-            .unanswered()
-            .iter()
-            .filter(|it| it.found.get().is_none())
-        {
-            if let Lookup::Found(outcome) = ledger.lookup(watch.id)
+        for watch in self.unanswered().iter() {
+            if watch.found.get().is_none()
+                && let Lookup::Found(outcome) = ledger.lookup(watch.id)
                 && let EntryOutcome::Applied { applied_at: at, .. }
                 | EntryOutcome::ResponseForgotten { applied_at: at }
                 | EntryOutcome::Cancelled { cancelled_at: at } = outcome
@@ -99,13 +100,18 @@ impl Proposal {
     /// Whether to stop waiting for the leader, because this node's ledger has the outcome. `is_sent` is whether a
     /// leader still has to answer the latest copy.
     pub(crate) fn is_settled_locally(&self, is_sent: bool, now: Instant) -> bool {
-        let watch = self.watch.as_ref().filter(|_| self.copy_count > 0);
-        watch.is_some_and(|watch| {
-            watch.found.get().is_some_and(|(settled, found_at)| {
-                let is_only_copy = is_sent && self.copy_count == 1 && settled.at > watch.older;
-                !is_only_copy || now >= *found_at + LEADER_ANSWER_TIMEOUT
-            })
-        })
+        if self.copy_count == 0 {
+            return false;
+        }
+        let Some(watch) = &self.watch else {
+            return false;
+        };
+        let Some((settled, found_at)) = watch.found.get() else {
+            return false;
+        };
+
+        let is_only_copy = is_sent && self.copy_count == 1 && settled.at > watch.older;
+        !is_only_copy || now >= *found_at + LEADER_ANSWER_TIMEOUT
     }
 }
 
@@ -150,11 +156,14 @@ mod tests {
             waiter,
         );
         proposal.copy_count = sent_before;
+
         watches.add([&mut proposal].into_iter(), LAST);
         assert!(!watches.has_outcomes() && !proposal.is_settled_locally(false, now));
-        let outcome = match is_cancelled {
-            true => EntryOutcome::Cancelled { cancelled_at: at },
-            false => EntryOutcome::ResponseForgotten { applied_at: at },
+
+        let outcome = if is_cancelled {
+            EntryOutcome::Cancelled { cancelled_at: at }
+        } else {
+            EntryOutcome::ResponseForgotten { applied_at: at }
         };
         proposal
             .watch

@@ -149,8 +149,8 @@ impl VariantCheck {
         self,
         mut result: Result<Committed, ProposeError>,
     ) -> Result<Committed, ProposeError> {
-        if let (Self::LackedBy(member), Err(ProposeError::Refused { reason, .. })) =
-            (self, &mut result)
+        if let Self::LackedBy(member) = self
+            && let Err(ProposeError::Refused { reason, .. }) = &mut result
             && *reason == ApplyError::unknown_command()
         {
             reason.lacked_by = Some(member);
@@ -195,9 +195,11 @@ impl Proposal {
             && let Request::Plain { command } | Request::InSession { command, .. } =
                 &mut self.request
         {
-            let first = std::mem::take(command);
-            let nested = Some(*nested_encoding);
-            *command = Encoded { first, nested }.into_version(library);
+            let encoded = Encoded {
+                first: std::mem::take(command),
+                nested: Some(*nested_encoding),
+            };
+            *command = encoded.into_version(library);
         }
     }
 
@@ -240,8 +242,10 @@ impl Proposal {
     }
 
     pub(crate) fn unknown_outcome_error(&self, cause: UnknownCause) -> ProposeError {
-        let id = self.id();
-        ProposeError::Unknown { cause, id }
+        ProposeError::Unknown {
+            cause,
+            id: self.id(),
+        }
     }
 
     /// Tells the caller that the outcome is unknown, unless it was found in this node's ledger.
@@ -287,14 +291,17 @@ impl Proposal {
             // This copy of the proposal had no effect, but another copy may still be applied.
             outcome = Err(self.unknown_outcome_error(UnknownCause::OtherCopy));
         }
+
         if let Err(ProposeError::Unknown { .. }) = outcome
-            && let Some((settled, is_duplicate)) = self.watch.as_ref().and_then(|it| it.outcome())
+            && let Some(watch) = &self.watch
+            && let Some((settled, is_duplicate)) = watch.outcome()
         {
             outcome = Ok(settled);
             self.is_duplicate |= is_duplicate;
         }
+
         if self.copy_count == 1 {
-            let is_done = |it: &Settled| it.outcome == EntryOutcome::AlreadyAcknowledged;
+            let is_done = |settled: &Settled| settled.outcome == EntryOutcome::AlreadyAcknowledged;
             if self.ticket.is_some() && (self.is_duplicate || outcome.as_ref().is_ok_and(is_done)) {
                 // A client has used this sequence number of this node's session through another node. So the outcome
                 // belongs to that client's command.
@@ -303,6 +310,7 @@ impl Proposal {
                 flag.store(self.is_duplicate, Ordering::Release);
             }
         }
+
         if outcome.is_err() {
             self.waiter.permit.budget.stop_failures.record();
         }
@@ -315,15 +323,19 @@ impl Proposal {
         {
             ticket.mark_done();
         }
-        let (Waiter { to, permit, .. }, check) = (self.waiter, self.variant_check);
+
+        let Waiter { to, permit, .. } = self.waiter;
         // Release the permit before the answer, because the caller may propose again at once.
         drop(permit);
+
         match to {
             ReplyTo::Propose(answer) => {
-                answer.send(check.explain(outcome.and_then(|s| to_committed(s, id))))
+                let result = outcome.and_then(|settled| to_committed(settled, id));
+                answer.send(self.variant_check.explain(result));
             }
             ReplyTo::Batch(place) => {
-                place.fill(check.explain(outcome.and_then(|s| to_committed(s, id))))
+                let result = outcome.and_then(|settled| to_committed(settled, id));
+                place.fill(self.variant_check.explain(result));
             }
             ReplyTo::Open(answer) => answer.send(to_opened(outcome)),
             ReplyTo::Close(answer) => answer.send(to_closed(outcome, &self.request)),

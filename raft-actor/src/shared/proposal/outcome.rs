@@ -27,36 +27,35 @@ pub(crate) fn to_committed(
         session: SessionId(0),
         sequence: 0,
     });
-    Err(match settled.outcome {
+
+    match settled.outcome {
         EntryOutcome::Applied {
             applied_at: LogId { term, index },
             response: answer,
         } => match answer {
-            Ok(response) => {
-                return Ok(Committed {
-                    index,
-                    term,
-                    response,
-                });
-            }
-            Err(reason) => ProposeError::Refused {
+            Ok(response) => Ok(Committed {
+                index,
+                term,
+                response,
+            }),
+            Err(reason) => Err(ProposeError::Refused {
                 index,
                 term,
                 reason: ApplyError::new(&*reason),
-            },
+            }),
         },
         EntryOutcome::ResponseForgotten {
             applied_at: LogId { term, index },
-        } => ProposeError::ResponseForgotten { index, term },
-        EntryOutcome::Cancelled { .. } => ProposeError::Cancelled,
-        EntryOutcome::SessionExpired => ProposeError::SessionExpired(id.session),
-        EntryOutcome::SequenceTooHigh { .. } => ProposeError::BeyondWindow(id),
-        EntryOutcome::AlreadyAcknowledged => ProposeError::Done(id),
-        EntryOutcome::TooManySessions => ProposeError::TooManySessions,
+        } => Err(ProposeError::ResponseForgotten { index, term }),
+        EntryOutcome::Cancelled { .. } => Err(ProposeError::Cancelled),
+        EntryOutcome::SessionExpired => Err(ProposeError::SessionExpired(id.session)),
+        EntryOutcome::SequenceTooHigh { .. } => Err(ProposeError::BeyondWindow(id)),
+        EntryOutcome::AlreadyAcknowledged => Err(ProposeError::Done(id)),
+        EntryOutcome::TooManySessions => Err(ProposeError::TooManySessions),
         EntryOutcome::Malformed
         | EntryOutcome::SessionOpened { .. }
-        | EntryOutcome::SessionClosed => ProposeError::Malformed,
-    })
+        | EntryOutcome::SessionClosed => Err(ProposeError::Malformed),
+    }
 }
 
 pub(crate) fn to_opened(outcome: ProposalOutcome) -> Result<SessionId, ProposeError> {
@@ -150,21 +149,22 @@ pub(crate) fn to_forward_outcome(outcome: ProposalOutcome) -> ForwardOutcome {
 
 /// Returns the error for a caller whose node stops before the outcome of the proposal is known.
 pub(crate) fn node_ended<T>() -> Result<T, ProposeError> {
-    let cause = UnknownCause::NodeEnded;
-    let id = None;
-    Err(ProposeError::Unknown { cause, id })
+    Err(ProposeError::Unknown {
+        cause: UnknownCause::NodeEnded,
+        id: None,
+    })
 }
 
 /// Builds the outcome of `request` from the leader's `response`. The request was committed at `at`.
 pub(crate) fn from_response(request: &Request, at: LogId, response: Bytes) -> Settled {
-    let session = SessionId(at.index.0);
-    let answer = Ok(response);
     let outcome = match request {
-        Request::OpenSession { .. } => EntryOutcome::SessionOpened { session },
+        Request::OpenSession { .. } => EntryOutcome::SessionOpened {
+            session: SessionId(at.index.0),
+        },
         Request::Close { .. } => EntryOutcome::SessionClosed,
         _ => EntryOutcome::Applied {
             applied_at: at,
-            response: answer,
+            response: Ok(response),
         },
     };
     Settled { at, outcome }
@@ -185,6 +185,8 @@ pub(crate) fn from_not_applied(why: NotApplied) -> Settled {
         NotApplied::TooManySessions => EntryOutcome::TooManySessions,
         NotApplied::Malformed => EntryOutcome::Malformed,
     };
-    let at = LogId::ZERO;
-    Settled { at, outcome }
+    Settled {
+        at: LogId::ZERO,
+        outcome,
+    }
 }

@@ -31,15 +31,13 @@ impl AnswerSender {
         mut send: impl FnMut(NodeId, Frame) -> Result<(), SendFailure>,
     ) {
         while let Some((peer, requests)) = self.dropped_requests.pop_first() {
-            let unknown = |request| PeerAnswer {
+            let unknown = requests.into_iter().map(|request| PeerAnswer {
                 request,
                 outcome: ForwardOutcome::Unknown,
-            };
-            answers
-                .entry(peer)
-                .or_default()
-                .extend(requests.into_iter().map(unknown));
+            });
+            answers.entry(peer).or_default().extend(unknown);
         }
+
         for (peer, answers) in answers {
             let mut dropped = send_answers(answers, |frame| send(peer, frame));
             if !dropped.is_empty() {
@@ -66,6 +64,7 @@ fn send_answers(
             bytes += response_len(&answer);
             batch.push(answer);
         }
+
         let requests: Vec<u64> = batch.iter().map(|answer| answer.request).collect();
         let sent = match batch.last() {
             Some(last) if response_len(last) >= MAX_FRAME_BYTES => {
@@ -78,6 +77,7 @@ fn send_answers(
             }
             _ => send(Frame::Answers(batch)),
         };
+
         if sent == Err(SendFailure::QueueFull) {
             let rest = answers.map(|answer| answer.request);
             return requests.into_iter().chain(rest).collect();
@@ -147,9 +147,11 @@ mod tests {
             committed_answer(3, 1),
         ];
         let received = send_and_receive(&mut AnswerSender::default(), answers.clone());
-        let index = LogIndex(2);
-        let term = Term(1);
-        let why = NotApplied::AnswerForgotten { index, term };
+
+        let why = NotApplied::AnswerForgotten {
+            index: LogIndex(2),
+            term: Term(1),
+        };
         answers[1].outcome = ForwardOutcome::NotApplied { why };
         assert_eq!(received, answers);
     }
@@ -159,9 +161,11 @@ mod tests {
         let mut sender = AnswerSender::default();
         let answers = [(PEER, vec![committed_answer(1, 1)])].into();
         sender.send(answers, |_, _| Err(SendFailure::QueueFull));
-        let request = 1;
-        let outcome = ForwardOutcome::Unknown;
-        let unknown = PeerAnswer { request, outcome };
+
+        let unknown = PeerAnswer {
+            request: 1,
+            outcome: ForwardOutcome::Unknown,
+        };
         assert_eq!(send_and_receive(&mut sender, Vec::new()), [unknown]);
         assert_eq!(send_and_receive(&mut sender, Vec::new()), []);
     }

@@ -45,6 +45,7 @@ impl SequenceTracker {
         if let Some(done) = done.get_mut(at) {
             *done = true;
         }
+
         while done.front() == Some(&true) {
             done.pop_front();
             lowest_pending += 1;

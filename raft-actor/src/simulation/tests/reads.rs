@@ -154,6 +154,7 @@ fn reads_under_a_lease_succeed_after_a_pause_of_the_process() {
 fn a_stale_read_waits_for_each_outcome_that_a_leader_has_reported() {
     let _runtime = enter_runtime();
     let node = lone_leader();
+
     let term = Term(1);
     let committed = |index| ForwardOutcome::Committed {
         index,
@@ -168,6 +169,7 @@ fn a_stale_read_waits_for_each_outcome_that_a_leader_has_reported() {
     let forgotten = |index| ForwardOutcome::NotApplied {
         why: NotApplied::AnswerForgotten { index, term },
     };
+
     for (outcome, expected) in [
         (committed(LogIndex(5)), 5),
         (refused(LogIndex(6)), 6),
@@ -203,7 +205,7 @@ fn an_outvoted_or_failed_database_is_not_read() {
 
         let now = single.node.group.view.now.instant;
         let (reply, job) = single.node.read_limiter.direct(Consistency::Stale, now);
-        let reads = ConfirmedReads::new(LogIndex(1), None, Vec::from_iter(job));
+        let reads = ConfirmedReads::new(LogIndex(1), None, job.into_iter().collect());
         memory.direct_reads.wait(reads);
         assert_ne!(into_receiver(reply).try_recv(), Ok(Ok(())));
     }
@@ -214,17 +216,17 @@ fn a_database_is_not_read_while_it_is_restored() {
     let _runtime = enter_runtime();
     let (mut ahead, _) = SingleNode::with_database(config(), 3);
     ahead.take_snapshot();
+
     let (mut behind, database) = SingleNode::with_database(config(), 1);
-    let (memory, (sender, was_readable)) = (
-        Arc::clone(&behind.node.group.memory),
-        std::sync::mpsc::channel(),
-    );
+    let memory = Arc::clone(&behind.node.group.memory);
+    let (sender, was_readable) = std::sync::mpsc::channel();
     let check = move || {
         sender
             .send(memory.direct_reads.handle(false).is_some())
             .unwrap()
     };
     database.lock().on_restore = Some(Box::new(check));
+
     behind.restore_from(&ahead);
     assert_eq!(was_readable.try_recv(), Ok(false));
     assert!(
@@ -249,7 +251,7 @@ fn the_time_of_a_read_is_between_the_last_entry_and_the_next_deadline() {
     let seen = [0, entry_ms + 5, deadline_ms + 5].map(|clock_ms| {
         let read = Read::with_time(|_: &Database, time_ms| time_ms);
         let (reply, job) = node.read_limiter.read(read, node.group.view.now.instant);
-        let mut reads = ConfirmedReads::new(LogIndex::ZERO, None, Vec::from_iter(job));
+        let mut reads = ConfirmedReads::new(LogIndex::ZERO, None, job.into_iter().collect());
         reads.log_time_ms = clock_ms;
         node.applier.handle(ToDelivery::Reads(reads));
         into_receiver(reply).try_recv().unwrap().unwrap().value

@@ -36,11 +36,13 @@ fn a_restart_after_any_transaction_keeps_all_commands_and_timers() {
                 single.commit(b"x");
             }
             assert!(rounds < 3 || single.node.last_snapshot().is_some());
+
             let disk = single.crash();
             let expected = database.lock().current.clone();
             if loses_power {
                 database.lose_power();
             }
+
             let mut single = SingleNode::start(config(), disk, database.clone()).unwrap();
             single.run_for(Duration::from_secs(2));
             let found = database.lock().current.clone();
@@ -174,8 +176,9 @@ fn the_records_in_a_first_state_are_replaced_durably() {
     let first = earlier
         .node
         .reader
-        .read(LogIndex(1), LogIndex(1), usize::MAX);
-    let first = first.unwrap().remove(0);
+        .read(LogIndex(1), LogIndex(1), usize::MAX)
+        .unwrap()
+        .remove(0);
     let database = Database::default();
     let mut replica = Replica::new(Some(Box::new(database.clone())));
     database.replace(source.lock().current.clone());
@@ -217,9 +220,11 @@ fn an_older_snapshot_does_not_replace_the_state() {
 #[test]
 fn a_checkpoint_needs_a_later_transaction() {
     let _runtime = enter_runtime();
-    let library = 0;
-    let machine = 9;
-    let unsupported = Versions { library, machine }.to_switch(0);
+    let unsupported = Versions {
+        library: 0,
+        machine: 9,
+    }
+    .to_switch(0);
     let is_captured = [command_at(0), unsupported].map(|data| {
         let (mut single, _) = SingleNode::with_database(config(), 1);
         let commit = commit_after(&single, data);

@@ -84,7 +84,11 @@ impl SingleNode {
                 None => return,
             }
         }
-        let pending = Vec::from_iter(Work::ALL.into_iter().filter(|work| self.node.has(*work)));
+
+        let pending: Vec<_> = Work::ALL
+            .into_iter()
+            .filter(|work| self.node.has(*work))
+            .collect();
         panic!("the work does not end: {pending:?}");
     }
 

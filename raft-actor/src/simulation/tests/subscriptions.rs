@@ -94,6 +94,7 @@ fn on_a_small_disk_a_cursor_keeps_its_entries_through_several_snapshots() {
     single.node.group.view.space =
         Arc::new(crate::group::space::SpaceMonitor::with_log_room(90 << 20));
     *raft_net::lock(&single.node.group.memory.cursors) = vec![cursor];
+
     for _ in 0..2 {
         for _ in 0..10 {
             single.commit(UNIT);

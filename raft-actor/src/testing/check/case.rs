@@ -45,8 +45,10 @@ pub(super) enum Step {
 pub(super) fn find_variants<C>(draw: impl Fn(&mut Rng) -> C) -> Vec<Discriminant<C>> {
     let mut rng = Rng::with_seed(0);
     let mut seen = HashSet::new();
-    let variants = (0..MAX_DRAWS).map(|_| discriminant(&draw(&mut rng)));
-    variants.filter(|variant| seen.insert(*variant)).collect()
+    (0..MAX_DRAWS)
+        .map(|_| discriminant(&draw(&mut rng)))
+        .filter(|variant| seen.insert(*variant))
+        .collect()
 }
 
 /// Creates the list for `seed`. With an odd seed, all variants are equally likely, so that rare commands occur in the
@@ -64,6 +66,7 @@ pub(super) fn generate<C>(
             .find(|it| wanted.is_none_or(|wanted| discriminant(it) == wanted));
         Step::Command(encode(found.unwrap_or_else(|| draw(rng))))
     };
+
     let rng = &mut Rng::with_seed(seed);
     let mut steps = Vec::new();
     let count = rng.usize(1..=MAX_COMMANDS);
@@ -71,13 +74,16 @@ pub(super) fn generate<C>(
         if seed.is_multiple_of(SEEDS_PER_BURST) && number == count / 2 {
             steps.extend((0..BURST_COMMANDS).map(|_| command(rng, Some(seed / SEEDS_PER_BURST))));
         }
+
         let variant = (seed % 2 == 1).then(|| rng.u64(..));
         steps.push(command(rng, variant));
+
         if rng.u8(..4) == 0 {
             let max_ms = MAX_WAITS_MS[rng.usize(..MAX_WAITS_MS.len())];
             steps.push(Step::Wait(rng.u64(1..=max_ms)));
         }
     }
+
     let snapshot = rng.usize(1..=steps.len());
     steps.insert(snapshot, Step::Snapshot);
     steps.insert(rng.usize(..=snapshot), Step::FallBehind);
@@ -88,11 +94,13 @@ pub(super) fn generate<C>(
 /// Returns copies of `steps` from which a range was removed, the shortest copy first. With `tries_singles`, the result
 /// begins with all lists of a single step, which saves waits for the clock.
 pub(super) fn shorter_lists(steps: &[Step], tries_singles: bool) -> Vec<Vec<Step>> {
-    let singles = steps
-        .iter()
-        .filter(|_| tries_singles)
-        .map(|step| vec![step.clone()]);
-    let mut lists: Vec<_> = singles.collect();
+    let mut lists = Vec::new();
+    if tries_singles {
+        for step in steps {
+            lists.push(vec![step.clone()]);
+        }
+    }
+
     let is_marker = |step: &&Step| !matches!(step, Step::Command(_) | Step::Wait(_));
     let mut size = steps.len();
     while size > 0 {
@@ -105,6 +113,7 @@ pub(super) fn shorter_lists(steps: &[Step], tries_singles: bool) -> Vec<Vec<Step
         }
         size /= 2;
     }
+
     lists.retain(|list| list.len() < steps.len());
     lists
 }
@@ -132,10 +141,13 @@ impl Log {
 
     /// Appends a command. Without one, the entry only carries the time, as a leader's entry for a timer does.
     pub(super) fn push_request(&mut self, command: Option<Bytes>) {
-        let session = SessionId(0);
-        let request = command.map_or(Request::Close { session }, |command| Request::Plain {
-            command,
-        });
+        let request = match command {
+            Some(command) => Request::Plain { command },
+            None => Request::Close {
+                session: SessionId(0),
+            },
+        };
+
         let mut data = Vec::new();
         request.encode_into(self.time_ms, &mut data);
         self.push(data.into());
@@ -143,16 +155,23 @@ impl Log {
 
     pub(super) fn push_switch(&mut self, machine: u32) {
         if self.lacks_time_of_day {
-            let library = RECORDS_VERSION;
-            let machine = 0;
-            return self.push(Versions { library, machine }.to_switch(self.time_ms));
+            let versions = Versions {
+                library: RECORDS_VERSION,
+                machine: 0,
+            };
+            self.push(versions.to_switch(self.time_ms));
+            return;
         }
-        let library = LIBRARY_VERSION;
+
+        let versions = Versions {
+            library: LIBRARY_VERSION,
+            machine,
+        };
         let reading = ClockReading {
             log_time_ms: self.time_ms,
             unix_time_ms: START_UNIX_TIME_MS + self.time_ms,
         };
-        self.push(reading.to_switch(Versions { library, machine }));
+        self.push(reading.to_switch(versions));
     }
 
     /// Returns a line for each entry except the first, which sets the versions, and for each event.
@@ -174,16 +193,16 @@ impl Log {
                 Ok((time_ms, _)) => format!("the log time is {time_ms} ms"),
                 Err(_) => "the cluster switches to the new version".to_owned(),
             };
-            lines.extend((number > 1).then(|| format!("entry {number}: {line}")));
-            let events = [
-                (self.behind_at, "a replica falls behind"),
-                (
-                    self.snapshot_at,
-                    "a snapshot is taken, or a database is reopened",
-                ),
-            ];
-            let events = events.into_iter().filter(|(at, _)| *at == Some(number));
-            lines.extend(events.map(|(_, event)| event.to_owned()));
+            if number > 1 {
+                lines.push(format!("entry {number}: {line}"));
+            }
+
+            if self.behind_at == Some(number) {
+                lines.push("a replica falls behind".to_owned());
+            }
+            if self.snapshot_at == Some(number) {
+                lines.push("a snapshot is taken, or a database is reopened".to_owned());
+            }
         }
         lines
     }

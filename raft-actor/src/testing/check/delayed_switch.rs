@@ -13,12 +13,15 @@ use crate::{ApplyError, StateMachine};
 impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     /// Applies `steps` at the versions of a new cluster that has no automatic upgrades.
     pub(super) fn test_without_time(&self, steps: &[Step], log: &mut Log) -> Result<(), Violation> {
-        (log.delays_switch, log.lacks_time_of_day) = (true, true);
-        self.record_into(steps, log, &mut Vec::new()).map_err(|mut it| {
-            it.details += ". That happens in a new cluster with `automatic_upgrade` off, where the version is 0 and \
-                           `unix_time_ms()` is `None`";
-            it
-        })
+        log.delays_switch = true;
+        log.lacks_time_of_day = true;
+
+        let mut result = self.record_into(steps, log, &mut Vec::new());
+        if let Err(violation) = &mut result {
+            violation.details += ". That happens in a new cluster with `automatic_upgrade` off, where the version is 0 and \
+                                  `unix_time_ms()` is `None`";
+        }
+        result
     }
 
     /// Lets clients use the new variants before any switch, and tests what a rollback to `old` would keep.
@@ -32,6 +35,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         let incompatible = Rule::CompatibleBeforeSwitch;
         log.delays_switch = true;
         self.record_into(steps, log, &mut trace)?;
+
         if old.version == self.version {
             // The old release waits at a new variant in the log, but not at one that a snapshot covers.
             let mut replica = start(&self.new_machine)?;
@@ -39,19 +43,21 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
             for new_machine in [&old.new_machine, &self.new_machine] {
                 let snapshot = take_snapshot(&mut replica)?;
                 replica = start(new_machine)?;
-                let failed = |why| {
+                replica.restore(&snapshot).map_err(|why| {
                     incompatible.broken()(format!(
                         "a snapshot cannot be restored after a rollback: {why}"
                     ))
-                };
-                replica.restore(&snapshot).map_err(failed)?;
+                })?;
             }
-            return self.follow(&mut replica, log, &trace, Rule::RollbackKeepsWrites).map_err(|mut it| {
-                it.details += ", once the old release has restored and saved the state. Raise `supported_version`, and \
-                               refuse the new variant with `unknown_command()` until the switch";
-                it
-            });
+
+            let mut result = self.follow(&mut replica, log, &trace, Rule::RollbackKeepsWrites);
+            if let Err(violation) = &mut result {
+                violation.details += ", once the old release has restored and saved the state. Raise `supported_version`, and \
+                                      refuse the new variant with `unknown_command()` until the switch";
+            }
+            return result;
         }
+
         let refusal = Some(Err(ApplyError::unknown_command().into()));
         let mut result = Ok(());
         for (entry, seen) in log.entries[1..].iter().zip(trace.windows(2)) {

@@ -37,10 +37,17 @@ impl<C: DeserializeOwned + Debug> Findings<C> {
         for (position, (entry, seen)) in log.entries.iter().zip(trace).enumerate() {
             let mut record = |attempt, failure: Option<(Rule, String)>| {
                 let known = self.0.iter().position(|(known, _)| *known == attempt);
-                let earlier = known.map(|at| self.0[at].1.as_ref().map_or(0, |it| it.steps.len()));
-                if failure.is_some() && earlier.is_some_and(|steps| steps <= position) {
-                    return;
+                if failure.is_some()
+                    && let Some(at) = known
+                {
+                    match &self.0[at] {
+                        // The attempt has succeeded before.
+                        (_, None) => return,
+                        (_, Some(earlier)) if earlier.steps.len() <= position => return,
+                        _ => {}
+                    }
                 }
+
                 let failure = failure.map(|(rule, details)| CheckFailure {
                     rule,
                     details,
@@ -58,6 +65,7 @@ impl<C: DeserializeOwned + Debug> Findings<C> {
                     format!("it has never succeeded: {problem}"),
                 ))
             };
+
             match &seen.timer_problem {
                 Some(problem @ TimerProblem::Refused(_)) if seen.has_timer_fired => {
                     record(Attempt::OnDeadline, always(problem));
@@ -73,11 +81,14 @@ impl<C: DeserializeOwned + Debug> Findings<C> {
                 _ if seen.has_timer_fired => record(Attempt::OnDeadline, None),
                 _ => {}
             }
-            let (Some(response), Ok((_, Request::Plain { command }))) =
-                (&seen.response, Request::decode_borrowed(&entry.data))
-            else {
+
+            let Some(response) = &seen.response else {
                 continue;
             };
+            let Ok((_, Request::Plain { command })) = Request::decode_borrowed(&entry.data) else {
+                continue;
+            };
+
             match &seen.timer_problem {
                 _ if response.is_err() => {}
                 Some(problem @ TimerProblem::NoDeadline(_)) => {
@@ -86,6 +97,7 @@ impl<C: DeserializeOwned + Debug> Findings<C> {
                 _ if seen.deadline_ms.is_some() => record(Attempt::NextDeadline, None),
                 _ => {}
             }
+
             if let Ok(command) = codec::decode::<C>(command) {
                 let refusal = response.as_ref().err().map(|reason| {
                     let details = format!("every command like {command:?} was refused: {reason}");

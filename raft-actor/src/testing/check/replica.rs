@@ -47,6 +47,7 @@ impl Snapshot {
             last,
             ..SnapshotMeta::default()
         };
+
         call_catching_panic(|| state.write(store.store.snapshots().as_ref(), &meta))?
             .map_err(|error| error.message)?;
         Ok(Self(store, last))
@@ -58,16 +59,14 @@ fn open_store(entries: &[Entry]) -> Result<OpenedStore, String> {
     let mut opened = MemoryDisk::new()
         .open(None)
         .map_err(|error| error.to_string())?;
+
+    let state = HardState {
+        term: Term(1),
+        ..HardState::default()
+    };
     let mut batch = Batch::new();
-    let term = Term(1);
-    batch.push(
-        Some(HardState {
-            term,
-            ..HardState::default()
-        }),
-        None,
-        entries.into(),
-    );
+    batch.push(Some(state), None, entries.into());
+
     opened
         .store
         .write(&batch)
@@ -99,19 +98,18 @@ impl TestReplica {
         let replica = Replica::new(Some(new_machine()));
         let store = open_store(entries)?;
         let mut this = Self { replica, folder };
+
         let recovered = if this.replica.journal.is_some() {
-            let create = || {
-                Folder(
-                    create_temporary_folder()
-                        .expect("cannot create a temporary folder")
-                        .1,
-                )
-            };
-            let Folder(folder) = this.folder.get_or_insert_with(create);
+            let Folder(folder) = this.folder.get_or_insert_with(|| {
+                let (_, path) =
+                    create_temporary_folder().expect("cannot create a temporary folder");
+                Folder(path)
+            });
             this.replica.recover_database(&store, Some(folder))
         } else {
             this.replica.recover(&store)
         };
+
         match recovered {
             Ok(()) => Ok(this),
             Err(RecoverError::MachineStorage(reason) | RecoverError::Snapshot { reason, .. }) => {
@@ -141,10 +139,13 @@ impl TestReplica {
                         _ => None,
                     });
                 }
-                (end != End::Lose)
-                    .then_some(())
-                    .ok_or(NodeFailure::PartStopped("the test"))
+
+                if end == End::Lose {
+                    return Err(NodeFailure::PartStopped("the test"));
+                }
+                Ok(())
             });
+
         match applied {
             Ok(()) | Err(NodeFailure::PartStopped(_)) => Ok(responses),
             Err(failure) => Err(failure.to_string()),

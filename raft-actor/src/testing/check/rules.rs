@@ -48,7 +48,11 @@ impl Rule {
     }
 
     fn ensure(self, holds: bool, details: impl FnOnce() -> String) -> Result<(), Violation> {
-        holds.then_some(()).ok_or_else(|| self.broken()(details()))
+        if holds {
+            Ok(())
+        } else {
+            Err(self.broken()(details()))
+        }
     }
 }
 
@@ -83,32 +87,38 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         let mut replica = start(&self.new_machine)?;
         let mut old = self.old.as_ref();
         log.push_switch(old.map_or(self.version, |old| old.version));
-        old = old.filter(|_| !log.delays_switch);
+        if log.delays_switch {
+            old = None;
+        }
         self.observe(&mut replica, log, trace)?;
+
         for step in steps {
             let due_ms = replica.replica.progress().timer_due_ms;
             match step {
                 Step::Command(command) => {
-                    let mut forms = old.map_or(vec![command.clone()], |old| old.forms_of(command));
+                    let mut forms = match old {
+                        Some(old) => old.forms_of(command),
+                        None => vec![command.clone()],
+                    };
                     let Some(command) = forms.pop() else { continue };
+
                     // A timer gets its own entry, so that its changes are not attributed to a refused command.
                     if due_ms.is_some_and(|due_ms| due_ms <= log.time_ms) {
                         log.push_request(None);
                         self.observe(&mut replica, log, trace)?;
                     }
+
                     if let Some(converted) = forms.pop() {
                         log.push_request(Some(converted));
                         self.observe(&mut replica, log, trace)?;
-                        if replica
-                            .replica
-                            .progress()
-                            .timer_due_ms
-                            .is_some_and(|due_ms| due_ms <= log.time_ms)
-                        {
+
+                        let due_ms = replica.replica.progress().timer_due_ms;
+                        if due_ms.is_some_and(|due_ms| due_ms <= log.time_ms) {
                             log.push_request(None);
                             self.observe(&mut replica, log, trace)?;
                         }
                     }
+
                     log.push_request(Some(command));
                 }
                 Step::Wait(ms) => {
@@ -122,11 +132,13 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 Step::FallBehind => log.behind_at = Some(trace.len()),
                 Step::Snapshot => log.snapshot_at = Some(trace.len()),
                 Step::Switch if old.is_some_and(|old| old.version <= self.version) => {
-                    (old, log.switch_at) = (None, Some(trace.len()));
+                    old = None;
+                    log.switch_at = Some(trace.len());
                     log.push_switch(self.version);
                 }
                 Step::Switch => {}
             }
+
             self.observe(&mut replica, log, trace)?;
         }
         Ok(())
@@ -144,26 +156,29 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         if new.is_empty() {
             return Ok(());
         }
+
         let response = replica
             .apply(new, End::Commit)
             .map_err(Rule::NoFailure.broken())?
             .remove(0);
         let view = inspect(replica, &self.view)?;
-        if let (Some(Err(reason)), Some(Observation { view: before, .. })) =
-            (&response, trace.last())
+
+        if let Some(Err(reason)) = &response
+            && let Some(Observation { view: before, .. }) = trace.last()
         {
             Rule::RefusalChangesNothing.ensure(is_same(&view, before), || {
                 format!("entry {entry} was refused ({reason}), but changed the view from {before:?} to {view:?}")
             })?;
         }
+
         for (invariant, number) in self.invariants.iter().zip(1..) {
-            let details = || {
+            Rule::Invariant.ensure(inspect(replica, invariant)?, || {
                 format!(
                     "invariant {number} does not hold after entry {entry}; the view is {view:?}"
                 )
-            };
-            Rule::Invariant.ensure(inspect(replica, invariant)?, details)?;
+            })?;
         }
+
         let deadline_ms = replica.replica.progress().timer_due_ms;
         let has_timer_fired = replica.replica.ledger.has_timer_fired(new[0].id.index);
         // Comparing views can be slow, so they are compared only where it matters.
@@ -171,6 +186,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
             && trace
                 .last()
                 .is_some_and(|before| !is_same(&view, &before.view));
+
         trace.push(Observation {
             has_view_changed,
             has_timer_fired,
@@ -189,27 +205,35 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         trace: &Trace<V>,
         wanted: Option<Rule>,
     ) -> Result<(), Violation> {
-        let compare = || match wanted {
-            Some(Rule::Deterministic | Rule::RefusalChangesNothing | Rule::Invariant) => Ok(()),
-            Some(Rule::TransactionReadsOwnWrites | Rule::TransactionHasAllChanges) => self
-                .test_transactions(log, trace)
-                .and_then(|()| self.test_restart_after_each_entry(log, trace)),
-            Some(Rule::CompatibleBeforeSwitch) => self.test_upgrade(log, trace),
-            _ => self
-                .test_transactions(log, trace)
-                .and_then(|()| self.test_snapshots(log, trace))
-                .and_then(|()| self.test_restart_after_each_entry(log, trace))
-                .and_then(|()| self.test_upgrade(log, trace)),
+        let compare = || -> Result<(), Violation> {
+            match wanted {
+                Some(Rule::Deterministic | Rule::RefusalChangesNothing | Rule::Invariant) => Ok(()),
+                Some(Rule::TransactionReadsOwnWrites | Rule::TransactionHasAllChanges) => {
+                    self.test_transactions(log, trace)?;
+                    self.test_restart_after_each_entry(log, trace)
+                }
+                Some(Rule::CompatibleBeforeSwitch) => self.test_upgrade(log, trace),
+                _ => {
+                    self.test_transactions(log, trace)?;
+                    self.test_snapshots(log, trace)?;
+                    self.test_restart_after_each_entry(log, trace)?;
+                    self.test_upgrade(log, trace)
+                }
+            }
         };
         let result = compare();
+
         // Varying results also break the other rules, and are then the real cause.
         let is_first_failure = result.is_err() && wanted.is_none();
         if is_first_failure || wanted == Some(Rule::Deterministic) {
             // Shortening a long list would take minutes with all repetitions.
             let is_costly = wanted.is_some() && trace.len() > MAX_COMMANDS;
-            (0..if is_costly { 1 } else { REPETITIONS })
-                .try_for_each(|_| self.repeat(log, trace))?;
+            let repetitions = if is_costly { 1 } else { REPETITIONS };
+            for _ in 0..repetitions {
+                self.repeat(log, trace)?;
+            }
         }
+
         if is_first_failure && compare().is_ok() {
             return result.map_err(|violation| Rule::Deterministic.broken()(violation.details));
         }
@@ -218,12 +242,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
 
     /// Applies the log to a new replica.
     pub(super) fn repeat(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
-        self.follow(
-            &mut start(&self.new_machine)?,
-            log,
-            trace,
-            Rule::Deterministic,
-        )
+        let mut replica = start(&self.new_machine)?;
+        self.follow(&mut replica, log, trace, Rule::Deterministic)
     }
 
     fn test_snapshots(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
@@ -231,6 +251,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         let mut source = start(&self.new_machine)?;
         self.follow(&mut source, log, &trace[..at], Rule::Deterministic)?;
         let snapshot = take_snapshot(&mut source)?;
+
         let captured = source.capture().map_err(Rule::NoFailure.broken())?;
         let (applying, applied) = mpsc::channel::<()>();
         let writer = thread::spawn(move || {
@@ -239,11 +260,13 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         });
         let followed = self.follow(&mut source, log, trace, Rule::Deterministic);
         drop(applying);
+
         let late = writer
             .join()
             .unwrap_or_else(|_| Err("the snapshot's writer panicked".to_owned()));
         followed?;
         let late = late.map_err(Rule::SnapshotIsIsolated.broken())?;
+
         for (snapshot, applied, rule) in [
             (&snapshot, None, Rule::SnapshotIsComplete),
             (&late, None, Rule::SnapshotIsIsolated),
@@ -267,19 +290,22 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     fn test_restart_after_each_entry(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
         let mut replica = start(&self.new_machine)?;
         let is_database = replica.replica.journal.is_some();
-        let (rule, max_entries) = match is_database {
-            true => (Rule::TransactionHasAllChanges, MAX_REOPENINGS),
-            false => (Rule::SnapshotIsComplete, MAX_RESTORES),
+        let (rule, max_entries) = if is_database {
+            (Rule::TransactionHasAllChanges, MAX_REOPENINGS)
+        } else {
+            (Rule::SnapshotIsComplete, MAX_RESTORES)
         };
         if trace.len() > max_entries {
             return Ok(());
         }
+
         for end in 1..=trace.len() {
             self.follow(&mut replica, log, &trace[..end], rule)
                 .map_err(|mut violation| {
                     violation.details += ", if the replica restarts after each entry";
                     violation
                 })?;
+
             if is_database {
                 replica = replica
                     .reopen(&self.new_machine, &log.entries)
@@ -298,6 +324,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         if replica.replica.journal.is_none() {
             return Ok(());
         }
+
         let (committed, lost) = log.entries.split_at(log.snapshot_at.unwrap_or(trace.len()));
         let rule = Rule::TransactionReadsOwnWrites;
         let responses = replica.apply(committed, End::Sync).map_err(rule.broken())?;
@@ -305,6 +332,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
             Self::compare_response(response.as_ref(), position, trace, rule)?;
         }
         self.compare_state(&replica, trace, rule)?;
+
         let rule = Rule::TransactionHasAllChanges;
         let responses = replica.apply(lost, End::Lose).map_err(rule.broken())?;
         for (position, response) in (committed.len()..).zip(&responses) {
@@ -315,6 +343,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 Rule::TransactionReadsOwnWrites,
             )?;
         }
+
         let mut replica = replica
             .reopen(&self.new_machine, &log.entries)
             .map_err(rule.broken())?;
@@ -327,20 +356,25 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     }
 
     fn test_upgrade(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
-        let (Some(old), rule) = (&self.old, Rule::CompatibleBeforeSwitch) else {
+        let Some(old) = &self.old else {
             return Ok(());
         };
+
+        let rule = Rule::CompatibleBeforeSwitch;
         let switch = log.switch_at.unwrap_or(trace.len());
         let at = log.snapshot_at.map_or(switch, |at| at.min(switch));
+
         let mut new = start(&self.new_machine)?;
         let mut undisturbed = start(&old.new_machine)?;
         self.follow(&mut new, log, &trace[..at], Rule::Deterministic)?;
         self.follow(&mut undisturbed, log, &trace[..switch], rule)?;
+
         let mut restored = start(&old.new_machine)?;
         restored
             .restore(&take_snapshot(&mut new)?)
             .map_err(rule.broken())?;
         self.follow(&mut restored, log, &trace[..switch], rule)?;
+
         // The old release has no view, so its state is compared after an upgrade.
         for mut replica in [undisturbed, restored] {
             let mut upgraded = start(&self.new_machine)?;
@@ -362,13 +396,10 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     ) -> Result<(), Violation> {
         self.compare_state(replica, trace, rule)?;
         for position in replica.position()..trace.len() {
-            let responses = replica.apply(&log.entries[position..=position], End::Commit);
-            Self::compare_response(
-                responses.map_err(rule.broken())?[0].as_ref(),
-                position,
-                trace,
-                rule,
-            )?;
+            let responses = replica
+                .apply(&log.entries[position..=position], End::Commit)
+                .map_err(rule.broken())?;
+            Self::compare_response(responses[0].as_ref(), position, trace, rule)?;
             self.compare_state(replica, trace, rule)?;
         }
         Ok(())
@@ -383,11 +414,14 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         let expected = trace[position].response.as_ref();
         rule.ensure(found == expected, || {
             let describe = |response: Option<&MachineResponse>| match response {
-                Some(Ok(bytes)) => codec::decode::<M::Response>(bytes)
-                    .map_or(format!("{bytes:?}"), |it| format!("{it:?}")),
+                Some(Ok(bytes)) => match codec::decode::<M::Response>(bytes) {
+                    Ok(response) => format!("{response:?}"),
+                    Err(_) => format!("{bytes:?}"),
+                },
                 Some(Err(reason)) => format!("a refusal ({reason})"),
                 None => "missing".to_owned(),
             };
+
             let entry = position + 1;
             let found = describe(found);
             let expected = describe(expected);
@@ -413,6 +447,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         else {
             return Ok(());
         };
+
         let found = replica.replica.progress().timer_due_ms;
         let timer_rule = if rule == Rule::SnapshotIsComplete {
             Rule::SnapshotKeepsTimers
@@ -424,6 +459,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 "after entry {entry}, the next deadline is {found:?} instead of {deadline_ms:?}"
             )
         })?;
+
         if replica.replica.read_state().machine::<M>().is_none() {
             return Ok(());
         }
@@ -439,11 +475,12 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
 pub(super) fn is_same<V: PartialEq + Debug>(first: &V, second: &V) -> bool {
     let has_nan = |view: &V| view.ne(view);
     let sorted_lines = |view: &V| {
-        let mut lines = Vec::from_iter(format!("{view:#?}").lines().map(String::from));
+        let mut lines: Vec<_> = format!("{view:#?}").lines().map(String::from).collect();
         lines.sort_unstable();
         lines
     };
-    first == second || has_nan(first) && sorted_lines(first) == sorted_lines(second)
+
+    first == second || (has_nan(first) && sorted_lines(first) == sorted_lines(second))
 }
 
 pub(super) fn start(new_machine: &NewMachine<'_>) -> Result<TestReplica, Violation> {
@@ -456,12 +493,9 @@ pub(super) fn take_snapshot(replica: &mut TestReplica) -> Result<Snapshot, Viola
 }
 
 fn inspect<M: 'static, T>(replica: &TestReplica, get: &Getter<'_, M, T>) -> Result<T, Violation> {
-    let value = call_catching_panic(|| {
-        get(replica
-            .replica
-            .read_state()
-            .machine()
-            .expect("the replica has this type"))
-    });
-    value.map_err(|why| Rule::NoFailure.broken()(format!("the view or an invariant {why}")))
+    call_catching_panic(|| {
+        let state = replica.replica.read_state();
+        get(state.machine().expect("the replica has this type"))
+    })
+    .map_err(|why| Rule::NoFailure.broken()(format!("the view or an invariant {why}")))
 }

@@ -54,7 +54,8 @@ fn extract(sources: &[&TempDir], before_ms: Option<u64>, counter: Counter) -> Re
 
 #[test]
 fn the_order_of_the_sources_does_not_change_the_state() {
-    let (short, long) = (folder_of(&log(0)[..4], 0, 0), folder_of(&log(0), 0, 0));
+    let short = folder_of(&log(0)[..4], 0, 0);
+    let long = folder_of(&log(0), 0, 0);
     for sources in [[&short, &long], [&long, &short]] {
         for (before_ms, count) in [(None, 9), (Some(6000), 5), (Some(6001), 6)] {
             assert_eq!(extract(&sources, before_ms, Counter::default()), Ok(count));
@@ -64,7 +65,8 @@ fn the_order_of_the_sources_does_not_change_the_state() {
 
 #[test]
 fn a_time_that_the_sources_do_not_locate_is_refused() {
-    let (old, new) = (folder_of(&log(0)[..3], 0, 0), folder_of(&log(0), 7, 7));
+    let old = folder_of(&log(0)[..3], 0, 0);
+    let new = folder_of(&log(0), 7, 7);
     let why = extract(&[&old, &new], Some(4000), Counter::default()).unwrap_err();
     assert!(why.contains("between the entries 3 and 8"), "{why}");
 
@@ -153,7 +155,8 @@ fn a_state_machine_with_its_own_storage_is_not_touched() {
 
 #[test]
 fn a_state_is_not_written_beside_an_old_wal() {
-    let (folder, target) = (folder_of(&log(0), 0, 0), tempfile::tempdir().unwrap());
+    let folder = folder_of(&log(0), 0, 0);
+    let target = tempfile::tempdir().unwrap();
     fs::write(target.path().join("state-wal"), "").unwrap();
     let written =
         Extraction::new(folder.path()).write(Counter::default(), target.path().join("state"));
@@ -162,7 +165,8 @@ fn a_state_is_not_written_beside_an_old_wal() {
 
 #[test]
 fn a_failed_write_of_the_last_bytes_is_an_error() {
-    let (folder, target) = (folder_of(&log(0), 0, 0), tempfile::tempdir().unwrap());
+    let folder = folder_of(&log(0), 0, 0);
+    let target = tempfile::tempdir().unwrap();
     let file = target.path().join("state");
     fs::write(&file, "").unwrap();
     let scratch = target.path().join("node");

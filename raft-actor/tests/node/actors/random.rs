@@ -47,9 +47,10 @@ impl Client {
             .subscribing(node, self.subscribe);
         worker.mailbox = rng.choice([1, 2, 16, 0]).unwrap();
         let arbiter = rng.choice(arbiters).unwrap();
-        let worker = match self.has_cursor && rng.bool() {
-            true => Supervisor::start_in_arbiter(arbiter, |_| worker),
-            false => Worker::start_in_arbiter(arbiter, |_| worker),
+        let worker = if self.has_cursor && rng.bool() {
+            Supervisor::start_in_arbiter(arbiter, |_| worker)
+        } else {
+            Worker::start_in_arbiter(arbiter, |_| worker)
         };
         self.mailboxes.push(worker.downgrade().recipient());
         self.worker = Some(worker);
@@ -88,13 +89,17 @@ async fn run(seed: u64, arbiters: &[ArbiterHandle]) {
         1 => Cluster::without_sockets(1).start(),
         _ => Cluster::without_sockets(1).machine(|_| Delay(0)).start(),
     };
-    let mut clients = Vec::from_iter((0..).zip(SUBSCRIPTIONS).map(|(number, subscribe)| Client {
-        subscribe,
-        has_cursor: number > 0,
-        record: Record::default(),
-        worker: None,
-        mailboxes: Vec::new(),
-    }));
+    let mut clients: Vec<_> = (0..)
+        .zip(SUBSCRIPTIONS)
+        .map(|(number, subscribe)| Client {
+            subscribe,
+            has_cursor: number > 0,
+            record: Record::default(),
+            worker: None,
+            mailboxes: Vec::new(),
+        })
+        .collect();
+
     let mut count = 0;
     for _ in 0..12 {
         let numbers = count..count + rng.choice([1, 5, 30, 100]).unwrap();
@@ -107,8 +112,10 @@ async fn run(seed: u64, arbiters: &[ArbiterHandle]) {
             let fault = (rng.u64(numbers.clone()), rng.choice(faults).unwrap());
             client.record.get().faults.extend([fault]);
         }
+
         commit(&cluster[1], numbers).await;
         sleep(Duration::from_millis(rng.u64(..20))).await;
+
         let client = rng.choice(&clients).unwrap();
         match rng.u8(..8) {
             0 => cluster.restart(1).await,
@@ -126,21 +133,24 @@ async fn run(seed: u64, arbiters: &[ArbiterHandle]) {
             _ => {}
         }
     }
+
     for client in &mut clients {
         wait_until("all events", async || {
             client
                 .keep_running(&cluster[1], arbiters, rng.u64(..))
                 .await;
             assert_eq!(client.record.get().violations, [""; 0]);
-            match client.has_cursor {
-                true => client.record.has_finished(count),
-                false => client.record.get().received.contains(&(count - 1)),
+            if client.has_cursor {
+                client.record.has_finished(count)
+            } else {
+                client.record.get().received.contains(&(count - 1))
             }
         })
         .await;
         client.retire().await;
         assert_eq!(client.record.get().violations, [""; 0]);
     }
+
     for mailbox in clients.iter().flat_map(|client| &client.mailboxes) {
         wait_until("a mailbox to be freed", async || {
             mailbox.upgrade().is_none()

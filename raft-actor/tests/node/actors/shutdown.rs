@@ -45,8 +45,10 @@ async fn a_shutdown_does_not_wait_for_other_streams() {
 
 #[actix::test]
 async fn a_follower_delivers_its_own_commands_before_it_stops() {
-    let cluster = Cluster::without_sockets(3).machine(|id| Delay(if id == 2 { 10 } else { 0 }));
-    let cluster = cluster.start_stable(NEVER).await;
+    let cluster = Cluster::without_sockets(3)
+        .machine(|id| Delay(if id == 2 { 10 } else { 0 }))
+        .start_stable(NEVER)
+        .await;
     let record = Record::default();
     cluster[2]
         .ask_ok(from_start(&record.worker(Kind::Sync).start()))

@@ -71,14 +71,18 @@ impl<const MISTAKE: u8> SimpleStateMachine for New<MISTAKE> {
 
 fn run<const MISTAKE: u8>(is_strict: bool) -> Result<(), CheckFailure> {
     super::fix_seeds();
-    let draw = |rng: &mut Rng| match rng.bool() {
-        true => Command::Add,
-        false => Command::Tag(7),
+    let draw = |rng: &mut Rng| {
+        if rng.bool() {
+            Command::Add
+        } else {
+            Command::Tag(7)
+        }
     };
     let check = check(New::<MISTAKE>::default, draw, |it| {
         (it.count, it.tags.clone())
-    });
-    let check = check.upgrade_from(Old::default).seeds(20);
+    })
+    .upgrade_from(Old::default)
+    .seeds(20);
     if is_strict { check.strict() } else { check }.try_run()
 }
 
@@ -108,11 +112,16 @@ fn other_findings_are_warnings() {
         run::<REFUSES_DIFFERENTLY>(true).unwrap();
         return run::<UNWRAPS_TIME>(true).unwrap();
     }
-    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-    let child = child.arg("other_findings_are_warnings").env(IS_CHILD, "1");
-    let output = child.output().unwrap();
+    let output = std::process::Command::new(std::env::current_exe().unwrap())
+        .arg("other_findings_are_warnings")
+        .env(IS_CHILD, "1")
+        .output()
+        .unwrap();
     let text = String::from_utf8_lossy(&output.stderr);
-    let warnings = Vec::from_iter(text.lines().filter(|it| it.starts_with("warning")));
+    let warnings: Vec<_> = text
+        .lines()
+        .filter(|line| line.starts_with("warning"))
+        .collect();
     assert!(output.status.success() && warnings.len() == 3, "{output:?}");
     let expected = [
         "must not lose an acknowledged write",

@@ -68,6 +68,7 @@ impl<const MISTAKE: u8> SimpleStateMachine for Cache<MISTAKE> {
                     };
                     self.values.remove(&key.unwrap());
                 }
+
                 self.values.insert(self.next, f64::NAN);
                 self.next += 1;
             }

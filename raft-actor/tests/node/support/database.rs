@@ -78,10 +78,10 @@ impl Probe {
         if self.calls().damaged_in == method {
             return Err(raft_actor::damaged_database("a wrong checksum").into());
         }
-        match self.calls().fails_in == method {
-            true => Err(format!("no space left in {method}").into()),
-            false => Ok(()),
+        if self.calls().fails_in == method {
+            return Err(format!("no space left in {method}").into());
         }
+        Ok(())
     }
 }
 
@@ -179,7 +179,8 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
     }
 
     fn on_deadline((_, account): &mut Self::Transaction<'_>, _: EntryContext) -> Result<(), Fatal> {
-        (account.sum, account.deadline) = (account.sum + 1000, None);
+        account.sum += 1000;
+        account.deadline = None;
         Ok(())
     }
 

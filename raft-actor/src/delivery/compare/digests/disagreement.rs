@@ -53,20 +53,25 @@ impl DigestDisagreement {
         agreed: Option<LogIndex>,
         differ: Option<(LogIndex, bool)>,
     ) -> Option<(LogIndex, LogIndex)> {
-        if let Some(index) = agreed.filter(|index| *index > self.last_agreed_index) {
+        if let Some(index) = agreed
+            && index > self.last_agreed_index
+        {
             self.last_agreed_index = index;
             if self.logged_warning.take().is_some() {
                 self.replicas_differ.set_count(self.is_tied.into());
                 tracing::info!(%index, "a majority of the replicas agrees again");
             }
         }
+
         let Some((index, decided)) = differ else {
             self.differ_since = None;
             return None;
         };
+
         let was_known = self.logged_warning.is_some();
         self.record_difference(index, decided, now);
-        (!was_known && self.logged_warning.is_some()).then_some((self.last_agreed_index, index))
+        let is_new = !was_known && self.logged_warning.is_some();
+        is_new.then_some((self.last_agreed_index, index))
     }
 
     fn record_difference(&mut self, index: LogIndex, decided: bool, now: Instant) {
@@ -74,11 +79,11 @@ impl DigestDisagreement {
         if !decided && now.saturating_duration_since(since) < OFFLINE_TIMEOUT {
             return;
         }
+
         match &mut self.logged_warning {
             None => {
-                let agreed = self.last_agreed_index;
                 let warning = HealthWarning::ReplicasDiffer {
-                    agreed,
+                    agreed: self.last_agreed_index,
                     index,
                     is_in_minority: false,
                 };
@@ -101,15 +106,16 @@ impl DigestDisagreement {
     }
 
     pub(super) fn warning(&self) -> Option<HealthWarning> {
-        self.logged_warning
-            .filter(|_| !self.is_tied)
-            .map(|(warning, _)| warning)
+        if self.is_tied {
+            return None;
+        }
+        self.logged_warning.map(|(warning, _)| warning)
     }
 
     pub(super) fn set_tied(&mut self, is_tied: bool) {
         self.is_tied = is_tied;
-        self.replicas_differ
-            .set_count((is_tied || self.logged_warning.is_some()).into());
+        let differ = is_tied || self.logged_warning.is_some();
+        self.replicas_differ.set_count(differ.into());
     }
 }
 
@@ -120,11 +126,9 @@ mod tests {
     use super::*;
 
     fn replicas_differ_warning(agreed: u64, index: u64) -> Option<HealthWarning> {
-        let agreed = LogIndex(agreed);
-        let index = LogIndex(index);
         Some(HealthWarning::ReplicasDiffer {
-            agreed,
-            index,
+            agreed: LogIndex(agreed),
+            index: LogIndex(index),
             is_in_minority: false,
         })
     }
@@ -137,6 +141,7 @@ mod tests {
         disagreement.record_difference(LogIndex(9), true, start);
         let reported =
             |disagreement: &DigestDisagreement| disagreement.logged_warning.as_ref().unwrap().1;
+
         // Simulate ten digest comparisons per second.
         for tenths in 1..36_000 {
             let now = start + Duration::from_millis(100 * tenths);
@@ -144,9 +149,11 @@ mod tests {
             disagreement.record_difference(LogIndex(9 + tenths), true, now);
             assert_eq!(reported(&disagreement), start);
         }
+
         disagreement.record_difference(LogIndex(99_999), true, start + REMINDER_INTERVAL);
         assert_eq!(reported(&disagreement), start + REMINDER_INTERVAL);
         assert_eq!(disagreement.warning(), replicas_differ_warning(7, 9));
+
         disagreement.record_comparison(start, Some(LogIndex(100_000)), None);
         assert_eq!(disagreement.warning(), None);
     }
@@ -158,6 +165,7 @@ mod tests {
         disagreement.record_difference(LogIndex(8), false, start);
         disagreement.record_difference(LogIndex(8), false, start + OFFLINE_TIMEOUT / 2);
         assert_eq!(disagreement.warning(), None);
+
         disagreement.record_difference(LogIndex(8), false, start + OFFLINE_TIMEOUT);
         assert_eq!(disagreement.warning(), replicas_differ_warning(0, 8));
     }

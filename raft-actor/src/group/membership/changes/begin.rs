@@ -20,13 +20,17 @@ type BeginResult = Result<bool, MembershipError>;
 impl<P: Ports> Group<P> {
     /// Begins or ends the first request of the queue. Returns `false` if there is none, or if it has to wait.
     pub(crate) fn begin_first_request(&mut self) -> bool {
-        let (Some(first), Some(raft)) = (self.changes.queue.front(), self.view.raft()) else {
+        let Some(first) = self.changes.queue.front() else {
+            return false;
+        };
+        let Some(raft) = self.view.raft() else {
             return false;
         };
         let is_changing = raft.change_is_under_way() || raft.configuration().is_joint();
         if is_changing || self.changes.in_progress.is_some() || !self.view.leads() {
             return false;
         }
+
         let forced = matches!(first.action, Action::Change { forced: true, .. });
         let skip_handover = first.skip_handover;
         let result = match &first.action {
@@ -41,10 +45,14 @@ impl<P: Ports> Group<P> {
                 })
                 .and_then(|steps| self.begin_change(steps, forced, skip_handover)),
         };
-        result.unwrap_or_else(|error| {
-            self.changes.end_first_request(Err(error.into()));
-            true
-        })
+
+        match result {
+            Ok(has_progressed) => has_progressed,
+            Err(error) => {
+                self.changes.end_first_request(Err(error.into()));
+                true
+            }
+        }
     }
 
     /// Begins a change. With `skip_handover`, this leader gives up its vote without transferring the leadership first.
@@ -60,6 +68,7 @@ impl<P: Ports> Group<P> {
             return Ok(false);
         };
         let current = raft.configuration();
+
         // A learner replaces a voter that is removed, but a new leader does not know yet which learners are up to date.
         let learners_unknown =
             !view.knows_peer_health() && current.joining.iter().any(|id| !raft.has_caught_up(*id));
@@ -76,17 +85,22 @@ impl<P: Ports> Group<P> {
             }
             target => target?,
         };
+
         if target == *current {
             // The configuration does not change, so no log entry is needed. Raft must still record that a learner is to
             // be promoted.
             let answer = self.step(Input::ChangeMembership(change));
-            let (Some(Proposed::Appended { .. }), Some(raft)) = (answer, self.view.raft()) else {
+            if !matches!(answer, Some(Proposed::Appended { .. })) {
+                return Ok(false);
+            }
+            let Some(raft) = self.view.raft() else {
                 return Ok(false);
             };
             self.changes
                 .end_first_request(Ok(change_response(None, &target, raft)));
             return Ok(true);
         }
+
         let status = raft.status();
         let is_healthy = |id| view.unhealthy_reason(id, &status).is_none();
         if !forced && let Some(error) = healthy_majority_error(current, &target, is_healthy) {
@@ -96,6 +110,7 @@ impl<P: Ports> Group<P> {
             tracing::warn!("refused to change the membership to {target}: {error}");
             return Err(error);
         }
+
         let loses_vote = current.votes(view.id) && !target.voters.contains(&view.id);
         if loses_vote
             && !skip_handover
@@ -103,6 +118,7 @@ impl<P: Ports> Group<P> {
         {
             return Ok(self.transfer_before_change(to));
         }
+
         let removes = current.members().iter().any(|id| !target.contains(*id));
         match self.step(Input::ChangeMembership(change)) {
             Some(Proposed::Appended {
@@ -111,6 +127,7 @@ impl<P: Ports> Group<P> {
                 if removes {
                     self.view.config.steps.reach(Step::LeaveAppended);
                 }
+
                 let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
                 self.changes.in_progress = origin.map(|origin| InProgress::Change {
                     origin,
@@ -147,21 +164,25 @@ impl<P: Ports> Group<P> {
         let Some(raft) = view.raft() else {
             return Ok(false);
         };
+
         let voters = &raft.configuration().voters;
         let may_wait = voters.len() > 1 && view.now.instant < since + view.offline_timeout();
         let wait_or_fail = |error| if may_wait { Ok(false) } else { Err(error) };
         let Some(to) = to.or_else(|| view.best_successor(raft, |_| true)) else {
             return wait_or_fail(MembershipError::NoCandidate);
         };
+
         if to == view.id {
             self.changes
                 .end_first_request(Ok(Response::Transferred(to)));
             return Ok(true);
         }
+
         let is_connected = view.peers.get(&to).is_some_and(|peer| peer.connected);
         if voters.contains(&to) && is_connected && !view.can_serve(to) {
             return wait_or_fail(MembershipError::NotTransferred { to });
         }
+
         match self.step(Input::TransferLeadership { to: Some(to) }) {
             None => {
                 let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
@@ -185,6 +206,7 @@ pub(crate) fn healthy_majority_error(
     if target.voters == current.voters && target.voters_outgoing == current.voters_outgoing {
         return None;
     }
+
     for voters in [&target.voters, &target.voters_outgoing] {
         let voters: Vec<NodeId> = voters.iter().copied().collect();
         let mut healthy = voters.clone();
@@ -203,13 +225,16 @@ fn replace_only_voter(raft: &Raft) -> Result<Option<Change>, MembershipError> {
         tracing::info!(peer = %id, "node {id} becomes a voter, because the only voter is about to leave");
         return Ok(Some(Change::Simple(vec![MemberChange::AddVoter(id)])));
     }
-    let peers = raft.status().peers;
-    match peers
+
+    let is_catching_up = raft
+        .status()
+        .peers
         .iter()
-        .any(|peer| peer.active && joining.contains(&peer.id))
-    {
-        true => Ok(None),
-        false => Err(MembershipError::LastVoter),
+        .any(|peer| peer.active && joining.contains(&peer.id));
+    if is_catching_up {
+        Ok(None)
+    } else {
+        Err(MembershipError::LastVoter)
     }
 }
 

@@ -101,11 +101,16 @@ impl<P: Ports> Group<P> {
     /// Handles a request from a node that is not a peer, such as a joining node.
     pub(crate) fn handle_inquiry(&mut self, inquiry: Inquiry) {
         let Some(request) = InquiryRequest::decode(&inquiry.data) else {
-            return send_answer(inquiry.reply, Err(unknown_request_refusal()));
+            send_answer(inquiry.reply, Err(unknown_request_refusal()));
+            return;
         };
-        let here_if = |is_here| match is_here {
-            true => InquiryAnswer::confirm(self.view.incarnation),
-            false => InquiryAnswer::NotHere,
+
+        let here_if = |is_here| {
+            if is_here {
+                InquiryAnswer::confirm(self.view.incarnation)
+            } else {
+                InquiryAnswer::NotHere
+            }
         };
         let answer = match request {
             InquiryRequest::Reach(wanted) | InquiryRequest::ReachUpgraded(wanted) => {
@@ -118,8 +123,12 @@ impl<P: Ports> Group<P> {
             }
             InquiryRequest::FindNodes(cluster) => self.member_addresses(message::cluster(&cluster)),
             InquiryRequest::Survey(asker) => self.answer_survey(asker.incarnation()),
-            InquiryRequest::Join(request) => return self.handle_join_request(request, inquiry),
+            InquiryRequest::Join(request) => {
+                self.handle_join_request(request, inquiry);
+                return;
+            }
         };
+
         let answer = answer.encode_with_name(&self.view.config.cluster_name);
         // Sending fails only if the other node has stopped waiting.
         let _ = inquiry.reply.send(Ok(answer));
@@ -131,6 +140,7 @@ impl<P: Ports> Group<P> {
             let why = "it is shutting down, or waits for the nodes in its list of peers";
             return InquiryAnswer::retry_after(500, why);
         };
+
         let knows = |members| super::member_with(folder, members).is_some();
         let knows_asker = knows(&self.view.known_members.recorded) || knows(raft.configuration());
         InquiryAnswer::InCluster { knows_asker }
@@ -141,17 +151,20 @@ impl<P: Ports> Group<P> {
         let certificate = inquiry.shown;
         let host = inquiry.remote.ip();
         if let Some(answer) = self.immediate_answer(&request, certificate.as_ref(), host) {
-            return send_answer(inquiry.reply, answer);
-        }
-        // If the same node has asked to join before, its earlier connection is gone, and the check that it is reachable
-        // is already running.
-        let waiting = &mut self.admissions.waiting_nodes;
-        if waiting
-            .insert(request.incarnation(), (host, inquiry.reply))
-            .is_some()
-        {
+            send_answer(inquiry.reply, answer);
             return;
         }
+
+        // If the same node has asked to join before, its earlier connection is gone, and the check that it is reachable
+        // is already running.
+        let earlier = self
+            .admissions
+            .waiting_nodes
+            .insert(request.incarnation(), (host, inquiry.reply));
+        if earlier.is_some() {
+            return;
+        }
+
         if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
             tracing::info!(suppressed, "the node at {} asks to join", request.address);
         }
@@ -172,6 +185,7 @@ impl<P: Ports> Group<P> {
     ) -> Option<Result<InquiryAnswer, Refusal>> {
         let view = &self.view;
         let wait = |ms, why| Some(Ok(InquiryAnswer::retry_after(ms, why)));
+
         let leader = match &view.life {
             Lifecycle::Running(raft) => raft.leader(),
             Lifecycle::Forming { .. } => return wait(500, "its cluster has not formed yet"),
@@ -180,6 +194,7 @@ impl<P: Ports> Group<P> {
         let Some(leader) = leader else {
             return wait(200, NO_LEADER_MESSAGE);
         };
+
         if leader != view.id {
             view.config.steps.reach(Step::Redirecting);
             let addresses = self.addresses_of(leader);
@@ -188,6 +203,7 @@ impl<P: Ports> Group<P> {
             }
             return Some(Ok(InquiryAnswer::Redirect { addresses }));
         }
+
         view.config.steps.reach(Step::HostAsked);
         match self.admissions.check_request(request, certificate, view) {
             Err(JoinObstacle::Wait(why)) => return wait(100, why),
@@ -195,6 +211,7 @@ impl<P: Ports> Group<P> {
             Ok(JoinDecision::AlreadyMember(id)) => return Some(welcome_answer(id, view)),
             Ok(JoinDecision::Admit { .. }) => {}
         }
+
         let waiting = &self.admissions.waiting_nodes;
         let of_host = waiting.values().filter(|(host, _)| *host == from).count();
         let is_full = waiting.len() >= MAX_CONCURRENT_JOINS || of_host >= MAX_JOINS_PER_HOST;
@@ -216,13 +233,13 @@ impl<P: Ports> Group<P> {
         let (why, refusal) = match found {
             Reachability::Reached => {
                 self.view.config.steps.reach(Step::HostReached);
-                let goal = Action::Admit(request, certificate);
-                return self.changes.enqueue(
+                self.changes.enqueue(
                     Origin::JoiningNode(folder),
-                    goal,
+                    Action::Admit(request, certificate),
                     ADMISSION_QUEUE_TIMEOUT,
                     &self.view,
                 );
+                return;
             }
             Reachability::SlowLookup => {
                 let why = format!(
@@ -230,18 +247,22 @@ impl<P: Ports> Group<P> {
                      check the name servers of the leader's host, and this node's address"
                 );
                 let answer = Ok(InquiryAnswer::retry_after(200, why));
-                return self.admissions.answer_joining_node(folder, answer);
+                self.admissions.answer_joining_node(folder, answer);
+                return;
             }
             Reachability::Unreachable => (
                 "it does not answer at this address",
                 Refusal::Unreachable { address },
             ),
             Reachability::ReleaseTooOld => {
-                let number = Refusal::PROGRAM_TOO_OLD;
-                let text = RELEASE_TOO_OLD_MESSAGE.to_owned();
-                (RELEASE_TOO_OLD_MESSAGE, Refusal::Other { number, text })
+                let refusal = Refusal::Other {
+                    number: Refusal::PROGRAM_TOO_OLD,
+                    text: RELEASE_TOO_OLD_MESSAGE.to_owned(),
+                };
+                (RELEASE_TOO_OLD_MESSAGE, refusal)
             }
         };
+
         if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
             let address = request.address;
             tracing::warn!(suppressed, "refused to admit the node at {address}: {why}");
@@ -267,6 +288,7 @@ impl Admissions {
         let Some(raft) = view.raft() else {
             return Err(MembershipError::Busy);
         };
+
         let configuration = raft.configuration();
         let id = configuration.next_id();
         let join = if request.learner {
@@ -276,14 +298,21 @@ impl Admissions {
         };
         let mut steps = vec![join, MemberChange::Describe(id, request.member())];
         let priority = replaces.map_or(0, |old| configuration.priority(old));
-        steps.extend((priority > 0).then_some(MemberChange::SetPriority(id, priority)));
+        if priority > 0 {
+            steps.push(MemberChange::SetPriority(id, priority));
+        }
+
         // Also record the addresses that the configuration lacks, so that the new node can find those members.
-        let members = configuration.members().into_iter();
-        for id in members.filter(|id| Some(*id) != replaces) {
+        for id in configuration.members() {
+            if Some(id) == replaces {
+                continue;
+            }
+
             let about = configuration.about.get(&id).cloned().unwrap_or_default();
-            let found = match id == view.id {
-                true => Some(view.own_address.clone()),
-                false => peer_addresses(id).into_iter().next(),
+            let found = if id == view.id {
+                Some(view.own_address.clone())
+            } else {
+                peer_addresses(id).into_iter().next()
             };
             if about.address.is_empty()
                 && let Some(address) = found
@@ -292,7 +321,10 @@ impl Admissions {
                 steps.push(MemberChange::Describe(id, Member { address, ..about }));
             }
         }
-        steps.extend(replaces.map(MemberChange::Remove));
+
+        if let Some(old) = replaces {
+            steps.push(MemberChange::Remove(old));
+        }
         Ok(steps)
     }
 
@@ -312,9 +344,8 @@ impl Admissions {
                         tracing::info!(peer = %id, "admitted node {id}");
                         let now = view.now.instant;
                         let timeout = view.offline_timeout();
-                        let admitted = &mut self.admitted_at;
-                        admitted.retain(|_, since| now - *since < timeout);
-                        admitted.insert(id, now);
+                        self.admitted_at.retain(|_, since| now - *since < timeout);
+                        self.admitted_at.insert(id, now);
                         self.never_connected.insert(id);
                         welcome_answer(id, view)
                     }
@@ -326,6 +357,7 @@ impl Admissions {
             }
             Err(RequestFailure::Error(error)) => answer_for_error(error),
         };
+
         self.answer_joining_node(incarnation, answer);
     }
 
@@ -344,15 +376,20 @@ fn send_answer(reply: InquiryReply, answer: Result<InquiryAnswer, Refusal>) {
 
 /// Builds the answer that admits a new member. The answer contains the current addresses of all members.
 fn welcome_answer<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<InquiryAnswer, Refusal> {
-    let (Some(cluster), Some(raft)) = (view.cluster, view.raft()) else {
+    let Some(cluster) = view.cluster else {
         return answer_for_error(MembershipError::Busy);
     };
+    let Some(raft) = view.raft() else {
+        return answer_for_error(MembershipError::Busy);
+    };
+
     let mut configuration = raft.committed_configuration().clone();
     for (id, about) in &mut configuration.about {
         if let Some(peer) = view.peers.get(id).filter(|peer| peer.connected) {
             about.address = peer.link.address();
         }
     }
+
     let welcome = Welcome::new(id, cluster, &configuration);
     Ok(InquiryAnswer::Welcome(welcome))
 }

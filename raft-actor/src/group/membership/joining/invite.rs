@@ -66,19 +66,25 @@ impl<P: Ports> Group<P> {
     /// Invites the node that is waiting at the given address to join the cluster.
     pub(crate) fn invite(&mut self, invite: Invite, reply: Reply<Result<NodeId, MembershipError>>) {
         if self.view.raft().is_none() {
-            return reply.send(Err(MembershipError::NodeEnded));
+            reply.send(Err(MembershipError::NodeEnded));
+            return;
         }
         if self.invitations.0.len() >= MAX_INVITATIONS {
-            return reply.send(Err(MembershipError::Busy));
+            reply.send(Err(MembershipError::Busy));
+            return;
         }
         let Some(cluster) = self.view.cluster else {
-            let waited = Duration::ZERO;
-            return reply.send(Err(MembershipError::NoLeader { waited }));
+            reply.send(Err(MembershipError::NoLeader {
+                waited: Duration::ZERO,
+            }));
+            return;
         };
+
         let mut addresses = vec![self.view.own_address.clone()];
         addresses.extend(self.view.peers.keys().filter_map(|id| self.address_of(*id)));
         addresses.retain(|address| !address.is_empty());
         addresses.truncate(MAX_ADDRESSES);
+
         let question = InquiryRequest::Invite {
             cluster: message::encode_id(cluster.0),
             addresses,
@@ -103,10 +109,11 @@ impl Invitations {
     ) {
         let why = match answer {
             Ok(InquiryAnswer::Here(number)) => {
-                return self.0.push(Invitation {
+                self.0.push(Invitation {
                     incarnation: message::decode_incarnation(&number),
                     ..invitation
                 });
+                return;
             }
             Ok(InquiryAnswer::NotHere) => {
                 "the node at this address already belongs to a cluster, or is no longer waiting"
@@ -115,6 +122,7 @@ impl Invitations {
             Ok(_) => "its answer does not match the request".to_owned(),
             Err(why) => why,
         };
+
         let error = MembershipError::Unreachable { address, why };
         invitation.reply.send(Err(error));
     }
@@ -123,6 +131,7 @@ impl Invitations {
     pub(crate) fn answer_finished<L>(&mut self, view: &GroupView<L>) {
         let committed = view.raft().map(|raft| raft.committed_configuration());
         let now = view.now.instant;
+
         for invitation in std::mem::take(&mut self.0) {
             let folder = invitation.incarnation;
             if let Some(id) = committed.and_then(|members| super::member_with(folder, members)) {

@@ -58,7 +58,11 @@ impl ListStart {
     pub(crate) fn new(config: &Config, list: &[String], store: &OpenedStore) -> Option<Self> {
         let identity = &store.identity;
         let is_new = identity.cluster.is_none() && store.recovered.hard_state.term == Term(0);
-        (is_new || identity.known.is_none()).then(|| Self {
+        if !is_new && identity.known.is_some() {
+            return None;
+        }
+
+        Some(Self {
             list: list.iter().cloned().collect(),
             own: JoinRequest::from_config(config, identity.incarnation),
             founders: identity.known.clone(),
@@ -73,8 +77,11 @@ impl ListStart {
 
     /// The addresses to ask in each round.
     pub(crate) fn other_addresses(&self) -> Vec<String> {
-        let others = self.list.iter().filter(|at| **at != self.own.address);
-        others.cloned().collect()
+        self.list
+            .iter()
+            .filter(|address| **address != self.own.address)
+            .cloned()
+            .collect()
     }
 
     pub(crate) fn question(&self) -> InquiryRequest {
@@ -86,10 +93,14 @@ impl ListStart {
         if self.list.first() == Some(&asker.address) {
             self.first_node_folder = Some(asker.incarnation());
         }
+
         let founders = self.founders.as_ref();
-        if let (None, Some(why)) = (founders, &self.founding_obstacle) {
+        if founders.is_none()
+            && let Some(why) = &self.founding_obstacle
+        {
             return InquiryAnswer::retry_after(200, why);
         }
+
         InquiryAnswer::Starting(StartReport {
             node: self.own.clone(),
             list: self.list.clone(),
@@ -101,13 +112,14 @@ impl ListStart {
     pub(crate) fn decide(&mut self, answers: &SurveyAnswers) -> StartDecision {
         let own_id = |founders: &Configuration| member_with(self.own.incarnation(), founders);
         let id = self.founders.as_ref().and_then(own_id);
+
         let mut reports = BTreeMap::new();
         let mut members = vec![];
         let mut awaited = BTreeMap::new();
         for address in self.other_addresses() {
             let why = match answers.get(&address) {
                 Some(Ok(InquiryAnswer::InCluster { knows_asker })) => {
-                    if let Some(id) = id.filter(|_| *knows_asker) {
+                    if *knows_asker && let Some(id) = id {
                         return StartDecision::Continue(id);
                     }
                     members.push(address.clone());
@@ -126,6 +138,7 @@ impl ListStart {
             };
             awaited.insert(address, why);
         }
+
         self.first_node_folder = None;
         match (&self.founders, id) {
             (Some(founders), Some(id)) => await_founders(id, founders, &reports, awaited),
@@ -144,12 +157,14 @@ impl ListStart {
                 "it gives its address as {own}: write that address in the same way in its settings and in the list"
             ));
         }
+
         if report.list != self.list {
-            let list = Vec::from_iter(report.list.iter().cloned()).join(",");
+            let list = report.list.iter().cloned().collect::<Vec<_>>().join(",");
             return Err(format!(
                 "it has another list, {list}: use the same list on every node"
             ));
         }
+
         // The first node has been emptied since it answered, and may found a cluster because this node is empty.
         let is_outdated = |folder| folder != node.incarnation();
         if self.list.first() == Some(address) && self.first_node_folder.is_some_and(is_outdated) {
@@ -168,6 +183,7 @@ impl ListStart {
             awaited.insert(self.own.address.clone(), why.clone());
             return StartDecision::Wait(awaited);
         }
+
         let mut tls_names = BTreeSet::from([&self.own.tls_name]);
         for (address, report) in reports {
             let name = &report.node.tls_name;
@@ -188,17 +204,23 @@ impl ListStart {
             };
             awaited.insert(address.clone(), why);
         }
-        let first = self.list.first().filter(|at| **at != self.own.address);
-        if let Some(first) = first.filter(|_| awaited.is_empty()) {
+
+        if awaited.is_empty()
+            && let Some(first) = self.list.first()
+            && *first != self.own.address
+        {
             let why = "it is the first in the sorted list, and creates the cluster when it reaches all listed nodes";
             awaited.insert(first.clone(), why.to_owned());
         }
         if !awaited.is_empty() {
             return StartDecision::Wait(awaited);
         }
+
         let nodes = std::iter::once(&self.own).chain(reports.values().map(|report| &report.node));
-        let about = (1..).map(NodeId).zip(nodes.map(JoinRequest::member));
-        let about: BTreeMap<_, _> = about.collect();
+        let about: BTreeMap<_, _> = (1..)
+            .map(NodeId)
+            .zip(nodes.map(JoinRequest::member))
+            .collect();
         let mut founders = Configuration::of(about.keys().copied());
         founders.about = about;
         self.record(founders)
@@ -238,9 +260,11 @@ fn await_founders(
         let why = problems.remove(address).unwrap_or_else(|| why.to_owned());
         awaited.insert(address.clone(), why);
     }
-    match awaited.is_empty() {
-        true => StartDecision::Continue(id),
-        false => StartDecision::Wait(awaited),
+
+    if awaited.is_empty() {
+        StartDecision::Continue(id)
+    } else {
+        StartDecision::Wait(awaited)
     }
 }
 

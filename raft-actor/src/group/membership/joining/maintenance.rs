@@ -32,6 +32,7 @@ impl<P: Ports> Group<P> {
             return;
         }
         self.admissions.last_member_check = self.view.now.instant;
+
         self.search_members();
         for (what, steps) in self.admissions.maintenance_changes(&self.view) {
             self.changes.enqueue(
@@ -61,6 +62,7 @@ impl Admissions {
         if raft.change_is_under_way() {
             return Vec::new();
         }
+
         let moved = self.address_updates(raft, view);
         let removals = self.check_joining_nodes(raft, view.now.instant);
         let mut changes = vec![
@@ -80,6 +82,7 @@ impl Admissions {
         {
             return Vec::new();
         }
+
         let mut steps = Vec::new();
         for (id, about) in &raft.configuration().about {
             let address = match view.peers.get(id) {
@@ -87,6 +90,7 @@ impl Admissions {
                 Some(peer) if peer.connected => peer.link.address(),
                 _ => continue,
             };
+
             // An address from this node's own settings may be valid only on this node, so it is not recorded for the
             // cluster.
             let listed = view.known_members.configured_addresses.get(id) == Some(&address);
@@ -110,6 +114,7 @@ impl Admissions {
         if joining.is_empty() {
             return Vec::new();
         }
+
         let timeout = self.pending_member_timeout;
         let mut to_remove = Vec::new();
         let mut silent = Vec::new();
@@ -119,12 +124,17 @@ impl Admissions {
             if peer.active {
                 self.silent_since.remove(&id);
                 self.never_connected.remove(&id);
-            } else if now - *self.silent_since.entry(id).or_insert(now) >= timeout {
-                match self.never_connected.contains(&id) {
-                    true => to_remove.push(id),
-                    false => silent.push(id),
+            } else {
+                let since = *self.silent_since.entry(id).or_insert(now);
+                if now - since >= timeout {
+                    if self.never_connected.contains(&id) {
+                        to_remove.push(id);
+                    } else {
+                        silent.push(id);
+                    }
                 }
             }
+
             let reported = self.rounds_at_warning.entry(id).or_default();
             let rounds = peer.rounds;
             if raft.has_caught_up(id) {
@@ -134,9 +144,11 @@ impl Admissions {
                 tracing::warn!(peer = %id, rounds, "node {id} is too slow to catch up, and cannot vote yet");
             }
         }
+
         for id in &to_remove {
             tracing::warn!(peer = %id, "removing node {id}: it was admitted {timeout:?} ago and has never connected");
         }
+
         // Remove the learners with the highest ids. The others are older, and more likely to be former voters with
         // data.
         for id in silent.into_iter().skip(MAX_SILENT_LEARNERS) {
@@ -147,6 +159,7 @@ impl Admissions {
             );
             to_remove.push(id);
         }
+
         to_remove.into_iter().map(MemberChange::Remove).collect()
     }
 
@@ -158,26 +171,29 @@ impl Admissions {
         let Some(raft) = view.raft() else {
             return;
         };
+
         let now = raft.configuration();
-        let leads = raft.role() == Role::Leader;
         let (before, named) = &self.last_configuration;
         if now == before {
             return;
         }
+
+        let is_member = now.contains(view.id);
+        let has_joined = is_member && !*named && !now.voters.contains(&view.id);
+        let has_new_learner = !now.learners.is_subset(&before.learners);
+        let has_new_voter = !now.voters.is_subset(&before.voters);
+        let is_first = before.members().is_empty();
+        self.last_configuration = (now.clone(), is_member);
+
         let steps = view.config.steps;
-        let names = now.contains(view.id);
-        let more = now.learners.difference(&before.learners).next().is_some();
-        let votes = now.voters.difference(&before.voters).next().is_some();
-        let named = *named;
-        let first = before.members().is_empty();
-        self.last_configuration = (now.clone(), names);
-        if names && !named && !now.voters.contains(&view.id) {
+        let leads = raft.role() == Role::Leader;
+        if has_joined {
             steps.reach(Step::Joined);
         }
-        if leads && !first && more {
+        if leads && !is_first && has_new_learner {
             steps.reach(Step::HostAppended);
         }
-        if leads && !first && votes {
+        if leads && !is_first && has_new_voter {
             steps.reach(Step::Promoting);
         }
     }

@@ -57,12 +57,10 @@ impl JoinRequest {
 
     /// Creates the join request for a node with this configuration and data folder.
     pub(crate) fn from_config(config: &Config, incarnation: Incarnation) -> Self {
-        let address = config.advertised_address().unwrap_or_default();
-        let tls_name = config.own_tls_name.clone().unwrap_or_default();
         Self::new(
             incarnation,
-            address,
-            tls_name,
+            config.advertised_address().unwrap_or_default(),
+            config.own_tls_name.clone().unwrap_or_default(),
             config.learner,
             config.replacing,
         )
@@ -223,8 +221,10 @@ impl Welcome {
 
 impl InquiryAnswer {
     pub(crate) fn retry_after(ms: u64, why: impl Into<String>) -> Self {
-        let why = why.into();
-        Self::Wait { ms, why }
+        Self::Wait {
+            ms,
+            why: why.into(),
+        }
     }
 
     pub(crate) fn confirm(incarnation: Incarnation) -> Self {
@@ -244,6 +244,7 @@ impl InquiryAnswer {
         if cluster_name.is_empty() {
             return self.encode();
         }
+
         let name = rmp_serde::to_vec(cluster_name).unwrap_or_default();
         [&self.encode()[..], &name].concat().into()
     }
@@ -261,10 +262,13 @@ pub(crate) fn check_cluster_name(theirs: &str, ours: &str) -> Result<(), String>
     if theirs == ours {
         return Ok(());
     }
-    let [theirs, ours] = [theirs, ours].map(|name| match name {
+
+    let describe = |name: &str| match name {
         "" => "not set".to_owned(),
         name => format!("{name:?}"),
-    });
+    };
+    let theirs = describe(theirs);
+    let ours = describe(ours);
     Err(format!(
         "its `cluster_name` is {theirs}, but this node's is {ours}: correct the address or, if both nodes belong in \
          the same cluster, this node's setting"
@@ -322,18 +326,16 @@ mod tests {
             learner: false,
             replacing: 0,
         };
-        let who = InquiryRequest::find_nodes(ClusterId(9));
-        let reach = InquiryRequest::reach(Incarnation(8));
-        let upgraded = InquiryRequest::reach_upgraded(Incarnation(8));
         for ask in [
             InquiryRequest::Join(sample_join_request()),
-            reach,
-            upgraded,
+            InquiryRequest::reach(Incarnation(8)),
+            InquiryRequest::reach_upgraded(Incarnation(8)),
             invite,
-            who,
+            InquiryRequest::find_nodes(ClusterId(9)),
         ] {
             assert_eq!(InquiryRequest::decode(&ask.encode()), Some(ask));
         }
+
         assert_eq!(sample_join_request().incarnation(), Incarnation(7));
         assert_eq!(sample_join_request().replaced_member(), Some(NodeId(3)));
     }
@@ -349,6 +351,7 @@ mod tests {
         configuration.about.insert(NodeId(2), member);
         let welcome = Welcome::new(NodeId(2), ClusterId(5), &configuration);
         assert_eq!(welcome.configuration(), Some(configuration));
+
         let answers = [
             InquiryAnswer::Welcome(welcome),
             InquiryAnswer::Redirect {

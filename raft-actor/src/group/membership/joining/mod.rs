@@ -31,6 +31,9 @@ pub(crate) use search::MemberSearch;
 
 /// Returns the member whose data folder has the id `folder`.
 fn member_with(folder: Incarnation, configuration: &Configuration) -> Option<NodeId> {
-    let mut folders = configuration.folders().into_iter();
-    folders.find_map(|(id, other)| (other == folder).then_some(id))
+    configuration
+        .folders()
+        .into_iter()
+        .find(|(_, other)| *other == folder)
+        .map(|(id, _)| id)
 }

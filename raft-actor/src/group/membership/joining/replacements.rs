@@ -15,10 +15,14 @@ impl<P: Ports> Group<P> {
         for (id, member) in new.about.range(old.next_id()..) {
             let is_same = |other: &Member| {
                 other.address == member.address
-                    || !other.tls_name.is_empty() && other.tls_name == member.tls_name
+                    || (!other.tls_name.is_empty() && other.tls_name == member.tls_name)
             };
-            let mut removed = old.about.iter().filter(|(id, _)| !new.contains(**id));
-            if let Some((replaced, _)) = removed.find(|(_, other)| is_same(other)) {
+            let removed = old
+                .about
+                .iter()
+                .find(|(id, other)| !new.contains(**id) && is_same(other));
+
+            if let Some((replaced, _)) = removed {
                 self.observer.metrics.node.members_replaced.increment(1);
                 tracing::warn!(
                     peer = %id,

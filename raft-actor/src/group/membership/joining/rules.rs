@@ -47,6 +47,7 @@ impl Admissions {
         let Some(raft) = view.as_leader() else {
             return Err(JoinObstacle::Wait("it is no longer the leader"));
         };
+
         let of_folder = |configuration| super::member_with(request.incarnation(), configuration);
         if let Some(id) = of_folder(raft.committed_configuration()) {
             return Ok(JoinDecision::AlreadyMember(id));
@@ -57,20 +58,31 @@ impl Admissions {
                 "the admission of this node is not committed yet",
             ));
         }
+
         if !self.accepts_joins {
             return Err(JoinObstacle::Refused(Refusal::NoJoins));
         }
         let replaces = self.replaced_member(raft, request, view)?;
-        if configuration.members().len() - usize::from(replaces.is_some()) >= MEMBERS_MAX {
+        let mut remaining = configuration.members().len();
+        if replaces.is_some() {
+            remaining -= 1;
+        }
+        if remaining >= MEMBERS_MAX {
             return Err(JoinObstacle::Refused(Refusal::TooManyMembers));
         }
+
         self.check_tls_name(configuration, request, certificate, replaces, view)?;
         let member = request.member();
         if !member.is_valid() || member.address.is_empty() {
-            let address = request.address.chars().filter(char::is_ascii_graphic);
-            let address = address.take(80).collect();
+            let address = request
+                .address
+                .chars()
+                .filter(char::is_ascii_graphic)
+                .take(80)
+                .collect();
             return Err(JoinObstacle::Refused(Refusal::Unreachable { address }));
         }
+
         Ok(JoinDecision::Admit { replaces })
     }
 
@@ -91,10 +103,12 @@ impl Admissions {
             }
             Some(old) => Some(old),
             None => configuration.members().into_iter().find(|id| {
-                let about = configuration.about.get(id);
-                let same = about.is_some_and(|about| match self.uses_tls {
-                    true => !request.tls_name.is_empty() && about.tls_name == request.tls_name,
-                    false => about.address == request.address,
+                let same = configuration.about.get(id).is_some_and(|about| {
+                    if self.uses_tls {
+                        !request.tls_name.is_empty() && about.tls_name == request.tls_name
+                    } else {
+                        about.address == request.address
+                    }
                 });
                 same && *id != view.id
             }),
@@ -102,10 +116,12 @@ impl Admissions {
         let Some(old) = old else {
             return Ok(None);
         };
+
         let peers = raft.status().peers;
         let is_active = old == view.id || peers.iter().any(|peer| peer.id == old && peer.active);
         let peer = view.peers.get(&old).filter(|peer| peer.connected);
         let is_recent = |at: &Instant| view.now.instant < *at + view.offline_timeout();
+
         match (is_active, request.replaced_member()) {
             (true, Some(_)) => Err(JoinObstacle::Refused(Refusal::Alive { node: old })),
             (true, None) if peer.is_some_and(|peer| peer.link.address() != request.address) => {
@@ -139,6 +155,7 @@ impl Admissions {
         if !self.uses_tls {
             return Ok(());
         }
+
         let default_name = TlsName::of(configuration.next_id());
         let (name, text) = match request.tls_name.as_str() {
             "" => (
@@ -147,14 +164,18 @@ impl Admissions {
             ),
             text => (TlsName::new(text.to_owned()), text.to_owned()),
         };
+
         let refusal = || JoinObstacle::Refused(Refusal::TlsName { name: text.clone() });
         let name = name.map_err(|_| refusal())?;
         if !certificate.is_some_and(|certificate| certificate.holds(&name)) {
             return Err(refusal());
         }
-        let members = configuration.members().into_iter();
-        let mut others = members.filter(|id| Some(*id) != old);
-        let is_taken = others.any(|id| view.known_members.tls_name_of(configuration, id) == name);
+
+        let is_taken = configuration
+            .members()
+            .into_iter()
+            .filter(|id| Some(*id) != old)
+            .any(|id| view.known_members.tls_name_of(configuration, id) == name);
         // A default name, such as `node-7`, is reserved for the node with this id, even if that node joins later.
         let numbered = text
             .strip_prefix("node-")

@@ -52,8 +52,12 @@ impl<P: Ports> Group<P> {
     pub(super) fn member_addresses(&self, cluster: ClusterId) -> InquiryAnswer {
         match self.view.cluster {
             Some(own_cluster) if own_cluster == cluster => {
-                let peers = self.view.peers.keys().take(MAX_ADDRESSES);
-                let peers = peers.filter_map(|id| Some((id.0, self.address_of(*id)?)));
+                let peers = self
+                    .view
+                    .peers
+                    .keys()
+                    .take(MAX_ADDRESSES)
+                    .filter_map(|id| Some((id.0, self.address_of(*id)?)));
                 let own = (self.view.id.0, self.view.own_address.clone());
                 InquiryAnswer::Nodes(peers.chain([own]).collect())
             }
@@ -65,17 +69,23 @@ impl<P: Ports> Group<P> {
     /// Asks other nodes for the members' addresses, if this node cannot reach all members.
     pub(super) fn search_members(&mut self) {
         self.search.warn_of_other_cluster(&self.view);
-        let (Lifecycle::Running(_), Some(cluster)) = (&self.view.life, self.view.cluster) else {
+        if !matches!(self.view.life, Lifecycle::Running(_)) {
+            return;
+        }
+        let Some(cluster) = self.view.cluster else {
             return;
         };
+
         for id in self.search.take_unreached(&self.view) {
             self.disconnect_from(id);
         }
-        let peer_addresses = |id| {
+
+        let address_of = |id| {
             self.view
                 .peer_addresses(id, self.ports.local().addresses(id))
+                .into_iter()
+                .next()
         };
-        let address_of = |id| peer_addresses(id).into_iter().next();
         for address in self.search.addresses_to_ask(&self.view, address_of) {
             self.ports.start(Task::FindNodes { address, cluster });
         }
@@ -88,6 +98,7 @@ impl<P: Ports> Group<P> {
             let Some(is_new) = self.search.check_reported_address(id, &address, &self.view) else {
                 continue;
             };
+
             if !self.ports.local().addresses(id).contains(&address) {
                 tracing::info!(peer = %id, "another node has reported the address of node {id}: {address}");
                 self.ports.local().list(id, address);
@@ -102,10 +113,16 @@ impl<P: Ports> Group<P> {
 impl MemberSearch {
     pub(crate) fn new(config: &Config) -> Self {
         let own = config.advertised_address();
-        let others = config.join_addresses.iter();
-        let others = others.filter(|at| Some(*at) != own.as_ref());
+        let join_addresses = config
+            .join_addresses
+            .iter()
+            .filter(|address| Some(*address) != own.as_ref())
+            .take(MAX_ADDRESSES)
+            .cloned()
+            .collect();
+
         Self {
-            join_addresses: others.take(MAX_ADDRESSES).cloned().collect(),
+            join_addresses,
             last_search: None,
             dialled_nodes: Vec::new(),
             in_other_cluster: BTreeMap::new(),
@@ -134,11 +151,14 @@ impl MemberSearch {
     fn warn_of_other_cluster<L>(&mut self, view: &GroupView<L>) {
         let addresses = &mut self.in_other_cluster;
         addresses.retain(|_, at| view.now.instant < *at + OTHER_CLUSTER_EXPIRY);
-        let count = addresses.len();
-        if std::mem::replace(&mut self.logged_count, count) == count || count == 0 {
+
+        let has_changed = addresses.len() != self.logged_count;
+        self.logged_count = addresses.len();
+        if !has_changed || addresses.is_empty() {
             return;
         }
-        let addresses = Vec::from_iter(addresses.keys().cloned()).join(", ");
+
+        let addresses = addresses.keys().cloned().collect::<Vec<_>>().join(", ");
         if self.is_outnumbered(view) {
             tracing::error!(
                 "this node is not ready, because the listed nodes {addresses} belong to another cluster. If this node \
@@ -159,10 +179,12 @@ impl MemberSearch {
         if !reaches_leader(view) {
             return Vec::new();
         }
+
         let mut unreached = std::mem::take(&mut self.dialled_nodes);
         unreached.retain(|id| {
-            let peer = view.peers.get(id);
-            peer.is_some_and(|peer| peer.is_provisional && !peer.connected)
+            view.peers
+                .get(id)
+                .is_some_and(|peer| peer.is_provisional && !peer.connected)
         });
         unreached
     }
@@ -175,13 +197,14 @@ impl MemberSearch {
     ) -> Vec<String> {
         let mut addresses = self.join_addresses.clone();
         if reaches_leader(view) && view.peers.values().all(|peer| peer.connected) {
-            let of_peers = Vec::from_iter(view.peers.keys().filter_map(|id| address_of(*id)));
+            let of_peers: Vec<_> = view.peers.keys().filter_map(|id| address_of(*id)).collect();
             addresses.retain(|address| !of_peers.contains(address));
             if addresses.is_empty() {
                 self.last_search = None;
                 return addresses;
             }
         }
+
         // Wait one interval before searching, because an election usually ends sooner. An only member asks at once, so
         // that it has the answers before it leads.
         let now = view.now.instant;
@@ -191,6 +214,7 @@ impl MemberSearch {
             return Vec::new();
         }
         *last_search = now;
+
         if !reaches_leader(view) {
             let peers = view.peers.keys().copied().take(MAX_SEARCHED_NODES);
             addresses.extend(peers.filter_map(address_of));
@@ -211,9 +235,11 @@ impl MemberSearch {
         if id == view.id || is_listed || address.is_empty() || !raft_net::is_address(address) {
             return None;
         }
+
         if let Some(peer) = view.peers.get(&id) {
-            return (!peer.connected).then_some(false);
+            return if peer.connected { None } else { Some(false) };
         }
+
         let highest = raft.committed_configuration().highest_id();
         if reaches_leader(view) || id <= highest || self.dialled_nodes.len() >= MAX_SEARCHED_NODES {
             return None;

@@ -121,9 +121,13 @@ impl Op {
     pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         match self {
             Self::Change { steps, forced } => {
-                let steps = steps.iter().cloned().filter_map(encode_step);
-                let steps = steps.map(|(number, (id, priority))| (number, id, priority));
-                encode_body(KIND_CHANGE, &(steps.collect::<WireSteps>(), forced))
+                let steps: WireSteps = steps
+                    .iter()
+                    .cloned()
+                    .filter_map(encode_step)
+                    .map(|(number, (id, priority))| (number, id, priority))
+                    .collect();
+                encode_body(KIND_CHANGE, &(steps, forced))
             }
             Self::Transfer { target } => encode_body(TRANSFER, target),
             Self::GetMembers => encode_body(MEMBERS, &()),
@@ -137,8 +141,11 @@ impl Op {
                 if steps.len() > MAX_STEPS {
                     return Err(Undecodable);
                 }
-                let step = |(number, id, priority)| decode_step(number, (id, priority));
-                let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;
+
+                let steps = steps
+                    .into_iter()
+                    .map(|(number, id, priority)| decode_step(number, (id, priority)))
+                    .collect::<Result<_, _>>()?;
                 Ok(Self::Change { steps, forced })
             }
             [VERSION, TRANSFER, body @ ..] => {
@@ -202,6 +209,7 @@ fn encode_error(error: &MembershipError) -> Option<WireError> {
     use MembershipError as E;
     let one = |number, id: &NodeId| (number, vec![*id], Vec::new());
     let bare = |number| (number, Vec::new(), Vec::new());
+
     Some(match error {
         E::NotAMember(id) => one(1, id),
         E::IdUsed(id) => one(2, id),
@@ -239,6 +247,7 @@ fn decode_error((number, ids, more): WireError) -> Result<MembershipError, Undec
         [id] => Ok(id),
         _ => Err(Undecodable),
     };
+
     Ok(match number {
         1 => E::NotAMember(id()?),
         2 => E::IdUsed(id()?),
@@ -309,14 +318,17 @@ impl WireMembers {
     }
 
     fn decode(self) -> Result<Members, Undecodable> {
-        let members = self.members.into_iter().map(WireMember::decode);
         Ok(Members {
             leader: self.leader,
             term: self.term,
             index: self.index,
             committed: self.committed,
             joint: self.joint,
-            members: members.collect::<Result<_, _>>()?,
+            members: self
+                .members
+                .into_iter()
+                .map(WireMember::decode)
+                .collect::<Result<_, _>>()?,
             tolerance: self.tolerance.map(WireTolerance::decode).transpose()?,
         })
     }
@@ -329,6 +341,7 @@ impl WireMember {
             let (state, ()) = encode_state(peer.state)?;
             Some((state, peer.matched, peer.next, peer.inflight, peer.active))
         });
+
         Self {
             id: member.id,
             address: member.address.clone(),
@@ -353,6 +366,7 @@ impl WireMember {
                 active,
             })
         };
+
         Ok(MemberStatus {
             id: self.id,
             address: self.address,

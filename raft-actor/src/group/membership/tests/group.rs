@@ -25,8 +25,10 @@ fn begin_request(node: &mut Node, goal: Action) -> bool {
 
 fn change_action(step: MemberChange) -> Action {
     let steps = vec![step];
-    let forced = false;
-    Action::Change { steps, forced }
+    Action::Change {
+        steps,
+        forced: false,
+    }
 }
 
 /// Returns the failure of the next request that has ended on the leader.
@@ -105,13 +107,16 @@ async fn the_leadership_is_not_transferred_to_a_node_that_is_not_ready() {
     let [mut leader, follower, _] = cluster_views();
     let mut node = Node::from_view(&mut leader);
     let to = follower.id;
+
     // The follower has not reported yet that it is ready to serve requests.
     let peer = node.group().view.peers.get_mut(&to).unwrap();
-    (peer.connected, peer.abilities.features) = (true, Abilities::PROGRESS_REPORTS);
+    peer.connected = true;
+    peer.abilities.features = Abilities::PROGRESS_REPORTS;
     assert!(!begin_request(
         &mut node,
         Action::Transfer { target: Some(to) }
     ));
+
     node.group().view.now.instant += leader.offline_timeout();
     assert!(node.group().begin_first_request());
     assert_eq!(
@@ -191,9 +196,11 @@ fn add_sent_request(
     op: Op,
     to: &[NodeId],
 ) -> (u64, Receiver<Result<Response, MembershipError>>) {
-    let (group, (caller, result)) = (node.group(), oneshot::channel());
+    let group = node.group();
+    let (caller, result) = oneshot::channel();
     let requester = Requester::Caller(Box::new(|result| drop(caller.send(result))));
     group.ask_leader(op, QUEUE_TIMEOUT, requester);
+
     let number = group.leader_requests.last_request;
     for id in to {
         group
@@ -212,7 +219,8 @@ fn removal_request() -> Op {
 
 #[actix::test]
 async fn a_request_ends_without_effect_only_if_no_leader_can_have_received_it() {
-    let ([_, second, third], waited) = (VOTERS, QUEUE_TIMEOUT);
+    let [_, second, third] = VOTERS;
+    let waited = QUEUE_TIMEOUT;
     for (asked, not_leader, expected) in [
         (vec![], None, MembershipError::NoLeader { waited }),
         (
@@ -233,6 +241,7 @@ async fn a_request_ends_without_effect_only_if_no_leader_can_have_received_it() 
         if let Some(from) = not_leader {
             group.handle_leader_answer(from, number, LeaderAnswer::NotLeader);
         }
+
         group.view.now.instant += waited;
         group.continue_requests();
         assert_eq!(result.try_recv(), Ok(Err(expected)), "{asked:?}");

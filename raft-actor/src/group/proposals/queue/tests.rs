@@ -120,9 +120,10 @@ fn a_proposal_is_refused_as_busy_only_if_no_copy_can_be_applied() {
         let (view, mut router, proposal, mut caller) = proposal_with_id(copies);
         router.wait_for_leader(proposal);
         router.mark_forwarded(NodeId(2), 1);
-        let request = 1;
-        let outcome = ForwardOutcome::Busy;
-        let answers = vec![Answer { request, outcome }];
+        let answers = vec![Answer {
+            request: 1,
+            outcome: ForwardOutcome::Busy,
+        }];
         router.on_leader_answers(NodeId(3), answers.clone(), &view);
         assert!(
             caller.is_empty() && !router.has_work(),

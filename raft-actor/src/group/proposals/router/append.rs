@@ -38,12 +38,19 @@ impl<P: Ports> Group<P> {
         self.router.assign_ids(&mut gathered, library, now);
         if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
             let to = ReplyTo::OwnSession(self.ports.own_session_reply());
-            gathered.extend(self.queue.own_session_proposal(to, now));
+            if let Some(proposal) = self.queue.own_session_proposal(to, now) {
+                gathered.push(proposal);
+            }
         }
+
         // The switch decides whether commands are marked. Forwarded proposals stay queued too, and each tick tries again.
         if self.view.variants.is_some() && self.may_have_unapplied_switch() {
-            return (gathered.into_iter()).for_each(|it| self.router.wait_for_leader(it));
+            for proposal in gathered {
+                self.router.wait_for_leader(proposal);
+            }
+            return;
         }
+
         gathered.append(&mut self.router.from_peers);
         if self.view.leads() && !self.router.is_backing_off_from(self.view.id, now) {
             self.router.sort_waiting();
@@ -54,6 +61,7 @@ impl<P: Ports> Group<P> {
             }
             return;
         }
+
         let leader = self.view.life.running().and_then(Raft::leader);
         let refused = self.router.wait_or_refuse(gathered, leader);
         self.answer_peers(refused);
@@ -71,6 +79,7 @@ impl<P: Ports> Group<P> {
         if proposals.is_empty() {
             return;
         }
+
         // The queue accepts proposals that wait even while too many committed entries are not applied.
         let waits = |proposal: &Proposal| proposal.on_busy != OnBusy::Fail;
         let proposed = if self.queue.is_lagging() && proposals.iter().any(waits) {
@@ -79,6 +88,7 @@ impl<P: Ports> Group<P> {
             let commands = encode_proposals(proposals.iter_mut(), [self.log_time_ms(); 2]);
             self.append_requests(commands)
         };
+
         match proposed {
             Some(Proposed::Appended {
                 first_index,
@@ -96,10 +106,11 @@ impl<P: Ports> Group<P> {
                 });
             }
             Some(Proposed::Rejected(Rejection::Busy)) => {
-                let id = self.view.id;
                 let now = self.view.now.instant;
-                let refuse = |proposal| self.router.refuse_as_busy(proposal, id, now);
-                let answers = proposals.into_iter().filter_map(refuse).collect();
+                let answers = proposals
+                    .into_iter()
+                    .filter_map(|proposal| self.router.refuse_as_busy(proposal, self.view.id, now))
+                    .collect();
                 self.answer_peers(answers);
             }
             // The proposals are not in the log. They wait until the leadership transfer has ended.
@@ -137,10 +148,13 @@ impl<P: Ports> Group<P> {
         };
         let late = waiting.take_due(now, has_outcomes);
         drop(waiting);
-        let time_out = |proposal: Proposal| proposal.answer_unknown(UnknownCause::TimedOut, now);
-        let answers = late.into_iter().filter_map(time_out);
+
+        let answers = late
+            .into_iter()
+            .filter_map(|proposal| proposal.answer_unknown(UnknownCause::TimedOut, now))
+            .collect();
         // Call this even without any answers, because it also notifies peers of earlier answers that were dropped.
-        self.answer_peers(answers.collect());
+        self.answer_peers(answers);
     }
 
     /// Answers the proposals that are [due](Proposal::is_due), and retries sending those that still wait.
@@ -150,6 +164,7 @@ impl<P: Ports> Group<P> {
         let has_outcomes = self.memory.watches.has_outcomes();
         self.router.answer_due(now, is_forming, has_outcomes);
         self.answer_due_appended(has_outcomes);
+
         // The flush also releases proposals that were held back for batching, if no other event has released them.
         if self.queued_count() > 0 {
             self.flush_proposals();
@@ -163,6 +178,7 @@ impl<P: Ports> Group<P> {
         if proposals.iter().all(fits) {
             return proposals;
         }
+
         if let Some(member) = member
             && let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant)
         {
@@ -171,6 +187,7 @@ impl<P: Ports> Group<P> {
                 "refused a command: node {member} accepts at most {max} bytes. Set the same max_command_bytes on all nodes"
             );
         }
+
         let mut fitting = Vec::new();
         let mut answers = Vec::new();
         let mut refused_peers = BTreeSet::new();
@@ -181,9 +198,10 @@ impl<P: Ports> Group<P> {
                 // wait.
                 ReplyTo::Peer { node, request } if len > max || refused_peers.contains(&node) => {
                     refused_peers.insert(node);
-                    let outcome = match len > max {
-                        true => ForwardOutcome::TooLarge { max: max as u64 },
-                        false => ForwardOutcome::NotLeader { leader: None },
+                    let outcome = if len > max {
+                        ForwardOutcome::TooLarge { max: max as u64 }
+                    } else {
+                        ForwardOutcome::NotLeader { leader: None }
                     };
                     answers.push(self.router.refuse_peer(node, request, outcome));
                 }
@@ -194,6 +212,7 @@ impl<P: Ports> Group<P> {
                 _ => fitting.push(proposal),
             }
         }
+
         self.answer_peers(answers);
         fitting
     }
@@ -201,14 +220,16 @@ impl<P: Ports> Group<P> {
     /// The smallest limit for commands among this node and the connected members, in bytes. Also returns the member
     /// that has this limit, if it is lower than this node's.
     pub(super) fn cluster_max_command_bytes(&self) -> (usize, Option<NodeId>) {
-        let members = self.view.peers.iter();
-        let members = members.filter(|(_, peer)| peer.connected && !peer.is_provisional);
-        let limits = members.map(|(id, _)| {
-            (
-                max_command_bytes_of(self.ports.abilities_of(*id)),
-                Some(*id),
-            )
-        });
+        let limits = self
+            .view
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.connected && !peer.is_provisional)
+            .map(|(id, _)| {
+                let limit = max_command_bytes_of(self.ports.abilities_of(*id));
+                (limit, Some(*id))
+            });
+
         let own = (self.router.max_command_bytes, None);
         // `None` sorts first, so a member with the same limit as this node is not returned.
         limits.fold(own, Ord::min)
@@ -299,9 +320,10 @@ mod tests {
 
     #[test]
     fn every_entry_fits_a_frame() {
-        let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]);
-        let config = config.memory(crate::MemoryDisk::new());
-        let longest = config.max_command_bytes(4 << 20);
+        let longest = Config::new(NodeId(1))
+            .peers([(NodeId(1), "127.0.0.1:7001")])
+            .memory(crate::MemoryDisk::new())
+            .max_command_bytes(4 << 20);
         let append_bytes_max = longest.to_core_config(NodeId(1), []).append_bytes_max;
         assert!(longest.max_frame_bytes(append_bytes_max) <= Limits::default().frame_len_max);
         assert!(longest.validate().is_ok());

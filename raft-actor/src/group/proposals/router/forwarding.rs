@@ -17,16 +17,20 @@ impl<P: Ports> Group<P> {
             return;
         };
         let knows_runs = peer.abilities.has(Abilities::ORDERED_FORWARDING);
+
         let (max_bytes, _) = self.cluster_max_command_bytes();
         let newest_first = self.router.waiting.iter_mut().rev();
-        let unchecked = newest_first.take_while(|it| it.variant_check == VariantCheck::Pending);
+        let unchecked =
+            newest_first.take_while(|proposal| proposal.variant_check == VariantCheck::Pending);
         self.view.check_variants(unchecked, max_bytes);
+
         while self.router.may_forward(leader, now) {
             let (count, frame) = self.router.next_forward_frame(knows_runs);
             let sent = self.ports.send(&peer.link, frame, Urgency::Batched);
             if sent.is_err() {
                 return;
             }
+
             let sent = self.router.waiting.range_mut(..count);
             self.memory.watches.add(sent, self.view.last_entry());
             self.router.mark_forwarded(leader, count);
@@ -40,6 +44,7 @@ impl<P: Ports> Group<P> {
             Lifecycle::Running(_) => None,
             _ => Some(ForwardOutcome::NotLeader { leader: None }),
         };
+
         let now = self.view.now.instant;
         let term = self.view.raft().map_or(Term(0), Raft::term);
         let refused = self
@@ -54,6 +59,7 @@ impl<P: Ports> Group<P> {
         for (peer, answer) in answers {
             by_peer.entry(peer).or_default().push(answer);
         }
+
         self.router.answer_sender.send(by_peer, |id, frame| {
             let peer = self.view.peers.get(&id).ok_or(SendFailure::NotConnected)?;
             self.ports.send(&peer.link, frame, Urgency::Batched)
@@ -75,12 +81,14 @@ impl ProposalRouter {
         let mut refused = Vec::new();
         let budget = self.peer_budgets.get(&from);
         let run = self.peer_runs.entry(from).or_default();
+
         for Forwarded { request, data } in proposals {
             let taken = match (&refusal, budget) {
                 (Some(refusal), _) => Err(refusal.clone()),
                 (None, Some(budget)) => check_and_reserve(&data, self.max_command_bytes, budget),
                 (None, None) => Err(ForwardOutcome::NotLeader { leader: None }),
             };
+
             match taken {
                 Ok((mark, asked, permit)) if run.try_accept(request, mark, term) => {
                     let to = ReplyTo::Peer {
@@ -120,6 +128,7 @@ fn check_and_reserve(
         let max = max_command_bytes as u64;
         return Err(ForwardOutcome::TooLarge { max });
     }
+
     let permit = budget.try_reserve(data.len()).ok_or(ForwardOutcome::Busy)?;
     Ok((RunMark(mark), asked, permit))
 }

@@ -74,8 +74,10 @@ impl PeerRun {
             mark == RunMark::new(term, true) && request > self.last_request
         };
         if is_in_order {
-            (self.last_request, self.is_open) = (request, true);
+            self.last_request = request;
+            self.is_open = true;
         }
+
         is_in_order || mark == RunMark::NONE
     }
 }
@@ -112,7 +114,9 @@ impl ProposalRouter {
     pub(crate) fn on_leader_changed(&mut self, leader: Option<NodeId>, term: Term) {
         self.backoff = None;
         self.peer_runs.clear();
-        if leader.is_some() && std::mem::replace(&mut self.run.term, term) != term {
+
+        if leader.is_some() && self.run.term != term {
+            self.run.term = term;
             self.abandon_run();
         }
     }
@@ -126,9 +130,11 @@ impl ProposalRouter {
 
     /// Restores the order of acceptance among the waiting proposals, after some were requeued.
     pub(super) fn sort_waiting(&mut self) {
-        if std::mem::take(&mut self.is_waiting_unsorted) {
-            let waiting = self.waiting.make_contiguous();
-            waiting.sort_unstable_by_key(|proposal| proposal.position);
+        if self.is_waiting_unsorted {
+            self.is_waiting_unsorted = false;
+            self.waiting
+                .make_contiguous()
+                .sort_unstable_by_key(|proposal| proposal.position);
         }
     }
 
@@ -151,6 +157,7 @@ impl<P: Ports> Group<P> {
         let refused = self.router.wait_or_refuse(from_peers, leader);
         self.answer_peers(refused);
         self.router.on_leader_changed(leader, term);
+
         if matches!(self.view.life, Lifecycle::Running(_)) {
             // The next leader may lack the entries that this node has appended. The applier holds this lock only while
             // it sends answers, so a blocked state machine does not delay this.
@@ -175,10 +182,13 @@ mod tests {
     /// Returns the requests that a leader accepts. Each item is a request number, a term and whether it begins a run.
     fn accepted(arriving: &[(u64, u64, bool)]) -> Vec<u64> {
         let mut run = PeerRun::default();
-        let accepted = arriving.iter().filter(|(request, term, begins_run)| {
-            run.try_accept(*request, RunMark::new(Term(*term), *begins_run), TERM)
-        });
-        accepted.map(|(request, ..)| *request).collect()
+        let mut accepted = Vec::new();
+        for &(request, term, begins_run) in arriving {
+            if run.try_accept(request, RunMark::new(Term(term), begins_run), TERM) {
+                accepted.push(request);
+            }
+        }
+        accepted
     }
 
     #[test]

@@ -45,6 +45,7 @@ impl ProposalRouter {
         if proposal.copy_count == 0 && proposal.on_busy == OnBusy::Fail {
             return proposal.answer(Err(ProposeError::Busy), now);
         }
+
         proposal.on_busy = OnBusy::KeepWaiting;
         self.back_off_from(leader, now);
         self.wait_for_leader(proposal);
@@ -66,6 +67,7 @@ impl ProposalRouter {
                 }
                 continue;
             };
+
             let is_in_run = request >= self.run.first_request;
             let is_committed = matches!(
                 outcome,
@@ -76,6 +78,7 @@ impl ProposalRouter {
             if is_in_run && !is_committed {
                 self.end_run();
             }
+
             match outcome {
                 ForwardOutcome::Committed {
                     index,
@@ -91,19 +94,11 @@ impl ProposalRouter {
                     reason,
                 } => {
                     let at = LogId { term, index };
-                    let answer = Err(String::from_utf8_lossy(&reason).into());
-                    let settlement = EntryOutcome::Applied {
+                    let outcome = EntryOutcome::Applied {
                         applied_at: at,
-                        response: answer,
+                        response: Err(String::from_utf8_lossy(&reason).into()),
                     };
-                    self.on_commit(
-                        proposal,
-                        Settled {
-                            at,
-                            outcome: settlement,
-                        },
-                        view,
-                    );
+                    self.on_commit(proposal, Settled { at, outcome }, view);
                 }
                 ForwardOutcome::NotApplied { why } => {
                     self.on_commit(proposal, from_not_applied(why), view)
@@ -179,28 +174,36 @@ impl ProposalRouter {
             && let Request::InSession { id, command, .. } = &proposal.request
         {
             self.own_session.on_expired(id.session);
+
             let keeps_order = self.last_id_session == Some(id.session)
                 && proposal.position > self.last_other_position;
             if proposal.copy_count == 1 && keeps_order && accepts_proposals(view) {
                 proposal.request = Request::Plain {
                     command: command.clone(),
                 };
-                (proposal.needs_id, proposal.ticket, proposal.copy_count) = (true, None, 0);
+                proposal.needs_id = true;
+                proposal.ticket = None;
+                proposal.copy_count = 0;
                 proposal.watch = None;
-                return self.wait_for_id(proposal);
+                self.wait_for_id(proposal);
+                return;
             }
         }
+
         proposal.answer(Ok(settled), view.now.instant);
     }
 
     /// Handles a proposal after one of its copies was overwritten in the log.
     pub(crate) fn on_superseded<L>(&mut self, mut proposal: Proposal, view: &GroupView<L>) {
         proposal.copy_count -= 1;
+
         let resend = !matches!(proposal.request, Request::Plain { .. }) && accepts_proposals(view);
-        match proposal.copy_count {
-            _ if resend => self.wait_for_leader(proposal),
-            0 => drop(proposal.answer(Err(ProposeError::Superseded), view.now.instant)),
-            _ => self.resend_if_safe(proposal, UnknownCause::NodeEnded, view),
+        if resend {
+            self.wait_for_leader(proposal);
+        } else if proposal.copy_count == 0 {
+            proposal.answer(Err(ProposeError::Superseded), view.now.instant);
+        } else {
+            self.resend_if_safe(proposal, UnknownCause::NodeEnded, view);
         }
     }
 
@@ -212,9 +215,10 @@ impl ProposalRouter {
         view: &GroupView<L>,
     ) {
         if proposal.may_be_sent_again() && accepts_proposals(view) {
-            return self.wait_for_leader(proposal);
+            self.wait_for_leader(proposal);
+        } else {
+            proposal.answer_unknown(cause, view.now.instant);
         }
-        proposal.answer_unknown(cause, view.now.instant);
     }
 
     /// Handles the result of opening the node's own session. Returns whether the waiting proposals can be sent now.

@@ -16,6 +16,7 @@ fn example() -> Summary {
         cause: "why".to_owned(),
         duration: None,
     };
+
     Summary {
         url: Some("http://a".to_owned()),
         starts: 1,

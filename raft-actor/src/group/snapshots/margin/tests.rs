@@ -50,6 +50,7 @@ fn config_with_margin(margin_entries: u64) -> Config {
 async fn a_small_disk_shortens_only_a_default_margin() {
     let mut given_as_flag = Config::without_id();
     given_as_flag.is_margin_given = true;
+
     for (number, (config, is_on_disk, expected)) in [
         (Config::without_id(), false, [64, 30]),
         (Config::without_id(), true, [1024, 30]),
@@ -134,10 +135,9 @@ async fn lack_of_room_never_shortens_a_plain_log() {
 #[actix::test]
 async fn lack_of_room_causes_no_snapshot_if_both_thresholds_are_off() {
     let mut on_request = Config::without_id();
-    (
-        on_request.snapshots.every_entries,
-        on_request.snapshots.every_bytes,
-    ) = (0, 0);
+    on_request.snapshots.every_entries = 0;
+    on_request.snapshots.every_bytes = 0;
+
     let is_due = [Config::without_id(), on_request]
         .map(|it| node(it, false, 90).group().is_log_too_large(false));
     assert_eq!(is_due, [true, false]);

@@ -97,7 +97,8 @@ fn different_settings_prevent_the_founding() {
     assert_eq!(round(c, [a, b]), join);
 
     let c = &mut empty_node("c:1");
-    (b.own.tls_name, c.own.tls_name) = ("same".to_owned(), "same".to_owned());
+    b.own.tls_name = "same".to_owned();
+    c.own.tls_name = "same".to_owned();
     assert_waits(round(a, [b, c]), "c:1", "the TLS name same");
 }
 
@@ -112,7 +113,8 @@ fn an_obstacle_on_any_listed_node_prevents_the_founding() {
     assert_waits(round(b, [a, c]), "b:1", "it is expected");
 
     // A founder that restarts has an obstacle at first, but still reports its record.
-    (a.founding_obstacle, b.founding_obstacle) = (None, None);
+    a.founding_obstacle = None;
+    b.founding_obstacle = None;
     assert_records(round(a, [b, c]), 1);
     a.founding_obstacle = Some("it has just started".to_owned());
     assert_records(round(b, [a, c]), 2);

@@ -32,6 +32,7 @@ fn requests_to_the_leader_are_decoded_as_they_were_encoded() {
         MemberChange::SetPriority(id, u32::MAX),
     ];
     let change = |steps, forced| Op::Change { steps, forced };
+
     for op in [
         change(steps, true),
         change(Vec::new(), false),
@@ -72,14 +73,17 @@ fn peers_cannot_add_members_or_voters() {
         forced: false,
     };
     assert_eq!(Op::decode(&op.encode().unwrap()), Ok(none));
+
     for kind in [0, 5, 255] {
         let steps: WireSteps = vec![(kind, NodeId(9), 0)];
         let bytes = encode_body(KIND_CHANGE, &(steps, false)).unwrap();
         assert_eq!(Op::decode(&bytes), Err(Undecodable));
     }
+
     let many: WireSteps = vec![(1, NodeId(1), 0); MAX_STEPS + 1];
     let bytes = encode_body(KIND_CHANGE, &(many, false)).unwrap();
     assert_eq!(Op::decode(&bytes), Err(Undecodable));
+
     // The inputs are an unknown version, an unknown request, and truncated or empty data.
     for bytes in [&[2, 3, 0xc0][..], &[1, 99, 0xc0], &[1], &[]] {
         assert_eq!(Op::decode(bytes), Err(Undecodable));
@@ -99,6 +103,7 @@ fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
     assert_round_trip(&LeaderAnswer::Success(Response::Changed(changed)));
     assert_round_trip(&LeaderAnswer::Success(Response::Transferred(NodeId(3))));
     assert_round_trip(&LeaderAnswer::NotLeader);
+
     let id = NodeId(4);
     for error in [
         MembershipError::NotAMember(id),
@@ -162,6 +167,7 @@ fn largest_members() -> Members {
             active: at.is_multiple_of(3),
         }),
     };
+
     let text = "\u{1F980}".repeat(crate::group::membership::member_status::MAX_REASON_BYTES / 4);
     let whys = [
         UnhealthyReason::NotConnected(text.clone()),
@@ -171,9 +177,12 @@ fn largest_members() -> Members {
         UnhealthyReason::Behind(u64::MAX),
     ];
     let members: Vec<_> = (0..MEMBERS_MAX).map(member).collect();
-    let why = members.iter().enumerate();
     // All but the last few members get the longest possible description of their problem.
-    let why = why.map(|(at, member)| (member.id, whys[at.saturating_sub(MEMBERS_MAX - 4)].clone()));
+    let why = members
+        .iter()
+        .enumerate()
+        .map(|(at, member)| (member.id, whys[at.saturating_sub(MEMBERS_MAX - 4)].clone()));
+
     Members {
         leader: NodeId(1),
         term: Term(u64::MAX),

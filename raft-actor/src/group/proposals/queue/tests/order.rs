@@ -178,7 +178,8 @@ fn a_command_of_an_expired_session_fails_if_a_successor_may_be_applied() {
 
 #[test]
 fn a_leader_refuses_the_rest_of_a_run_that_it_could_not_append() {
-    let (mut node, (_, mut leader, _)) = (Follower::new(), new_test_node());
+    let mut node = Follower::new();
+    let (_, mut leader, _) = new_test_node();
     let now = node.view.now.instant;
     leader.add_peer(OTHER_NODE);
     let [first, second] = ["a", "b"].map(|command| {
@@ -191,10 +192,12 @@ fn a_leader_refuses_the_rest_of_a_run_that_it_could_not_append() {
     );
     let accepted = leader.from_peers.remove(0);
     leader.refuse_as_busy(accepted, LEADER, now);
-    let request = 2;
-    let outcome = NOT_LEADER;
+    let answer = Answer {
+        request: 2,
+        outcome: NOT_LEADER,
+    };
     assert_eq!(
         leader.accept_forwarded(OTHER_NODE, second, None, TERM, now),
-        [(OTHER_NODE, Answer { request, outcome })]
+        [(OTHER_NODE, answer)]
     );
 }

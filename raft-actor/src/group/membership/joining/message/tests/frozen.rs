@@ -44,6 +44,7 @@ fn sample_answers() -> Vec<(&'static str, InquiryAnswer)> {
     };
     configuration.about.insert(NodeId(2), member);
     let welcome = Welcome::new(NodeId(2), ClusterId(5), &configuration);
+
     vec![
         ("welcome", InquiryAnswer::Welcome(welcome)),
         (

@@ -42,6 +42,7 @@ fn sample_answers() -> Vec<(&'static str, LeaderAnswer)> {
             catching_up,
         }))
     };
+
     vec![
         ("changed", changed(Some(LogIndex(70_000)), node_ids([3]))),
         ("changed_nothing", changed(None, Vec::new())),
@@ -84,6 +85,7 @@ fn sample_members() -> Members {
             active: id == 2,
         }),
     };
+
     let joining = MemberRole::Joining { rounds: 5 };
     Members {
         leader: NodeId(1),
@@ -174,13 +176,16 @@ fn the_encoding_of_administrative_requests_does_not_change() {
         assert_eq!(Op::decode(&bytes), Ok(op), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
-    let errors = sample_errors().into_iter();
-    let errors = errors.map(|(name, error)| (name, LeaderAnswer::Error(error)));
+
+    let errors = sample_errors()
+        .into_iter()
+        .map(|(name, error)| (name, LeaderAnswer::Error(error)));
     for (name, outcome) in sample_answers().into_iter().chain(errors) {
         let bytes = outcome.encode().unwrap().unwrap();
         assert_eq!(LeaderAnswer::decode(&bytes), Ok(outcome), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
+
     assert!(
         now == RELEASED_ENCODINGS,
         "the format has changed to:\n{now}"
