@@ -27,6 +27,7 @@ pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
 }
 
 fn decode_utf16(units: &[[u8; 2]], to_unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let chars = char::decode_utf16(units.iter().copied().map(to_unit));
-    chars.map(Result::ok).collect()
+    char::decode_utf16(units.iter().copied().map(to_unit))
+        .map(Result::ok)
+        .collect()
 }

@@ -117,7 +117,9 @@ impl Attempts {
             .shared
             .current
             .compare_exchange(self.node, next, Relaxed, Relaxed);
-        (self.node, self.failures) = (next, self.failures + 1);
+
+        self.node = next;
+        self.failures += 1;
     }
 
     /// Returns the pause before the next attempt, which is zero until all nodes have failed.
@@ -136,6 +138,7 @@ impl Attempts {
     /// Prepares another attempt after a temporary error. Returns `false` if there is no time for one.
     pub(super) async fn advance(&mut self) -> bool {
         self.skip_node();
+
         let has_time = Instant::now() + self.pause() < self.deadline;
         if has_time {
             sleep(self.pause()).await;
@@ -161,11 +164,15 @@ impl Attempts {
         let mut earlier = None;
         loop {
             match result {
-                Err(error) if error.is_temporary() && self.advance().await => {
-                    earlier = Some(error.or_earlier(earlier))
+                Ok(value) => return Ok(value),
+                Err(error) => {
+                    if !error.is_temporary() || !self.advance().await {
+                        return Err(error.or_earlier(earlier));
+                    }
+                    earlier = Some(error.or_earlier(earlier));
                 }
-                result => return result.map_err(|error| error.or_earlier(earlier)),
             }
+
             result = self.send(request).await;
         }
     }
@@ -179,19 +186,19 @@ impl Attempts {
         loop {
             let is_last = self.failures + 1 >= self.client.shared.endpoints.len();
             // Giving up on the response helps only if another node can then be asked.
-            let error = match self
-                .open(request, is_last || !request.method.is_safe())
-                .await
-            {
+            let waits_until_deadline = is_last || !request.method.is_safe();
+            let error = match self.open(request, waits_until_deadline).await {
                 Ok(opened) => return Ok(opened),
                 Err(error) => request.limit_effect(error),
             };
+
             if error.is_temporary() {
                 self.skip_node();
             }
             if !error.is_temporary() || error.effect() != Effect::None {
                 return Err(error);
             }
+
             let error = error.or_earlier(earlier);
             if is_last || Instant::now() >= self.deadline {
                 return Err(error);
@@ -238,10 +245,11 @@ impl Attempts {
         if request.body.is_some() {
             builder = builder.header(CONTENT_TYPE, request.content_type);
         }
-        let message = builder.body(Full::new(request.body.clone().unwrap_or_default()));
-        let message = message.map_err(|error| {
-            ClientError::permanent(format_args!("the path is invalid: {error}"))
-        })?;
+        let message = builder
+            .body(Full::new(request.body.clone().unwrap_or_default()))
+            .map_err(|error| {
+                ClientError::permanent(format_args!("the path is invalid: {error}"))
+            })?;
 
         let mut connection = self.connect().await?;
         let limit = if waits_until_deadline {
@@ -249,14 +257,16 @@ impl Attempts {
         } else {
             self.limit()
         };
-        let response = timeout_at(limit, connection.send_request(message)).await;
-        let response = response
+        let response = timeout_at(limit, connection.send_request(message))
+            .await
             .map_err(|_| self.timed_out(Effect::Unknown))?
             .map_err(|error| self.broken(&error))?;
+
         let status = response.status();
         if status.is_success() {
             return Ok((connection, response));
         }
+
         let body = self.receive(connection, response.into_body()).await?;
         Err(ClientError::from_response(
             &self.endpoint().url,
@@ -267,8 +277,8 @@ impl Attempts {
 
     pub(super) async fn connect(&mut self) -> Result<Connection, ClientError> {
         let is_last = self.failures + 1 >= self.client.shared.endpoints.len();
-        let connected = timeout_at(self.limit(), self.endpoint().connect()).await;
-        connected
+        timeout_at(self.limit(), self.endpoint().connect())
+            .await
             .map_err(|_| self.timed_out(Effect::None))?
             .map_err(|error| {
                 let message = self.endpoint().describe("cannot connect", &error);
@@ -285,14 +295,12 @@ impl Attempts {
         connection: Connection,
         body: Incoming,
     ) -> Result<Bytes, ClientError> {
-        let body = timeout_at(
-            self.limit(),
-            Limited::new(body, MAX_RESPONSE_BYTES).collect(),
-        )
-        .await;
-        let body = body
+        let limited = Limited::new(body, MAX_RESPONSE_BYTES);
+        let body = timeout_at(self.limit(), limited.collect())
+            .await
             .map_err(|_| self.timed_out(Effect::Unknown))?
             .map_err(|error| self.broken(&*error))?;
+
         self.endpoint().release(connection);
         Ok(body.to_bytes())
     }

@@ -52,9 +52,11 @@ impl Endpoint {
                 "an address must not contain `@`, `?` or `#`",
             ));
         }
+
         let invalid =
             |why| ClientError::permanent(format_args!("cannot use the address {address:?}: {why}"));
         let malformed = || invalid("it must have the form [http://|https://]HOST[:PORT][/PREFIX]");
+
         let default_scheme = if config.ca.is_some() { "https" } else { "http" };
         let (scheme, rest) = address
             .split_once("://")
@@ -62,6 +64,7 @@ impl Endpoint {
         let uri: Uri = format!("{scheme}://{rest}")
             .parse()
             .map_err(|_| malformed())?;
+
         let (scheme, default_port) = match uri.scheme_str() {
             Some("http") => ("http", 80),
             Some("https") => ("https", 443),
@@ -71,24 +74,26 @@ impl Endpoint {
             .authority()
             .filter(|authority| !authority.host().is_empty())
             .ok_or_else(malformed)?;
-        let port = authority
-            .port_u16()
-            .or((authority.as_str() == authority.host()).then_some(default_port));
-        let ca = config
-            .ca
-            .as_deref()
-            .filter(|_| cfg!(feature = "tls") && scheme == "https");
-        if ca.is_none() && scheme == "https" {
-            return Err(invalid(match cfg!(feature = "tls") {
-                true => "https needs the file of a CA",
-                false => "https needs the feature `tls` of raft-http",
-            }));
+        let port = match authority.port_u16() {
+            None if authority.as_str() == authority.host() => Some(default_port),
+            port => port,
+        };
+
+        let is_https = scheme == "https";
+        if is_https && !cfg!(feature = "tls") {
+            return Err(invalid("https needs the feature `tls` of raft-http"));
         }
+        if is_https && config.ca.is_none() {
+            return Err(invalid("https needs the file of a CA"));
+        }
+
+        let ca = if is_https { config.ca.as_deref() } else { None };
         if ca.is_none() && config.certificate.is_some() {
             return Err(invalid(
                 "a client certificate needs https and the file of a CA",
             ));
         }
+
         let prefix = uri.path().trim_end_matches('/').to_owned();
         Ok(Self {
             url: format!("{scheme}://{authority}{prefix}"),
@@ -110,6 +115,7 @@ impl Endpoint {
                 return Ok(connection);
             }
         }
+
         let stream = connect_to_any(lookup_host((self.host.as_str(), self.port)).await?).await?;
         let _ = stream.set_nodelay(true);
         #[cfg(feature = "tls")]
@@ -151,8 +157,12 @@ async fn connect_to_any(addresses: impl Iterator<Item = SocketAddr>) -> io::Resu
     let mut addresses = addresses.peekable();
     let mut attempts = FuturesUnordered::new();
     let mut last_error = io::Error::other("the name has no address");
+
     loop {
-        attempts.extend(addresses.next().map(TcpStream::connect));
+        if let Some(address) = addresses.next() {
+            attempts.push(TcpStream::connect(address));
+        }
+
         tokio::select! {
             attempt = attempts.next() => match attempt {
                 Some(Ok(stream)) => return Ok(stream),
@@ -187,11 +197,13 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let full = socket.listen(1).unwrap();
         let silent = full.local_addr().unwrap();
+
         // Once its backlog is full, a listener no longer answers.
         let mut backlog = Vec::new();
         for _ in 0..8 {
             backlog.push(timeout(ATTEMPT_DELAY / 2, TcpStream::connect(silent)).await);
         }
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let open = listener.local_addr().unwrap();
         let connecting = timeout(

@@ -68,6 +68,7 @@ impl ClientError {
         if bytes <= MAX_BODY_BYTES {
             return Ok(());
         }
+
         let detail = format!("the body would have more than {MAX_BODY_BYTES} bytes");
         let problem = Problem::new(Code::TooLarge, detail);
         Err(Self::from_problem("the request was not sent", problem))
@@ -117,9 +118,10 @@ impl ClientError {
     /// Returns the error that says more: the answer of one node explains an outage better than the silence of another.
     pub(super) fn or_earlier(self, earlier: Option<Self>) -> Self {
         let is_silence = self.problem.is_none() && self.is_temporary;
-        earlier
-            .filter(|earlier| is_silence && earlier.problem.is_some())
-            .unwrap_or(self)
+        match earlier {
+            Some(earlier) if is_silence && earlier.problem.is_some() => earlier,
+            _ => self,
+        }
     }
 }
 

@@ -36,6 +36,7 @@ impl Client {
             stream: None,
             compacted: 0,
         };
+
         let events = stream::unfold(Some(reader), async |reader| {
             let mut reader = reader?;
             let event = reader.next().await;
@@ -139,6 +140,7 @@ impl EventStream {
                 attempts.malformed("it is not a stream of events"),
             ));
         }
+
         let body = Download {
             attempts,
             response,
@@ -192,18 +194,18 @@ impl EventStream {
 
     async fn line(&mut self) -> Result<BytesMut, ClientError> {
         loop {
-            if let Some(end) = self.buffer[self.searched..]
-                .iter()
-                .position(|byte| *byte == b'\n')
-            {
-                return Ok(self
-                    .buffer
-                    .split_to(std::mem::take(&mut self.searched) + end + 1));
+            let unsearched = &self.buffer[self.searched..];
+            if let Some(end) = unsearched.iter().position(|byte| *byte == b'\n') {
+                let line = self.buffer.split_to(self.searched + end + 1);
+                self.searched = 0;
+                return Ok(line);
             }
+
             self.searched = self.buffer.len();
             if self.buffer.len() + self.data.len() > MAX_RESPONSE_BYTES {
                 return Err(self.body.attempts.malformed("an event is too long"));
             }
+
             let Some(chunk) = self.body.chunk().await? else {
                 let url = &self.body.attempts.endpoint().url;
                 return Err(ClientError::temporary(
@@ -248,14 +250,19 @@ impl LogReader {
             Ok(event) => return Ok(event),
             Err(error) => without_effect(error),
         };
+
         // Nodes compact their logs at different times.
         let is_compacted = error.code() == Some(Code::Compacted);
-        self.compacted += usize::from(is_compacted);
-        if !(error.is_temporary()
-            || is_compacted && self.compacted < self.attempts.client.shared.endpoints.len())
-        {
+        if is_compacted {
+            self.compacted += 1;
+        }
+
+        let nodes = self.attempts.client.shared.endpoints.len();
+        let may_retry = error.is_temporary() || (is_compacted && self.compacted < nodes);
+        if !may_retry {
             return Err(error);
         }
+
         self.stream = None;
         self.attempts.skip_node();
         Ok(LogEvent::Interrupted(error))
@@ -276,6 +283,7 @@ impl LogReader {
                     .insert(EventStream::new(self.attempts.clone(), response)?)
             }
         };
+
         let (position, event) = loop {
             let ServerEvent { name, data } = stream.read().await?;
             if name == "command" {
@@ -286,9 +294,12 @@ impl LogReader {
                 break (progress.position.clone(), LogEvent::Progress(progress));
             }
         };
+
         // A node that only repeats the position can still fail at once, so the pauses must continue to grow.
         if position != self.after {
-            (self.after, self.compacted, self.attempts.failures) = (position, 0, 0);
+            self.after = position;
+            self.compacted = 0;
+            self.attempts.failures = 0;
         }
         self.attempts.timeout = self.attempts.client.shared.attempt_timeout;
         Ok(event)
@@ -296,8 +307,9 @@ impl LogReader {
 }
 
 fn percent_encode(byte: u8) -> String {
-    match byte.is_ascii_alphanumeric() || byte == b'-' {
-        true => char::from(byte).into(),
-        false => format!("%{byte:02X}"),
+    if byte.is_ascii_alphanumeric() || byte == b'-' {
+        char::from(byte).into()
+    } else {
+        format!("%{byte:02X}")
     }
 }

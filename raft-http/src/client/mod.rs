@@ -19,7 +19,7 @@ mod session;
 #[cfg(feature = "tls")]
 mod tls;
 
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -114,12 +114,11 @@ impl Client {
     /// There is no address, or an address, the token or a file is invalid.
     pub fn with_config(config: ClientConfig) -> Result<Self, ClientError> {
         // A trailing separator in a list results in an empty address.
-        let addresses = config
+        let endpoints = config
             .addresses
             .iter()
             .map(|address| address.trim())
-            .filter(|address| !address.is_empty());
-        let endpoints = addresses
+            .filter(|address| !address.is_empty())
             .map(|address| Endpoint::new(address, &config))
             .collect::<Result<Vec<_>, _>>()?;
         if endpoints.is_empty() {
@@ -127,6 +126,7 @@ impl Client {
                 "the client needs the address of at least one node",
             ));
         }
+
         let shared = Arc::new(Shared {
             endpoints,
             current: AtomicUsize::new(0),
@@ -154,11 +154,8 @@ impl Client {
     /// Returns the URL of the node that the next call tries first.
     #[must_use]
     pub fn url(&self) -> &str {
-        &self.shared.endpoints[self
-            .shared
-            .current
-            .load(std::sync::atomic::Ordering::Relaxed)]
-        .url
+        let current = self.shared.current.load(Ordering::Relaxed);
+        &self.shared.endpoints[current].url
     }
 
     /// Queries the state machine. The answer reflects every command that was acknowledged before, on any node.
@@ -194,11 +191,15 @@ impl Client {
         if let Some(body) = body {
             request = request.json(body)?;
         }
+
         let mut attempts = Attempts::new(self);
         let (connection, response) = attempts.open_on_any_node(&request).await?;
+
         attempts.timeout = self.timeout;
-        let result = attempts.parse(connection, response).await;
-        result.map_err(|error| request.limit_effect(error))
+        attempts
+            .parse(connection, response)
+            .await
+            .map_err(|error| request.limit_effect(error))
     }
 }
 
@@ -217,17 +218,16 @@ impl std::fmt::Debug for Client {
 fn authorization(token: &str) -> Result<HeaderValue, ClientError> {
     let token = token.trim_start_matches('\u{feff}').trim();
     let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-    let value = HeaderValue::try_from(format!("Bearer {token}"))
-        .ok()
-        .filter(|_| is_valid);
-    let invalid = || {
-        ClientError::permanent(
+
+    match HeaderValue::try_from(format!("Bearer {token}")) {
+        Ok(mut value) if is_valid => {
+            value.set_sensitive(true);
+            Ok(value)
+        }
+        _ => Err(ClientError::permanent(
             "the token must be one word of printable ASCII characters, without its permissions",
-        )
-    };
-    let mut value = value.ok_or_else(invalid)?;
-    value.set_sensitive(true);
-    Ok(value)
+        )),
+    }
 }
 
 fn without_effect(error: ClientError) -> ClientError {

@@ -7,7 +7,6 @@
 //! - A call leaves the queue when it has an outcome, times out or is dropped. Its sequence number then counts as done.
 
 use std::collections::BTreeMap;
-use std::mem::{replace, take};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -66,8 +65,11 @@ impl Call {
 
     fn finish(self) {
         drop(self.reserved);
-        let outcome = self.proposal.into_outcome();
-        let _ = (self.reply).send(outcome.map_err(|error| self.forgotten.unwrap_or(error)));
+        let outcome = self
+            .proposal
+            .into_outcome()
+            .map_err(|error| self.forgotten.unwrap_or(error));
+        let _ = self.reply.send(outcome);
     }
 }
 
@@ -78,7 +80,9 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let mut queue = lock(self.0);
         queue.calls.remove(&self.1);
-        if let Some(task) = queue.task.upgrade().filter(|_| queue.is_attempt_unwanted()) {
+        if let Some(task) = queue.task.upgrade()
+            && queue.is_attempt_unwanted()
+        {
             task.notify_one();
         }
     }
@@ -96,46 +100,70 @@ impl Queue {
         if self.task.strong_count() == 0 || self.task_seen.is_none_or(|at| at.elapsed() > patience)
         {
             let task = Arc::default();
-            (self.task, self.task_seen) = (Arc::downgrade(&task), Some(Instant::now()));
+            self.task = Arc::downgrade(&task);
+            self.task_seen = Some(Instant::now());
             tokio::spawn(run(client.with_timeout(Duration::MAX), task));
         }
     }
 
     /// Returns the oldest calls that fit into a request of `session`, and their keys.
     fn next_batch(&mut self, session: &Arc<Mutex<SessionState>>) -> (Vec<u64>, Batch) {
+        let max_commands = self
+            .calls
+            .values()
+            .next()
+            .map_or(0, |call| call.max_commands);
+        let fitting = MAX_RESPONSE_BYTES / self.response_bytes.unwrap_or(FIRST_RESPONSE_BYTES);
+        let limit = max_commands.min(fitting.max(1));
+
         let mut keys = Vec::new();
         let mut batch = Batch::default();
         let mut bytes = 0;
-        let limit = self.calls.values().next().map_or(0, |it| it.max_commands);
-        let fitting = MAX_RESPONSE_BYTES / self.response_bytes.unwrap_or(FIRST_RESPONSE_BYTES);
-        let limit = limit.min(fitting.max(1));
         let mut state = lock(session);
         for (&key, call) in self.calls.iter_mut().take(limit) {
             bytes += call.proposal.size();
-            let is_of_session = (call.reserved.as_ref())
-                .map_or(state.is_usable(), |it| Arc::ptr_eq(&it.0, session));
+            let is_of_session = match &call.reserved {
+                Some(Reserved(reserved_in, _)) => Arc::ptr_eq(reserved_in, session),
+                None => state.is_usable(),
+            };
             if !is_of_session || (bytes > MAX_BYTES && !keys.is_empty()) {
                 break;
             }
-            let reserve = || Reserved(Arc::clone(session), vec![call.proposal.number(&mut state)]);
-            call.reserved.get_or_insert_with(reserve);
-            if replace(&mut call.is_in_flight, true) {
-                // An earlier task has not recorded the outcome of its request.
-                (call.proposal.may_be_applied, call.proposal.is_number_new) = (true, false);
+
+            if call.reserved.is_none() {
+                let sequence = call.proposal.number(&mut state);
+                call.reserved = Some(Reserved(Arc::clone(session), vec![sequence]));
             }
+
+            if call.is_in_flight {
+                // An earlier task has not recorded the outcome of its request.
+                call.proposal.may_be_applied = true;
+                call.proposal.is_number_new = false;
+            }
+            call.is_in_flight = true;
+
             batch.commands.push(call.proposal.with_id(&state));
             keys.push(key);
             self.attempt_end = key + 1;
         }
+
         batch.done_below = state.outstanding.first().copied();
         (keys, batch)
     }
 
     fn finish_closed(&mut self) {
-        let served = self.calls.range(..self.attempt_end);
-        let closed = Vec::from_iter(served.filter(|it| !it.1.proposal.is_open()).map(|it| *it.0));
-        let calls = closed.iter().filter_map(|key| self.calls.remove(key));
-        calls.for_each(Call::finish);
+        let closed: Vec<_> = self
+            .calls
+            .range(..self.attempt_end)
+            .filter(|(_, call)| !call.proposal.is_open())
+            .map(|(key, _)| *key)
+            .collect();
+
+        for key in closed {
+            if let Some(call) = self.calls.remove(&key) {
+                call.finish();
+            }
+        }
     }
 }
 
@@ -143,7 +171,9 @@ pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
     let proposal = Proposal::new(command);
     // Reject an oversized command here, because merely encoding it would delay the other calls.
     ClientError::check_body_size(proposal.size())?;
-    let (mut attempts, (reply, mut outcome)) = (Attempts::new(client), oneshot::channel());
+
+    let mut attempts = Attempts::new(client);
+    let (reply, mut outcome) = oneshot::channel();
     let waiting = {
         let mut queue = lock(&client.shared.queue);
         let key = queue.next_key;
@@ -160,6 +190,7 @@ pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
         queue.calls.insert(key, call);
         Waiting(&client.shared.queue, key)
     };
+
     loop {
         if Instant::now() < attempts.deadline {
             lock(waiting.0).ensure_task(client);
@@ -170,10 +201,12 @@ pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
             call.finish();
             attempts.skip_node();
         }
+
         let check = attempts.deadline.min(Instant::now() + CHECK_INTERVAL);
         if let Ok(outcome) = timeout_at(check, &mut outcome).await {
-            let lost = |_| ClientError::permanent("the outcome was lost");
-            return outcome.map_err(|error| lost(error).with_effect(Effect::Unknown))?;
+            return outcome.unwrap_or_else(|_| {
+                Err(ClientError::permanent("the outcome was lost").with_effect(Effect::Unknown))
+            });
         }
     }
 }
@@ -183,6 +216,7 @@ async fn run(client: Client, task: Arc<Notify>) {
     let queue = &client.shared.queue;
     let me = Arc::downgrade(&task);
     let mut attempts = Attempts::new(&client);
+
     loop {
         {
             let mut queue = lock(queue);
@@ -192,12 +226,15 @@ async fn run(client: Client, task: Arc<Notify>) {
                 queue.task = Weak::new();
                 return;
             }
-            (queue.attempt_end, queue.task_seen) = (queue.next_key, Some(Instant::now()));
+            queue.attempt_end = queue.next_key;
+            queue.task_seen = Some(Instant::now());
         }
+
         // New calls share this attempt, so its timeout must not keep growing during an outage.
         attempts.timeout = attempts
             .timeout
             .min(client.shared.attempt_timeout.saturating_mul(8));
+
         let unwanted = async {
             while !lock(queue).is_attempt_unwanted() {
                 lock(queue).task_seen = Some(Instant::now());
@@ -205,13 +242,17 @@ async fn run(client: Client, task: Arc<Notify>) {
             }
         };
         let attempt_and_pause = async {
-            attempt(&client, &mut attempts, &me).await == Some(true) && attempts.advance().await
+            match attempt(&client, &mut attempts, &me).await {
+                Some(true) => attempts.advance().await,
+                Some(false) | None => false,
+            }
         };
         let is_retry = tokio::select! {
             biased;
             () = unwanted => false,
             is_retry = attempt_and_pause => is_retry,
         };
+
         if !is_retry {
             collect_calls(queue).await;
             attempts = Attempts::new(&client);
@@ -223,17 +264,31 @@ async fn run(client: Client, task: Arc<Notify>) {
 /// and two groups of callers would take turns. This never waits for a timer.
 async fn collect_calls(queue: &Mutex<Queue>) {
     let mut before = 0;
-    while let count = { lock(queue).calls.len() }
-        && (replace(&mut before, count) + 1..MAX_COMMANDS).contains(&count)
-    {
+    loop {
+        let count = lock(queue).calls.len();
+        if count <= before || count >= MAX_COMMANDS {
+            return;
+        }
+
+        before = count;
         tokio::task::yield_now().await;
     }
 }
 
 /// Sends one batch. Returns whether another node should be tried, or `None` if there is nothing to do for this task.
 async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) -> Option<bool> {
-    let queue = || Some(lock(&client.shared.queue)).filter(|queue| queue.task.ptr_eq(me));
-    let session = (queue()?.calls.values().next()?.reserved.as_ref()).map(|it| Arc::clone(&it.0));
+    let queue = || {
+        let queue = lock(&client.shared.queue);
+        queue.task.ptr_eq(me).then_some(queue)
+    };
+    let session = queue()?
+        .calls
+        .values()
+        .next()?
+        .reserved
+        .as_ref()
+        .map(|Reserved(session, _)| Arc::clone(session));
+
     // A call that times out before there is a connection has certainly had no effect.
     let prepared = async {
         let session = match session {
@@ -248,15 +303,23 @@ async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) ->
         Ok(session) => session,
         Err(error) => {
             let mut queue = queue()?;
-            (queue.calls.values_mut()).for_each(|call| call.fail(error.clone()));
+            for call in queue.calls.values_mut() {
+                call.fail(error.clone());
+            }
             queue.attempt_end = queue.next_key;
             queue.finish_closed();
             return Some(error.is_temporary());
         }
     };
-    let (keys, batch) = Some(queue()?.next_batch(&session)).filter(|it| !it.0.is_empty())?;
+
+    let (keys, batch) = queue()?.next_batch(&session);
+    if keys.is_empty() {
+        return None;
+    }
+
     let started = Instant::now();
     let outcomes = send_batch(attempts, batch).await;
+
     // One command can make a node or a proxy reject the whole request. Halving the batch finds that command.
     let is_refusal = |error: &ClientError| {
         matches!(error.code(), None | Some(Code::Invalid | Code::TooLarge))
@@ -265,43 +328,54 @@ async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) ->
     };
     let must_split = keys.len() > 1 && outcomes.as_ref().is_err_and(is_refusal);
     let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); keys.len()]);
+
     let mut queue = queue()?;
+    let size = |applied: &Applied| {
+        let bytes = applied
+            .response_base64
+            .as_ref()
+            .map_or(0, |bytes| bytes.0.len());
+        applied.response.as_str().len() + bytes
+    };
+    if let Some(largest) = outcomes.iter().flatten().map(size).max() {
+        queue.response_bytes = Some(largest);
+    }
+
     let mut has_failed = false;
     let mut fitting = None;
-    let size = |it: &Applied| {
-        it.response.as_str().len() + it.response_base64.as_ref().map_or(0, |it| it.0.len())
-    };
-    queue.response_bytes = outcomes
-        .iter()
-        .flatten()
-        .map(size)
-        .max()
-        .or(queue.response_bytes);
     for (position, (key, outcome)) in keys.iter().zip(outcomes).enumerate() {
         let Some(call) = queue.calls.get_mut(key) else {
             continue;
         };
         call.is_in_flight = false;
+
         let proposal = &mut call.proposal;
         let code = outcome.as_ref().err().and_then(ClientError::code);
         let is_reused = proposal.is_number_new && is_repeat(&outcome);
         if must_split {
             call.max_commands = keys.len() / 2;
         } else if code == Some(Code::ResponseForgotten) && position > 0 && !is_reused {
-            (proposal.may_be_applied, proposal.is_number_new) = (true, false);
-            (call.forgotten, call.max_commands) = (outcome.err(), *fitting.get_or_insert(position));
+            proposal.may_be_applied = true;
+            proposal.is_number_new = false;
+            call.forgotten = outcome.err();
+            call.max_commands = *fitting.get_or_insert(position);
         } else {
             // Servers of earlier releases always reject a batch beyond their limits of pending proposals.
             if code == Some(Code::Busy) {
                 call.max_commands = keys.len().div_ceil(2);
             }
+
             proposal.settle(&session, outcome, started.elapsed());
             has_failed |= proposal.is_open();
-            if proposal.needs_new_session() && take(&mut call.may_renew) {
-                (proposal.outcome, call.reserved) = (None, None);
+
+            if proposal.needs_new_session() && call.may_renew {
+                call.may_renew = false;
+                proposal.outcome = None;
+                call.reserved = None;
             }
         }
     }
+
     queue.finish_closed();
     Some(has_failed)
 }

@@ -128,7 +128,8 @@ impl Proposal {
 
     /// Reserves a sequence number for the command, and returns it.
     pub(super) fn number(&mut self, session: &mut SessionState) -> u64 {
-        (self.sequence, self.is_number_new) = (session.reserve(), true);
+        self.sequence = session.reserve();
+        self.is_number_new = true;
         self.sequence
     }
 
@@ -142,10 +143,16 @@ impl Proposal {
     /// Returns an upper bound for the bytes that this proposal takes in a request, including its id and the field
     /// names.
     pub(super) fn size(&self) -> usize {
-        let json = &self.command.command;
-        let bytes = &self.command.command_base64;
-        let json = json.as_ref().map_or(0, |json| json.as_str().len());
-        128 + json + bytes.as_ref().map_or(0, |bytes| bytes.0.len() / 3 * 4)
+        let BatchCommand {
+            command,
+            command_base64,
+            ..
+        } = &self.command;
+        let json = command.as_ref().map_or(0, |json| json.as_str().len());
+        let base64 = command_base64
+            .as_ref()
+            .map_or(0, |bytes| bytes.0.len() / 3 * 4);
+        128 + json + base64
     }
 
     pub(super) fn needs_new_session(&self) -> bool {
@@ -161,44 +168,52 @@ impl Proposal {
         elapsed: Duration,
     ) {
         let mut session = lock(session);
-        if std::mem::take(&mut self.is_number_new) && is_repeat(&outcome) {
-            (session.has_ended, self.may_be_applied) = (true, true);
+
+        let is_reused = self.is_number_new && is_repeat(&outcome);
+        self.is_number_new = false;
+        if is_reused {
+            session.has_ended = true;
+            self.may_be_applied = true;
             outcome = Err(ClientError::permanent(format_args!(
                 "the proposal id {}.{} was already used: either a forked process shares this client's session, and \
                  the command was dropped, or a proxy has repeated the request",
                 session.id, self.sequence
             )));
         }
+
         let code = outcome.as_ref().err().and_then(ClientError::code);
         session.has_ended |= matches!(code, Some(Code::SessionExpired | Code::OtherCluster));
         self.may_be_applied |= session.is_closing;
+
         if self.record(outcome, elapsed) {
             session.outstanding.remove(&self.sequence);
         }
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.outcome
-            .as_ref()
-            .is_none_or(|outcome| outcome.as_ref().is_err_and(ClientError::is_temporary))
+        match &self.outcome {
+            None => true,
+            Some(Ok(_)) => false,
+            Some(Err(error)) => error.is_temporary(),
+        }
     }
 
     /// Records the outcome of an attempt that took `elapsed`. Returns whether the sequence number is done.
     fn record(&mut self, outcome: Result<Applied, ClientError>, elapsed: Duration) -> bool {
+        let is_final = |code| {
+            matches!(
+                code,
+                Code::Refused | Code::Cancelled | Code::ResponseForgotten
+            )
+        };
         let error = match outcome {
-            Err(error)
-                if !matches!(
-                    error.code(),
-                    Some(Code::Refused | Code::Cancelled | Code::ResponseForgotten)
-                ) =>
-            {
-                error
-            }
+            Err(error) if !error.code().is_some_and(is_final) => error,
             outcome => {
                 self.outcome = Some(outcome);
                 return true;
             }
         };
+
         // Nodes and proxies also repeat requests. So an error shows that this attempt did nothing only if every copy
         // of it had the same error, which is not true of a temporary one.
         self.may_be_applied |= match error.code() {
@@ -208,6 +223,7 @@ impl Proposal {
                 error.is_temporary() || matches!(code, Code::Done | Code::Internal | Code::Other)
             }
         };
+
         let is_done =
             error.code() == Some(Code::Done) || !(self.may_be_applied || error.is_temporary());
         self.fail(error);
@@ -258,6 +274,7 @@ async fn submit(
                 commands: open.iter().map(|it| it.with_id(&session)).collect(),
             }
         };
+
         let count = open.len();
         let started = Instant::now();
         let outcomes = send_batch(attempts, batch)
@@ -266,6 +283,7 @@ async fn submit(
         for (proposal, outcome) in open.into_iter().zip(outcomes) {
             proposal.settle(session, outcome, started.elapsed());
         }
+
         if !proposals.iter().any(Proposal::is_open) || !attempts.advance().await {
             return;
         }
@@ -281,6 +299,7 @@ pub(super) async fn send_batch(
     if results.len() != batch.commands.len() {
         return Err(attempts.malformed("it does not have one result for each command"));
     }
+
     let outcomes = results
         .into_iter()
         .map(|result| match (result.result, result.error) {
@@ -299,17 +318,18 @@ async fn open_session(
 ) -> Result<Arc<Mutex<SessionState>>, ClientError> {
     // A session whose response was lost expires unused.
     let request = Request::new(Method::POST, "/v1/sessions");
-    let opened = match may_repeat {
-        true => attempts.repeat(&request).await,
-        false => attempts.send(&request).await,
+    let opened = if may_repeat {
+        attempts.repeat(&request).await
+    } else {
+        attempts.send(&request).await
     };
     let NewSession { session: id } = opened.map_err(without_effect)?;
-    let (outstanding, unsent) = Default::default();
+
     Ok(Arc::new(Mutex::new(SessionState {
         id,
         next: 1,
-        outstanding,
-        unsent,
+        outstanding: BTreeSet::new(),
+        unsent: BTreeSet::new(),
         has_ended: false,
         is_closing: false,
     })))
@@ -366,20 +386,26 @@ impl Client {
             if proposals.iter().all(|proposal| proposal.outcome.is_some()) {
                 return;
             }
+
             let unsent = proposals
                 .iter_mut()
                 .filter(|proposal| proposal.outcome.is_none());
             let session = match self.own_session(&mut attempts, true).await {
                 Ok(session) => session,
                 Err(error) => {
-                    return unsent.for_each(|proposal| proposal.outcome = Some(Err(error.clone())));
+                    for proposal in unsent {
+                        proposal.outcome = Some(Err(error.clone()));
+                    }
+                    return;
                 }
             };
+
             let mut reserved = Reserved(Arc::clone(&session), Vec::new());
             for proposal in unsent {
                 reserved.1.push(proposal.number(&mut lock(&session)));
             }
             submit(&mut attempts, &session, proposals).await;
+
             // An open proposal means that the deadline has passed. Its number must not be used in another session.
             if !may_repeat || proposals.iter().any(Proposal::is_open) {
                 return;
@@ -395,17 +421,25 @@ impl Client {
         attempts: &mut Attempts,
         may_repeat: bool,
     ) -> Result<Arc<Mutex<SessionState>>, ClientError> {
-        let own = tokio::time::timeout_at(attempts.deadline, self.shared.session.lock()).await;
-        let mut own = own.map_err(|_| attempts.timed_out(Effect::None))?;
+        let mut own = tokio::time::timeout_at(attempts.deadline, self.shared.session.lock())
+            .await
+            .map_err(|_| attempts.timed_out(Effect::None))?;
+
         match own.clone().filter(|session| !lock(session).has_ended) {
             Some(session) => Ok(session),
-            None if may_repeat => Ok(Arc::clone(own.insert(open_session(attempts, true).await?))),
+            None if may_repeat => {
+                let opened = open_session(attempts, true).await?;
+                Ok(Arc::clone(own.insert(opened)))
+            }
             // The task of the queue must not hold the lock while it waits, because its runtime may stand still.
             None => {
                 drop(own);
                 let opened = open_session(attempts, false).await?;
+
                 let mut own = self.shared.session.lock().await;
-                own.take_if(|session| lock(session).has_ended);
+                if own.as_ref().is_some_and(|session| lock(session).has_ended) {
+                    *own = None;
+                }
                 Ok(Arc::clone(own.get_or_insert(opened)))
             }
         }
@@ -420,12 +454,12 @@ impl Client {
         let Some(state) = self.shared.session.lock().await.take() else {
             return Ok(());
         };
-        ClientSession {
+
+        let session = ClientSession {
             client: self.clone(),
             state,
-        }
-        .close()
-        .await
+        };
+        session.close().await
     }
 
     /// Opens a session whose proposal ids you can save.
@@ -510,9 +544,11 @@ impl ClientSession {
                     "the sequence number {sequence} was not reserved"
                 )));
             }
+
             state.outstanding.insert(sequence);
             !state.unsent.remove(&sequence)
         };
+
         let mut proposals = [Proposal {
             sequence,
             may_be_applied,
@@ -524,6 +560,7 @@ impl ClientSession {
             &mut proposals,
         )
         .await;
+
         let [proposal] = proposals;
         proposal.into_outcome()
     }
@@ -550,6 +587,7 @@ impl ClientSession {
             format!("/v1/proposals/{}.{sequence}", lock(&self.state).id),
         );
         let status: Result<ProposalStatus, _> = Attempts::new(&self.client).repeat(&request).await;
+
         let is_done = match &status {
             Ok(status) => status.state != ProposalState::NotYet,
             // Here, `refused` means that the command was applied, but its response cannot be encoded.
@@ -563,14 +601,12 @@ impl ClientSession {
             state.outstanding.remove(&sequence);
             state.unsent.remove(&sequence);
         }
+
         // As in the responses of nodes, the effect is that of the proposal.
-        status.map_err(|error| {
-            if is_done {
-                error
-            } else {
-                error.with_effect(Effect::Unknown)
-            }
-        })
+        match status {
+            Err(error) if !is_done => Err(error.with_effect(Effect::Unknown)),
+            status => status,
+        }
     }
 
     /// Closes the session. The cluster forgets the outcomes of its proposals.
@@ -579,17 +615,14 @@ impl ClientSession {
     /// No node has answered before the timeout.
     pub async fn close(self) -> Result<(), ClientError> {
         lock(&self.state).is_closing = true;
+
         let request = Request::new(
             Method::DELETE,
             format!("/v1/sessions/{}", lock(&self.state).id),
         );
-        let closed = Attempts::new(&self.client).repeat(&request).await;
-        closed.map_err(|error| {
-            if error.is_temporary() {
-                error.with_effect(Effect::Unknown)
-            } else {
-                error
-            }
-        })
+        match Attempts::new(&self.client).repeat(&request).await {
+            Err(error) if error.is_temporary() => Err(error.with_effect(Effect::Unknown)),
+            closed => closed,
+        }
     }
 }

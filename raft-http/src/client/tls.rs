@@ -20,21 +20,23 @@ impl Tls {
     pub(super) fn load(ca: &Path, config: &ClientConfig) -> Result<Self, ClientError> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(read_certificates(ca)?);
+
         // As in the server.
         #[allow(deprecated)]
-        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(
-            rustls::crypto::ring::default_provider(),
-        ))
-        .with_safe_default_protocol_versions()
-        .map_err(ClientError::permanent)?
-        .with_root_certificates(roots);
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(ClientError::permanent)?
+            .with_root_certificates(roots);
+
         let tls = match &config.certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, path)) => {
                 let key =
                     PrivateKeyDer::from_pem_file(path).map_err(|error| unusable(path, error))?;
-                let tls = builder.with_client_auth_cert(read_certificates(certificate)?, key);
-                tls.map_err(|error| unusable(path, error))?
+                builder
+                    .with_client_auth_cert(read_certificates(certificate)?, key)
+                    .map_err(|error| unusable(path, error))?
             }
         };
         Ok(Self(Arc::new(tls).into()))

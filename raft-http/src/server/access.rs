@@ -87,15 +87,20 @@ impl Credentials {
         struct InUrl {
             access_token: String,
         }
-        let header = request
+
+        let bearer = request
             .headers()
             .get(AUTHORIZATION)
-            .and_then(|it| it.to_str().ok()?.split_once(' '));
-        let bearer = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+            .and_then(|value| value.to_str().ok()?.split_once(' '))
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         let in_url = || {
-            let uri = Some(request.uri()).filter(|uri| uri.path() == "/v1/log")?;
-            Some(Query::<InUrl>::try_from_uri(uri).ok()?.0.access_token)
+            if request.uri().path() != "/v1/log" {
+                return None;
+            }
+            let Query(query) = Query::<InUrl>::try_from_uri(request.uri()).ok()?;
+            Some(query.access_token)
         };
+
         Self {
             token: bearer
                 .map(|(_, token)| token.trim().to_owned())
@@ -137,13 +142,10 @@ impl Access {
         token: impl Into<String>,
         rights: impl IntoIterator<Item = Right>,
     ) -> Self {
-        let name = name.into();
-        let secret = token.into();
-        let rights = rights.into_iter().collect();
         self.tokens.push(Token {
-            name,
-            secret,
-            rights,
+            name: name.into(),
+            secret: token.into(),
+            rights: rights.into_iter().collect(),
         });
         self
     }
@@ -199,16 +201,20 @@ impl Access {
 
     pub(super) fn check(&self) -> Result<(), ServeError> {
         let is_valid = |origin: &str| {
-            let host = origin
+            origin
                 .split_once("://")
-                .and_then(|(_, authority)| host_name(authority));
-            host.is_some_and(|host| !host.contains('*'))
+                .and_then(|(_, authority)| host_name(authority))
+                .is_some_and(|host| !host.contains('*'))
         };
         if let Some(origin) = self.origins.iter().find(|origin| !is_valid(origin)) {
             return Err(ServeError::Origin(origin.clone()));
         }
+
         tokens::check(&self.tokens)?;
-        self.token_file.as_ref().map_or(Ok(()), |file| file.load())
+        if let Some(file) = &self.token_file {
+            file.load()?;
+        }
+        Ok(())
     }
 
     pub(super) fn needs_credentials(&self) -> bool {
@@ -217,17 +223,20 @@ impl Access {
 
     /// Returns the layer that tells browsers about the allowed origins, if there are any.
     pub(super) fn cors(&self) -> Option<CorsLayer> {
+        if self.origins.is_empty() {
+            return None;
+        }
+
         let origins = self.origins.iter().filter_map(|origin| origin.parse().ok());
-        (!self.origins.is_empty()).then(|| {
-            CorsLayer::new()
-                .allow_origin(AllowOrigin::list(origins))
-                .allow_methods(AllowMethods::mirror_request())
-                .allow_headers(AllowHeaders::mirror_request())
-                .allow_credentials(true)
-                .allow_private_network(true)
-                .expose_headers([RETRY_AFTER])
-                .max_age(Duration::from_secs(600))
-        })
+        let layer = CorsLayer::new()
+            .allow_origin(AllowOrigin::list(origins))
+            .allow_methods(AllowMethods::mirror_request())
+            .allow_headers(AllowHeaders::mirror_request())
+            .allow_credentials(true)
+            .allow_private_network(true)
+            .expose_headers([RETRY_AFTER])
+            .max_age(Duration::from_secs(600));
+        Some(layer)
     }
 
     /// Checks that the client of `request` has the permission `right`. Sets `name` if the credentials are valid. On a
@@ -243,37 +252,39 @@ impl Access {
         let header = |name| Some(request.headers().get(name)?.to_str().unwrap_or_default());
         let host = header(HOST.as_str()).or(request.uri().authority().map(Authority::as_str));
         let origin = header(ORIGIN.as_str());
-        if !self
-            .origins
-            .iter()
-            .any(|allowed| Some(&**allowed) == origin)
-        {
+        let is_allowed_origin =
+            origin.is_some_and(|origin| self.origins.iter().any(|allowed| allowed == origin));
+        if !is_allowed_origin {
             self.check_origin(origin, header("sec-fetch-site"), host)?;
         }
 
-        let peer = request.extensions().get::<Peer>();
         if self.needs_credentials() {
             return self.check_credentials(&Credentials::of(request), right, name);
         }
-        let is_loopback = match (peer, request.extensions().get::<ConnectInfo<SocketAddr>>()) {
-            (Some(peer), _) => peer.is_loopback,
-            (None, address) => {
-                address.is_none_or(|address| address.ip().to_canonical().is_loopback())
-            }
+
+        let is_loopback = match request.extensions().get::<Peer>() {
+            Some(peer) => peer.is_loopback,
+            None => request
+                .extensions()
+                .get::<ConnectInfo<SocketAddr>>()
+                .is_none_or(|address| address.ip().to_canonical().is_loopback()),
         };
         if !(is_loopback || self.is_insecure || is_open) {
             let detail = "this server accepts other hosts only if it has TLS and credentials, or trusts the network";
             return Err(Problem::new(Code::Forbidden, detail));
         }
-        match host {
-            Some(host) if !(self.is_safe_host(host) || is_open && origin.is_none()) => {
-                Err(Problem::new(
-                    Code::ForeignHost,
-                    "the header Host must name an IP address, localhost, or a host that the server allows (--http-host)",
-                ))
-            }
-            _ => Ok(()),
+
+        let accepts_any_host = is_open && origin.is_none();
+        if let Some(host) = host
+            && !self.is_safe_host(host)
+            && !accepts_any_host
+        {
+            return Err(Problem::new(
+                Code::ForeignHost,
+                "the header Host must name an IP address, localhost, or a host that the server allows (--http-host)",
+            ));
         }
+        Ok(())
     }
 
     /// Refuses a request that a browser sends for another site. `Sec-Fetch-Site` remains correct behind a proxy that
@@ -296,18 +307,21 @@ impl Access {
             }
             (None, None) => true,
         };
-        match is_own
-            || origin
-                .and_then(host_name)
-                .is_some_and(|name| self.is_listed(&name))
-        {
-            true => Ok(()),
-            false => Err(Problem::new(
-                Code::ForeignOrigin,
-                "a web page of another site sent this request: allow its origin (--http-origin), or the name of the \
-                 proxy that serves both (--http-host)",
-            )),
+        if is_own {
+            return Ok(());
         }
+
+        if let Some(name) = origin.and_then(host_name)
+            && self.is_listed(&name)
+        {
+            return Ok(());
+        }
+
+        Err(Problem::new(
+            Code::ForeignOrigin,
+            "a web page of another site sent this request: allow its origin (--http-origin), or the name of the \
+             proxy that serves both (--http-host)",
+        ))
     }
 
     pub(super) fn check_credentials(
@@ -320,23 +334,23 @@ impl Access {
         let tokens = self
             .tokens
             .iter()
-            .chain(in_file.as_deref().unwrap_or_default());
-        let tokens = tokens.filter(|token| token.matches(&given.token));
-        // Proxies log URLs, so a token that can change anything must not be sent in a URL.
-        let tokens = tokens.filter(|token| !given.is_token_in_url || token.rights == [Right::Read]);
+            .chain(in_file.as_deref().unwrap_or_default())
+            .filter(|token| token.matches(&given.token))
+            // Proxies log URLs, so a token that can change anything must not be sent in a URL.
+            .filter(|token| !given.is_token_in_url || token.rights == [Right::Read])
+            .map(|token| (&token.name, &token.rights));
         let certificate = given
             .certificate
             .as_ref()
             .zip(self.certificate_rights.as_ref());
-        for (client, rights) in tokens
-            .map(|token| (&token.name, &token.rights))
-            .chain(certificate)
-        {
+
+        for (client, rights) in tokens.chain(certificate) {
             *name = Some(ClientName(Arc::clone(client)));
             if rights.contains(&right) {
                 return Ok(());
             }
         }
+
         Err(match name {
             Some(_) => Problem::new(
                 Code::Forbidden,
@@ -357,23 +371,27 @@ impl Access {
     }
 
     fn is_safe_host(&self, host: &str) -> bool {
-        host.parse::<SocketAddr>().is_ok()
-            || host_name(host).is_some_and(|name| {
-                let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-                let is_own = ["localhost", &self.own_host]
-                    .iter()
-                    .any(|own| name.eq_ignore_ascii_case(own));
-                is_address || is_own || self.is_listed(&name)
-            })
+        if host.parse::<SocketAddr>().is_ok() {
+            return true;
+        }
+        let Some(name) = host_name(host) else {
+            return false;
+        };
+
+        let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        let is_own =
+            name.eq_ignore_ascii_case("localhost") || name.eq_ignore_ascii_case(&self.own_host);
+        is_address || is_own || self.is_listed(&name)
     }
 }
 
 /// Returns the host of `host[:port]`.
 pub(super) fn host_name(authority: &str) -> Option<String> {
-    let authority: Authority = authority
-        .parse()
-        .ok()
-        .filter(|_| !authority.contains('@'))?;
+    if authority.contains('@') {
+        return None;
+    }
+
+    let authority: Authority = authority.parse().ok()?;
     Some(authority.host().to_owned())
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use raft_actor::{
     ChangeError, ChangeMembership, Configuration, DryRun, Invite, MembershipError, NodeFailure,
-    NodeId, NodeStatus, SnapshotError,
+    NodeId, SnapshotError,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -56,17 +56,22 @@ struct TransferParameters {
 }
 
 pub(super) fn optional_json<T: Default + DeserializeOwned>(body: &Body) -> Result<T, Problem> {
-    match body.bytes.is_empty() {
-        true => Ok(T::default()),
-        false => body.json(),
+    if body.bytes.is_empty() {
+        Ok(T::default())
+    } else {
+        body.json()
     }
 }
 
 pub(super) fn parse_id(text: &str) -> Result<NodeId, Problem> {
-    let id = text.parse().ok().filter(|id: &u64| id.to_string() == text);
+    if let Ok(id) = text.parse::<u64>()
+        && id.to_string() == text
+    {
+        return Ok(NodeId(id));
+    }
+
     let detail = "a node id is a decimal number below 2^64, without a sign or leading zeros";
-    id.map(NodeId)
-        .ok_or_else(|| Problem::new(Code::Invalid, detail))
+    Err(Problem::new(Code::Invalid, detail))
 }
 
 /// Returns the current members, which must include `ids`. The library would accept the removal of a former member.
@@ -84,13 +89,13 @@ async fn begin_dry_run(
         MembershipError::Failed(failure) => failure.into(),
         error => error.into(),
     })?;
-    match ids
-        .into_iter()
-        .find(|id| !now.configuration().contains(*id))
-    {
-        Some(id) => Err(MembershipError::NotAMember(id).into()),
-        None => Ok(now),
+
+    for id in ids {
+        if !now.configuration().contains(id) {
+            return Err(MembershipError::NotAMember(id).into());
+        }
     }
+    Ok(now)
 }
 
 /// Add a node
@@ -113,42 +118,44 @@ async fn add_member(
     if address.is_empty() {
         return Err(Problem::new(Code::Invalid, "the address must be host:port"));
     }
+
     let invite = Invite::new(&address).learner(learner);
     let before = begin_dry_run(&node, []).await?;
     let mut after = before.invite(&invite)?;
+
     let mut added = None;
     if !dry_run {
         added = Some(node.raft.invite(invite.clone()).await?);
+
         // With TLS, the new node replaces the member that has the same certificate name. A dry run does not know that
         // name.
-        if let Ok(NodeStatus {
-            configuration: now, ..
-        }) = node.raft.status().await
+        if let Ok(status) = node.raft.status().await
             && let Some(replaced) = before
                 .configuration()
                 .members()
                 .into_iter()
-                .find(|id| !remains(&now, *id))
+                .find(|id| !remains(&status.configuration, *id))
             && let Ok(replacement) = before.invite(&invite.replacing(replaced))
         {
             after = replacement;
         }
     }
-    let same = before
+
+    let named = before
         .members()
         .iter()
-        .filter(|member| member.address == address);
-    let named = same.map(|member| member.id).chain(added).collect();
-    Ok(Reply(
-        Prediction {
-            before,
-            after,
-            named,
-            added,
-            dry_run,
-        }
-        .describe(),
-    ))
+        .filter(|member| member.address == address)
+        .map(|member| member.id)
+        .chain(added)
+        .collect();
+    let prediction = Prediction {
+        before,
+        after,
+        named,
+        added,
+        dry_run,
+    };
+    Ok(Reply(prediction.describe()))
 }
 
 /// Whether `id` is still a member when `configuration` is no longer joint.
@@ -209,16 +216,18 @@ async fn change(
     ChangeParameters { dry_run, force }: ChangeParameters,
 ) -> Result<Reply<MembersChanged>, Problem> {
     let mut change = ChangeMembership::new();
-    let mut ids = BTreeSet::new();
+
     // The priorities come first, because a removed node cannot have one.
     let priorities = request
         .priority
         .iter()
-        .map(|(id, priority)| Ok((parse_id(id)?, *priority)));
-    let priorities = priorities.collect::<Result<Vec<_>, Problem>>()?;
+        .map(|(id, priority)| Ok((parse_id(id)?, *priority)))
+        .collect::<Result<Vec<_>, Problem>>()?;
     for (id, priority) in &priorities {
         change = change.priority(*id, *priority);
     }
+
+    let mut ids = BTreeSet::new();
     for (list, add_step) in [
         (&request.promote, ChangeMembership::promote as fn(_, _) -> _),
         (&request.demote, ChangeMembership::demote),
@@ -233,6 +242,7 @@ async fn change(
             change = add_step(change, id);
         }
     }
+
     if force {
         change = change.forced();
     } else if !request.remove.is_empty()
@@ -242,6 +252,7 @@ async fn change(
                       a node first, or force the change";
         return Err(Problem::new(Code::Conflict, detail));
     }
+
     ids.extend(priorities.iter().map(|(id, _)| *id));
     let before = begin_dry_run(node, ids.clone()).await?;
     let after = before.change(&change)?;
@@ -254,6 +265,7 @@ async fn change(
         dry_run,
     }
     .describe();
+
     if !dry_run {
         result.index = match node.raft.change(change).await {
             Ok(changed) => changed.index.map(|index| index.0),
@@ -287,6 +299,7 @@ async fn transfer_leadership(
         .map(parse_id)
         .transpose()?;
     let before = begin_dry_run(&node, to).await?;
+
     let is_connected = |id| {
         before
             .members()
@@ -320,6 +333,7 @@ async fn take_snapshot(
     body: Body,
 ) -> Result<Reply<SnapshotTaken>, Problem> {
     let Nothing {} = optional_json(&body)?;
+
     let (index, is_new) = match node.raft.take_snapshot().await {
         Ok(last) => (last.index.0, true),
         Err(SnapshotError::NothingNew) => (node.raft.status().await?.snapshot.0, false),
@@ -327,6 +341,7 @@ async fn take_snapshot(
         Err(error @ SnapshotError::Write(_)) => return Err(Problem::new(Code::Internal, error)),
         Err(error @ SnapshotError::NodeEnded) => return Err(unknown_outcome(error)),
     };
+
     let has = if is_new { "has taken" } else { "already has" };
     let summary = format!("Node {} {has} a snapshot through entry {index}.", node.id);
     Ok(Reply(SnapshotTaken {
@@ -352,9 +367,11 @@ async fn allow_upgrade(
 ) -> Result<Reply<UpgradeAllowed>, Problem> {
     let Nothing {} = optional_json(&body)?;
     node.raft.allow_upgrade().await?;
+
     let is_leader = node.raft.status().await.map_err(unknown_outcome)?.leader == Some(node.id);
     let missing = node.raft.versions().await.map_err(unknown_outcome)?.missing;
     let missing: Vec<String> = missing.iter().map(NodeId::to_string).collect();
+
     let condition = match (is_leader, missing.is_empty()) {
         (false, _) => " once it is the leader".to_owned(),
         (true, false) => format!(
@@ -401,6 +418,7 @@ impl From<MembershipError> for Problem {
             | MembershipError::NodeEnded
             | MembershipError::Failed(_) => Code::OutcomeUnknown,
         };
+
         let mut problem = Self::new(code, &error);
         if error.may_take_effect() {
             problem.effect = Effect::Unknown;

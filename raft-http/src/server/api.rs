@@ -265,9 +265,13 @@ impl Api {
                 "the program panicked while it encoded the command",
             )
         };
-        let encoded = catch_unwind(AssertUnwindSafe(|| match self.is_strict {
-            true => self.codec.encode_strictly(command),
-            false => self.codec.encode(command),
+
+        let encoded = catch_unwind(AssertUnwindSafe(|| {
+            if self.is_strict {
+                self.codec.encode_strictly(command)
+            } else {
+                self.codec.encode(command)
+            }
         }));
         encoded.map_err(panicked)?.map_err(invalid)
     }
@@ -291,8 +295,13 @@ impl Api {
         }: Committed,
     ) -> Applied {
         let has_response = !response.is_empty();
-        let decode = AssertUnwindSafe(|| self.codec.decode_response(&response));
-        let json = has_response.then(|| catch_unwind(decode).ok()?).flatten();
+        let json = if has_response {
+            let decode = AssertUnwindSafe(|| self.codec.decode_response(&response));
+            catch_unwind(decode).unwrap_or(None)
+        } else {
+            None
+        };
+
         Applied {
             index: index.0,
             term: term.0,

@@ -63,12 +63,14 @@ impl HttpArgs {
             (&self.http_key, "http-key"),
             (&self.http_client_ca, "http-client-ca"),
         ];
+
         match error {
             ServeError::Listen { .. } | ServeError::Unprotected(_) => Some("http"),
             ServeError::Origin(_) => Some("http-origin"),
-            ServeError::File { path, .. } => {
-                Some(files.iter().find(|it| it.0.as_ref() == Some(path))?.1)
-            }
+            ServeError::File { path, .. } => files
+                .iter()
+                .find(|(file, _)| file.as_ref() == Some(path))
+                .map(|(_, flag)| *flag),
             _ => None,
         }
     }
@@ -81,17 +83,26 @@ impl HttpArgs {
         let Some(address) = &self.http else {
             return Ok(None);
         };
-        let access = Access::new().insecure(self.http_insecure);
-        let access = self.http_host.iter().fold(access, Access::allow_host);
-        let access = self.http_origin.iter().fold(access, Access::allow_origin);
-        let access = self.http_tokens.iter().fold(access, Access::token_file);
+
+        let mut access = Access::new().insecure(self.http_insecure);
+        for host in &self.http_host {
+            access = access.allow_host(host);
+        }
+        for origin in &self.http_origin {
+            access = access.allow_origin(origin);
+        }
+        if let Some(path) = &self.http_tokens {
+            access = access.token_file(path);
+        }
         access.check()?;
-        let config = HttpConfig::new(address).access(access);
-        let mut config = self
-            .http_keep_alive
-            .into_iter()
-            .fold(config, HttpConfig::keep_alive);
-        if let (Some(certificate), Some(key)) = (&self.http_cert, &self.http_key) {
+
+        let mut config = HttpConfig::new(address).access(access);
+        if let Some(time) = self.http_keep_alive {
+            config = config.keep_alive(time);
+        }
+        if let Some(certificate) = &self.http_cert
+            && let Some(key) = &self.http_key
+        {
             config = config.tls(certificate, key);
         }
         if let Some(ca) = &self.http_client_ca {

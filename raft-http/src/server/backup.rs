@@ -80,12 +80,14 @@ async fn download_backup(
     let opening = tokio::spawn(async move { (node.raft.open_backup(consistency).await, permit) });
     let (backup, permit) = opening.await.map_err(|_| NodeEnded)?;
     let backup = backup?;
+
     let mut missing_bytes = backup.size_bytes();
     let headers = [
         (CONTENT_TYPE, "application/octet-stream".to_owned()),
         (CONTENT_LENGTH, missing_bytes.to_string()),
         (CACHE_CONTROL, "no-store".to_owned()),
     ];
+
     let (chunks, mut queue) = mpsc::channel::<Bytes>(QUEUED_CHUNKS);
     tokio::task::spawn_blocking(move || {
         // The client can ask again as soon as it has the last chunk, so that one is sent after the permit is free.
@@ -97,13 +99,15 @@ async fn download_backup(
             Err(error) => tracing::warn!("the download of a backup was interrupted: {error}"),
         }
     });
+
     let chunks = futures_util::stream::poll_fn(move |cx| {
         queue.poll_recv(cx).map(|chunk| match chunk {
             Some(chunk) => {
                 missing_bytes = missing_bytes.saturating_sub(chunk.len() as u64);
                 Some(Ok(chunk))
             }
-            None => (missing_bytes > 0).then(|| Err(io::Error::other("the backup is incomplete"))),
+            None if missing_bytes > 0 => Some(Err(io::Error::other("the backup is incomplete"))),
+            None => None,
         })
     });
     Ok((headers, Body::from_stream(chunks)).into_response())
@@ -120,8 +124,10 @@ impl ChunkWriter {
         let Some(chunk) = self.last.take() else {
             return Ok(());
         };
-        let sent = Handle::current().block_on(self.chunks.send_timeout(chunk, STALL_TIMEOUT));
-        sent.map_err(|_| io::Error::other("the client has left or stopped reading"))
+
+        Handle::current()
+            .block_on(self.chunks.send_timeout(chunk, STALL_TIMEOUT))
+            .map_err(|_| io::Error::other("the client has left or stopped reading"))
     }
 }
 

@@ -41,13 +41,14 @@ impl Counted {
         let more = bytes
             .min(MAX_BUFFERED_BYTES / 2)
             .saturating_sub(UNCOUNTED_BYTES + held);
+
         if more > 0 {
-            let permit = Arc::clone(&shared.body_budget).try_acquire_many_owned(more as u32);
-            let mut permit = permit.map_err(|_| out_of_memory())?;
-            self.0
-                .take()
-                .into_iter()
-                .for_each(|held| permit.merge(held));
+            let mut permit = Arc::clone(&shared.body_budget)
+                .try_acquire_many_owned(more as u32)
+                .map_err(|_| out_of_memory())?;
+            if let Some(held) = self.0.take() {
+                permit.merge(held);
+            }
             self.0 = Some(permit);
         }
         Ok(())
@@ -117,10 +118,13 @@ pub(super) fn count_response(shared: &Shared, mut response: Response, right: Rig
             return Problem::new(Code::OutcomeUnknown, detail).into_response();
         }
     };
+
     let counted = Arc::new(counted);
     let keep = move |bytes| {
-        let _counted = Arc::clone(&counted);
-        Bytes::from_owner(CountedBytes { bytes, _counted })
+        Bytes::from_owner(CountedBytes {
+            bytes,
+            _counted: Arc::clone(&counted),
+        })
     };
     response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&keep))))
 }

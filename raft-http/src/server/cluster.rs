@@ -74,9 +74,14 @@ async fn node(node: Node) -> Result<Reply<wire::NodeReport>, Problem> {
 )]
 async fn cluster(node: Result<Node, Problem>, headers: HeaderMap) -> Result<Response, Problem> {
     if wants_events(&headers) {
-        return Ok(node.map_or_else(events::refuse, |node| events::response(reports(node))));
+        return Ok(match node {
+            Ok(node) => events::response(reports(node)),
+            Err(problem) => events::refuse(problem),
+        });
     }
-    Ok(Reply(cluster_report(&node?).await?).into_response())
+
+    let report = cluster_report(&node?).await?;
+    Ok(Reply(report).into_response())
 }
 
 async fn unless_stuck<T>(request: impl Future<Output = T>) -> Result<T, Problem> {
@@ -98,12 +103,11 @@ fn reports(node: Node) -> impl Stream<Item = Result<bytes::Bytes, Problem>> {
             };
             views.mark_unchanged();
             last = Some((Instant::now(), views));
-            Ok(events::event(
-                "cluster",
-                None,
-                &cluster_report(&node).await?,
-            ))
+
+            let report = cluster_report(&node).await?;
+            Ok(events::event("cluster", None, &report))
         };
+
         let chunk = tokio::select! {
             biased;
             problem = node.stopped() => Err(problem),
@@ -122,12 +126,15 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         urgency: it.urgency().as_str().to_owned(),
         text: it.to_string(),
     });
-    let subscribers = resources.subscribers.into_iter();
-    let subscribers = subscribers.map(|subscriber| wire::SubscriberReport {
-        name: subscriber.name,
-        position: subscriber.position.0,
-        lag: subscriber.lag,
-    });
+
+    let subscribers = resources
+        .subscribers
+        .into_iter()
+        .map(|subscriber| wire::SubscriberReport {
+            name: subscriber.name,
+            position: subscriber.position.0,
+            lag: subscriber.lag,
+        });
     let mut streams = node.streams.positions();
     streams.sort_unstable();
     let subscriber_count = (resources.subscriber_count + streams.len()) as u64;
@@ -136,13 +143,14 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         position,
         lag: status.applied.0.saturating_sub(position),
     });
+
     let role = match status.role {
         Role::Leader => "leader",
         Role::Follower => "follower",
         Role::PreCandidate | Role::Candidate => "candidate",
     };
-    let missing_leader = report.missing_leader.as_ref();
     let own = report.members.iter().find(|it| it.id == status.id);
+
     wire::NodeReport {
         id: status.id.to_string(),
         cluster: status.cluster.map(|id| id.to_string()),
@@ -150,7 +158,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         role: role.to_owned(),
         not_ready: report.health.why.as_ref().map(ToString::to_string),
         leader: status.leader.map(|id| id.to_string()),
-        missing_leader: missing_leader.map(ToString::to_string),
+        missing_leader: report.missing_leader.as_ref().map(ToString::to_string),
         term: status.term.0,
         commit: status.commit.0,
         applied: status.applied.0,
@@ -187,14 +195,28 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
 
 async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
     let report = &unless_stuck(node.raft.report()).await??;
-    let members = report.members.iter();
-    let members: Vec<_> = members.map(|it| member_report(it, report)).collect();
-    let own = report.members.iter().find(|it| it.id == report.status.id);
-    let limits = own.and_then(|own| own.details.as_ref()).into_iter();
-    let limits = limits.flat_map(|own| &own.latency).map(|(limit, _)| *limit);
+    let members: Vec<_> = report
+        .members
+        .iter()
+        .map(|member| member_report(member, report))
+        .collect();
     let (verdict, reason) = verdict(report, &members);
+
+    let own = report.members.iter().find(|it| it.id == report.status.id);
+    let latency_limits_ms = match own.and_then(|own| own.details.as_ref()) {
+        Some(details) => details
+            .latency
+            .iter()
+            .map(|(limit, _)| *limit)
+            .filter(|limit| *limit < Duration::MAX)
+            .map(ms)
+            .collect(),
+        None => Vec::new(),
+    };
+
     let mut history: Vec<_> = report.history.iter().map(history_event).collect();
     history.sort_by_key(|event| event.time_ms);
+
     Ok(wire::ClusterReport {
         verdict,
         reason,
@@ -210,7 +232,7 @@ async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
         members,
         comparison: report.comparison.as_ref().map(compare::describe),
         comparison_age_ms: report.comparison_age.map(whole_ms),
-        latency_limits_ms: limits.filter(|it| *it < Duration::MAX).map(ms).collect(),
+        latency_limits_ms,
         history,
     })
 }
@@ -223,9 +245,11 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         MemberRole::Joining { .. } => "joining",
         MemberRole::Leaving => "leaving",
     };
+
     let details = member.details.as_ref();
     let progress = details.and_then(|it| it.snapshot_progress);
     let latency = details.into_iter().flat_map(|it| &it.latency);
+
     wire::MemberReport {
         id: member.id.to_string(),
         address: member.address.clone(),
@@ -287,10 +311,13 @@ fn history_event(event: &HistoryEvent) -> wire::HistoryEvent {
 }
 
 pub(super) fn replicas_differ(report: &ClusterReport) -> bool {
-    let mut warnings = report.resources.iter().flat_map(|it| &it.warnings);
-    warnings.any(|it| {
+    let Some(resources) = &report.resources else {
+        return false;
+    };
+
+    resources.warnings.iter().any(|warning| {
         matches!(
-            it,
+            warning,
             HealthWarning::ReplicasDiffer { .. } | HealthWarning::Outvoted { .. }
         )
     })
@@ -301,8 +328,11 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
     let status = &report.status;
     let voters = report.tolerance.voters;
     let needed = report.needed_voters;
-    let is_reachable = |it: &&wire::MemberReport| it.votes && it.state != MemberState::Unreachable;
-    let reachable = members.iter().filter(is_reachable).count();
+    let reachable = members
+        .iter()
+        .filter(|member| member.votes && member.state != MemberState::Unreachable)
+        .count();
+
     let verdict = match (&status.phase, status.leader) {
         (Phase::Failed(why), _) => {
             return (
@@ -326,11 +356,13 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
             more => format!("Node {leader} leads. {more} more voters can fail."),
         },
     };
+
     let mut problems: Vec<_> = members.iter().filter_map(describe_problem).collect();
     if problems.len() > MAX_NAMED_MEMBERS {
         let more = problems.split_off(MAX_NAMED_MEMBERS - 1).len();
         problems.push(format!("{more} more members are not healthy."));
     }
+
     if replicas_differ(report) {
         let is_tie = report
             .comparison
@@ -343,10 +375,13 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
         };
         problems.insert(0, format!("The replicas differ{tie}."));
     }
-    let reason = match voters {
-        _ if !problems.is_empty() => problems.join(" "),
-        1 => "There is only one voter.".to_owned(),
-        _ => format!("All {voters} voters are healthy, and {needed} are needed."),
+
+    let reason = if !problems.is_empty() {
+        problems.join(" ")
+    } else if voters == 1 {
+        "There is only one voter.".to_owned()
+    } else {
+        format!("All {voters} voters are healthy, and {needed} are needed.")
     };
     (verdict, reason)
 }
@@ -354,6 +389,7 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
 fn describe_problem(member: &wire::MemberReport) -> Option<String> {
     let seconds = member.unreachable_ms.unwrap_or(0) / 1000;
     let missing_mib = member.missing_disk_bytes.unwrap_or(0).div_ceil(1 << 20);
+
     let problem = match member.state {
         MemberState::Unreachable if member.outvoted == Some(true) => {
             "has stopped, and its state differs from the others': start it again, and run `raftctl compare`"

@@ -64,14 +64,14 @@ fn prepare(
     let Some(id) = id else {
         return Ok((command, None));
     };
-    let command = command.with_id(cluster.proposal(id)?);
+
+    let id = cluster.proposal(id)?;
     let flag = Arc::default();
-    Ok((
-        command
-            .done_below(done_below)
-            .report_repeat(Arc::clone(&flag)),
-        Some(flag),
-    ))
+    let proposal = command
+        .with_id(id)
+        .done_below(done_below)
+        .report_repeat(Arc::clone(&flag));
+    Ok((proposal, Some(flag)))
 }
 
 fn to_wire(
@@ -119,10 +119,13 @@ async fn propose(node: Node, _: Query<Nothing>, body: Body) -> Result<Reply<Appl
         Some(Ok(sequence)) if id.is_some() => sequence,
         Some(_) => return Err(invalid("Raft-Done-Below needs a number, and Raft-Proposal")),
     };
-    let command = match body.is_json {
-        true => node.api.encode(&body.json()?)?,
-        false => Propose::new(body.bytes.clone()),
+
+    let command = if body.is_json {
+        node.api.encode(&body.json()?)?
+    } else {
+        Propose::new(body.bytes.clone())
     };
+
     let cluster = node.cluster().await?;
     let (proposal, flag) = prepare(&node, cluster, command, id, done_below)?;
     let outcome = node.pacing.run(node.raft.propose(proposal)).await;
@@ -149,6 +152,7 @@ async fn propose_batch(
         commands,
     } = parse_batch(&body)?;
     let cluster = node.cluster().await?;
+
     let mut proposals = Vec::with_capacity(commands.len());
     let mut accept = |item: &BatchCommand| {
         let command = match (&item.command, &item.command_base64) {
@@ -159,6 +163,7 @@ async fn propose_batch(
             (None, Some(bytes)) => Propose::new(bytes.0.clone()),
             _ => return Err(invalid("give either `command` or `command_base64`")),
         };
+
         let id = item.proposal.as_deref();
         let done_below = done_below.unwrap_or(0);
         let (proposal, flag) = prepare(&node, cluster, command, id, done_below)?;
@@ -170,38 +175,45 @@ async fn propose_batch(
         .map(|item| (accept(&item), item.proposal))
         .collect();
 
+    let proposed = propose_in_parts(&node.raft, &proposals).await;
+
     let mut response_bytes = 0;
-    let outcomes = propose_in_parts(&node.raft, &proposals).await.into_iter();
-    let mut outcomes = outcomes.enumerate().map(|(position, outcome)| {
+    let mut outcomes = proposed.into_iter().enumerate().map(|(position, outcome)| {
         let committed = outcome?;
-        let index = committed.index;
-        let term = committed.term;
         let bytes = committed.response.len();
         if bytes > SMALL_RESPONSE_BYTES {
             if position > 0 && response_bytes + bytes > MAX_BATCH_RESPONSE_BYTES {
-                return Err(ProposeError::ResponseForgotten { index, term });
+                return Err(ProposeError::ResponseForgotten {
+                    index: committed.index,
+                    term: committed.term,
+                });
             }
             response_bytes += bytes;
         }
         Ok(committed)
     });
-    let results = accepted.into_iter().filter_map(|(accepted, id)| {
-        let outcome = match accepted {
-            Ok(flag) => to_wire(&node, cluster, outcomes.next()?, flag),
-            Err(problem) => Err(problem),
-        };
-        let (result, error) = match (outcome, id) {
-            (Ok(applied), _) => (Some(applied), None),
-            (Err(problem), Some(id)) => (None, Some(problem.of_proposal(id))),
-            (Err(problem), None) => (None, Some(problem)),
-        };
-        Some(BatchResult { result, error })
-    });
-    let results: Vec<_> = results.collect();
-    let mut errors = results.iter().filter_map(|result| result.error.as_ref());
-    let close = errors
-        .any(|error| closes_connection(error.status))
-        .then_some((CONNECTION, "close"));
+
+    let results: Vec<_> = accepted
+        .into_iter()
+        .filter_map(|(accepted, id)| {
+            let outcome = match accepted {
+                Ok(flag) => to_wire(&node, cluster, outcomes.next()?, flag),
+                Err(problem) => Err(problem),
+            };
+            let (result, error) = match (outcome, id) {
+                (Ok(applied), _) => (Some(applied), None),
+                (Err(problem), Some(id)) => (None, Some(problem.of_proposal(id))),
+                (Err(problem), None) => (None, Some(problem)),
+            };
+            Some(BatchResult { result, error })
+        })
+        .collect();
+
+    let must_close = results
+        .iter()
+        .filter_map(|result| result.error.as_ref())
+        .any(|error| closes_connection(error.status));
+    let close = must_close.then_some((CONNECTION, "close"));
     Ok((AppendHeaders(close), Reply(BatchResults { results })))
 }
 
@@ -216,6 +228,7 @@ async fn propose_in_parts(
     let mut outcomes = Vec::new();
     let mut size = proposals.len();
     let started = Instant::now();
+
     while outcomes.len() < proposals.len() && started.elapsed() < raft.propose_timeout() {
         let part = match &proposals[outcomes.len()..][..size] {
             // In a batch, a command beyond the limit of pending bytes would fail as busy, although the correct error is
@@ -227,6 +240,7 @@ async fn propose_in_parts(
             size /= 2;
             continue;
         }
+
         let is_full = part.iter().any(is_busy);
         outcomes.extend(part);
         if is_full {
@@ -234,6 +248,7 @@ async fn propose_in_parts(
         }
         size = (size + 1).min(proposals.len() - outcomes.len());
     }
+
     outcomes.resize(proposals.len(), Err(ProposeError::Busy));
     outcomes
 }
@@ -243,19 +258,22 @@ fn parse_batch(body: &Body) -> Result<Batch, Problem> {
     struct Length {
         commands: Vec<serde::de::IgnoredAny>,
     }
-    let check_length = |length: usize| match length {
-        ..=MAX_BATCH_COMMANDS => Ok(()),
-        _ => {
+
+    let check_length = |length: usize| {
+        if length > MAX_BATCH_COMMANDS {
             let detail =
                 format!("the batch has {length} commands, but the limit is {MAX_BATCH_COMMANDS}");
-            Err(Problem::new(Code::TooLarge, detail))
+            return Err(Problem::new(Code::TooLarge, detail));
         }
+        Ok(())
     };
+
     if body.headers.contains_key(PROPOSAL_HEADER) || body.headers.contains_key(DONE_BELOW_HEADER) {
         return Err(invalid(
             "a batch has `proposal` and `done_below` in its body, not in headers",
         ));
     }
+
     // The nesting limit applies to each command, not to the batch. serde_json skips the text of the commands without
     // recursion.
     let text = body.text()?;
@@ -266,16 +284,22 @@ fn parse_batch(body: &Body) -> Result<Batch, Problem> {
     }
     let batch: Batch = parse(text)?;
     check_length(batch.commands.len())?;
+
     // A number that is right for one session would make the cluster forget outcomes that another one still needs.
-    let ids = batch.commands.iter().filter_map(|it| it.proposal.as_ref());
-    let mut sessions = ids.map(|id| id.split('.').next());
-    let first = sessions.next();
-    match batch.done_below.is_some() && sessions.any(|other| Some(other) != first) {
-        true => Err(invalid(
+    let mut sessions = batch
+        .commands
+        .iter()
+        .filter_map(|command| command.proposal.as_ref())
+        .map(|id| id.split('.').next());
+    if batch.done_below.is_some()
+        && let Some(first) = sessions.next()
+        && sessions.any(|other| other != first)
+    {
+        return Err(invalid(
             "with done_below, all proposals must be of one session",
-        )),
-        false => Ok(batch),
+        ));
     }
+    Ok(batch)
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -304,10 +328,10 @@ async fn open_session(
     if let Some(seconds) = options.expires_after {
         open = open.expires_after(Duration::from_secs(seconds.into()));
     }
-    let session = node
-        .cluster()
-        .await?
-        .qualify(node.raft.open_session(open).await?.id());
+
+    let cluster = node.cluster().await?;
+    let id = node.raft.open_session(open).await?.id();
+    let session = cluster.qualify(id);
     Ok((StatusCode::CREATED, Reply(NewSession { session })))
 }
 
@@ -321,9 +345,8 @@ async fn open_session(
     responses((status = 204, description = "The session is closed, or did not exist")),
 )]
 async fn close_session(node: Node, Id(id): Id) -> Result<StatusCode, Problem> {
-    node.raft
-        .close_session(node.cluster().await?.session(&id)?)
-        .await?;
+    let session = node.cluster().await?.session(&id)?;
+    node.raft.close_session(session).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -335,10 +358,8 @@ async fn close_session(node: Node, Id(id): Id) -> Result<StatusCode, Problem> {
     responses((status = 200, description = "The state of the proposal", body = ProposalStatus)),
 )]
 async fn resolve(node: Node, Id(id): Id) -> Result<Reply<ProposalStatus>, Problem> {
-    let outcome = node
-        .raft
-        .resolve(node.cluster().await?.proposal(&id)?)
-        .await;
+    let proposal = node.cluster().await?.proposal(&id)?;
+    let outcome = node.raft.resolve(proposal).await;
     proposal_status(&node, outcome)
 }
 
@@ -352,7 +373,8 @@ async fn resolve(node: Node, Id(id): Id) -> Result<Reply<ProposalStatus>, Proble
     responses((status = 200, description = "The final state of the proposal", body = ProposalStatus)),
 )]
 async fn cancel(node: Node, Id(id): Id) -> Result<Reply<ProposalStatus>, Problem> {
-    let outcome = match node.raft.cancel(node.cluster().await?.proposal(&id)?).await {
+    let proposal = node.cluster().await?.proposal(&id)?;
+    let outcome = match node.raft.cancel(proposal).await {
         Ok(Cancellation::Applied(committed)) => Ok(Some(committed)),
         Ok(Cancellation::Cancelled) => Err(ProposeError::Cancelled),
         Err(error) => Err(error),
@@ -368,27 +390,25 @@ fn proposal_status(
     let had_no_effect = outcome
         .as_ref()
         .is_err_and(ProposeError::is_certainly_not_applied);
+
     match outcome {
         Ok(None) => {}
         Ok(Some(committed)) => {
-            let Applied {
-                index,
-                term,
-                response,
-                response_base64,
-                ..
-            } = node.api.applied(committed);
-            (status.state, status.index, status.term) =
-                (ProposalState::Applied, Some(index), Some(term));
-            (status.response, status.response_base64) = (Some(response), response_base64);
+            let applied = node.api.applied(committed);
+            status.state = ProposalState::Applied;
+            status.index = Some(applied.index);
+            status.term = Some(applied.term);
+            status.response = Some(applied.response);
+            status.response_base64 = applied.response_base64;
         }
         Err(ProposeError::Refused {
             index,
             term,
             reason,
         }) if had_no_effect => {
-            (status.state, status.index, status.term) =
-                (ProposalState::Refused, Some(index.0), Some(term.0));
+            status.state = ProposalState::Refused;
+            status.index = Some(index.0);
+            status.term = Some(term.0);
             status.reason = Some(reason.reason().to_owned());
         }
         Err(ProposeError::Cancelled) => status.state = ProposalState::Cancelled,

@@ -35,16 +35,18 @@ async fn compare_replicas(
 ) -> Result<Reply<wire::Comparison>, Problem> {
     let request: Option<CompareReplicas> = optional_json(&body)?;
     let trusted = request.and_then(|request| request.trust);
+
     let (found, was_outvoted) = match trusted.as_deref().map(parse_id).transpose()? {
         None => (node.raft.compare().await, false),
         Some(id) => {
             let members = node.raft.local_report().await?.members;
-            (
-                node.raft.trust(id).await,
-                members.iter().any(|it| it.id == id && it.is_outvoted),
-            )
+            let was_outvoted = members
+                .iter()
+                .any(|member| member.id == id && member.is_outvoted);
+            (node.raft.trust(id).await, was_outvoted)
         }
     };
+
     let code = |error: &CompareError| match error {
         CompareError::Busy => Code::Busy,
         // Trusting a node that is being rebuilt takes effect before the comparison, so the request may have had an effect.
@@ -56,9 +58,8 @@ async fn compare_replicas(
         CompareError::NodeEnded => Code::ShuttingDown,
         _ => Code::Conflict,
     };
-    Ok(Reply(describe(
-        &found.map_err(|error| Problem::new(code(&error), error))?,
-    )))
+    let comparison = found.map_err(|error| Problem::new(code(&error), error))?;
+    Ok(Reply(describe(&comparison)))
 }
 
 pub(super) fn describe(found: &Comparison) -> wire::Comparison {
@@ -80,15 +81,19 @@ pub(super) fn describe(found: &Comparison) -> wire::Comparison {
             "no difference was found, but not all voters were compared".to_owned(),
         ),
     };
+
     let mut summary = format!("At entry {}, {text}.", found.index);
     if !found.covers_state && found.members.iter().any(|it| it.missing.is_none()) {
         summary +=
             " Only the responses were compared, because the state machine has no fingerprint.";
     }
-    let part = |(name, it): (&String, &PartHash)| {
-        let rows = it.rows;
-        let hash = format!("{:032x}", it.hash);
-        (name.clone(), wire::PartHash { rows, hash })
+
+    let part = |(name, part): (&String, &PartHash)| {
+        let hash = wire::PartHash {
+            rows: part.rows,
+            hash: format!("{:032x}", part.hash),
+        };
+        (name.clone(), hash)
     };
     let members = found.members.iter().map(|it| wire::ComparedMember {
         id: it.id.to_string(),
@@ -97,6 +102,7 @@ pub(super) fn describe(found: &Comparison) -> wire::Comparison {
         is_in_minority: it.is_in_minority,
         parts: it.parts.iter().map(part).collect(),
     });
+
     wire::Comparison {
         index: found.index.0,
         verdict: verdict.to_owned(),
@@ -116,29 +122,32 @@ fn differences(found: &Comparison) -> String {
         }
     }
     groups.sort_by_key(|group| !group[0].is_in_minority);
-    let parts = groups.iter().take(1).flat_map(|it| it[0].parts.keys());
-    let mut parts: Vec<_> = parts.map(|name| format!("`{name}`")).collect();
+
+    let mut parts = match groups.first() {
+        Some(group) => group[0]
+            .parts
+            .keys()
+            .map(|name| format!("`{name}`"))
+            .collect(),
+        None => Vec::new(),
+    };
     if parts.len() > MAX_NAMED_PARTS {
         let more = parts.split_off(MAX_NAMED_PARTS - 1).len();
         parts.push(format!("and {more} more parts"));
     }
-    let name = |it: &&ComparedMember| {
-        format!(
-            "{}{}",
-            it.id,
-            if it.is_copy { " (unconfirmed)" } else { "" }
-        )
+
+    let name = |member: &&ComparedMember| {
+        let note = if member.is_copy { " (unconfirmed)" } else { "" };
+        format!("{}{note}", member.id)
     };
-    let groups = groups.iter().map(|group| {
-        let plural = if group.len() == 1 { "" } else { "s" };
-        format!(
-            "node{plural} {}",
-            Vec::from_iter(group.iter().map(name)).join(", ")
-        )
-    });
-    format!(
-        "{}: {}",
-        parts.join(", "),
-        Vec::from_iter(groups).join(" against ")
-    )
+    let sides: Vec<_> = groups
+        .iter()
+        .map(|group| {
+            let plural = if group.len() == 1 { "" } else { "s" };
+            let names: Vec<_> = group.iter().map(name).collect();
+            format!("node{plural} {}", names.join(", "))
+        })
+        .collect();
+
+    format!("{}: {}", parts.join(", "), sides.join(" against "))
 }

@@ -95,7 +95,8 @@ impl HttpConfig {
     /// The connection is then closed. The default is 10 s. This also sets [`keep_alive`](Self::keep_alive).
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
-        (self.idle_timeout, self.keep_alive) = (timeout, timeout);
+        self.idle_timeout = timeout;
+        self.keep_alive = timeout;
         self
     }
 
@@ -187,8 +188,9 @@ pub enum ServeError {
 
 impl ServeError {
     pub(super) fn file(path: impl Into<PathBuf>, why: impl ToString) -> Self {
-        let path = path.into();
-        let why = why.to_string();
-        Self::File { path, why }
+        Self::File {
+            path: path.into(),
+            why: why.to_string(),
+        }
     }
 }

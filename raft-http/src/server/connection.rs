@@ -114,9 +114,12 @@ impl Connections {
             read_deadline: None,
             write_deadline: None,
         };
+
         let Some(tls) = tls else {
-            return self.serve_requests(stream, peer, activity).await;
+            self.serve_requests(stream, peer, activity).await;
+            return;
         };
+
         match Box::pin(tls.accept(stream)).await {
             Ok(stream) => {
                 let chain = stream.get_ref().1.peer_certificates();
@@ -125,11 +128,12 @@ impl Connections {
             }
             // Other errors are closed connections, such as those of port checks.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                let allow = |mut limiter: MutexGuard<'_, LogRateLimiter>| {
-                    limiter.allow(Instant::now().into_std())
+                let allowed = match self.log_limiter.lock() {
+                    Ok(mut limiter) => limiter.allow(Instant::now().into_std()),
+                    Err(_) => None,
                 };
-                if let Some((suppressed, address)) =
-                    self.log_limiter.lock().ok().and_then(allow).zip(address)
+                if let Some(suppressed) = allowed
+                    && let Some(address) = address
                 {
                     tracing::warn!(
                         suppressed,
@@ -150,17 +154,20 @@ impl Connections {
         let service = hyper::service::service_fn(|mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(peer.clone());
             request.extensions_mut().insert(activity.clone());
+
             *activity.phase() = Phase::Handling;
             let handling = Handling(activity.clone());
             let keep = move |error| {
                 let _ = &handling;
                 error
             };
+
             let mut router = self.router.get().unwrap_or(&self.starting_router).clone();
             router
                 .call(request)
                 .map_ok(|response| response.map(|body| body.map_err(keep)))
         });
+
         {
             let mut connection = pin!(
                 http1::Builder::new()
@@ -173,19 +180,22 @@ impl Connections {
                     .keep_alive(!peer.is_over_limit)
                     .serve_connection(TokioIo::new(&mut stream), service)
             );
+
             let mut stop = self.shared.stop.subscribe();
             let result = tokio::select! {
                 biased;
                 result = &mut connection => result,
                 () = async { drop(stop.wait_for(|stop| *stop).await) } => {
                     connection.as_mut().graceful_shutdown();
-                    return drop(connection.await);
+                    let _ = connection.await;
+                    return;
                 }
             };
             if result.is_err_and(|error| !error.is_parse()) {
                 return;
             }
         }
+
         let _ = timeout(LINGER_TIMEOUT, async {
             stream.shutdown().await?;
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
@@ -211,20 +221,19 @@ impl AsyncRead for Socket {
     ) -> Poll<io::Result<()>> {
         let socket = self.get_mut();
         let read = Pin::new(&mut socket.stream).poll_read(cx, buffer);
+
         let mut phase = socket.activity.phase();
         match *phase {
             Phase::Idle(_) if read.is_ready() => {
-                (*phase, socket.read_deadline) = (Phase::Headers(Instant::now()), None)
+                *phase = Phase::Headers(Instant::now());
+                socket.read_deadline = None;
             }
             Phase::Headers(since) if read.is_pending() => {
                 let left = socket.timeout.saturating_sub(since.elapsed());
-                ready!(
-                    socket
-                        .read_deadline
-                        .get_or_insert_with(|| Box::pin(sleep(left)))
-                        .as_mut()
-                        .poll(cx)
-                );
+                let deadline = socket
+                    .read_deadline
+                    .get_or_insert_with(|| Box::pin(sleep(left)));
+                ready!(deadline.as_mut().poll(cx));
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             _ => {}
@@ -247,19 +256,18 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let written @ Poll::Ready(_) = Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
-        {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        if written.is_ready() {
             self.write_deadline = None;
             return written;
         }
+
         let timeout = self.timeout;
         let deadline = self
             .write_deadline
             .get_or_insert_with(|| Box::pin(sleep(timeout)));
-        deadline
-            .as_mut()
-            .poll(cx)
-            .map(|()| Err(io::ErrorKind::TimedOut.into()))
+        ready!(deadline.as_mut().poll(cx));
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -271,13 +279,14 @@ impl AsyncWrite for Socket {
         // left.
         let has_left = || {
             let ready = self.stream.ready(Interest::READABLE).now_or_never();
-            ready.is_some_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed()))
+            matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
         };
         match &mut *self.activity.phase() {
             Phase::Handling if !has_left() => {}
             phase @ (Phase::Handling | Phase::Flushing) => *phase = Phase::Idle(Instant::now()),
             Phase::Idle(_) | Phase::Headers(_) => {}
         }
+
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 

@@ -53,6 +53,7 @@ impl Dashboard {
         let join = |page: &str, panels: &str| [page, panels].concat().replace("\r\n", "\n");
         let css = join(CSS, &self.css);
         let script = join(SCRIPT, &self.script);
+
         let hash = |text: &str| STANDARD.encode(digest(&SHA256, text.as_bytes()));
         let policy = format!(
             "default-src 'none'; script-src 'sha256-{}'; style-src 'sha256-{}'; connect-src 'self'; img-src data:; \
@@ -66,6 +67,7 @@ impl Dashboard {
             (X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
             (CACHE_CONTROL, "no-cache".to_owned()),
         ];
+
         let inline =
             format!("<style>{css}</style>\n<script type=\"module\">{script}</script>\n</head>");
         let page = Bytes::from(HTML.replacen("</head>", &inline, 1));

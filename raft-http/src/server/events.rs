@@ -23,11 +23,13 @@ pub(super) const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 pub(super) fn write(chunk: &mut Vec<u8>, name: &str, id: Option<&str>, data: &impl Serialize) {
     chunk.extend_from_slice(b"event: ");
     chunk.extend_from_slice(name.as_bytes());
+
     chunk.extend_from_slice(b"\ndata: ");
     // Wire types contain nothing that JSON cannot represent.
     let start = chunk.len();
     let _ = serde_json::to_writer(&mut *chunk, data);
     escape_unicode_line_breaks(chunk, start);
+
     // The id comes last, because some clients store it at once, and would skip an event that is then cut off.
     if let Some(id) = id {
         chunk.extend_from_slice(b"\nid: ");
@@ -54,6 +56,7 @@ pub(super) fn response(
             Err(problem) => (event("end", None, &problem), None),
         })
     });
+
     let headers = [
         ("content-type", EVENT_STREAM),
         // The client may reach another node when it reconnects.

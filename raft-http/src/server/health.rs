@@ -43,6 +43,7 @@ async fn check_ready(node: &Node) -> Result<Health, Problem> {
     let Some(why) = &health.why else {
         return Ok(health);
     };
+
     let code = match why {
         NotReady::Forming { .. } => Code::Starting,
         NotReady::NoLeader => Code::NoLeader,
@@ -59,21 +60,23 @@ async fn check_ready(node: &Node) -> Result<Health, Problem> {
 /// leader.
 #[utoipa::path(get, path = "/livez", responses((status = 200, description = "The node is live", body = String)))]
 async fn livez(State(shared): State<Arc<Shared>>) -> Result<&'static str, Problem> {
-    match shared.node() {
-        Ok(node) => match check_ready(node).await {
-            Err(problem) if problem.code == Code::Failed => Err(problem),
-            _ => Ok("live\n"),
-        },
-        Err(_) => Ok("live\n"),
+    if let Ok(node) = shared.node()
+        && let Err(problem) = check_ready(node).await
+        && problem.code == Code::Failed
+    {
+        return Err(problem);
     }
+    Ok("live\n")
 }
 
 /// Whether the node knows a leader and has recent data
 #[utoipa::path(get, path = "/readyz", responses((status = 200, description = "The node is ready", body = String)))]
 async fn readyz(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'static str, Problem> {
     let Err(mut problem) = check_ready(&node).await else {
-        return shared.check_prepared().await.map(|()| "ready\n");
+        shared.check_prepared().await?;
+        return Ok("ready\n");
     };
+
     if problem.code == Code::NotReady
         && let Some(cause) = why_not_applying(&node).await
     {
@@ -100,13 +103,17 @@ fn stops_applying(warning: &HealthWarning) -> bool {
 /// Whether the node is the leader, and ready
 #[utoipa::path(get, path = "/leader", responses((status = 200, description = "The node leads", body = String)))]
 async fn leader(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'static str, Problem> {
-    match check_ready(&node).await?.leader {
-        Some(leader) if leader != node.id => Err(Problem::new(
+    if let Some(leader) = check_ready(&node).await?.leader
+        && leader != node.id
+    {
+        return Err(Problem::new(
             Code::NotLeader,
             format_args!("node {leader} leads"),
-        )),
-        _ => shared.check_prepared().await.map(|()| "leader\n"),
+        ));
     }
+
+    shared.check_prepared().await?;
+    Ok("leader\n")
 }
 
 /// The metrics of this node, for Prometheus

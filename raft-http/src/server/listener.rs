@@ -52,6 +52,7 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         address: config.address.clone(),
         error,
     };
+
     let mut access = config.access.clone();
     access.check()?;
     access.certificate_rights = config.client_ca.as_ref().map(|(_, rights)| rights.clone());
@@ -73,6 +74,7 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
              change data or remove the node: listen on 127.0.0.1, or set --http-tokens, --http-cert and --http-key"
         );
     }
+
     addresses.sort();
     addresses.dedup();
     let sockets = bind(&addresses).map_err(failed)?;
@@ -80,13 +82,12 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
 
     let host = host_name(&config.address).unwrap_or_default();
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let url = format!(
-        "{scheme}://{host}:{}",
-        addresses.first().map_or(0, SocketAddr::port)
-    );
+    let port = addresses.first().map_or(0, SocketAddr::port);
+    let url = format!("{scheme}://{host}:{port}");
     access.own_host = host;
     let shared = Shared::new(access, Some(url));
     shared.set_certificate_warning(tls.as_ref().and_then(Tls::warning));
+
     let router = Arc::new(OnceLock::new());
     let connections = Arc::new(Connections {
         starting_router: routes::router(&shared, None),
@@ -103,45 +104,45 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     let (started, start) = std::sync::mpsc::channel();
     let (finish, finished) = watch::channel(());
     let run = move || -> io::Result<()> {
-        let mut runtime = runtime::Builder::new_multi_thread();
-        let runtime = runtime
+        let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name("raft-http")
             .enable_all()
             .build()?;
         let _context = runtime.enter();
-        let listeners = sockets.into_iter().map(|socket| socket.listen(4096));
-        let accepting = runtime.spawn(accept(
-            listeners.collect::<io::Result<_>>()?,
-            tls,
-            limit,
-            connections,
-        ));
+
+        let listeners = sockets
+            .into_iter()
+            .map(|socket| socket.listen(4096))
+            .collect::<io::Result<_>>()?;
+        let accepting = runtime.spawn(accept(listeners, tls, limit, connections));
         let _ = started.send(runtime.handle().clone());
+
         let _ = runtime.block_on(accepting);
         drop(finish);
         Ok(())
     };
+
     let thread = std::thread::Builder::new()
         .name("raft-http".to_owned())
         .spawn(run)
         .map_err(failed)?;
     let Ok(runtime) = start.recv() else {
-        let error = thread.join().ok().and_then(Result::err);
-        return Err(failed(
-            error.unwrap_or_else(|| io::Error::other("its thread panicked")),
-        ));
+        let error = match thread.join() {
+            Ok(Err(error)) => error,
+            _ => io::Error::other("its thread panicked"),
+        };
+        return Err(failed(error));
     };
-    Ok((
-        shared,
-        Running {
-            addresses,
-            runtime,
-            client_ca: config.client_ca.map(|(path, _)| path),
-            router,
-            finished,
-        },
-    ))
+
+    let running = Running {
+        addresses,
+        runtime,
+        client_ca: config.client_ca.map(|(path, _)| path),
+        router,
+        finished,
+    };
+    Ok((shared, running))
 }
 
 /// Binds all usable addresses of a host name, such as the IPv4 and the IPv6 address of `localhost`.
@@ -156,6 +157,7 @@ fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpSocket>> {
             Err(error) => last_error = error,
         }
     }
+
     if sockets.is_empty() {
         Err(last_error)
     } else {
@@ -189,6 +191,7 @@ async fn accept(
     let mut reserve = JoinSet::new();
     let mut oldest_first = VecDeque::<AbortHandle>::new();
     let mut activities = HashMap::new();
+
     loop {
         if let Some(metrics) = connections.shared.metrics() {
             metrics.set(
@@ -204,6 +207,7 @@ async fn accept(
                 connections.shared.set_certificate_warning(tls.warning());
             }
         }
+
         // A connection that was aborted keeps its file descriptor until its task has ended.
         let has_room = regular.len() <= limit && reserve.len() <= RESERVE_CONNECTIONS;
         let accepting = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
@@ -211,17 +215,27 @@ async fn accept(
             biased;
             _ = stop.wait_for(|stop| *stop) => break,
             Some(ended) = regular.join_next_with_id() => {
-                activities.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+                let id = match ended {
+                    Ok((id, ())) => id,
+                    Err(error) => error.id(),
+                };
+                activities.remove(&id);
                 continue;
             }
             Some(_) = reserve.join_next() => continue,
             () = sleep(CHECK_INTERVAL) => {
-                tls.iter_mut().for_each(Tls::reload);
-                connections.shared.access.token_file.iter().for_each(|file| drop(file.tokens(false)));
+                if let Some(tls) = &mut tls {
+                    tls.reload();
+                }
+                if let Some(file) = &connections.shared.access.token_file {
+                    // This reads the file again if it has changed.
+                    file.tokens(false);
+                }
                 continue;
             }
             (accepted, ..) = accepting, if has_room => accepted,
         };
+
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -230,6 +244,7 @@ async fn accept(
                 continue;
             }
         };
+
         let is_over_limit = regular.len() >= limit && !close_longest_idle(&activities);
         let peer = Peer {
             is_loopback: address.ip().to_canonical().is_loopback(),
@@ -239,11 +254,13 @@ async fn accept(
         let activity = Activity::new();
         let tls = tls.as_mut().map(Tls::acceptor);
         let serving = Arc::clone(&connections).serve(stream, tls, peer, activity.clone());
+
         if !is_over_limit {
             let task = regular.spawn(serving);
             activities.insert(task.id(), (task, activity));
             continue;
         }
+
         oldest_first.retain(|task| !task.is_finished());
         oldest_first.push_back(reserve.spawn(serving));
         if reserve.len() > RESERVE_CONNECTIONS
@@ -252,6 +269,7 @@ async fn accept(
             oldest.abort();
         }
     }
+
     drop(listeners);
     let _ = timeout(SHUTDOWN_TIMEOUT, async {
         while regular.join_next().await.is_some() || reserve.join_next().await.is_some() {}
@@ -261,10 +279,16 @@ async fn accept(
 
 /// Closes the connection that has waited longest for a request, and returns whether there was one.
 fn close_longest_idle(activities: &HashMap<Id, (AbortHandle, Activity)>) -> bool {
-    let idle = activities
+    let longest = activities
         .values()
-        .filter_map(|(task, activity)| Some((activity.idle_since()?, task)));
-    let longest = idle.min_by_key(|(since, _)| *since);
-    let longest = longest.filter(|(since, _)| since.elapsed() >= MIN_IDLE_TIME);
-    longest.inspect(|(_, task)| task.abort()).is_some()
+        .filter_map(|(task, activity)| Some((activity.idle_since()?, task)))
+        .min_by_key(|(since, _)| *since);
+
+    match longest {
+        Some((since, task)) if since.elapsed() >= MIN_IDLE_TIME => {
+            task.abort();
+            true
+        }
+        _ => false,
+    }
 }

@@ -122,17 +122,20 @@ async fn read_log(
             );
             return Err(Problem::new(Code::Invalid, detail));
         }
-        let last_event = header(&headers, "last-event-id")?.into_iter();
-        let last_event = last_event
+
+        let last_event = header(&headers, "last-event-id")?
+            .into_iter()
             .chain(options.last_event_id.as_deref())
             .find(|id| !id.is_empty());
         let after = last_event.or(options.after.as_deref()).unwrap_or("start");
+
         let node = node?;
         let read = async {
             let reader = Reader::open(node.clone(), memory, after, options.bytes).await?;
-            match is_stream {
-                true => Ok(stream(reader)),
-                false => page(reader, limit, Duration::from_secs(options.wait)).await,
+            if is_stream {
+                Ok(stream(reader))
+            } else {
+                page(reader, limit, Duration::from_secs(options.wait)).await
             }
         };
         tokio::select! {
@@ -141,10 +144,12 @@ async fn read_log(
             problem = interrupted(node.clone()) => Err(problem),
         }
     };
-    respond.await.unwrap_or_else(|problem| match is_stream {
-        true => events::refuse(problem),
-        false => problem.into_response(),
-    })
+
+    match respond.await {
+        Ok(response) => response,
+        Err(problem) if is_stream => events::refuse(problem),
+        Err(problem) => problem.into_response(),
+    }
 }
 
 /// Waits until the node fails to receive or apply new entries in time. The node's readers should then use another node.
@@ -160,25 +165,37 @@ async fn interrupted(node: Node) -> Problem {
                 _ if health.leader.is_none() => Some((Code::NoLeader, "has had no leader")),
                 _ => None,
             };
-            since = trouble.map(|_| since.unwrap_or_else(Instant::now));
-            if since.is_some_and(|since| since.elapsed() >= NOT_READY_TIMEOUT) {
-                return trouble;
+
+            if trouble.is_some() {
+                let began = since.get_or_insert_with(Instant::now);
+                if began.elapsed() >= NOT_READY_TIMEOUT {
+                    return trouble;
+                }
+            } else {
+                since = None;
             }
+
             sleep(HEALTH_INTERVAL).await;
         }
     };
+
     tokio::select! {
         biased;
         problem = node.stopped() => problem,
-        trouble = not_ready => trouble.map_or(NodeEnded.into(), |(code, what)| {
-            Problem::new(code, format_args!("this node {what} for {NOT_READY_TIMEOUT:?}: use another node"))
-        }),
+        trouble = not_ready => match trouble {
+            Some((code, what)) => Problem::new(
+                code,
+                format_args!("this node {what} for {NOT_READY_TIMEOUT:?}: use another node"),
+            ),
+            None => NodeEnded.into(),
+        },
     }
 }
 
 async fn page(mut reader: Reader, limit: usize, wait: Duration) -> Result<Response, Problem> {
     let deadline = Instant::now() + wait;
     let acknowledged = reader.node.raft.read_index().await?;
+
     let encode = |entries: Vec<LogEntry>, last: Progress| {
         let page = LogPage {
             entries,
@@ -190,6 +207,7 @@ async fn page(mut reader: Reader, limit: usize, wait: Duration) -> Result<Respon
         body.push(b'\n');
         body
     };
+
     let chunk = loop {
         if reader.position >= acknowledged && !reader.wait(deadline).await? {
             break Chunk::short(encode(Vec::new(), reader.progress()));
@@ -198,6 +216,7 @@ async fn page(mut reader: Reader, limit: usize, wait: Duration) -> Result<Respon
             break chunk;
         }
     };
+
     let headers = [(CONTENT_TYPE, JSON), (CACHE_CONTROL, "no-store")];
     let length = [(CONTENT_LENGTH, chunk.len())];
     let (output, pieces) = Output::new();
@@ -221,12 +240,15 @@ impl Streams {
     }
 
     pub(super) fn positions(&self) -> Vec<u64> {
-        let streams = self.0.lock();
-        let open = streams
+        let Ok(streams) = self.0.lock() else {
+            return Vec::new();
+        };
+
+        streams
             .iter()
-            .flat_map(|it| it.iter())
-            .filter_map(Weak::upgrade);
-        open.map(|position| position.load(Relaxed)).collect()
+            .filter_map(Weak::upgrade)
+            .map(|position| position.load(Relaxed))
+            .collect()
     }
 }
 
@@ -237,9 +259,11 @@ fn stream(mut reader: Reader) -> Response {
         let mut interrupted = pin!(interrupted(reader.node.clone()));
         let mut progress_due = Instant::now();
         let position = reader.node.streams.register();
+
         let problem = loop {
             position.store(reader.position.0, Relaxed);
             output.wait_for_room().await?;
+
             let next = tokio::select! {
                 biased;
                 () = output.closed() => return None,
@@ -252,9 +276,11 @@ fn stream(mut reader: Reader) -> Response {
                 Err(problem) => break problem,
             }
         };
+
         let end = events::event("end", None, &problem);
         output.send(Chunk::short(end)).await
     });
+
     events::response(pieces.map(Ok))
 }
 
@@ -268,6 +294,7 @@ async fn next_events(
         let event = events::event("progress", Some(&progress.position), &progress);
         return Ok(Some(Chunk::short(event)));
     }
+
     let encode = |entries: Vec<LogEntry>, _| {
         let mut chunk = Vec::new();
         for entry in entries {

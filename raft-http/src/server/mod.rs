@@ -155,10 +155,14 @@ impl Server {
     pub async fn attach(&self, node: impl Into<NodeHandle>, api: Api) -> Result<(), ServeError> {
         let router = Node::attach(&self.shared, node.into(), api).await?;
         let _ = self.running.router.set(router);
+
         let node_ca = self.shared.node().ok().and_then(|node| node.raft.tls_ca());
-        if let Some((client_ca, node_ca)) = self.running.client_ca.as_ref().zip(node_ca) {
+        if let Some(client_ca) = &self.running.client_ca
+            && let Some(node_ca) = node_ca
+        {
             tls::warn_if_shared(client_ca, node_ca);
         }
+
         let shared = Arc::clone(&self.shared);
         self.running.runtime.spawn(async move {
             if let Ok(node) = shared.node() {

@@ -168,6 +168,7 @@ impl Node {
             NodeHandle::Raft(raft) => raft,
             NodeHandle::Actor(actor) => Raft::from_addr(actor).await.map_err(|e| failed(&e))?,
         };
+
         if let Some(url) = &shared.url {
             raft.advertise_url(url);
         }
@@ -175,6 +176,7 @@ impl Node {
             raft.add_warning_source(&file.warnings);
         }
         raft.add_warning_source(&shared.certificate_warnings);
+
         let router = routes::router(shared, Some(&mut api));
         let node = Self(Arc::new(NodeState {
             id: raft.status().await.map_err(|e| failed(&e))?.id,
@@ -187,6 +189,7 @@ impl Node {
             stop: shared.stop.subscribe(),
             cluster: OnceLock::new(),
         }));
+
         shared
             .node
             .set(node)
@@ -199,6 +202,7 @@ impl Node {
         if let Some(cluster) = self.cluster.get() {
             return Ok(cluster);
         }
+
         let mut id = self.raft.status().await?.cluster;
         if id.is_none() {
             self.raft.read_index().await?;
@@ -206,6 +210,7 @@ impl Node {
         }
         let id =
             id.ok_or_else(|| Problem::new(Code::Starting, "the cluster has not formed yet"))?;
+
         let digits = id.to_string().chars().take(CLUSTER_DIGITS).collect();
         Ok(self.cluster.get_or_init(|| Cluster(digits)))
     }
@@ -223,7 +228,10 @@ impl Node {
     pub(super) async fn stopped(&self) -> Problem {
         let mut stop = self.stop.clone();
         tokio::select! {
-            ended = self.raft.ended() => ended.map_or_else(Problem::from, |()| NodeEnded.into()),
+            ended = self.raft.ended() => match ended {
+                Ok(()) => NodeEnded.into(),
+                Err(failure) => failure.into(),
+            },
             _ = stop.wait_for(|stop| *stop) => NodeEnded.into(),
         }
     }

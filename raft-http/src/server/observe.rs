@@ -37,7 +37,9 @@ pub(super) async fn observe(
         .find(|it| request.method() == it)
         .unwrap_or("other");
     let route = request.extensions().get::<MatchedPath>().cloned();
+
     let mut response = next.run(request).await;
+
     let is_administrative = response.extensions().get::<Administrative>().is_some();
     // The SQL routes are in the fallback, and so have no matched path.
     let unmatched = if is_administrative {
@@ -46,6 +48,7 @@ pub(super) async fn observe(
         "other"
     };
     let route = route.as_ref().map_or(unmatched, MatchedPath::as_str);
+
     let status = response.status().as_u16();
     let took = started.elapsed();
     if let Some(metrics) = shared.metrics()
@@ -53,6 +56,7 @@ pub(super) async fn observe(
     {
         metrics.record_request(method, route, status, took);
     }
+
     let client = response
         .extensions()
         .get::<ClientName>()
@@ -72,6 +76,7 @@ pub(super) async fn observe(
     } else {
         tracing::debug!(client, %method, %route, status, ?took, "HTTP request");
     }
+
     if closes_connection(status) {
         response
             .headers_mut()

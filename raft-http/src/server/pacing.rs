@@ -45,8 +45,10 @@ impl Pacing {
         // This comes first, so that a release after the count is not missed.
         let released = self.released.notified();
         if self.waiting.fetch_add(1, SeqCst) > 0 {
-            return released.await;
+            released.await;
+            return;
         }
+
         let _release = Release(self);
         for _ in 0..MAX_GROUP {
             let before = self.activity.load(SeqCst);
@@ -68,11 +70,13 @@ mod tests {
     async fn commands_wait_for_the_first_one_even_if_it_is_dropped() {
         let pacing = Pacing::default();
         assert_eq!(pacing.run(async { 7 }).await, 7);
+
         let mut first = Box::pin(pacing.run(async {}));
         let mut second = Box::pin(pacing.run(async {}));
         assert_eq!(first.as_mut().now_or_never(), None);
         assert_eq!(second.as_mut().now_or_never(), None);
         assert_eq!(first.as_mut().now_or_never(), None);
+
         drop(first);
         assert_eq!(second.now_or_never(), Some(()));
     }

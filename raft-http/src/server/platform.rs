@@ -13,12 +13,14 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
+
     // On Windows, this option would let two servers use the same address.
     socket.set_reuseaddr(cfg!(unix))?;
     if cfg!(windows) && address.is_ipv6() {
         // `[::]` includes the IPv4 addresses, as on Linux and macOS.
         socket2::SockRef::from(&socket).set_only_v6(false)?;
     }
+
     socket.bind(address)?;
     Ok(socket)
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_actor::{DryRun, NodeId};
+use raft_actor::{Configuration, DryRun, NodeId};
 
 use crate::wire::{ChangedMember, LeaderChanged, MembersChanged, VoterCounts};
 
@@ -28,6 +28,7 @@ impl Prediction {
             None if self.dry_run => "Dry run",
             None => "Done",
         };
+
         let old = describe_voters(before);
         let new = describe_voters(after);
         let voters = match (self.dry_run, old == new) {
@@ -36,11 +37,13 @@ impl Prediction {
             (false, true) => format!("still has {new}"),
             (false, false) => format!("goes from {old} to {new}"),
         };
+
         let ids = &self.before.configuration().members() | &self.after.configuration().members();
         let (members, sentences): (_, String) = ids
             .into_iter()
             .filter_map(|id| self.describe_member(id))
             .unzip();
+
         MembersChanged {
             dry_run: self.dry_run,
             added: self.added.map(|id| id.to_string()),
@@ -56,17 +59,20 @@ impl Prediction {
     fn describe_member(&self, id: NodeId) -> Option<(ChangedMember, String)> {
         let old = self.before.configuration();
         let new = self.after.configuration();
-        let [before, after] = [old, new].map(|members| {
+        let role_in = |members: &Configuration| {
             let role = if members.votes(id) {
                 "voter"
             } else {
                 "learner"
             };
             members.contains(id).then_some(role)
-        });
+        };
+        let before = role_in(old);
+        let after = role_in(new);
         if before == after && !self.named.contains(&id) {
             return None;
         }
+
         let verb = |real, dry| if self.dry_run { dry } else { real };
         let mut effect = match after {
             None => format!("{} removed permanently", verb("is", "would be")),
@@ -79,13 +85,18 @@ impl Prediction {
         if after.is_some() && priority != old.priority(id) {
             effect += &format!(", with the priority {priority}");
         }
+
         let address = address(&self.after, id);
         // The prediction has only guessed the id of a new node.
-        let id = before.map(|_| id).or(self.added).map(|id| id.to_string());
+        let id = match before {
+            Some(_) => Some(id.to_string()),
+            None => self.added.map(|id| id.to_string()),
+        };
         let sentence = match &id {
             Some(id) => format!(" Node {id} at {address} {effect}."),
             None => format!(" The new node at {address} {effect}."),
         };
+
         let member = ChangedMember {
             id,
             address,
@@ -102,19 +113,20 @@ pub(super) fn describe_transfer(cluster: &DryRun, leader: NodeId, dry_run: bool)
     let previous = cluster.leader();
     let preferred = cluster.preferred_over(leader);
     let name = |id| format!("{id} at {}", address(cluster, id));
-    let (leads, will) = match dry_run {
-        true => ("would lead", "would"),
-        false => ("leads", "will"),
-    };
-    let mut summary = match leader == previous {
-        true => format!("Node {} already leads.", name(leader)),
-        false => format!(
+
+    let mut summary = if leader == previous {
+        format!("Node {} already leads.", name(leader))
+    } else {
+        let leads = if dry_run { "would lead" } else { "leads" };
+        format!(
             "Node {} {leads} instead of node {}.",
             name(leader),
             name(previous)
-        ),
+        )
     };
+
     if let Some(id) = preferred {
+        let will = if dry_run { "would" } else { "will" };
         summary += &format!(
             " This does not last: node {} has a higher priority, and {will} take the leadership as soon as it is ready. \
              To prevent that, give node {leader} the priority {}.",
@@ -122,6 +134,7 @@ pub(super) fn describe_transfer(cluster: &DryRun, leader: NodeId, dry_run: bool)
             cluster.configuration().priority(id)
         );
     }
+
     LeaderChanged {
         dry_run,
         previous: previous.to_string(),
@@ -136,10 +149,14 @@ pub(super) fn describe_transfer(cluster: &DryRun, leader: NodeId, dry_run: bool)
 /// Returns the address of the member `id`. Two sources are needed: the configuration lacks the addresses that come from
 /// a list of peers, and the leader's list of members lacks a new node.
 fn address(cluster: &DryRun, id: NodeId) -> String {
-    let listed = cluster.members().iter().find(|member| member.id == id);
-    let new = || Some(&cluster.configuration().about.get(&id)?.address);
-    let address = listed.map(|member| &member.address).or_else(new);
-    address.cloned().unwrap_or_default()
+    if let Some(member) = cluster.members().iter().find(|member| member.id == id) {
+        return member.address.clone();
+    }
+
+    match cluster.configuration().about.get(&id) {
+        Some(about) => about.address.clone(),
+        None => String::new(),
+    }
 }
 
 fn count_voters(cluster: &DryRun) -> VoterCounts {
@@ -155,9 +172,10 @@ fn describe_voters(counts: VoterCounts) -> String {
     let voters = counts.voters;
     let healthy = counts.healthy;
     let plural = if voters == 1 { "" } else { "s" };
-    let tolerance = match healthy > voters / 2 {
-        true => &format!("{} can fail", counts.can_fail),
-        false => "too few to commit anything",
+    let tolerance = if healthy > voters / 2 {
+        &format!("{} can fail", counts.can_fail)
+    } else {
+        "too few to commit anything"
     };
     format!("{voters} voter{plural} ({healthy} healthy, {tolerance})")
 }

@@ -54,11 +54,11 @@ pub(super) fn media_type(headers: &HeaderMap) -> &str {
 
 /// Returns whether the client asks for server-sent events.
 pub(super) fn wants_events(headers: &HeaderMap) -> bool {
-    let mut accepted = headers
+    headers
         .get_all(ACCEPT)
         .iter()
-        .flat_map(|value| value.to_str());
-    accepted.any(|types| types.to_ascii_lowercase().contains("text/event-stream"))
+        .flat_map(|value| value.to_str())
+        .any(|types| types.to_ascii_lowercase().contains("text/event-stream"))
 }
 
 /// The parameters of the query string. `T` should deny unknown fields, so that a misspelt `dry_run` changes nothing.
@@ -68,11 +68,11 @@ impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Query<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let parsed = axum::extract::Query::try_from_uri(&parts.uri);
-        parsed.map(|query| Self(query.0)).map_err(|error| {
+        let query = axum::extract::Query::try_from_uri(&parts.uri).map_err(|error| {
             let cause = std::error::Error::source(&error).unwrap_or(&error);
             invalid(format_args!("the query string is invalid: {cause}"))
-        })
+        })?;
+        Ok(Self(query.0))
     }
 }
 
@@ -92,9 +92,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Id {
         let parameters = axum::extract::RawPathParams::from_request_parts(parts, state)
             .await
             .map_err(invalid)?;
-        Ok(Self(
-            parameters.iter().last().map_or("", |(_, id)| id).to_owned(),
-        ))
+        let id = parameters.iter().last().map_or("", |(_, id)| id);
+        Ok(Self(id.to_owned()))
     }
 }
 
@@ -140,17 +139,20 @@ pub(super) async fn receive(
                 let detail = format_args!("the body has more than {MAX_BODY_BYTES} bytes");
                 return Err(Problem::new(Code::TooLarge, detail));
             }
+
             let Some(frame) = source.frame().await else {
                 return Ok(());
             };
             let frame =
                 frame.map_err(|error| invalid(format_args!("the body is incomplete: {error}")))?;
             let data = frame.into_data().unwrap_or_default();
+
             counted.grow_to(shared, bytes.len() + data.len())?;
             // The bytes are copied, because a command would otherwise keep the connection's whole buffer in memory.
             bytes.extend_from_slice(&data);
         }
     };
+
     let too_slow = |_| Problem::new(Code::RequestTimeout, "the body took more than 30 s");
     timeout(BODY_TIMEOUT, receiving).await.map_err(too_slow)??;
     bytes.shrink_to_fit();
@@ -195,6 +197,7 @@ impl Body {
                 "the Content-Type must be application/json",
             ));
         }
+
         let text = str::from_utf8(&self.bytes)
             .map_err(|error| invalid(format_args!("the body is invalid: {error}")))?;
         // Some Windows programs begin UTF-8 with a byte order mark.
@@ -221,6 +224,7 @@ pub(super) fn check_nesting(json: &str) -> Result<&str, Problem> {
 fn is_too_deep(json: &str) -> bool {
     let mut depth = 0_usize;
     let mut is_in_string = false;
+
     // Strings are most of a large body, and `split` skips them several bytes at a time.
     for part in json.split('"') {
         if is_in_string {
@@ -228,6 +232,7 @@ fn is_too_deep(json: &str) -> bool {
             is_in_string = backslashes.count() % 2 == 1;
             continue;
         }
+
         for byte in part.bytes() {
             match byte {
                 b'[' | b'{' if depth == MAX_NESTING => return true,

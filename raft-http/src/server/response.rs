@@ -55,6 +55,7 @@ impl IntoResponse for Problem {
         let mut response = Reply(&self).into_response();
         *response.status_mut() =
             StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
         match self.status {
@@ -62,6 +63,7 @@ impl IntoResponse for Problem {
             503 => headers.insert(RETRY_AFTER, HeaderValue::from_static("1")),
             _ => None,
         };
+
         response.extensions_mut().insert(self);
         response
     }
@@ -76,10 +78,12 @@ impl Problem {
             // No attempt with a malformed id was applied.
             return self;
         }
-        if !matches!(
+
+        let is_final = matches!(
             self.code,
             Code::Refused | Code::Cancelled | Code::ResponseForgotten
-        ) {
+        );
+        if !is_final {
             self.effect = Effect::Unknown;
         }
         self.proposal = Some(id);
@@ -106,6 +110,7 @@ impl From<ProposeError> for Problem {
             ProposeError::Malformed => Code::Conflict,
             ProposeError::Unknown { .. } => Code::OutcomeUnknown,
         };
+
         let mut problem = Self::new(code, &error);
         problem.effect = match &error {
             error if error.is_certainly_not_applied() => Effect::None,
@@ -113,12 +118,15 @@ impl From<ProposeError> for Problem {
             ProposeError::Refused { .. } => Effect::Applied,
             _ => Effect::Unknown,
         };
+
         match error {
             ProposeError::Refused { index, reason, .. } => {
-                (problem.index, problem.reason) = (Some(index.0), Some(reason.reason().into()));
+                problem.index = Some(index.0);
+                problem.reason = Some(reason.reason().into());
             }
             ProposeError::ResponseForgotten { index, .. } => {
-                (problem.index, problem.effect) = (Some(index.0), Effect::Applied);
+                problem.index = Some(index.0);
+                problem.effect = Effect::Applied;
             }
             _ => {}
         }

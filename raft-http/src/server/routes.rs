@@ -56,16 +56,16 @@ enum Group {
 
 /// Returns all routes. `api` is `None` while no node is attached.
 pub(super) fn router(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
-    let router = shared
-        .access
-        .cors()
-        .into_iter()
-        .fold(guarded_routes(shared, api), Router::layer);
+    let mut router = guarded_routes(shared, api);
+    if let Some(cors) = shared.access.cors() {
+        router = router.layer(cors);
+    }
     router.layer(from_fn_with_state(Arc::clone(shared), observe))
 }
 
 fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
     let guard = |right, group| from_fn_with_state((Arc::clone(shared), right, group), guard);
+
     let mut all =
         Routes::with_openapi(Description::openapi()).merge(describe(health::routes(), &[]));
     for (right, group, routes) in [
@@ -81,17 +81,20 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
     ] {
         all = all.merge(describe(routes, &[right]).route_layer(guard(right, group)));
     }
-    let writes = describe(sql::write_routes(), &[Right::Admin, Right::Write]);
-    let writes = writes.route_layer(guard(Right::Write, Group::Operators));
-    let sql = describe(sql::query_routes(), &[Right::Admin]).merge(writes);
-    let (sql, sql_description) = sql
+
+    let writes = describe(sql::write_routes(), &[Right::Admin, Right::Write])
+        .route_layer(guard(Right::Write, Group::Operators));
+    let (sql, sql_description) = describe(sql::query_routes(), &[Right::Admin])
+        .merge(writes)
         .route_layer(guard(Right::Admin, Group::Operators))
         .split_for_parts();
+
     let (router, mut description) = all.split_for_parts();
     if shared.url.is_some() {
         description.merge(sql_description);
     }
     let description = to_json(description);
+
     let wrong_method =
         async || Problem::new(Code::MethodNotAllowed, "the header Allow lists the methods");
     let not_found = async || Problem::new(Code::NotFound, "/v1/openapi.json lists the routes");
@@ -107,12 +110,14 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
         )
         .method_not_allowed_fallback(wrong_method)
         .with_state(Arc::clone(shared));
+
     let Some(api) = api else {
         return router.fallback(async || starting());
     };
     for (right, own) in api.routes.drain(..).filter(|(_, own)| own.has_routes()) {
         router = router.merge(own.route_layer(guard(right, Group::Own)));
     }
+
     // As a fallback, the SQL routes yield to the program's own. An application that merges the router has a fallback of
     // its own.
     let sql = sql
@@ -132,6 +137,7 @@ async fn guard(
     let proposal = commands::proposal_id(&request);
     let is_open =
         shared.access.keeps_own_routes_open && matches!(group, Group::Metrics | Group::Own);
+
     let peer = request.extensions().get::<Peer>();
     let admitted = match group {
         Group::Operators | Group::Metrics => Ok(()),
@@ -141,15 +147,14 @@ async fn guard(
         )),
         _ => shared.check_prepared().await,
     };
-    let revocable = shared
-        .access
-        .token_file
-        .as_ref()
-        .map(|_| Credentials::of(&request));
+
+    let has_token_file = shared.access.token_file.is_some();
+    let revocable = has_token_file.then(|| Credentials::of(&request));
     let mut client = None;
     let authorized = shared
         .access
         .authorize(&request, right, is_open, &mut client);
+
     let response = match authorized.and(admitted) {
         Err(problem)
             if wants_events(request.headers()) && request.method() == http::Method::GET =>
@@ -162,6 +167,7 @@ async fn guard(
             .into_response(),
         Ok(()) => next.run(request).await,
     };
+
     let is_stream = response.size_hint().exact().is_none();
     let mut response = match (revocable, group) {
         (Some(given), _) if is_stream => end_when_revoked(response, move || {
@@ -170,11 +176,13 @@ async fn guard(
         (_, Group::Operators | Group::Metrics) => response,
         _ => budget::count_response(&shared, response, right),
     };
+
     if let Some(id) = proposal
         && let Some(problem) = response.extensions_mut().remove::<Problem>()
     {
         response = problem.of_proposal(id).into_response();
     }
+
     if let Some(client) = client {
         response.extensions_mut().insert(client);
     }
@@ -203,22 +211,26 @@ fn describe(mut routes: Routes, rights: &[Right]) -> Routes {
         .description("An error")
         .content(PROBLEM_JSON, problem)
         .build();
+
     for path in routes.get_openapi_mut().paths.paths.values_mut() {
-        for operation in [
+        let operations = [
             &mut path.get,
             &mut path.post,
             &mut path.patch,
             &mut path.delete,
-        ]
-        .into_iter()
-        .flatten()
-        {
-            operation.tags = Some(vec![
-                right.map_or("health".to_owned(), |right| right.to_string()),
-            ]);
+        ];
+        for operation in operations.into_iter().flatten() {
+            let tag = right.map_or("health".to_owned(), Right::to_string);
+            operation.tags = Some(vec![tag]);
+
             // The empty requirement says that a server can be configured without tokens.
             let token = SecurityRequirement::new("token", rights.iter().map(Right::to_string));
-            operation.security = right.map(|_| vec![token, Default::default()]);
+            operation.security = if rights.is_empty() {
+                None
+            } else {
+                Some(vec![token, Default::default()])
+            };
+
             for statuses in ["4XX", "5XX"] {
                 operation
                     .responses
@@ -237,6 +249,7 @@ fn to_json(mut description: OpenApi) -> Bytes {
         .get_or_insert_default()
         .add_security_scheme("token", token);
     let mut json = serde_json::to_value(description).unwrap_or_default();
+
     // Later releases add values and fields. Generated clients fail on unknown values and fields unless the description
     // allows them.
     let schemas = json["components"]["schemas"].as_object_mut();
@@ -252,6 +265,7 @@ fn to_json(mut description: OpenApi) -> Bytes {
             schema.entry("additionalProperties").or_insert(true.into());
         }
     }
+
     // Generators know only signed integers, and 32 signed bits are too few for a `u32`.
     json.to_string()
         .replace(r#""format":"int32""#, r#""format":"int64""#)

@@ -108,10 +108,9 @@ impl Service {
     /// the file has a mistake, the process exits with 2.
     pub fn with_flags<F: clap::Args>() -> (Self, F) {
         let args = parse_args::<ServiceArgs<F>>().unwrap_or_else(|error| exit_at_start(&error));
-        (
-            Self::from_parsed(args.node.config(), args.node, args.server).flags(args.flags),
-            args.own,
-        )
+        let service =
+            Self::from_parsed(args.node.config(), args.node, args.server).flags(args.flags);
+        (service, args.own)
     }
 
     /// Uses these settings, and reads no flags.
@@ -146,8 +145,13 @@ impl Service {
     ) -> Self {
         let http = server.config();
         let sources = Some((node, server));
-        let http = http.map_err(|error| locate(error, sources.as_ref()));
-        let settings = http.and_then(|http| Ok((config?, http.ok_or("--http is missing")?)));
+        let settings = match (config, http) {
+            (_, Err(error)) => Err(locate(error, sources.as_ref())),
+            (Err(error), _) => Err(error.into()),
+            (_, Ok(None)) => Err("--http is missing".into()),
+            (Ok(config), Ok(Some(http))) => Ok((config, http)),
+        };
+
         Self {
             sources,
             ..Self::from_settings(settings)
@@ -228,11 +232,13 @@ impl Service {
     #[must_use = "return the exit code from `main`"]
     pub fn run(self, machine: impl BytesStateMachine, api: impl FnOnce(&Raft) -> Api) -> ExitCode {
         // An extraction repeats old commands, whose log lines would only mislead.
-        let level = self
-            .extraction
-            .as_ref()
-            .map_or(LevelFilter::INFO, |_| LevelFilter::OFF);
+        let level = if self.extraction.is_some() {
+            LevelFilter::OFF
+        } else {
+            LevelFilter::INFO
+        };
         let filter = EnvFilter::builder().with_default_directive(level.into());
+
         let stderr = StderrQueue::start().unwrap_or_else(|error| exit_at_start(&error));
         let writer = stderr.clone();
         let log = tracing_subscriber::fmt()
@@ -244,19 +250,25 @@ impl Service {
         }
 
         let run = || match &self.extraction {
-            Some((extraction, file)) => with_cleanup(file, || Ok(extraction.write(machine, file)?))
-                .map(|extracted| drop(writeln!(io::stdout(), "{extracted}")))
-                .map_err(|error| Failure(ExitCode::FAILURE, error)),
-            None => Runtime::new().map_err(Failure::of).and_then(|runtime| {
+            Some((extraction, file)) => {
+                let extracted = with_cleanup(file, || Ok(extraction.write(machine, file)?))
+                    .map_err(|error| Failure(ExitCode::FAILURE, error))?;
+                let _ = writeln!(io::stdout(), "{extracted}");
+                Ok(())
+            }
+            None => {
+                let runtime = Runtime::new().map_err(Failure::of)?;
                 let result =
                     actix::System::new().block_on(self.serve(runtime.handle(), machine, api));
                 runtime.shutdown_timeout(TASK_EXIT_TIMEOUT);
                 result
-            }),
+            }
         };
+
         let (code, last_line) = match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(Ok(())) => (Ok(ExitCode::SUCCESS), String::new()),
             Ok(Err(Failure(code, error))) => (Ok(code), error_line(error.as_ref())),
-            other => (other.map(|_| ExitCode::SUCCESS), String::new()),
+            Err(panic) => (Err(panic), String::new()),
         };
         stderr.drain(last_line, LOG_EXIT_TIMEOUT);
         code.unwrap_or_else(|panic| resume_unwind(panic))
@@ -273,12 +285,14 @@ impl Service {
         if self.migrations_end > 0 {
             config = config.hold_upgrade();
         }
+
         let server = Server::bind(http)
             .map_err(|error| Failure::at_start(locate(error, self.sources.as_ref())))?;
         let raft = tokio::select! {
             raft = Raft::start_in_system(config, machine) => raft.map_err(Failure::of)?,
             () = signals.wait_for_shutdown(|| server.reload()) => return Ok(()),
         };
+
         let program = async {
             let is_preparing = &server.shared.is_preparing;
             is_preparing.store(!self.startup.is_empty(), Ordering::Release);
@@ -287,20 +301,27 @@ impl Service {
                 api(&raft).strict()
             };
             server.attach(&raft, api).await.map_err(Failure::of)?;
+
             for (count, code) in (1..).zip(self.startup) {
                 run_when_ready(code, &raft, runtime).await?;
                 if count == self.migrations_end {
                     raft.release_upgrade().await.map_err(Failure::of)?;
                 }
             }
+
             is_preparing.store(false, Ordering::Release);
             tracing::info!("serving clients at {}", server.url());
-            if let Some((announce, node)) = self.announce.zip(server.shared.node().ok()) {
+            if let Some(announce) = self.announce
+                && let Ok(node) = server.shared.node()
+            {
                 announce(node.id, &server);
             }
-            let ended = run_tasks(self.tasks, &raft, runtime).await;
-            ended.map_err(|error| Failure(ExitCode::FAILURE, error))
+
+            run_tasks(self.tasks, &raft, runtime)
+                .await
+                .map_err(|error| Failure(ExitCode::FAILURE, error))
         };
+
         let running = async {
             tokio::select! {
                 () = signals.wait_for_shutdown(|| server.reload()) => Ok(()),
@@ -312,11 +333,14 @@ impl Service {
                 },
             }
         };
+
         let result = AssertUnwindSafe(running).catch_unwind().await;
         server.shutdown().await;
         let ended = raft.shutdown().await;
+
         let result = result.unwrap_or_else(|panic| resume_unwind(panic));
-        ended.map_err(Failure::of).and(result)
+        ended.map_err(Failure::of)?;
+        result
     }
 }
 
@@ -344,6 +368,7 @@ async fn run_when_ready(code: Task, raft: &Raft, runtime: &Handle) -> Result<(),
     while !is_ready().await {
         tokio::time::sleep(READINESS_INTERVAL).await;
     }
+
     let term = async || raft.status().await.map(|status| status.term);
     let first_term = term().await;
     match run_tasks(vec![code], raft, runtime).await {
@@ -358,9 +383,11 @@ async fn run_when_ready(code: Task, raft: &Raft, runtime: &Handle) -> Result<(),
 /// Runs `tasks` until all have finished or one has failed. Dropping the future cancels them.
 async fn run_tasks(tasks: Vec<Task>, raft: &Raft, runtime: &Handle) -> Result<(), Fatal> {
     let mut running = JoinSet::new();
-    for (task, raft) in tasks.into_iter().zip(std::iter::repeat(raft.clone())) {
+    for task in tasks {
+        let raft = raft.clone();
         running.spawn_on(async { task(raft).await }, runtime);
     }
+
     while let Some(ended) = running.join_next().await {
         ended??;
     }
@@ -369,10 +396,13 @@ async fn run_tasks(tasks: Vec<Task>, raft: &Raft, runtime: &Handle) -> Result<()
 
 /// Adds the flag, or the line of the settings file, that has caused `error`.
 fn locate(error: ServeError, sources: Option<&(ConfigArgs, HttpArgs)>) -> Fatal {
-    match sources.and_then(|(node, server)| Some(node.source_of_flag(server.flag_of(&error)?))) {
-        Some(source) => format!("{source}: {error}").into(),
-        None => error.into(),
+    if let Some((node, server)) = sources
+        && let Some(flag) = server.flag_of(&error)
+    {
+        let source = node.source_of_flag(flag);
+        return format!("{source}: {error}").into();
     }
+    error.into()
 }
 
 fn exit_at_start(error: &dyn std::error::Error) -> ! {

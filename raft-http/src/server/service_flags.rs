@@ -48,6 +48,7 @@ impl clap::Args for ServiceFlags {
                 .value_name(value_name)
                 .value_parser(value_parser!(PathBuf))
         };
+
         let flags = [
             flag("http-sql", "Allows `raftctl sql` although the server has no tokens")
                 .action(ArgAction::SetTrue)
@@ -64,6 +65,7 @@ impl clap::Args for ServiceFlags {
                 .value_parser(value_parser!(Before))
                 .requires(id("extract")),
         ];
+
         command
             .args(flags)
             .mut_arg("http", |flag| flag.required_unless_present(id("extract")))
@@ -78,14 +80,16 @@ impl clap::FromArgMatches for ServiceFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let path = |name| matches.get_one::<PathBuf>(&id(name)).cloned();
         let extraction = path("from").map(|from| {
-            let logs = matches
-                .get_many::<PathBuf>(&id("log"))
-                .into_iter()
-                .flatten();
-            let before = matches.get_one::<Before>(&id("before")).copied();
-            let extraction = logs.fold(Extraction::new(from), Extraction::log);
-            before.into_iter().fold(extraction, Extraction::before)
+            let mut extraction = Extraction::new(from);
+            for log in matches.get_many::<PathBuf>(&id("log")).unwrap_or_default() {
+                extraction = extraction.log(log);
+            }
+            if let Some(before) = matches.get_one::<Before>(&id("before")) {
+                extraction = extraction.before(*before);
+            }
+            extraction
         });
+
         Ok(Self {
             allows_sql: matches.get_flag(&id("http-sql")),
             extraction: extraction.zip(path("extract")),
@@ -93,6 +97,7 @@ impl clap::FromArgMatches for ServiceFlags {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|flags| *self = flags)
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }

@@ -66,11 +66,12 @@ async fn query_sql(
 ) -> Result<Response, Problem> {
     let hook = hook(&node, &shared)?;
     let request = body.json::<SqlQuery>()?;
-    let limit = Duration::from_millis(request.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS).into());
-    if request.timeout_ms > Some(MAX_TIMEOUT_MS) {
+    let timeout_ms = request.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS);
+    if timeout_ms > MAX_TIMEOUT_MS {
         return Err(invalid("the timeout can be at most 10 minutes"));
     }
 
+    let limit = Duration::from_millis(timeout_ms.into());
     let too_slow = |_| {
         Problem::new(
             Code::ReadTimeout,
@@ -83,11 +84,9 @@ async fn query_sql(
         problem = client_gone(activity.as_deref()) => return Err(problem),
     };
 
+    let start = format!(r#"{{"columns":{},"rows":["#, json!(table.columns));
     let mut json = table.rows;
-    json.splice(
-        ..0,
-        format!(r#"{{"columns":{},"rows":["#, json!(table.columns)).into_bytes(),
-    );
+    json.splice(..0, start.into_bytes());
     json.extend(b"]}");
     Ok(json_response(json))
 }
@@ -104,8 +103,9 @@ async fn run_query(node: &Node, hook: &SqlHook, query: SqlQuery) -> Result<Table
     };
 
     // The state is now at least as new as the query requires.
-    let table = (hook.query)(node.raft.clone(), query.sql, Consistency::Stale, append_row).await;
-    table.map_err(problem)
+    (hook.query)(node.raft.clone(), query.sql, Consistency::Stale, append_row)
+        .await
+        .map_err(problem)
 }
 
 /// Run SQL statements as one transaction
@@ -125,8 +125,10 @@ async fn write_sql(
 ) -> Result<Reply<SqlWritten>, Problem> {
     let hook = hook(&node, &shared)?;
     let request = body.json::<SqlWrite>()?;
-    let written = (hook.write)(node.raft.clone(), request.sql, request.expect).await;
-    let written = written.map_err(problem)?;
+
+    let written = (hook.write)(node.raft.clone(), request.sql, request.expect)
+        .await
+        .map_err(problem)?;
     Ok(Reply(SqlWritten {
         changes: written.changes,
         discarded_rows: written.discarded_rows,

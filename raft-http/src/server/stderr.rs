@@ -29,17 +29,21 @@ impl StderrQueue {
     /// # Errors
     /// The thread cannot be started.
     pub fn start() -> io::Result<Self> {
-        let ((lines, waiting), dropped) = (mpsc::channel(), Arc::default());
+        let (lines, waiting) = mpsc::channel();
+        let dropped = Arc::default();
         let queue = Self {
             lines,
             room: Arc::new(Semaphore::new(MAX_WAITING_LINES)),
             dropped: Arc::clone(&dropped),
         };
+
         std::thread::Builder::new().name("stderr".into()).spawn(move || {
             for (mut line, _guard) in waiting {
-                if let count @ 1.. = dropped.swap(0, Ordering::Relaxed) {
+                let count = dropped.swap(0, Ordering::Relaxed);
+                if count > 0 {
                     line = format!("dropped {count} log lines, because the standard error was not read fast enough\n{line}");
                 }
+
                 // The program keeps running if the standard error is closed.
                 let _ = io::stderr().write_all(line.as_bytes());
             }
@@ -76,9 +80,10 @@ impl StderrQueue {
         let usual = std::panic::take_hook();
         let limit = Duration::from_millis(100);
         std::panic::set_hook(Box::new(move |panic| {
-            match self.room.available_permits() > 0 && self.drain(String::new(), limit) {
-                true => usual(panic),
-                false => drop(self.clone().write(format!("{panic}\n").as_bytes())),
+            if self.room.available_permits() > 0 && self.drain(String::new(), limit) {
+                usual(panic);
+            } else {
+                let _ = self.clone().write(format!("{panic}\n").as_bytes());
             }
         }));
     }

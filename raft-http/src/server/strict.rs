@@ -26,6 +26,7 @@ pub(super) fn parse<T: DeserializeOwned>(json: &Json) -> Result<T, String> {
             unknown.get_or_insert(key);
         }
     });
+
     match (unknown, parsed) {
         (None, parsed) => parsed.map_err(|error| error.to_string()),
         (Some(name), Ok(_)) => Err(format!("unknown field `{name}`")),
@@ -42,9 +43,14 @@ pub(super) fn parse_command<T: Serialize + DeserializeOwned>(json: &Json) -> Res
     if understood == json.as_str().as_bytes() {
         return Ok(command);
     }
-    let (Ok(sent), Ok(kept)) = (json.parse::<Value>(), serde_json::from_slice(&understood)) else {
+
+    let Ok(sent) = json.parse::<Value>() else {
         return Ok(command);
     };
+    let Ok(kept) = serde_json::from_slice(&understood) else {
+        return Ok(command);
+    };
+
     let mut missing = BTreeMap::new();
     find_missing(&sent, &kept, &mut Vec::new(), &mut missing);
     for ((name, _), pointer) in missing {
@@ -52,6 +58,7 @@ pub(super) fn parse_command<T: Serialize + DeserializeOwned>(json: &Json) -> Res
         if let Some(value) = changed.pointer_mut(&pointer) {
             *value = json!([[["another value"]]]);
         }
+
         let again = T::deserialize(changed).and_then(|command| serde_json::to_vec(&command));
         if again.is_ok_and(|again| count_bytes(&again) == count_bytes(&understood)) {
             return Err(format!("unknown field `{name}`"));
@@ -63,7 +70,9 @@ pub(super) fn parse_command<T: Serialize + DeserializeOwned>(json: &Json) -> Res
 /// Counts each byte value. Unlike the text, the result does not depend on the order in a `HashMap`.
 fn count_bytes(text: &[u8]) -> [usize; 256] {
     let mut counts = [0; 256];
-    text.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+    for byte in text {
+        counts[usize::from(*byte)] += 1;
+    }
     counts
 }
 
@@ -79,6 +88,7 @@ fn find_missing<'a>(
         find_missing(item, &kept[position], path, missing);
         path.pop();
     }
+
     for (name, value) in sent.as_object().into_iter().flatten() {
         path.push(format!("/{}", name.replace('~', "~0").replace('/', "~1")));
         if kept.get(name).is_none() && missing.len() < MAX_TRIALS {

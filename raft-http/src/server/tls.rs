@@ -42,8 +42,12 @@ impl Tls {
         let client_ca = config.client_ca.as_ref().map(|(path, _)| path.clone());
         let Some((certificate, key)) = config.tls.clone() else {
             let why = "client certificates need TLS, but the server has no certificate";
-            return client_ca.map_or(Ok(None), |path| Err(ServeError::file(path, why)));
+            return match client_ca {
+                Some(path) => Err(ServeError::file(path, why)),
+                None => Ok(None),
+            };
         };
+
         let files = Files {
             certificate,
             key,
@@ -79,59 +83,52 @@ impl Tls {
     pub(super) fn reload(&mut self) {
         let modified = self.files.modified();
         let has_changed = modified != self.modified;
-        if has_changed || self.has_failed {
-            let read = self.files.read();
-            (self.modified, self.has_failed) = (modified, read.is_err());
-            match read {
-                Ok(loaded) => self.loaded = loaded,
-                Err(error) if has_changed => {
-                    tracing::warn!("the HTTP server keeps its previous certificates: {error}")
-                }
-                Err(_) => {}
+        if !has_changed && !self.has_failed {
+            return;
+        }
+
+        let read = self.files.read();
+        self.modified = modified;
+        self.has_failed = read.is_err();
+        match read {
+            Ok(loaded) => self.loaded = loaded,
+            Err(error) if has_changed => {
+                tracing::warn!("the HTTP server keeps its previous certificates: {error}")
             }
+            Err(_) => {}
         }
     }
 }
 
 /// Returns the subject of a client's certificate, or else its first alternative name.
 pub(super) fn client_name(certificate: &CertificateDer<'_>) -> Arc<str> {
-    let name = parse_x509_certificate(certificate)
-        .ok()
-        .and_then(|(_, it)| {
-            let alternative = || {
-                Some(
-                    it.subject_alternative_name()
-                        .ok()??
-                        .value
-                        .general_names
-                        .first()?
-                        .to_string(),
-                )
-            };
-            Some(it.subject().to_string())
-                .filter(|name| !name.is_empty())
-                .or_else(alternative)
-        });
-    name.as_deref()
-        .unwrap_or("a certificate without a name")
-        .into()
+    if let Ok((_, parsed)) = parse_x509_certificate(certificate) {
+        let subject = parsed.subject().to_string();
+        if !subject.is_empty() {
+            return subject.into();
+        }
+
+        if let Ok(Some(alternatives)) = parsed.subject_alternative_name()
+            && let Some(name) = alternatives.value.general_names.first()
+        {
+            return name.to_string().into();
+        }
+    }
+
+    "a certificate without a name".into()
 }
 
 /// Warns if a CA for clients has the key of a CA for nodes.
 pub(super) fn warn_if_shared(client_ca: &Path, node_ca: &Path) {
-    let keys = |path| {
-        let key = |der: &CertificateDer<'_>| {
-            Some(
-                parse_x509_certificate(der)
-                    .ok()?
-                    .1
-                    .public_key()
-                    .raw
-                    .to_vec(),
-            )
-        };
-        Vec::from_iter(read_certificates(path).iter().flatten().filter_map(key))
+    let keys = |path| -> Vec<_> {
+        read_certificates(path)
+            .unwrap_or_default()
+            .iter()
+            .filter_map(|der| parse_x509_certificate(der).ok())
+            .map(|(_, certificate)| certificate.public_key().raw.to_vec())
+            .collect()
     };
+
     let node_keys = keys(node_ca);
     if keys(client_ca).iter().any(|key| node_keys.contains(key)) {
         tracing::warn!(
@@ -144,10 +141,9 @@ pub(super) fn warn_if_shared(client_ca: &Path, node_ca: &Path) {
 
 impl Files {
     fn modified(&self) -> Vec<Option<SystemTime>> {
-        let paths = [&self.certificate, &self.key]
+        [&self.certificate, &self.key]
             .into_iter()
-            .chain(&self.client_ca);
-        paths
+            .chain(&self.client_ca)
             .map(|path| path.metadata().ok()?.modified().ok())
             .collect()
     }
@@ -161,15 +157,14 @@ impl Files {
             Some(path) => {
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(read_certificates(path)?);
-                let verifier = WebPkiClientVerifier::builder_with_provider(
-                    roots.into(),
-                    Arc::clone(&provider),
-                );
-                // Health checks, and clients with a token, have no certificate.
-                let verifier = verifier.allow_unauthenticated().build();
-                verifier.map_err(|error| ServeError::file(path, error))?
+                WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+                    // Health checks, and clients with a token, have no certificate.
+                    .allow_unauthenticated()
+                    .build()
+                    .map_err(|error| ServeError::file(path, error))?
             }
         };
+
         let chain = read_certificates(&self.certificate)?;
         let expiry = parse_x509_certificate(&chain[0])
             .map_or(0, |(_, it)| it.validity().not_after.timestamp());
@@ -189,12 +184,12 @@ impl Files {
                 config
                     .with_client_cert_verifier(verifier)
                     .with_single_cert(chain, key)
-            });
-        let config = Arc::new(config.map_err(|error| bad_key(&error))?);
+            })
+            .map_err(|error| bad_key(&error))?;
 
         self.warn_if_key_is_exposed();
         Ok(Loaded {
-            acceptor: config.into(),
+            acceptor: Arc::new(config).into(),
             expiry: expiry.try_into().unwrap_or(0),
             first_to_expire,
         })

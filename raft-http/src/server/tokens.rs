@@ -50,8 +50,10 @@ pub(super) fn check(tokens: &[Token]) -> Result<(), ServeError> {
     let is_valid = |secret: &str| {
         secret.len() >= MIN_TOKEN_LEN && secret.bytes().all(|byte| byte.is_ascii_graphic())
     };
-    let invalid = tokens.iter().position(|token| !is_valid(&token.secret));
-    invalid.map_or(Ok(()), |index| Err(ServeError::Token(index + 1)))
+    match tokens.iter().position(|token| !is_valid(&token.secret)) {
+        Some(index) => Err(ServeError::Token(index + 1)),
+        None => Ok(()),
+    }
 }
 
 /// The time of a file's last change, and its length.
@@ -92,11 +94,10 @@ impl Loaded {
 
 impl TokenFile {
     pub(super) fn new(path: PathBuf) -> Self {
-        let (loaded, warnings) = Default::default();
         Self {
             path,
-            loaded,
-            warnings,
+            loaded: Mutex::default(),
+            warnings: Arc::default(),
         }
     }
 
@@ -108,8 +109,10 @@ impl TokenFile {
         if tokens.is_empty() {
             return Err(ServeError::file(&self.path, "it contains no token"));
         }
+
         let mut loaded = self.lock();
-        (loaded.version, loaded.tokens) = (version, tokens);
+        loaded.version = version;
+        loaded.tokens = tokens;
         Ok(())
     }
 
@@ -118,14 +121,17 @@ impl TokenFile {
         let mut loaded = self.lock();
         let version = self.version();
         let is_being_written = loaded.is_being_written(version);
+
         // Correcting the permissions of a file does not change its version.
-        if force || (version != loaded.version || loaded.error.is_some()) && !is_being_written {
+        let may_have_changed = version != loaded.version || loaded.error.is_some();
+        if force || (may_have_changed && !is_being_written) {
             loaded.version = version;
             loaded.truncated_at = None;
             match self.read() {
                 Ok(tokens) => {
                     tracing::info!("read {} tokens from {}", tokens.len(), self.path.display());
-                    (loaded.tokens, loaded.error) = (tokens, None);
+                    loaded.tokens = tokens;
+                    loaded.error = None;
                 }
                 Err(error) => {
                     let previous = loaded.error.replace(error.to_string());
@@ -134,12 +140,15 @@ impl TokenFile {
                     }
                 }
             }
+
             let warning = loaded
                 .error
                 .as_deref()
                 .map(HealthWarning::tokens_not_reloaded);
-            *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = Vec::from_iter(warning);
+            *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) =
+                warning.into_iter().collect();
         }
+
         Arc::clone(&loaded.tokens)
     }
 
@@ -155,26 +164,28 @@ impl TokenFile {
     fn read(&self) -> Result<Arc<[Token]>, ServeError> {
         let failed = |why: String| ServeError::file(&self.path, why);
         let text = crate::read_text_file(&self.path).map_err(|error| failed(error.to_string()))?;
-        let lines = text
-            .lines()
-            .map(|line| line.trim_start_matches('\u{feff}').trim())
-            .zip(1..);
-        let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+
         let invalid = |number| {
             failed(format!(
                 "line {number} must have the form `[NAME:] PERMISSIONS TOKEN`, with permissions such as read,write,admin"
             ))
         };
-        let tokens = lines
-            .map(|(line, number)| parse_with_comment(line, number).ok_or_else(|| invalid(number)));
-        let tokens = tokens.collect::<Result<Arc<[_]>, _>>()?;
+        let tokens = text
+            .lines()
+            .map(|line| line.trim_start_matches('\u{feff}').trim())
+            .zip(1..)
+            .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'))
+            .map(|(line, number)| parse_with_comment(line, number).ok_or_else(|| invalid(number)))
+            .collect::<Result<Arc<[_]>, _>>()?;
         check(&tokens).map_err(|error| failed(error.to_string()))?;
+
         let path = self.path.display();
         if super::platform::is_readable_by_all(&self.path) {
             tracing::warn!(
                 "every user of this machine can read the tokens in {path}: make sure that the node's user owns that file, and run `chmod o-rw` on it"
             );
         }
+
         for (count, token) in tokens.iter().enumerate() {
             if let Some(first) = tokens[..count].iter().find(|it| it.matches(&token.secret)) {
                 tracing::warn!(
@@ -190,9 +201,10 @@ impl TokenFile {
 
 /// A name and a token can contain `#` too, so the comment is the first one after a valid line.
 fn parse_with_comment(line: &str, number: usize) -> Option<Token> {
-    let ends = line.match_indices('#').map(|(at, _)| &line[..at]);
-    let ends = ends.filter(|start| start.ends_with(char::is_whitespace));
-    ends.chain([line])
+    line.match_indices('#')
+        .map(|(at, _)| &line[..at])
+        .filter(|start| start.ends_with(char::is_whitespace))
+        .chain([line])
         .find_map(|line| parse(line.trim_end(), number))
 }
 
@@ -202,15 +214,17 @@ fn parse(line: &str, number: usize) -> Option<Token> {
         Some((name, rights)) => (name.trim().into(), rights),
         None => (format!("the token in line {number}").into(), start),
     };
+
     let parse_right = |name: &str| {
-        let mut all = [Right::Read, Right::Write, Right::Admin].into_iter();
-        all.find(|right| name.trim().eq_ignore_ascii_case(&right.to_string()))
+        [Right::Read, Right::Write, Right::Admin]
+            .into_iter()
+            .find(|right| name.trim().eq_ignore_ascii_case(&right.to_string()))
     };
     let rights = rights.split(',').map(parse_right).collect::<Option<_>>()?;
-    let secret = secret.to_owned();
+
     Some(Token {
         name,
-        secret,
+        secret: secret.to_owned(),
         rights,
     })
 }
@@ -224,6 +238,7 @@ pub(super) fn end_when_revoked(
     if let Err(problem) = authorize() {
         return problem.into_response();
     }
+
     let has_events = response
         .headers()
         .get(CONTENT_TYPE)

@@ -294,6 +294,7 @@ async fn tokens_are_read_from_a_file() {
         #[command(flatten)]
         http: raft_http::HttpArgs,
     }
+
     let file = tempfile::NamedTempFile::new().unwrap();
     let read = |text: &str| {
         std::fs::write(&file, text).unwrap();
@@ -306,6 +307,7 @@ async fn tokens_are_read_from_a_file() {
         ];
         <Args as clap::Parser>::parse_from(line).http.config()
     };
+
     let secret = token("read");
     for (text, expected) in [
         ("# none\n".to_owned(), "it contains no token"),
@@ -319,6 +321,7 @@ async fn tokens_are_read_from_a_file() {
             "{error}"
         );
     }
+
     let config = read(&format!(
         "\u{feff}# a comment\r\n\r\nRead, admin\t{secret} \r\n"
     ))
@@ -340,6 +343,7 @@ async fn the_file_of_tokens_can_have_quotes_and_any_unicode_encoding() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let secret = token("read");
     let text = format!("\u{feff}zoë: read {secret} \r\n");
+
     for content in [
         format!("read \"{secret}\"\n").into_bytes(),
         format!("read '{secret}'").into_bytes(),
@@ -349,8 +353,10 @@ async fn the_file_of_tokens_can_have_quotes_and_any_unicode_encoding() {
     ] {
         std::fs::write(&file, content).unwrap();
         let config = HttpConfig::new("127.0.0.1:0").access(Access::new().token_file(file.path()));
-        let server = raft_http::serve(config, cluster.raft(1), raft_http::Api::new());
-        let server = server.await.unwrap();
+        let server = raft_http::serve(config, cluster.raft(1), raft_http::Api::new())
+            .await
+            .unwrap();
+
         // Earlier releases expected the quotes, so clients may still send them.
         for (given, status) in [
             (secret.clone(), 200),
@@ -358,8 +364,8 @@ async fn the_file_of_tokens_can_have_quotes_and_any_unicode_encoding() {
             (format!("\"{secret}"), 401),
             ("\"\"".to_owned(), 401),
         ] {
-            let http = Http::new(server.addresses()[0]);
-            let http = http.with("authorization", &format!("Bearer {given}"));
+            let http =
+                Http::new(server.addresses()[0]).with("authorization", &format!("Bearer {given}"));
             assert_eq!(http.get("/v1/node").await.status, status, "{given}");
         }
     }
@@ -368,8 +374,8 @@ async fn the_file_of_tokens_can_have_quotes_and_any_unicode_encoding() {
 #[tokio::test]
 async fn only_allowed_origins_can_use_the_api_from_a_browser() {
     const APP: &str = "https://app.example.test";
-    let access = Access::new().allow_origin("https://App.example.test:443/");
-    let access = access
+    let access = Access::new()
+        .allow_origin("https://App.example.test:443/")
         .token(token("read"), [Right::Read])
         .token(token("all"), [Right::Read, Right::Write]);
     let cluster = Served::plain_with(1, |config| config.access(access.clone())).await;
@@ -379,11 +385,12 @@ async fn only_allowed_origins_can_use_the_api_from_a_browser() {
             .with("origin", origin)
             .with("sec-fetch-site", "cross-site")
     };
-    let preflight = from(APP).with("access-control-request-method", "POST");
-    let preflight = preflight.with(
-        "access-control-request-headers",
-        "authorization,raft-proposal",
-    );
+    let preflight = from(APP)
+        .with("access-control-request-method", "POST")
+        .with(
+            "access-control-request-headers",
+            "authorization,raft-proposal",
+        );
     let headers = preflight.send("OPTIONS", "/v1/commands", "").await.headers;
     assert_eq!(headers["access-control-allow-origin"], APP);
     assert_eq!(

@@ -355,11 +355,11 @@ async fn an_invitation_without_an_answer_has_an_unknown_effect() {
 async fn a_transfer_to_a_paused_node_has_an_unknown_effect() {
     let names = TestCluster::new(3).unwrap();
     let config = |id| patient(names.config(NodeId(id)));
-    let first = Raft::start(config(1));
-    let second = Raft::start(config(2));
-    let first = first.await.unwrap();
-    let second = second.await.unwrap();
-    let (config, (started, third)) = (config(3).current_thread(), oneshot::channel());
+    let first = Raft::start(config(1)).await.unwrap();
+    let second = Raft::start(config(2)).await.unwrap();
+
+    let config = config(3).current_thread();
+    let (started, third) = oneshot::channel();
     std::thread::spawn(move || {
         let system = actix::System::new();
         let node = system.block_on(async { RaftActor::spawn(config).unwrap() });
@@ -367,8 +367,9 @@ async fn a_transfer_to_a_paused_node_has_an_unknown_effect() {
         system.run().unwrap();
     });
     let (third, system) = third.await.unwrap();
-    let server = raft_http::serve("127.0.0.1:0", &first, Api::new());
-    let server = server.await.unwrap();
+    let server = raft_http::serve("127.0.0.1:0", &first, Api::new())
+        .await
+        .unwrap();
     eventually(async || first.transfer_leadership(NodeId(1)).await.ok()).await;
     reaches(&first, [3, 3, 1]).await;
 

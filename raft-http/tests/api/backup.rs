@@ -55,6 +55,7 @@ async fn truncated_and_damaged_files_are_refused() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("file");
     let dir = temp.path().join("dir");
+
     let flipped =
         (0..whole.len()).map(|at| [&whole[..at], &[whole[at] ^ 1], &whole[at + 1..]].concat());
     let truncated = (0..whole.len()).map(|len| whole[..len].to_vec());
@@ -71,11 +72,13 @@ async fn truncated_and_damaged_files_are_refused() {
         offline::backup(&file, &dir).unwrap_err();
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     }
+
     fs::write(&file, &whole).unwrap();
     let advice = Recovery::plan(&file, &[NodeId(1)].into())
         .unwrap_err()
         .to_string();
     assert!(advice.contains("raftctl backup FILE DIR"), "{advice}");
+
     let last = offline::backup(&file, &dir).unwrap().last;
     assert!(last.index >= hello.index);
 }
@@ -193,8 +196,8 @@ mod slow {
                 .as_u64()
                 .unwrap();
             assert!(value >= expected, "{value} < {expected}");
-            let retry = http.with("raft-proposal", &format!("{}.1", session.as_str().unwrap()));
-            let retry = retry
+            let retry = http
+                .with("raft-proposal", &format!("{}.1", session.as_str().unwrap()))
                 .post("/v1/commands", json!({"key": "a", "by": 1}))
                 .await;
             retry.problem(409, "other_cluster", "unknown");

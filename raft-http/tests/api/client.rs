@@ -121,8 +121,10 @@ async fn next_command(
 async fn each_outcome_says_what_happened() {
     let cluster = Served::counters(1).await;
     let client = connect([cluster.http(1).address]);
+
     let bytes = Bytes::from_static(b"\x82\xa3key\xa1a\xa2by\x01");
     assert_eq!(client.propose(bytes).await.unwrap().response.as_str(), "1");
+
     let batch = client
         .propose_batch([add(2), add(0), json!("nonsense"), add(3)])
         .await;
@@ -136,6 +138,7 @@ async fn each_outcome_says_what_happened() {
     );
     assert_eq!(failure(refused), (Some(Code::Refused), Effect::None));
     assert_eq!(failure(invalid), (Some(Code::Invalid), Effect::None));
+
     assert_eq!(
         failure(client.propose(vec![0; 4 << 20]).await),
         (Some(Code::TooLarge), Effect::None)
@@ -145,6 +148,7 @@ async fn each_outcome_says_what_happened() {
         (Some(Code::Invalid), Effect::None)
     );
     assert!(client.propose_batch(Vec::<Value>::new()).await.is_empty());
+
     client.close().await.unwrap();
     assert_eq!(client.propose(add(1)).await.unwrap().response.as_str(), "7");
 }
@@ -199,6 +203,7 @@ async fn commands_are_applied_once_behind_a_proxy_that_drops_each_tenth_response
         }
     });
     let client = connect([url.await]);
+
     let callers = (0..8).map(async |_| {
         let mut results = Vec::new();
         for _ in 0..10 {
@@ -207,6 +212,7 @@ async fn commands_are_applied_once_behind_a_proxy_that_drops_each_tenth_response
         }
         results
     });
+
     let results = join_all(callers).await.into_iter().flatten();
     let mut sums: Vec<u64> = results
         .map(|result| result.unwrap().response.parse().unwrap())
@@ -239,12 +245,14 @@ async fn an_expired_session_is_replaced_only_for_commands_that_were_not_applied(
         }
     });
     let client = connect([url.await]);
+
     for expected in ["1", "2"] {
         assert_eq!(
             client.propose(add(1)).await.unwrap().response.as_str(),
             expected
         );
     }
+
     assert_eq!(
         failure(client.propose(add(100)).await),
         (Some(Code::SessionExpired), Effect::Unknown)
@@ -258,7 +266,8 @@ async fn an_expired_session_is_replaced_only_for_commands_that_were_not_applied(
 #[tokio::test]
 async fn done_below_waits_for_a_running_call_but_not_for_a_dropped_one() {
     let cluster = Served::counters(1).await;
-    let (node, (hold, mut held)) = (cluster.http(1), mpsc::unbounded_channel());
+    let node = cluster.http(1);
+    let (hold, mut held) = mpsc::unbounded_channel();
     let seen = Arc::new(Mutex::new(Vec::new()));
     let record = Arc::clone(&seen);
     let url = proxy(async move |request| {
@@ -273,16 +282,19 @@ async fn done_below_waits_for_a_running_call_but_not_for_a_dropped_one() {
         std::future::pending().await
     });
     let client = connect([url.await]);
+
     client.propose(add(1)).await.unwrap();
     let mut slow = Box::pin(client.propose(add(100)));
     let late = tokio::select! {
         result = &mut slow => panic!("{result:?}"),
         request = held.recv() => request.unwrap(),
     };
+
     client.propose_batch([add(1)]).await.remove(0).unwrap();
     drop(slow);
     client.propose(add(1)).await.unwrap();
     assert_eq!(*seen.lock().unwrap(), [1, 2, 2, 4]);
+
     late.forward(&cluster.http(1)).await;
     assert_eq!(sum(&client).await, 3);
 }
@@ -351,6 +363,7 @@ async fn other_calls_are_repeated_only_if_they_had_no_effect() {
         }
     });
     let client = connect(vec![url.await; 3]);
+
     for (method, path, effect, attempts) in [
         (Method::POST, "/busy", Effect::None, 3),
         (Method::POST, "/lost", Effect::Unknown, 1),
@@ -363,6 +376,7 @@ async fn other_calls_are_repeated_only_if_they_had_no_effect() {
             "{error}"
         );
     }
+
     let cut_off = connect([proxy(async |_| broken()).await]);
     let download = async {
         let mut download = cut_off.download("/file").await?;
@@ -383,30 +397,38 @@ async fn events_have_no_gap_and_no_repeat_while_nodes_restart() {
     let reserved = TcpSocket::new_v4().unwrap();
     reserved.set_reuseaddr(true).unwrap();
     reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let mut addresses =
-        Vec::from_iter(cluster.servers.values().map(|server| server.addresses()[0]));
+    let mut addresses: Vec<_> = cluster
+        .servers
+        .values()
+        .map(|server| server.addresses()[0])
+        .collect();
     addresses.push(reserved.local_addr().unwrap());
+
     let client = connect(&addresses);
     let mut sent = Vec::new();
     let mut events = connect(&addresses).events("start");
     let mut received = Vec::new();
+
     for id in [1, 2, 3] {
         for result in client.propose_batch((0..5).map(|n| json!([id, n]))).await {
             sent.push(result.unwrap().index);
         }
         received.push(next_command(&mut events).await.unwrap().index);
+
         cluster.nodes.kill(NodeId(id)).await.unwrap();
         cluster.servers.remove(&id).unwrap().shutdown().await;
         sent.push(client.propose(json!("meanwhile")).await.unwrap().index);
         while received.len() < sent.len() {
             received.push(next_command(&mut events).await.unwrap().index);
         }
+
         cluster.nodes.restart(NodeId(id)).await.unwrap();
         if id == 1 {
             let server = raft_http::serve(addresses[3], cluster.raft(id), Api::new());
             cluster.servers.insert(id, server.await.unwrap());
         }
     }
+
     assert_eq!(received, sent);
 }
 
@@ -415,10 +437,12 @@ async fn events_continue_after_a_connection_falls_silent_within_an_event() {
     let url = proxy(async |request| {
         let command = |index| {
             let mut entry = LogEntry::default();
-            (entry.index, entry.position) = (index, format!("c-{index}"));
+            entry.index = index;
+            entry.position = format!("c-{index}");
             let entry = json!(entry);
             format!("event: command\r\nid: c-{index}\r\ndata: {entry}\r\n")
         };
+
         let text = match request.path.as_str() {
             "/v1/log?after=last%3A5" => format!(
                 ": comment\n\nevent: newer\ndata: 1\n\n{}\r\n{}",
@@ -428,10 +452,12 @@ async fn events_continue_after_a_connection_falls_silent_within_an_event() {
             "/v1/log?after=c-1" => command(2) + "\n",
             _ => return StatusCode::NOT_FOUND.into_response(),
         };
+
         let bytes = stream::iter(text.into_bytes()).map(|byte| std::io::Result::Ok(vec![byte]));
         let body = Body::from_stream(bytes.chain(stream::pending()));
         ([("content-type", "text/event-stream")], body).into_response()
     });
+
     let mut events = connect([url.await]).events("last:5");
     assert_eq!(next_command(&mut events).await.unwrap().index, 1);
     assert!(matches!(
@@ -451,12 +477,14 @@ async fn events_end_if_they_cannot_continue() {
     })
     .await;
     let client = connect(vec![cluster.http(1).address; 2]);
+
     client.propose(add(1)).await.unwrap();
     cluster.raft(1).take_snapshot().await.unwrap();
     crate::support::eventually(async || {
         (cluster.raft(1).status().await.unwrap().log_start.0 > 0).then_some(())
     })
     .await;
+
     for (after, code) in [
         ("start", Code::Compacted),
         ("xxxxxxxx-1", Code::OtherCluster),
@@ -569,7 +597,9 @@ async fn a_number_that_another_process_has_used_is_an_error_and_ends_the_session
     let node = cluster.http(1);
     let is_forked = Arc::new(Mutex::new(true));
     let client = connect([proxy(async move |request| {
-        if request.session().is_some() && std::mem::take(&mut *is_forked.lock().unwrap()) {
+        let is_first_in_session =
+            request.session().is_some() && std::mem::take(&mut *is_forked.lock().unwrap());
+        if is_first_in_session {
             let mut other = request.json();
             other["commands"][0]["command"] = add(10);
             node.post("/v1/batches", other).await.ok();
@@ -616,7 +646,8 @@ struct Batches(
 impl Batches {
     /// Starts a proxy that passes each batch to the test, which answers it.
     async fn start(cluster: &Served) -> (String, Self) {
-        let (node, (hold, held)) = (cluster.http(1), mpsc::unbounded_channel());
+        let node = cluster.http(1);
+        let (hold, held) = mpsc::unbounded_channel();
         let url = proxy(async move |request| {
             if request.session().is_none() {
                 return request.forward(&node).await;
@@ -665,7 +696,7 @@ async fn merged_calls_keep_their_order_after_a_lost_request_and_a_lost_response(
     let cluster = Served::counters(1).await;
     let (url, mut batches) = Batches::start(&cluster).await;
     let client = connect([url]);
-    let calls = Vec::from_iter((0..1100).map(|_| start(client.propose(add(1)))));
+    let calls: Vec<_> = (0..1100).map(|_| start(client.propose(add(1)))).collect();
     drop(batches.next().await);
     batches.next().await.0.forward(&cluster.http(1)).await;
     let (results, seen) = batches.serve(join_all(calls)).await;
@@ -679,12 +710,14 @@ async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
     let node = cluster.http(1);
     // Proxies and older servers can reject a whole request because of one command.
     let url = proxy(async move |request| {
-        match String::from_utf8_lossy(&request.body).contains("unwanted") {
-            true => raft_http::wire::Problem::new(Code::Invalid, "unwanted").into_response(),
-            false => request.forward(&node).await,
+        if String::from_utf8_lossy(&request.body).contains("unwanted") {
+            raft_http::wire::Problem::new(Code::Invalid, "unwanted").into_response()
+        } else {
+            request.forward(&node).await
         }
     });
     let client = connect([url.await]);
+
     let deep = (0..110).fold(json!(1), |inner, _| json!([inner]));
     let bad: [(Command, _); 5] = [
         (add(0).into(), Code::Refused),
@@ -697,6 +730,7 @@ async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
         let calls = [command, add(1).into()].map(|it| start(client.propose(it)));
         (calls, code)
     });
+
     for (([bad, good], code), expected) in calls.into_iter().zip(1..) {
         assert_eq!(failure(bad.await), (Some(code), Effect::None));
         assert_eq!(total(good.await), expected);
@@ -856,6 +890,7 @@ async fn calls_continue_if_the_runtime_that_sends_them_ends_or_stands_still() {
         let (url, mut batches) = Batches::start(&cluster).await;
         let limit = if ends { PATIENCE } else { SHORT_TIMEOUT };
         let client = Client::with_config(patient([url]).attempt_timeout(limit)).unwrap();
+
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let other = builder.enable_all().build().unwrap();
         let first = {
@@ -863,15 +898,18 @@ async fn calls_continue_if_the_runtime_that_sends_them_ends_or_stands_still() {
             start(client.propose(add(1)))
         };
         let second = start(client.propose(add(10)));
+
         let (stop, stopped) = oneshot::channel::<()>();
         let running = tokio::task::spawn_blocking(move || {
             let _ = other.block_on(stopped);
             (!ends).then_some(other)
         });
+
         let (request, _unanswered) = batches.next().await;
         request.forward(&cluster.http(1)).await;
         drop((stop, first));
         let other = running.await.unwrap();
+
         let (result, _) = batches.serve(second).await;
         if let Some(other) = other {
             other.shutdown_background();
@@ -923,12 +961,16 @@ mod slow {
         let lengths = [7 * MIB - 5, 2 * MIB, 10, MIB - 5, MIB, 10];
         let results = client.propose_batch(lengths.map(|it| json!(it))).await;
         let mut expected = lengths.map(Ok);
-        [expected[1], expected[4]] = [Err(Code::ResponseForgotten); 2];
+        expected[1] = Err(Code::ResponseForgotten);
+        expected[4] = Err(Code::ResponseForgotten);
         assert_eq!(Vec::from_iter(results.into_iter().map(length)), expected);
 
         let lengths = [10, 9 * MIB, 10];
-        let results = join_all(lengths.map(|it| start(client.propose(json!(it))))).await;
-        let results = Vec::from_iter(results.into_iter().map(length));
+        let results: Vec<_> = join_all(lengths.map(|it| start(client.propose(json!(it)))))
+            .await
+            .into_iter()
+            .map(length)
+            .collect();
         assert_eq!(results, lengths.map(Ok));
     }
 

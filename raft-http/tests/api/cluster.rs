@@ -62,6 +62,7 @@ async fn every_node_reports_the_values_of_all() {
     let local = served.raft(leader).local_report().await.unwrap();
     let asked = local.members.iter().filter(|it| it.details.is_some());
     assert_eq!(asked.map(|it| it.id.0).collect::<Vec<_>>(), [leader]);
+
     for _ in 0..5 {
         add(&served.raft(follower), "a".to_owned()).await;
     }
@@ -69,6 +70,7 @@ async fn every_node_reports_the_values_of_all() {
     let status = served.raft(leader).status().await.unwrap();
     let address = served.nodes.address(NodeId(other));
     let url = format!("https://{}:8/raft", address.rsplit_once(':').unwrap().0);
+
     // A report can contain older answers of the peers.
     let is_current = |it: &Value| {
         let is_settled = |member: &Value| {
@@ -80,6 +82,7 @@ async fn every_node_reports_the_values_of_all() {
             && member(it, follower)["latency_counts"][19] == 5
             && member(it, other)["url"] == url
     };
+
     for id in [leader, follower] {
         let report = report(&served.http(id), is_current).await;
         let verdict = format!("Node {leader} leads. One more voter can fail.");
@@ -94,6 +97,7 @@ async fn every_node_reports_the_values_of_all() {
         assert_eq!(report["node"]["id"], id.to_string());
         assert_eq!(report["node"]["cluster"], json!(status.cluster));
         assert_eq!(report["latency_limits_ms"][6], 1.0);
+
         for (id, role, proposals) in [(leader, "leader", 0), (follower, "voter", 5)] {
             let member = member(&report, id);
             assert_eq!(member["role"], role);
@@ -104,8 +108,13 @@ async fn every_node_reports_the_values_of_all() {
             assert!(member["disk_sync_ms"].as_f64().unwrap() > 0.0);
         }
     }
+
     // Answers are reused.
-    let is_old = |it: &Value| member(it, other)["age_ms"].as_u64() > Some(500);
+    let is_old = |report: &Value| {
+        member(report, other)["age_ms"]
+            .as_u64()
+            .is_some_and(|age| age > 500)
+    };
     report(&served.http(leader), is_old).await;
 }
 
@@ -161,9 +170,10 @@ async fn a_blocked_state_machine_does_not_block_a_report() {
     report(&http, |it| it["node"]["age_ms"].is_u64()).await;
     let (release, released) = mpsc::channel::<()>();
     tokio::spawn(async move { raft.read_stale(move |_: &Counters| released.recv()).await });
-    report(&http, |it| it["node"]["age_ms"].as_u64() > Some(1500)).await;
+    let age_ms = |report: &Value| report["node"]["age_ms"].as_u64();
+    report(&http, |seen| age_ms(seen).is_some_and(|age| age > 1500)).await;
     drop(release);
-    report(&http, |it| it["node"]["age_ms"].as_u64() < Some(1000)).await;
+    report(&http, |seen| age_ms(seen).is_none_or(|age| age < 1000)).await;
 }
 
 #[tokio::test]
@@ -252,12 +262,14 @@ async fn frozen_nodes_do_not_delay_a_report_and_large_ids_are_exact() {
         let config = Config::new(NodeId(id)).peers(peers.clone());
         nodes.push(start_on_own_thread(patient(config).memory(MemoryDisk::new())).await);
     }
+
     let server = raft_http::serve("127.0.0.1:0", &nodes[0].0, Api::new());
     let http = Http::new(server.await.unwrap().addresses()[0]);
     report(&http, |it| {
         is_healthy(it) && member(it, u64::MAX)["age_ms"].is_u64()
     })
     .await;
+
     let mut frozen = Vec::new();
     for at in [2, 1] {
         let (thaw, thawed) = mpsc::channel::<()>();
@@ -265,15 +277,18 @@ async fn frozen_nodes_do_not_delay_a_report_and_large_ids_are_exact() {
         frozen.push(thaw);
         let seen = report(&http, |it| {
             let member = member(it, ids[at]);
-            member["age_ms"].as_u64() > Some(1400) && member["state"] == "unreachable"
+            member["age_ms"].as_u64().is_some_and(|age| age > 1400)
+                && member["state"] == "unreachable"
         })
         .await;
         let name = "Node 18446744073709551615 has been unreachable";
         assert!(seen["reason"].as_str().unwrap().contains(name), "{seen:#}");
     }
+
     // A report that waited for the frozen nodes would fail with a timeout.
     let verdict = "No majority: node 1 reaches 1 of 3 voters, and 2 are needed.";
     report(&http, |it| it["verdict"] == verdict).await;
+
     drop(frozen);
     report(&http, is_healthy).await;
     for (raft, _) in nodes {
@@ -291,6 +306,7 @@ async fn the_stream_continues_without_a_leader_and_ends_with_the_node() {
         response.headers()["content-type"],
         "text/event-stream; charset=utf-8"
     );
+
     let mut body = response.into_body();
     let mut text = String::new();
     let mut next = async || {
@@ -305,12 +321,15 @@ async fn the_stream_continues_without_a_leader_and_ends_with_the_node() {
             serde_json::from_str::<Value>(data).unwrap(),
         ))
     };
+
     assert_eq!(next().await.unwrap().0, "event: cluster");
+
     served.nodes.disconnect(NodeId(1));
     in_time(async { while !next().await.unwrap().1["node"]["leader"].is_null() {} }).await;
     for _ in 0..3 {
         assert!(next().await.unwrap().1["node"]["leader"].is_null());
     }
+
     served.nodes.kill(NodeId(1)).await.unwrap();
     let end = eventually(async || next().await.filter(|(name, _)| name == "event: end")).await;
     assert_eq!(end.1["code"], "shutting_down");
@@ -334,11 +353,13 @@ mod slow {
         })
         .await;
         let http = served.http(follower);
+
         served.nodes.disconnect(NodeId(late));
         report(&http, |it| member(it, late)["state"] == "unreachable").await;
         for key in 0..12 {
             add(&served.raft(leader), format!("{key:02}").repeat(50_000)).await;
         }
+
         // The leader keeps the log for a follower that has answered recently.
         eventually(async || {
             add(&served.raft(leader), "a".to_owned()).await;
@@ -347,10 +368,12 @@ mod slow {
             (raft.status().await.unwrap().log_start == last.index).then_some(())
         })
         .await;
+
         served.nodes.reconnect(NodeId(late));
         let has_begun = |it: &Value| {
             let late = member(it, late);
-            late["state"] == "snapshot" && late["snapshot_received_bytes"].as_u64() > Some(0)
+            let received = late["snapshot_received_bytes"].as_u64();
+            late["state"] == "snapshot" && received.is_some_and(|bytes| bytes > 0)
         };
         let seen = report(&http, has_begun).await;
         let total = member(&seen, late)["snapshot_total_bytes"]
@@ -358,6 +381,7 @@ mod slow {
             .unwrap();
         assert!((1_200_000..1_300_000).contains(&total), "{total}");
         assert!(member(&seen, late)["lag"].as_u64() > Some(12), "{seen}");
+
         let seen = report(&http, |it| {
             event(it, "snapshot_installed", late).is_object()
         })

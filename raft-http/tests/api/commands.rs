@@ -83,6 +83,7 @@ async fn every_node_takes_commands_and_queries() {
 async fn without_a_state_machine_json_and_bytes_are_stored_as_they_are() {
     let cluster = Served::plain(1).await;
     let mut events = cluster.raft(1).subscribe(Position::Start).await.unwrap();
+
     for (content_type, sent, stored) in [
         (
             "application/octet-stream",
@@ -98,6 +99,7 @@ async fn without_a_state_machine_json_and_bytes_are_stored_as_they_are() {
     ] {
         let http = cluster.http(1).with("content-type", content_type);
         let applied = http.send("POST", "/v1/commands", sent).await.ok();
+
         let Event::Delivered(event) = in_time(events.recv()).await.unwrap() else {
             panic!()
         };
@@ -107,6 +109,7 @@ async fn without_a_state_machine_json_and_bytes_are_stored_as_they_are() {
             json!({"index": event.index, "term": event.term, "response": null})
         );
     }
+
     cluster
         .http(1)
         .post("/v1/queries", json!(1))
@@ -333,9 +336,11 @@ async fn only_the_leader_answers_leader() {
             } else {
                 json!("not_leader")
             };
-            (http.get("/readyz").await.status == 200
-                && http.get("/leader").await.json["code"] == code)
-                .then_some(())?;
+            if http.get("/readyz").await.status != 200
+                || http.get("/leader").await.json["code"] != code
+            {
+                return None;
+            }
         }
         Some(leader)
     })
@@ -584,7 +589,9 @@ async fn a_command_can_clear_many_fields() {
         .await
         .unwrap();
     let cluster = Served::serve(nodes, 1, Api::of::<CountCleared>, |config| config).await;
-    let fields = Value::from_iter((0..200).map(|number| (format!("field {number}"), Value::Null)));
+    let fields: Value = (0..200)
+        .map(|number| (format!("field {number}"), Value::Null))
+        .collect();
     let patch = json!({"type": "Patch", "fields": fields});
     let applied = cluster.http(1).post("/v1/commands", patch).await.ok();
     assert_eq!(applied["response"], 200);

@@ -198,6 +198,7 @@ async fn a_connection_may_be_idle_for_longer_than_its_headers_may_take() {
     })
     .await;
     let mut stream = TcpStream::connect(&cluster.http(1).address).await.unwrap();
+
     stream
         .write_all(b"GET /livez HTTP/1.1\r\n\r\n")
         .await
@@ -208,6 +209,7 @@ async fn a_connection_may_be_idle_for_longer_than_its_headers_may_take() {
         .await
         .unwrap();
     tokio::time::sleep(timeout / 2).await;
+
     let mut answers = String::new();
     // Bytes that arrive during a request would not start the timeout, so keep sending.
     let (mut reader, mut writer) = stream.split();

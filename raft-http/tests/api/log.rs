@@ -241,6 +241,7 @@ async fn any_command_arrives_unchanged_with_its_own_id() {
         &long,
         b"\"\\n id: 9\"",
     ];
+
     let mut events = Events::open(&served.http(1), "").await;
     let mut bytes = Events::open(&served.http(1), "bytes=true").await;
     for command in commands {
@@ -251,6 +252,7 @@ async fn any_command_arrives_unchanged_with_its_own_id() {
             .unwrap()
             .index
             .0;
+
         let entry = events.expect("command").await;
         let as_bytes = bytes.expect("command").await;
         assert!(
@@ -264,6 +266,7 @@ async fn any_command_arrives_unchanged_with_its_own_id() {
             Some(json) => assert_eq!(json.to_string().as_bytes(), command),
             None => assert_eq!(entry, as_bytes),
         }
+
         let query = format!("after={}", index - 1);
         assert_eq!(
             page(&served.http(1), &query).await["entries"],
@@ -353,6 +356,7 @@ async fn bad_parameters_and_positions_of_other_clusters_are_refused() {
     let served = Served::plain(1).await;
     let other = Served::plain(1).await;
     let foreign = page(&other.http(1), "after=now").await["next"].clone();
+
     for http in [
         served.http(1),
         served.http(1).with("accept", "text/event-stream"),
@@ -374,6 +378,7 @@ async fn bad_parameters_and_positions_of_other_clusters_are_refused() {
                 .await
                 .problem(400, "invalid", "none");
         }
+
         let by_query = http.get(&format!("/v1/log?{}", after(&foreign))).await;
         by_query.problem(409, "other_cluster", "none");
         let http = http.with("last-event-id", foreign.as_str().unwrap());
@@ -427,6 +432,7 @@ mod slow {
         for _ in 0..8 {
             propose(&served.raft(1), [&command]).await;
         }
+
         // Together, they need more memory than the server allows.
         let mut stalled = Vec::new();
         for _ in 0..30 {
@@ -435,6 +441,7 @@ mod slow {
             events.next_but_progress().await;
             stalled.push(events);
         }
+
         let http = served.http(1);
         let mut position = String::new();
         for _ in 0..8 {
@@ -447,6 +454,7 @@ mod slow {
             assert!(entry["command"] == command);
             position = entry["position"].as_str().unwrap().to_owned();
         }
+
         for mut events in stalled {
             let mut indexes = Vec::new();
             while indexes.len() < 7
@@ -468,19 +476,21 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn a_stream_that_falls_behind_the_log_ends_without_a_gap() {
-        let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
-        let nodes = nodes
+        let nodes = raft_actor::testing::TestCluster::new(1)
+            .unwrap()
             .configure(|config| patient(config).retention(1))
             .start()
             .await
             .unwrap();
         let served = Served::serve(nodes, 1, raft_http::Api::new, |config| config).await;
         let raft = served.raft(1);
+
         let mut events = Events::open(&served.http(1), "after=last:0").await;
         events.expect("progress").await;
         let node = served.http(1).get("/v1/node").await.ok();
         assert_eq!(node["subscriber_count"], 1);
         assert_eq!(node["subscribers"][0]["name"], "HTTP stream");
+
         let mut indexes = Vec::new();
         for _ in 0..24 {
             indexes.push(propose(&raft, [json!("x".repeat(1_000_000))]).await);
@@ -488,11 +498,13 @@ mod slow {
         raft.take_snapshot().await.unwrap();
         let log = raft.applied_log().await.unwrap();
         eventually(async || log.read_after(LogIndex(indexes[12]), 1).await.err()).await;
+
         for index in indexes {
             let event = events.next_but_progress().await.unwrap();
             if event.name == "end" {
                 assert_eq!(event.data["code"], "compacted");
-                return assert!(event.data["first"].as_u64().unwrap() > index);
+                assert!(event.data["first"].as_u64().unwrap() > index);
+                return;
             }
             assert_eq!(event.data["index"], index);
         }

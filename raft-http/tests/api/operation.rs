@@ -111,10 +111,8 @@ async fn a_changed_file_of_tokens_applies_at_once_and_ends_revoked_streams() {
             .with("authorization", &format!("Bearer the-long-token-of-{name}"))
     };
     let status = async |name| http(name).post("/v1/commands", json!(name)).await.status;
-    let (mut old, mut kept) = (
-        Events::open(&http("old"), "").await,
-        Events::open(&http("kept"), "").await,
-    );
+    let mut old = Events::open(&http("old"), "").await;
+    let mut kept = Events::open(&http("kept"), "").await;
     old.expect("progress").await;
 
     write(&["kept", "newer"]);
@@ -164,8 +162,9 @@ async fn certificates_have_an_expiry_and_a_name_and_the_ca_of_the_nodes_causes_a
             .tls(file("ca"), file("node.pem"), key_file.path());
     let raft = raft_actor::Raft::start(config).await.unwrap();
     let serve = async |client_ca: &Path| {
-        let config = HttpConfig::new("127.0.0.1:0").tls(file("pem"), file("key"));
-        let config = config.client_ca(client_ca, [Right::Admin]);
+        let config = HttpConfig::new("127.0.0.1:0")
+            .tls(file("pem"), file("key"))
+            .client_ca(client_ca, [Right::Admin]);
         raft_http::serve(config, &raft, Api::new()).await.unwrap()
     };
     serve(&file("other")).await.shutdown().await;

@@ -63,8 +63,10 @@ async fn start(change: fn(Config) -> Config) -> (Served, Http, Arc<Probe>) {
     };
     let nodes = TestCluster::new(1)
         .unwrap()
-        .configure(move |config| change(config.propose_timeout(PATIENCE)));
-    let nodes = nodes.start_with(Counters::default).await.unwrap();
+        .configure(move |config| change(config.propose_timeout(PATIENCE)))
+        .start_with(Counters::default)
+        .await
+        .unwrap();
     let served = Served::serve(nodes, 1, api, |config| config).await;
     let http = served.http(1);
     add(&http, "a").await;

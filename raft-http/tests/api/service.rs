@@ -155,8 +155,8 @@ fn a_panic_in_the_api_closure_shuts_the_node_down() {
     };
     catch_unwind(AssertUnwindSafe(|| service.run(Seat::default(), api))).unwrap_err();
     // The folder and the address are free, although a handle still exists.
-    let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0");
-    let service = service.task(async |raft| Ok(raft.shutdown().await?));
+    let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0")
+        .task(async |raft| Ok(raft.shutdown().await?));
     assert_eq!(
         service.run(Seat::default(), |_| Api::new()),
         ExitCode::SUCCESS
@@ -180,10 +180,11 @@ fn a_request_with_two_writes_finishes_after_sigterm() {
             "service::a_request_with_two_writes_finishes_after_sigterm",
         ]);
         let output = child.env("IS_SERVICE_PROCESS", "1").output().unwrap();
-        return assert!(
+        assert!(
             String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
             "{output:?}"
         );
+        return;
     }
     let cluster = TestCluster::new(1).unwrap();
     let (sender, responses) = std::sync::mpsc::channel();

@@ -89,8 +89,10 @@ impl Served {
     ) -> Self {
         let nodes = TestCluster::new(size)
             .unwrap()
-            .configure(move |config| change(patient(config)));
-        let nodes = nodes.start_with(Counters::default).await.unwrap();
+            .configure(move |config| change(patient(config)))
+            .start_with(Counters::default)
+            .await
+            .unwrap();
         Self::serve(nodes, size, counters_api, |config| config).await
     }
 

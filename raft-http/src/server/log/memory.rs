@@ -44,9 +44,10 @@ pub(super) struct Chunk {
 impl Chunk {
     /// Creates a chunk that does not count towards the limit.
     pub(super) fn short(bytes: impl Into<Bytes>) -> Self {
-        let bytes = bytes.into();
-        let permit = None;
-        Self { bytes, permit }
+        Self {
+            bytes: bytes.into(),
+            permit: None,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -71,15 +72,14 @@ impl Memory {
             &self.other_reads
         };
         let turn = reads.acquire().await.ok();
+
         let has_room = self.budget.available_permits() > MAX_HELD_BYTES / 2;
-        (
-            turn,
-            if has_room {
-                READ_BYTES
-            } else {
-                SMALL_READ_BYTES
-            },
-        )
+        let max_bytes = if has_room {
+            READ_BYTES
+        } else {
+            SMALL_READ_BYTES
+        };
+        (turn, max_bytes)
     }
 
     /// Waits until there is room for a chunk of `size` bytes.
@@ -96,6 +96,7 @@ impl Memory {
         if bytes.len() <= PIECE_BYTES {
             return Ok(Chunk::short(bytes));
         }
+
         let size = bytes.len().min(MAX_HELD_BYTES) as u32;
         let permit = match reserved.filter(|permit| permit.num_permits() >= size as usize) {
             Some(permit) => permit,
@@ -103,10 +104,12 @@ impl Memory {
                 .try_acquire_many_owned(size)
                 .map_err(|_| size)?,
         };
+
         bytes.shrink_to_fit();
-        let bytes = bytes.into();
-        let permit = Some(permit);
-        Ok(Chunk { bytes, permit })
+        Ok(Chunk {
+            bytes: bytes.into(),
+            permit: Some(permit),
+        })
     }
 }
 

@@ -35,13 +35,15 @@ impl Reader {
     ) -> Result<Self, Problem> {
         let cluster = node.cluster().await?.clone();
         let log_start = node.raft.status().await?.log_start;
+
         let recent = after.strip_prefix("last:").and_then(|n| n.parse().ok());
         let position = match (after, recent) {
             ("start", _) => LogIndex::ZERO,
             // The applied index would not do: after a restart, old commands follow it.
             ("now", _) => node.raft.read_index().await?,
             (_, Some(count)) => {
-                LogIndex(node.raft.read_index().await?.0.saturating_sub(count)).max(log_start)
+                let last = node.raft.read_index().await?;
+                LogIndex(last.0.saturating_sub(count)).max(log_start)
             }
             _ => cluster.position(after).map_err(|mut problem| {
                 if problem.code == Code::Invalid {
@@ -53,6 +55,7 @@ impl Reader {
         if position < log_start {
             return Err(compacted(log_start.next()));
         }
+
         let log = node.raft.applied_log().await?;
         Ok(Self {
             is_live: position >= log.last_index(),
@@ -78,8 +81,15 @@ impl Reader {
 
     /// Waits until there are entries to read. Returns `false` from `deadline` on, even if there are some.
     pub(super) async fn wait(&self, deadline: Instant) -> Result<bool, NodeEnded> {
-        let waiting = timeout_at(deadline, self.log.wait_for_entry_after(self.position));
-        Ok(Instant::now() < deadline && waiting.await.ok().transpose()?.is_some())
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+
+        match timeout_at(deadline, self.log.wait_for_entry_after(self.position)).await {
+            Ok(Ok(())) => Ok(true),
+            Ok(Err(ended)) => Err(ended),
+            Err(_) => Ok(false),
+        }
     }
 
     /// Reads the next entries, and encodes at most `limit` of their commands with the new position. Returns `None` if
@@ -98,15 +108,25 @@ impl Reader {
                 Err(SubscriptionEnd::Compacted { first }) => return Err(compacted(first)),
                 Err(_) => return Err(NodeEnded.into()),
             };
-            let commands = updates.filter_map(|update| self.to_entry(update));
-            let entries: Vec<_> = commands.take(limit).collect();
+
+            let entries: Vec<_> = updates
+                .filter_map(|update| self.to_entry(update))
+                .take(limit)
+                .collect();
             let last = entries.get(limit - 1).map_or(last, |at| LogIndex(at.index));
-            let bytes = (!entries.is_empty()).then(|| encode(entries, self.progress_at(last)));
-            let held = bytes.map(|bytes| self.memory.hold(bytes, reserved.take()));
+
+            let held = if entries.is_empty() {
+                Ok(None)
+            } else {
+                let bytes = encode(entries, self.progress_at(last));
+                self.memory.hold(bytes, reserved.take()).map(Some)
+            };
             drop(turn);
-            match held.transpose() {
+
+            match held {
                 Ok(chunk) => {
-                    (self.position, self.is_live) = (last, last >= applied);
+                    self.position = last;
+                    self.is_live = last >= applied;
                     return Ok(chunk);
                 }
                 Err(size) => reserved = self.memory.reserve(size).await,
@@ -125,14 +145,17 @@ impl Reader {
         else {
             return None;
         };
+
         let (sql, command) = match self.node.raft.sql_hook() {
             Some(_) => (sql::describe(&command), sql::without_secret(command)),
             None => (None, command),
         };
-        let (command, command_base64) = match self.wants_bytes {
-            true => (None, Some(command.into())),
-            false => self.node.api.decode(&command),
+        let (command, command_base64) = if self.wants_bytes {
+            (None, Some(command.into()))
+        } else {
+            self.node.api.decode(&command)
         };
+
         Some(LogEntry {
             index: at.index.0,
             term: at.term.0,
