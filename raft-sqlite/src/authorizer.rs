@@ -87,9 +87,11 @@ impl Authorizer {
         request: &AuthContext<'_>,
     ) -> Result<Authorization, String> {
         use AuthAction::*;
+
         let is_temporary = request.database_name == Some("temp");
         let is_moving_root_page = std::mem::take(&mut self.is_moving_root_page);
         self.has_altered_table |= matches!(request.action, AlterTable { .. });
+
         let (names, changes_schema) = match request.action {
             Select | Recursive | Function { .. } | Reindex { .. } => {
                 return Ok(Authorization::Allow);
@@ -101,12 +103,14 @@ impl Authorizer {
                 return self.decide_pragma(access, pragma_name, pragma_value);
             }
             Transaction { operation } => {
-                return match access == Access::Migration && operation != TransactionOperation::Rollback {
-                    true => Ok(Authorization::Ignore),
-                    false => Err("each command is already a transaction. Use `transaction` for several statements, or \
-                                  SAVEPOINT to undo a part"
-                        .into()),
-                };
+                if access == Access::Migration && operation != TransactionOperation::Rollback {
+                    return Ok(Authorization::Ignore);
+                }
+                return Err(
+                    "each command is already a transaction. Use `transaction` for several statements, or \
+                     SAVEPOINT to undo a part"
+                        .into(),
+                );
             }
             Attach { .. } | Detach { .. } => {
                 return Err("only the main database is replicated".into());
@@ -202,10 +206,11 @@ impl Authorizer {
             }
         };
         self.may_have_changed_schema |= changes_schema;
-        match names
+
+        let reserved = names
             .into_iter()
-            .find(|name| is_one_of(name, &RESERVED_NAMES))
-        {
+            .find(|name| is_one_of(name, &RESERVED_NAMES));
+        match reserved {
             Some(name) => Err(format!(
                 "{name} belongs to raft-actor-sqlite. Leave it out, or choose another name"
             )),
@@ -220,18 +225,19 @@ impl Authorizer {
         value: Option<&str>,
     ) -> Result<Authorization, String> {
         let is_migration = access == Access::Migration;
-        if is_one_of(name, &STORED_PRAGMAS)
-            || is_migration && is_one_of(name, &["legacy_alter_table"])
-        {
+        let is_settable = is_one_of(name, &STORED_PRAGMAS)
+            || (is_migration && is_one_of(name, &["legacy_alter_table"]));
+        let only_describes = is_one_of(name, &DESCRIBING_PRAGMAS)
+            || (is_one_of(name, &["page_size"]) && value.is_none());
+        let is_ignored = is_one_of(name, &["data_version"])
+            || (is_migration && is_one_of(name, &IGNORED_IN_MIGRATIONS));
+
+        if is_settable {
             self.may_have_changed_schema |= value.is_some();
             Ok(Authorization::Allow)
-        } else if is_one_of(name, &DESCRIBING_PRAGMAS)
-            || is_one_of(name, &["page_size"]) && value.is_none()
-        {
+        } else if only_describes {
             Ok(Authorization::Allow)
-        } else if is_one_of(name, &["data_version"])
-            || is_migration && is_one_of(name, &IGNORED_IN_MIGRATIONS)
-        {
+        } else if is_ignored {
             // FTS5 asks for `data_version` to notice other writers, and there are none.
             Ok(Authorization::Ignore)
         } else if is_one_of(

@@ -39,6 +39,7 @@ impl Clock {
         if !crate::schema::has_table(db, "raft_meta")? {
             return Ok(Self::default());
         }
+
         let sql = "SELECT secret, unix_time_ms, log_time_ms FROM main.raft_meta";
         let clock = db.query_row(sql, [], |row| {
             Ok(Self {
@@ -51,7 +52,8 @@ impl Clock {
     }
 
     pub(crate) fn unix_time_ms(&self, log_time_ms: u64) -> u64 {
-        (self.unix_time_ms).saturating_add(log_time_ms.saturating_sub(self.log_time_ms))
+        let elapsed_ms = log_time_ms.saturating_sub(self.log_time_ms);
+        self.unix_time_ms.saturating_add(elapsed_ms)
     }
 
     /// Returns the clock after a command with this stamp.
@@ -60,6 +62,7 @@ impl Clock {
         if self.secret.is_some() && error_ms <= MAX_ERROR_MS {
             return self;
         }
+
         Self {
             secret: Some(self.secret.or(stamp.secret).unwrap_or_default()),
             unix_time_ms: stamp.unix_time_ms,
@@ -68,13 +71,16 @@ impl Clock {
     }
 
     pub(crate) fn store(&self, db: &Connection) -> rusqlite::Result<()> {
-        let times = [self.unix_time_ms, self.log_time_ms].map(u64::cast_signed);
+        let unix_time_ms = self.unix_time_ms.cast_signed();
+        let log_time_ms = self.log_time_ms.cast_signed();
+
         guard::trusted(|| {
             db.execute_batch(
                 "CREATE TABLE IF NOT EXISTS main.raft_meta (id INTEGER PRIMARY KEY, secret, unix_time_ms, log_time_ms)",
             )?;
             let sql = "INSERT OR REPLACE INTO main.raft_meta VALUES (1, ?1, ?2, ?3)";
-            db.execute(sql, (self.secret, times[0], times[1])).map(drop)
+            db.execute(sql, (self.secret, unix_time_ms, log_time_ms))?;
+            Ok(())
         })
     }
 }
@@ -94,6 +100,7 @@ mod tests {
             .corrected(&stamp(50_000, 1), 300)
             .store(&db)
             .unwrap();
+
         let clock = Clock::load(&db).unwrap();
         for (stamp_ms, expected_ms) in [(51_100, 50_100), (51_101, 51_101), (49_099, 49_099)] {
             let clock = clock.corrected(&stamp(stamp_ms, 2), 400);

@@ -38,15 +38,14 @@ pub(crate) fn encode(value: &impl Serialize) -> Result<Vec<u8>, crate::Error> {
 }
 
 fn encode_into(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, crate::Error> {
-    let failed = |error: rmp_serde::encode::Error| CodecError::Encode(error.to_string());
     rmp_serde::encode::write(&mut bytes, value)
-        .map_err(|error| crate::Error::Codec(failed(error)))?;
+        .map_err(|error| crate::Error::Codec(CodecError::Encode(error.to_string())))?;
     Ok(bytes)
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, crate::Error> {
-    let failed = |error: rmp_serde::decode::Error| CodecError::Decode(error.to_string());
-    rmp_serde::from_slice(bytes).map_err(|error| crate::Error::Codec(failed(error)))
+    rmp_serde::from_slice(bytes)
+        .map_err(|error| crate::Error::Codec(CodecError::Decode(error.to_string())))
 }
 
 #[cfg(test)]
@@ -65,6 +64,7 @@ mod tests {
             },
             sql: Some(Sql::Statements(vec![statement])),
         };
+
         let expected = b"\x92\x92\xcd\x01\x2c\xc0\x81\xa1s\x91\x93\xa1?\x95\x81\xa1i\x07\x81\xa1r\xcb\x3f\xe0\0\0\0\0\0\0\
                          \x81\xa1t\xa1a\x81\xa1b\xc4\x01\x01\xa1n\x01";
         assert_eq!(prefix.encode().unwrap(), expected);
@@ -87,14 +87,13 @@ mod tests {
             secret: byte.map(|byte| [byte; 32]),
         };
         let known = |byte| {
-            let sql = Some(Sql::Statements(vec![Statement::new("?", [7])]));
-            Prefix {
+            let prefix = Prefix {
                 stamp: stamp(byte),
-                sql,
-            }
-            .encode()
-            .unwrap()
+                sql: Some(Sql::Statements(vec![Statement::new("?", [7])])),
+            };
+            prefix.encode().unwrap()
         };
+
         let shown = hide(command(&known(Some(7))));
         assert_eq!(shown, command(&known(Some(0))));
         assert_eq!(sql::describe(&shown).unwrap(), "? [7]");

@@ -42,12 +42,14 @@ async fn query<A: Application>(
         Consistency::Linearizable => Db::<A>::new(raft),
         Consistency::Stale => Db::new(raft).stale(),
     };
+
     let read = db.read(move |db| {
         let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
         let table = read_table(db, &sql, encode);
         db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;
         table
     });
+
     read.await.map_err(|error| match error.sqlite_code() {
         Some(rusqlite::ffi::SQLITE_READONLY) => {
             SqlError::Rejected("a query cannot write: use --write".to_owned())
@@ -62,10 +64,12 @@ fn read_table(db: &Connection, sql: &str, encode: EncodeRow) -> Result<Table, Er
     if tokens(sql).all(|(_, token)| token == ";") {
         return Err(Error::refuse("the text contains no statement"));
     }
+
     let mut statement = db.prepare(sql)?;
-    let names = (0..statement.column_count())
-        .map(|column| statement.column_name(column).map(str::to_owned));
-    let columns = names.collect::<Result<Vec<_>, _>>()?;
+    let columns = (0..statement.column_count())
+        .map(|column| statement.column_name(column).map(str::to_owned))
+        .collect::<Result<Vec<_>, _>>()?;
+
     let mut found = statement.query([])?;
     let mut rows = Vec::new();
     let mut bytes = 0;
@@ -79,6 +83,7 @@ fn read_table(db: &Connection, sql: &str, encode: EncodeRow) -> Result<Table, Er
                     "the result has more than 16 MiB: add a LIMIT, or select fewer columns",
                 ));
             }
+
             values.push(match value {
                 // Returning such a text as a blob loses no bytes.
                 ValueRef::Text(text) if str::from_utf8(text).is_err() => {
@@ -89,6 +94,7 @@ fn read_table(db: &Connection, sql: &str, encode: EncodeRow) -> Result<Table, Er
         }
         encode(&values, &mut rows);
     }
+
     Ok(Table { columns, rows })
 }
 
@@ -100,11 +106,13 @@ async fn write<A: Application>(
     let db = Db::<A>::new(raft);
     let script = check(&db, &script).await.map_err(convert)?;
     let may_need_keys_off = foreign_keys::needs_check(&script);
+
     let statements = script
         .statements
         .into_iter()
-        .map(|sql| Statement::new(sql, []));
-    run(&db, statements.collect(), expected)
+        .map(|sql| Statement::new(sql, []))
+        .collect();
+    run(&db, statements, expected)
         .await
         .map_err(|error| match error {
             SqlError::Rejected(why) if may_need_keys_off && why.contains("FOREIGN KEY") => {
@@ -118,18 +126,24 @@ async fn write<A: Application>(
 async fn check<A: Application>(db: &Db<A>, text: &str) -> Result<Script, Error> {
     check_text(text)?;
     check_line_ends(text).map_err(Error::refuse)?;
+
     let mut script = Script::parse(text);
     let len = script.statements.iter().map(String::len).sum();
     let max = db.raft().max_command_bytes();
     if len > max {
         return Err(Error::Propose(ProposeError::TooLarge { len, max }));
     }
+
     if foreign_keys::needs_check(&script) {
-        let check =
-            move |db: &_| foreign_keys::check(db, setup_for_reads::<A>, &script).map(|()| script);
+        let check = move |db: &_| {
+            foreign_keys::check(db, setup_for_reads::<A>, &script)?;
+            Ok(script)
+        };
         script = db.read(check).await?;
     }
-    script.check_transaction().map(|()| script)
+
+    script.check_transaction()?;
+    Ok(script)
 }
 
 async fn run<A: Application>(
@@ -148,9 +162,14 @@ async fn run<A: Application>(
                 "the statements would change {total} rows instead of {expected}"
             )));
         }
-        let each = statements.into_iter().zip(counts);
-        statements = each.map(|(it, count)| it.expect_changes(count)).collect();
+
+        statements = statements
+            .into_iter()
+            .zip(counts)
+            .map(|(statement, count)| statement.expect_changes(count))
+            .collect();
     }
+
     let results = db.transaction(statements).await.map_err(convert)?;
     Ok(Written {
         changes: results.iter().map(|it| it.changes).sum(),
@@ -164,9 +183,10 @@ async fn count_changes<A: Application>(
     db: &Db<A>,
     statements: &[Statement],
 ) -> Result<Vec<u64>, SqlError> {
-    let [begin, undo] = ["SAVEPOINT", "ROLLBACK TO"]
-        .map(|verb| Statement::new(format!("{verb} raftctl_trial"), []));
+    let begin = Statement::new("SAVEPOINT raftctl_trial", []);
+    let undo = Statement::new("ROLLBACK TO raftctl_trial", []);
     let trial = [&[begin], statements, &[undo]].concat();
+
     let results: Vec<Executed> =
         db.transaction(trial)
             .await
@@ -178,6 +198,7 @@ async fn count_changes<A: Application>(
                 SqlError::Rejected(why) => SqlError::Rejected(renumber(&why).unwrap_or(why)),
                 error => error,
             })?;
+
     Ok(results
         .iter()
         .skip(1)
@@ -189,10 +210,8 @@ async fn count_changes<A: Application>(
 /// Corrects the number in the refusal of a trial run, whose first statement is not the operator's.
 fn renumber(why: &str) -> Option<String> {
     let (number, rest) = why.strip_prefix("statement ")?.split_once(':')?;
-    Some(format!(
-        "statement {}:{rest}",
-        number.parse::<usize>().ok()? - 1
-    ))
+    let number: usize = number.parse().ok()?;
+    Some(format!("statement {}:{rest}", number - 1))
 }
 
 fn convert(error: Error) -> SqlError {

@@ -43,6 +43,7 @@ impl Copy {
         db.execute_batch(
             "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF",
         )?;
+
         copy_pages(pinned, &mut db, || file.as_file().sync_data())?;
         // The copied pages say that the file uses a WAL. A connection must read the file before it can change the
         // journal mode.
@@ -54,8 +55,9 @@ impl Copy {
     fn find_damage(&self, setup: Setup) -> Result<Option<Fatal>, Fatal> {
         setup(&self.db)?;
         match damage::check(&self.db).map_err(damage::classify) {
-            Err(error) if Damage::of(&*error).is_none() => Err(error),
-            checked => Ok(checked.err()),
+            Ok(()) => Ok(None),
+            Err(finding) if Damage::of(&*finding).is_some() => Ok(Some(finding)),
+            Err(error) => Err(error),
         }
     }
 
@@ -98,6 +100,7 @@ pub(crate) fn write_snapshot(
 ) -> io::Result<()> {
     let copy = Copy::new(&pinned, folder);
     drop(pinned);
+
     let checked = copy.and_then(|copy| {
         let finding = copy.find_damage(setup)?;
         // The receiver does not need the records, and no check would find a changed byte in them. After a finding, the
@@ -108,14 +111,20 @@ pub(crate) fn write_snapshot(
         Ok((copy.close()?, finding))
     });
     let (file, finding) = checked.map_err(|error| io::Error::other(damage::classify(error)))?;
+
     io::copy(&mut file.reopen()?, to)?;
-    finding.map_or(Ok(()), |finding| Err(io::Error::other(finding)))
+    match finding {
+        Some(finding) => Err(io::Error::other(finding)),
+        None => Ok(()),
+    }
 }
 
 /// Returns a checked copy of the database in `file`, without what belongs to its cluster.
 pub(crate) fn prepare_export(file: &Path, pool: &Pool) -> Result<NamedTempFile, Fatal> {
     let copy = Copy::new(&open_pinned(file)?, &pool.temporary_folder)?;
-    copy.find_damage(pool.setup)?.map_or(Ok(()), Err)?;
+    if let Some(finding) = copy.find_damage(pool.setup)? {
+        return Err(finding);
+    }
     copy.without_cluster_data()
 }
 
@@ -124,10 +133,12 @@ pub(crate) fn restore(file: &Path, from: &mut dyn Read) -> Result<(), Fatal> {
     if from.read_exact(&mut header).is_err() || header != *FILE_HEADER {
         return Err("it is not a SQLite database".into());
     }
+
     io::copy(
         &mut header.as_slice().chain(from),
         &mut File::create_new(file)?,
     )?;
+
     // SQLite compares the length of the file with its header when it reads the schema.
     let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     Ok(db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?)
@@ -141,25 +152,33 @@ pub(crate) fn write_backup(
     tolerates_damage: bool,
 ) -> Result<(), BackupError> {
     let mut is_damaged = false;
-    let mut report = |error: &Fatal| is_damaged |= pool.record_damage(Damage::of(&**error), error);
-    let written = write_new_file(file, |folder| {
-        let checked =
-            Copy::new(pinned, folder).and_then(|it| Ok((it.find_damage(pool.setup)?, it)));
-        match checked.map_err(damage::classify).inspect_err(&mut report)? {
-            (None, copy) => copy.without_cluster_data(),
-            (Some(finding), copy) => {
-                report(&finding);
-                if !tolerates_damage {
-                    return Err(finding);
-                }
-                let file = file.display();
-                tracing::warn!(
-                    "the backup {file} contains damage, because no intact node is known: {finding}"
-                );
-                copy.close()
-            }
+    let mut report = |error: &Fatal| {
+        if pool.record_damage(Damage::of(&**error), error) {
+            is_damaged = true;
         }
+    };
+
+    let written = write_new_file(file, |folder| {
+        let (finding, copy) = Copy::new(pinned, folder)
+            .and_then(|copy| Ok((copy.find_damage(pool.setup)?, copy)))
+            .map_err(damage::classify)
+            .inspect_err(&mut report)?;
+        let Some(finding) = finding else {
+            return copy.without_cluster_data();
+        };
+
+        report(&finding);
+        if !tolerates_damage {
+            return Err(finding);
+        }
+
+        let file = file.display();
+        tracing::warn!(
+            "the backup {file} contains damage, because no intact node is known: {finding}"
+        );
+        copy.close()
     });
+
     written.map_err(|error| BackupError { error, is_damaged })
 }
 
@@ -175,19 +194,24 @@ fn write_new_file(
 ) -> Result<(), Error> {
     let create = || -> Result<(), Fatal> {
         let file = std::path::absolute(file)?;
-        let folder = file
-            .parent()
-            .filter(|_| !file.exists())
-            .ok_or("it already exists: choose a new name")?;
+        let folder = match file.parent() {
+            Some(folder) if !file.exists() => folder,
+            _ => return Err("it already exists: choose a new name".into()),
+        };
         SqliteLeftover::check(&file)?;
+
         fs::create_dir_all(folder)?;
         let temporary = write(folder)?;
         temporary.as_file().sync_all()?;
         temporary
             .persist_noclobber(&file)
             .map_err(io::Error::from)?;
+
         // Windows cannot open a folder as a file.
-        Ok(File::open(folder).map_or(Ok(()), |folder| folder.sync_all())?)
+        if let Ok(folder) = File::open(folder) {
+            folder.sync_all()?;
+        }
+        Ok(())
     };
     create().map_err(|error| Error::file(file, error))
 }
@@ -205,8 +229,8 @@ pub fn write_first_state(
 ) -> Result<(), Error> {
     let database = database.as_ref();
     write_new_file(file.as_ref(), |folder| {
-        let copy = prepare_first_state(database, None, folder, applied);
-        Ok(copy.map_err(|error| format!("cannot copy {}: {error}", database.display()))?)
+        prepare_first_state(database, None, folder, applied)
+            .map_err(|error| format!("cannot copy {}: {error}", database.display()).into())
     })
 }
 
@@ -223,10 +247,15 @@ pub(crate) fn prepare_first_state(
     if len == 0 || !len.is_multiple_of(512) {
         return Err("it is empty, truncated or not a SQLite database".into());
     }
+
     let checked = copy_existing(database, folder).and_then(|copy| {
         match setup {
             // All nodes get this file, so an index that does not match its table would stop all of them.
-            Some(setup) => copy.find_damage(setup)?.map_or(Ok(()), Err)?,
+            Some(setup) => {
+                if let Some(finding) = copy.find_damage(setup)? {
+                    return Err(finding);
+                }
+            }
             None => damage::check_pages(&copy.db)?,
         }
         Ok(copy)
@@ -236,13 +265,13 @@ pub(crate) fn prepare_first_state(
         error if Damage::of(&*error).is_none() => error,
         error => format!("it is truncated, damaged or not a SQLite database: {error}").into(),
     })?;
+
     let db = &copy.db;
-    if !len.is_multiple_of(
-        db.query_row("PRAGMA page_size", [], |row| row.get::<_, u32>(0))?
-            .into(),
-    ) {
+    let page_size: u32 = db.query_row("PRAGMA page_size", [], |row| row.get(0))?;
+    if !len.is_multiple_of(page_size.into()) {
         return Err("it is truncated".into());
     }
+
     for table in schema::tables(db)? {
         let sql = format!(
             "SELECT 1 FROM {} WHERE _rowid_ = {}",
@@ -250,21 +279,23 @@ pub(crate) fn prepare_first_state(
             i64::MAX
         );
         // The statement is not valid for a table without rowids.
-        if db
-            .prepare(&sql)
-            .map_or(Ok(false), |mut select| select.exists([]))?
+        if let Ok(mut select) = db.prepare(&sql)
+            && select.exists([])?
         {
             return Err(format!("in the table {table}, {}", guard::HIGHEST_ROWID).into());
         }
     }
+
     schema::check_no_automerge(db)?;
     risks::delete_samples(db)?;
+
     if !applied.is_empty() {
         db.execute_batch("DROP TABLE IF EXISTS raft_migrations")?;
     }
     for migration in applied {
         migration::record(db, &migration.proposed(true))?;
     }
+
     copy.without_cluster_data()
 }
 
@@ -279,6 +310,7 @@ fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {
     ) {
         return Err(error.into());
     }
+
     // SQLite must write to recover a WAL or a journal. If SQLite cannot write, for example on a read-only volume, it
     // works on copies of the files.
     let database = fs::canonicalize(database)?;
@@ -291,11 +323,10 @@ fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {
             io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
         }
     }
-    Copy::new(
-        &ffi::open(
-            &scratch.path().join("db"),
-            OpenFlags::SQLITE_OPEN_READ_WRITE,
-        )?,
-        folder,
-    )
+
+    let db = ffi::open(
+        &scratch.path().join("db"),
+        OpenFlags::SQLITE_OPEN_READ_WRITE,
+    )?;
+    Copy::new(&db, folder)
 }

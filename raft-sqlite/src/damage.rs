@@ -73,6 +73,7 @@ fn run_check(db: &Connection, pragma: &str) -> Result<(), Fatal> {
     ffi::remove_modules(db, &[c"fts3", c"fts4", c"fts5", c"rtree", c"rtree_i32"]);
     // The cache has room for the inner pages of large indexes.
     db.execute_batch("PRAGMA ignore_check_constraints = ON; PRAGMA cache_size = -16384")?;
+
     check_own_tables(db)?;
     if !check_part(db, &format!("PRAGMA {pragma}(1)"))? {
         for table in schema::tables(db)? {
@@ -90,8 +91,8 @@ fn check_own_tables(db: &Connection) -> Result<(), Fatal> {
         ("raft_migrations", "number, name, checksum"),
     ] {
         if schema::has_table(db, table)? {
-            let select = db.prepare(&format!("SELECT {columns} FROM {table}"));
-            select.map_err(of_own_statement)?;
+            db.prepare(&format!("SELECT {columns} FROM {table}"))
+                .map_err(of_own_statement)?;
         }
     }
     Ok(())
@@ -100,9 +101,11 @@ fn check_own_tables(db: &Connection) -> Result<(), Fatal> {
 /// Runs one check. Returns `false` if the expression of a generated column has failed, which is not damage. SQLite has
 /// then checked the pages, but not all rows.
 fn check_part(db: &Connection, sql: &str) -> Result<bool, Fatal> {
-    match db.query_row(sql, [], |row| {
+    let checked = db.query_row(sql, [], |row| {
         Ok(String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?).replace('\n', " "))
-    }) {
+    });
+
+    match checked {
         Ok(result) if result == "ok" => Ok(true),
         // SQLite has no codes for its findings. It lists malformed pages first, after a line of asterisks.
         Ok(finding) if !finding.starts_with("***") && finding.contains("index ") => {

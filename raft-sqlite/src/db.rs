@@ -61,8 +61,8 @@ impl<A: Application> Db<A> {
     /// # Errors
     /// [`Error::Start`], with the errors of `Raft::start_with`.
     pub async fn start_with(config: Config, options: Options) -> Result<Self, Error> {
-        let started = Raft::start_with(config, Self::with(options)).await;
-        started
+        Raft::start_with(config, Self::with(options))
+            .await
             .map(Self::new)
             .map_err(|error| Error::Start(error.into()))
     }
@@ -119,8 +119,9 @@ impl<A: Application> Db<A> {
     ) -> impl Future<Output = Result<Executed, Error>> + Send + use<'_, A, P> {
         let statement = Statement::new(sql, params);
         async {
-            let executed = self.transaction([statement]).await?.pop();
-            executed
+            self.transaction([statement])
+                .await?
+                .pop()
                 .ok_or_else(|| Error::Codec(CodecError::Decode("the response is empty".to_owned())))
         }
     }
@@ -142,10 +143,9 @@ impl<A: Application> Db<A> {
         let mut results: Vec<Executed> = self
             .propose(Sql::Statements(statements), self.raft.propose_timeout())
             .await?;
-        results
-            .iter_mut()
-            .zip(texts)
-            .for_each(|(result, sql)| result.sql = sql);
+        for (result, sql) in results.iter_mut().zip(texts) {
+            result.sql = sql;
+        }
         Ok(results)
     }
 
@@ -168,13 +168,14 @@ impl<A: Application> Db<A> {
         let db = self.current();
         let executed = executed.clone();
         async move {
-            let rows = db.read(move |db| executed.map_rows(db, convert)).await;
-            rows.map_err(|error| match error.is_certainly_not_applied() {
-                true => Error::Codec(CodecError::Decode(format!(
-                    "the write has taken effect, but its rows are not available: {error}"
-                ))),
-                false => error,
-            })
+            match db.read(move |db| executed.map_rows(db, convert)).await {
+                Err(error) if error.is_certainly_not_applied() => {
+                    Err(Error::Codec(CodecError::Decode(format!(
+                        "the write has taken effect, but its rows are not available: {error}"
+                    ))))
+                }
+                result => result,
+            }
         }
     }
 
@@ -196,6 +197,7 @@ impl<A: Application> Db<A> {
                 .explain(self.raft.apply::<OnDisk<Sqlite<A>>>(command).await)
                 .await;
         }
+
         let proposal = TypedRaft::<OnDisk<Sqlite<A>>>::proposal(command).map_err(Error::Codec)?;
         let committed = self.propose_stamped(proposal, None).await?;
         committed.response_as().map_err(Error::Codec)
@@ -287,6 +289,7 @@ impl<A: Application> Db<A> {
                 Err(_) if pool.is_closed() => Err(read),
                 Err(error) => Ok(Err(error)),
             });
+
             match attempt.await.ok_or(Error::Read(ReadError::NodeEnded))? {
                 Ok(Err(error)) if damage::of_read(&error).is_some() => {
                     self.report_damage().await;
@@ -296,6 +299,7 @@ impl<A: Application> Db<A> {
                 Err(unused) => read = unused,
             }
         }
+
         Err(Error::Read(ReadError::NodeEnded))
     }
 
@@ -316,6 +320,7 @@ impl<A: Application> Db<A> {
             let file = file.clone();
             self.read(move |db| Ok(copy::write_backup(db, &pool, &file, tolerates_damage)))
         };
+
         let Err(failure) = write(false).await? else {
             return Ok(());
         };
@@ -335,10 +340,11 @@ impl<A: Application> Db<A> {
 
     async fn is_no_peer_intact(&self) -> bool {
         self.raft.report().await.is_ok_and(|report| {
-            let peers = report.members.iter().filter(|it| it.id != report.status.id);
-            peers
-                .filter(|it| it.role == MemberRole::Voter)
-                .all(|it| it.is_damaged || it.unhealthy.is_some())
+            report
+                .members
+                .iter()
+                .filter(|member| member.id != report.status.id && member.role == MemberRole::Voter)
+                .all(|peer| peer.is_damaged || peer.unhealthy.is_some())
         })
     }
 
@@ -354,10 +360,12 @@ impl<A: Application> Db<A> {
 
     /// Returns the connections to a database that is recent enough. Any later state of it is recent enough too.
     async fn pool(&self) -> Result<Arc<Pool>, Error> {
-        let consistency = match self.is_stale {
-            true => Consistency::Stale,
-            false => Consistency::Linearizable,
+        let consistency = if self.is_stale {
+            Consistency::Stale
+        } else {
+            Consistency::Linearizable
         };
+
         match self
             .raft
             .read_handle(consistency)
@@ -373,18 +381,23 @@ impl<A: Application> Db<A> {
         &self,
         read: impl FnOnce(&Sqlite<A>) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let value = match self.is_stale {
-            true => self.raft.read_stale(read).await,
-            false => self.raft.read(read).await,
+        let value = if self.is_stale {
+            self.raft.read_stale(read).await
+        } else {
+            self.raft.read(read).await
         };
         Ok(value.map_err(Error::Read)?.value)
     }
 
     async fn is_on_all_nodes(&self) -> bool {
-        A::first_version() == 0
-            || self.shared.has_stamped.load(Ordering::Relaxed)
-            || (self.raft.versions().await)
-                .is_ok_and(|versions| versions.machine >= A::first_version())
+        if A::first_version() == 0 || self.shared.has_stamped.load(Ordering::Relaxed) {
+            return true;
+        }
+
+        self.raft
+            .versions()
+            .await
+            .is_ok_and(|versions| versions.machine >= A::first_version())
     }
 
     async fn propose_stamped(
@@ -398,17 +411,13 @@ impl<A: Application> Db<A> {
             secret: None,
         };
         if !self.shared.has_stamped.load(Ordering::Relaxed) {
-            getrandom::fill(stamp.secret.insert([0; 32])).map_err(Error::no_random_numbers)?;
+            let secret = stamp.secret.insert([0; 32]);
+            getrandom::fill(secret).map_err(Error::no_random_numbers)?;
         }
+
         let proposal = proposal.with_prefix(&Prefix { stamp, sql }.encode()?);
-        let committed = self
-            .explain(
-                self.raft
-                    .propose(proposal)
-                    .await
-                    .map_err(CommandError::from),
-            )
-            .await?;
+        let result = self.raft.propose(proposal).await;
+        let committed = self.explain(result.map_err(CommandError::from)).await?;
         self.shared.has_stamped.store(true, Ordering::Relaxed);
         Ok(committed)
     }
@@ -418,12 +427,16 @@ impl<A: Application> Db<A> {
         sql: Sql,
         timeout: Duration,
     ) -> Result<R, Error> {
-        match self.propose_stamped(Propose::new(Vec::new()).timeout(timeout), Some(sql)).await {
+        let proposal = Propose::new(Vec::new()).timeout(timeout);
+        match self.propose_stamped(proposal, Some(sql)).await {
             Ok(committed) => command::decode(&committed.response),
-            Err(refusal @ Error::Refused { .. }) if !self.is_on_all_nodes().await => Err(refusal.with_detail(format!(
-                "plain SQL and migrations need version {} of the application: upgrade all nodes first",
-                A::first_version()
-            ))),
+            Err(refusal @ Error::Refused { .. }) if !self.is_on_all_nodes().await => {
+                let detail = format!(
+                    "plain SQL and migrations need version {} of the application: upgrade all nodes first",
+                    A::first_version()
+                );
+                Err(refusal.with_detail(detail))
+            }
             Err(error) => Err(error),
         }
     }
@@ -436,12 +449,14 @@ impl<A: Application> Db<A> {
             }
             other => return Ok(other?),
         };
+
         // The text names the member if one lacks the command.
         let text = reason.to_string();
         let reason = reason.reason().to_owned();
-        let detail = match text == reason {
-            true => self.detail(index).await,
-            false => Some(text),
+        let detail = if text == reason {
+            self.detail(index).await
+        } else {
+            Some(text)
         };
         Err(Error::Refused { reason, detail })
     }

@@ -55,9 +55,10 @@ impl Error {
     /// on every node. The caller receives its first 1,024 bytes as the `reason`.
     #[must_use]
     pub fn refuse(reason: impl Into<String>) -> Self {
-        let reason = reason.into();
-        let detail = None;
-        Self::Refused { reason, detail }
+        Self::Refused {
+            reason: reason.into(),
+            detail: None,
+        }
     }
 
     /// Creates the error with which an older program refuses a command that it cannot decode. Return it for a command
@@ -85,9 +86,16 @@ impl Error {
     /// the rows again, and decide again.
     #[must_use]
     pub fn is_conflict(&self) -> bool {
+        let Self::Refused { reason, .. } = self else {
+            return false;
+        };
+
         // Released nodes compare the reason, so it cannot carry a code.
-        matches!(self, Self::Refused { reason, .. }
-            if matches!(Vec::from_iter(reason.split(' '))[..], ["statement", _, "changed", _, "rows", "instead", "of", _]))
+        let words: Vec<_> = reason.split(' ').collect();
+        matches!(
+            words[..],
+            ["statement", _, "changed", _, "rows", "instead", "of", _]
+        )
     }
 
     pub(crate) fn conflict(statement: usize, changes: u64, expected: u64) -> Self {
@@ -105,6 +113,7 @@ impl Error {
             Some(ffi::SQLITE_FULL) => crate::read_space::TOO_LITTLE_SPACE,
             _ => return self,
         };
+
         match self {
             Self::Sqlite(rusqlite::Error::SqliteFailure(error, _)) => {
                 rusqlite::Error::SqliteFailure(error, Some(text.to_owned())).into()
@@ -139,9 +148,10 @@ impl Error {
     }
 
     pub(crate) fn file(path: &Path, reason: impl ToString) -> Self {
-        let path = path.to_owned();
-        let reason = reason.to_string();
-        Self::File { path, reason }
+        Self::File {
+            path: path.to_owned(),
+            reason: reason.to_string(),
+        }
     }
 
     /// Returns the refusal for an extended result code of SQLite.
@@ -167,10 +177,10 @@ impl Error {
 
     pub(crate) fn with_detail(self, text: impl Into<String>) -> Self {
         match self {
-            Self::Refused { reason, .. } => {
-                let detail = Some(text.into());
-                Self::Refused { reason, detail }
-            }
+            Self::Refused { reason, .. } => Self::Refused {
+                reason,
+                detail: Some(text.into()),
+            },
             other => other,
         }
     }
@@ -180,7 +190,7 @@ impl Error {
         let text = self.to_string();
         match (self.sqlite_code(), self) {
             (_, refusal @ Self::Refused { .. }) => refusal,
-            (Some(code), _) if [ffi::SQLITE_FULL, ffi::SQLITE_NOMEM].contains(&code) => {
+            (Some(code @ (ffi::SQLITE_FULL | ffi::SQLITE_NOMEM)), _) => {
                 // SQLite's texts speak of a full disk or memory, which is not the cause.
                 Self::from_code(code)
             }
@@ -195,16 +205,17 @@ impl Error {
 
     /// Prefixes the detail of a refusal with `place`, which says where in the command the error has happened.
     pub(crate) fn at(self, place: &str) -> Self {
-        match self {
-            // The guard decides whether these errors are faults of this node.
-            error if error.sqlite_code().is_some_and(crate::guard::is_fault) => error,
-            error => match error.into_refusal() {
-                Self::Refused { reason, detail } => {
-                    let detail = Some(format!("{place}: {}", detail.as_ref().unwrap_or(&reason)));
-                    Self::Refused { reason, detail }
-                }
-                other => other,
-            },
+        // The guard decides whether these errors are faults of this node.
+        if self.sqlite_code().is_some_and(crate::guard::is_fault) {
+            return self;
+        }
+
+        match self.into_refusal() {
+            Self::Refused { reason, detail } => {
+                let detail = Some(format!("{place}: {}", detail.as_ref().unwrap_or(&reason)));
+                Self::Refused { reason, detail }
+            }
+            other => other,
         }
     }
 }
@@ -239,17 +250,21 @@ fn add_advice(text: String) -> String {
             "a value or a row can have at most 16 MiB",
         ),
     ];
-    let function = text
-        .split_once("no such function: ")
-        .and_then(|(_, rest)| rest.split(' ').next());
-    let known = advice.into_iter().find(|(known, _)| text.contains(known));
-    match known
-        .map(|(_, advice)| advice)
-        .or_else(|| crate::math::advice(function?))
-    {
-        Some(advice) => format!("{text}: {advice}"),
-        None => text,
+
+    for (known, advice) in advice {
+        if text.contains(known) {
+            return format!("{text}: {advice}");
+        }
     }
+
+    if let Some((_, rest)) = text.split_once("no such function: ")
+        && let Some(function) = rest.split(' ').next()
+        && let Some(advice) = crate::math::advice(function)
+    {
+        return format!("{text}: {advice}");
+    }
+
+    text
 }
 
 impl From<CommandError> for Error {

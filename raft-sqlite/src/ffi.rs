@@ -69,6 +69,7 @@ pub(crate) fn open(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection
         ffi::SQLITE_OK => {}
         code => return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)),
     }
+
     // SQLite would read a relative path that begins with "file:" as a URI.
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     Connection::open_with_flags_and_vfs(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX, VFS_NAME)
@@ -82,8 +83,10 @@ fn install() -> c_int {
         if base.is_null() || rusqlite::trace::config_log(Some(guard::on_log)).is_err() {
             return ffi::SQLITE_ERROR;
         }
+
         let convert: unsafe extern "C" fn(_, _) -> _ = local_time;
         ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, 2 as c_int, convert);
+
         let own = sqlite3_vfs {
             szOsFile: (data_offset(&*base) + size_of::<FileData>()) as c_int,
             pNext: ptr::null_mut(),
@@ -105,8 +108,9 @@ fn temporary_path() -> Option<String> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let process = std::process::id();
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let folder = TEMPORARY_FOLDER.try_with(|folder| folder.borrow().clone());
-    let folder = folder
+
+    let folder = TEMPORARY_FOLDER
+        .try_with(|folder| folder.borrow().clone())
         .ok()
         .filter(|folder| !folder.as_os_str().is_empty())?;
     let path = folder.join(format!("temporary-{process}-{number}"));
@@ -127,17 +131,21 @@ unsafe extern "C" fn open_file(
         let data = file.byte_add(data_offset(&*base)).cast::<FileData>();
         data.write_bytes(0, 1);
         (*data).is_limited = name.is_null() && read_space::is_limited();
-        if let Some(path) = name.is_null().then(temporary_path).flatten()
+
+        if name.is_null()
+            && let Some(path) = temporary_path()
             && path.len() + 2 * NAME_PADDING <= (*data).name.len()
         {
             let start = (&raw mut (*data).name).cast::<u8>().add(NAME_PADDING);
             start.copy_from(path.as_ptr(), path.len());
             name = start.cast();
         }
-        let open = (*base).xOpen;
-        let code = open.map_or(ffi::SQLITE_ERROR, |open| {
-            open(base, name, file, flags, out_flags)
-        });
+
+        let code = match (*base).xOpen {
+            Some(open) => open(base, name, file, flags, out_flags),
+            None => ffi::SQLITE_ERROR,
+        };
+
         if let Some(methods) = (*file).pMethods.as_ref() {
             (*data).base = methods;
             (*data).methods = sqlite3_io_methods {
@@ -150,6 +158,7 @@ unsafe extern "C" fn open_file(
             }
             (*file).pMethods = data.cast();
         }
+
         code
     }
 }
@@ -161,7 +170,9 @@ unsafe extern "C" fn write_file(
     offset: i64,
 ) -> c_int {
     let unsynced = UNSYNCED_BYTES.get().map(|bytes| bytes + len as u64);
+    let needs_sync = unsynced.is_some_and(|bytes| bytes >= wal::SYNC_BYTES);
     UNSYNCED_BYTES.set(unsynced.map(|bytes| bytes % wal::SYNC_BYTES));
+
     // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points. The arguments are
     // passed on unchanged.
     let code = unsafe {
@@ -171,15 +182,20 @@ unsafe extern "C" fn write_file(
         {
             return ffi::SQLITE_FULL;
         }
+
         let base = &*data.base;
-        let code = (base.xWrite).map_or(ffi::SQLITE_IOERR, |write| write(file, bytes, len, offset));
+        let code = match base.xWrite {
+            Some(write) => write(file, bytes, len, offset),
+            None => ffi::SQLITE_IOERR,
+        };
         match base.xSync {
-            Some(sync) if code == ffi::SQLITE_OK && unsynced >= Some(wal::SYNC_BYTES) => {
+            Some(sync) if code == ffi::SQLITE_OK && needs_sync => {
                 sync(file, ffi::SQLITE_SYNC_NORMAL)
             }
             _ => code,
         }
     };
+
     guard::on_write(len as u64, code);
     code
 }
@@ -191,8 +207,12 @@ unsafe extern "C" fn current_time(vfs: *mut sqlite3_vfs, time: *mut i64) -> c_in
             *time = UNIX_EPOCH_MS.saturating_add_unsigned(now_ms);
             return ffi::SQLITE_OK;
         }
+
         let base = (*vfs.cast::<Vfs>()).base;
-        ((*base).xCurrentTimeInt64).map_or(ffi::SQLITE_ERROR, |now| now(base, time))
+        match (*base).xCurrentTimeInt64 {
+            Some(now) => now(base, time),
+            None => ffi::SQLITE_ERROR,
+        }
     }
 }
 
@@ -202,6 +222,7 @@ unsafe extern "C" fn local_time(time: *const libc::time_t, result: *mut libc::tm
     if guard::unix_time_ms().is_some() {
         return 1;
     }
+
     // SAFETY: SQLite passes valid pointers to a `time_t` and a `tm`.
     unsafe {
         #[cfg(unix)]
@@ -237,6 +258,7 @@ pub(crate) fn report_commits(db: &Connection) {
         wal::on_commit(pages as u64);
         ffi::SQLITE_OK
     }
+
     // SAFETY: The handle is valid, and the callback uses none of its pointers.
     unsafe { ffi::sqlite3_wal_hook(db.handle(), Some(on_commit), ptr::null_mut()) };
 }
@@ -264,14 +286,14 @@ pub(crate) fn is_complete(sql: &str) -> bool {
 
 /// Whether the path of the database no longer leads to the open file.
 pub(crate) fn has_moved(db: &Connection) -> bool {
-    let (mut has_moved, request): (c_int, _) = (0, ffi::SQLITE_FCNTL_HAS_MOVED);
+    let mut has_moved: c_int = 0;
     // SAFETY: The handle is valid, and this request writes one `int`. A VFS that does not know the request writes
     // nothing.
     unsafe {
         ffi::sqlite3_file_control(
             db.handle(),
             c"main".as_ptr(),
-            request,
+            ffi::SQLITE_FCNTL_HAS_MOVED,
             (&raw mut has_moved).cast(),
         )
     };

@@ -37,19 +37,23 @@ const MAX_COLUMNS: usize = 2000;
 /// function first checks the database, because a damaged database must not have a fingerprint.
 pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
     let open = || copy::open_pinned(&pool.file).map_err(damage::of_own_statement);
-    let (for_check, db) = (open()?, open()?);
+    let for_check = open()?;
+    let db = open()?;
+
     let pin = Arc::clone(&pool.pins);
     let wal = WalLimit {
         first_bytes: pool.wal_bytes(),
         allowance: fs::metadata(&pool.file)?.len().max(MIN_WAL_ALLOWANCE),
         pool,
     };
+
     Ok(Box::new(move |to| {
         let result = check(for_check, &wal, to.pacer()).and_then(|()| {
             (wal.pool.setup)(&db)?;
             Scan::new(&db, to, Some(&wal)).add_database()
         });
-        drop((db, pin));
+        drop(db);
+        drop(pin);
         result.map_err(|error| io::Error::other(damage::classify(error)))
     }))
 }
@@ -64,6 +68,7 @@ pub(crate) fn of(db: &Connection) -> Result<Fingerprint, Fatal> {
 /// Checks the database for damage, with the same pauses and limits as the scan.
 fn check(mut db: Connection, wal: &WalLimit, mut pacer: Pacer) -> Result<(), Fatal> {
     (wal.pool.setup)(&db)?;
+
     let wal = wal.clone();
     let mut pauses = 0_u32;
     let mut pace = move || -> Result<(), Fatal> {
@@ -73,12 +78,23 @@ fn check(mut db: Connection, wal: &WalLimit, mut pacer: Pacer) -> Result<(), Fat
         }
         Ok(pacer.pause()?)
     };
+
     let (sender, interruptions) = mpsc::channel();
-    let is_interrupted = move || pace().map_err(|why| sender.send(why)).is_err();
+    let is_interrupted = move || match pace() {
+        Ok(()) => false,
+        Err(why) => {
+            let _ = sender.send(why);
+            true
+        }
+    };
     db.progress_handler(STEPS_PER_PAUSE, Some(is_interrupted))?;
+
     let checked = damage::check(&db);
     // The result of an interrupted check says nothing about the database.
-    interruptions.try_recv().map_or(checked, Err)
+    match interruptions.try_recv() {
+        Ok(why) => Err(why),
+        Err(_) => checked,
+    }
 }
 
 /// Limits the growth of the WAL while a state is pinned.
@@ -92,7 +108,8 @@ struct WalLimit {
 impl WalLimit {
     /// Whether the WAL has used up its allowance. Fails at twice the allowance.
     fn must_hurry(&self) -> Result<bool, Fatal> {
-        match self.pool.wal_bytes().saturating_sub(self.first_bytes) / self.allowance {
+        let growth = self.pool.wal_bytes().saturating_sub(self.first_bytes);
+        match growth / self.allowance {
             0 => Ok(false),
             1 => Ok(true),
             _ => Err(
@@ -124,23 +141,27 @@ impl<'a> Scan<'a> {
             let value: i64 = self.db.pragma_query_value(None, name, |row| row.get(0))?;
             self.to.add(SCHEMA, format!("{name}={value}").as_bytes())?;
         }
+
         let mut list = self.db.prepare("PRAGMA main.table_list")?;
-        let tables = list.query_map([], |row| {
-            Ok((row.get("name")?, row.get("type")?, row.get("wr")?))
-        })?;
-        for (name, kind, is_without_rowid) in
-            tables.collect::<Result<Vec<(String, String, bool)>, _>>()?
-        {
+        let tables = list
+            .query_map([], |row| {
+                Ok((row.get("name")?, row.get("type")?, row.get("wr")?))
+            })?
+            .collect::<Result<Vec<(String, String, bool)>, _>>()?;
+
+        for (name, kind, is_without_rowid) in tables {
             if name == "sqlite_sequence" {
                 self.add_table(&name, "*")?;
             }
             if name.starts_with("sqlite_") || name == "raft_records" {
                 continue;
             }
+
             // The crate and SQLite may spell their own tables differently in another release.
             if kind != "shadow" && name != "raft_meta" && name != "raft_migrations" {
                 self.add_rows(SCHEMA, DEFINITIONS, [&name])?;
             }
+
             match (kind.as_str(), name.rsplit_once('_')) {
                 ("table", _) | ("shadow", Some((_, "content"))) => {
                     self.add_table(&name, &self.stored_columns(&name, is_without_rowid)?)?;
@@ -151,6 +172,7 @@ impl<'a> Scan<'a> {
                 _ => {}
             }
         }
+
         Ok(())
     }
 
@@ -167,6 +189,7 @@ impl<'a> Scan<'a> {
             }
             Ok(())
         })?;
+
         if !is_without_rowid && columns.len() < MAX_COLUMNS {
             columns.push("_rowid_".to_owned());
         }
@@ -187,6 +210,7 @@ impl<'a> Scan<'a> {
         let mut select = self.db.prepare_cached(sql)?;
         let columns = select.column_count();
         let mut encoded = Vec::new();
+
         let mut rows = select.query(params)?;
         while let Some(row) = rows.next()? {
             encoded.clear();
@@ -203,6 +227,7 @@ impl<'a> Scan<'a> {
                 encoded.extend_from_slice(&number.to_le_bytes());
                 encoded.extend_from_slice(bytes);
             }
+
             self.to.add(part, &encoded)?;
             self.limit_wal(encoded.len())?;
         }
@@ -213,7 +238,9 @@ impl<'a> Scan<'a> {
         self.unchecked_bytes += read_bytes;
         if self.unchecked_bytes >= BYTES_PER_WAL_CHECK {
             self.unchecked_bytes = 0;
-            if self.wal.map_or(Ok(false), WalLimit::must_hurry)? {
+            if let Some(wal) = self.wal
+                && wal.must_hurry()?
+            {
                 self.to.stop_pausing();
             }
         }

@@ -37,13 +37,12 @@ pub(crate) struct Random {
 
 impl Random {
     pub(crate) fn new(secret: Secret, at: &crate::Context) -> Self {
+        let numbers = [at.index.0, at.term.0, at.unix_time_ms];
         let mut nonce = [0; 24];
-        for (part, number) in nonce
-            .chunks_mut(8)
-            .zip([at.index.0, at.term.0, at.unix_time_ms])
-        {
+        for (part, number) in nonce.chunks_mut(8).zip(numbers) {
             part.copy_from_slice(&number.to_be_bytes());
         }
+
         Self {
             secret,
             nonce,
@@ -53,8 +52,11 @@ impl Random {
 
     /// Writes the next random bytes over `zeros`.
     pub(crate) fn fill(&mut self, zeros: &mut [u8]) {
-        let new = || Box::new(XChaCha20::new(&self.secret.into(), &self.nonce.into()));
-        self.cipher.get_or_insert_with(new).apply_keystream(zeros);
+        self.cipher
+            .get_or_insert_with(|| {
+                Box::new(XChaCha20::new(&self.secret.into(), &self.nonce.into()))
+            })
+            .apply_keystream(zeros);
     }
 }
 
@@ -67,16 +69,17 @@ pub(crate) fn install(db: &Connection) -> rusqlite::Result<()> {
         Ok(i64::from_be_bytes(bytes).max(-i64::MAX))
     })?;
     db.create_scalar_function("randomblob", 1, flags, |call| random_blob(call.get_raw(0)))?;
+
     // The authorizer would not see a function in a column's default.
-    for (name, arguments) in FORBIDDEN
-        .into_iter()
-        .flat_map(|name| [0, 1, 2].map(|count| (name, count)))
-    {
-        db.create_scalar_function(name, arguments, flags, move |_| -> Result<i64, Error> {
-            let text = format!("{name}() can differ between nodes, so only a read may call it");
-            Err(Error::UserFunctionError(text.into()))
-        })?;
+    for name in FORBIDDEN {
+        for arguments in 0..=2 {
+            db.create_scalar_function(name, arguments, flags, move |_| -> Result<i64, Error> {
+                let text = format!("{name}() can differ between nodes, so only a read may call it");
+                Err(Error::UserFunctionError(text.into()))
+            })?;
+        }
     }
+
     // These virtual tables show the pages of the file, or the statements of the connection.
     let modules = [
         c"dbstat",
@@ -104,6 +107,7 @@ fn random_blob(len: ValueRef<'_>) -> rusqlite::Result<Vec<u8>> {
             Some("string or blob too big".to_owned()),
         ));
     }
+
     let mut bytes = vec![0; (len as usize).max(1)];
     guard::fill_with_random_bytes(&mut bytes);
     Ok(bytes)

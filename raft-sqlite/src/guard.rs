@@ -98,14 +98,17 @@ impl Running {
     /// Counts steps, and returns whether SQLite must interrupt the statement.
     fn on_progress(&mut self) -> bool {
         self.steps += u64::from(STEPS_PER_CHECK);
+
         let now = Instant::now();
         match &mut self.cpu_clock {
             None => self.cpu_clock = ThreadTime::try_now().ok().map(|start| (start, now)),
             Some((start, read_at)) if now >= *read_at + CPU_CHECK_INTERVAL => {
-                (self.cpu_time, *read_at) = (start.try_elapsed().unwrap_or_default(), now);
+                self.cpu_time = start.try_elapsed().unwrap_or_default();
+                *read_at = now;
             }
             Some(_) => {}
         }
+
         if self.work() > 1.0 {
             self.refusal.get_or_insert_with(too_much_work);
         }
@@ -115,17 +118,18 @@ impl Running {
     /// Combines what the command has returned with what the hooks have seen.
     fn finish<T>(self, result: Result<T, Error>) -> Result<Result<T, Error>, Fatal> {
         let work = self.work();
-        match (self.fault.or(self.corruption), &result) {
-            (Some(fault), _) => return Err(fault),
-            _ if self.has_invalid_schema => {}
-            (None, Err(error @ Error::Sqlite(_))) if error.sqlite_code().is_some_and(is_fault) => {
-                return Err(fault(
-                    error.sqlite_code().unwrap_or_default(),
-                    error.to_string(),
-                ));
-            }
-            _ => {}
+
+        if let Some(fault) = self.fault.or(self.corruption) {
+            return Err(fault);
         }
+        if !self.has_invalid_schema
+            && let Err(error @ Error::Sqlite(_)) = &result
+            && let Some(code) = error.sqlite_code()
+            && is_fault(code)
+        {
+            return Err(fault(code, error.to_string()));
+        }
+
         if work > 0.5 && self.refusal.is_none() {
             tracing::warn!(
                 "a command has used {:.0}% of the limits on its work. Split such commands: near the limits, nodes can \
@@ -133,16 +137,23 @@ impl Running {
                 work * 100.0
             );
         }
-        Ok(match (self.refusal, result.map_err(Error::into_refusal)) {
-            // Prefer the returned error, because it has SQLite's text. But the command may have returned a different
-            // error, so the reasons must match.
-            (Some(first), Err(Error::Refused { reason, detail })) if matches!(&first, Error::Refused { reason: expected, .. } if *expected == reason) => {
-                Err(Error::Refused { reason, detail })
-            }
-            (Some(first), _) => Err(first),
-            (None, Err(error)) => Err(self.authorizer.explain(error)),
-            (None, Ok(value)) => Ok(value),
-        })
+
+        let returned = result.map_err(Error::into_refusal);
+        let Some(first) = self.refusal else {
+            return Ok(returned.map_err(|error| self.authorizer.explain(error)));
+        };
+
+        // Prefer the returned error, because it has SQLite's text. But the command may have returned a different
+        // error, so the reasons must match.
+        if let Error::Refused {
+            reason: expected, ..
+        } = &first
+            && let Err(Error::Refused { reason, .. }) = &returned
+            && reason == expected
+        {
+            return Ok(returned);
+        }
+        Ok(Err(first))
     }
 }
 
@@ -154,8 +165,10 @@ fn too_much_work() -> Error {
 }
 
 fn with_running<T>(call: impl FnOnce(&mut Running) -> T) -> Option<T> {
-    let called = RUNNING.try_with(|running| running.try_borrow_mut().ok()?.as_mut().map(call));
-    called.ok().flatten()
+    RUNNING
+        .try_with(|running| running.try_borrow_mut().ok()?.as_mut().map(call))
+        .ok()
+        .flatten()
 }
 
 /// Runs the code of a command. The inner error is an [`Error::Refused`], and the outer one a fault of this node.
@@ -168,15 +181,17 @@ pub(crate) fn run<T>(
         has_heap_limit: ffi::has_heap_limit(),
         ..Running::default()
     }));
+
     let result = catch_unwind(AssertUnwindSafe(code)).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
-        let detail = format!(
-            "the command panicked: {}",
-            text.unwrap_or("without a message")
-        );
+        let text = panic
+            .downcast_ref::<&str>()
+            .copied()
+            .or_else(|| panic.downcast_ref().map(String::as_str))
+            .unwrap_or("without a message");
+        let detail = format!("the command panicked: {text}");
         Err(Error::refuse("the command panicked").with_detail(detail))
     });
+
     let running = RUNNING
         .take()
         .ok_or("a command has used another node's database")?;
@@ -191,7 +206,7 @@ pub(crate) fn run<T>(
 pub(crate) fn trusted<T>(call: impl FnOnce() -> T) -> T {
     let before = with_running(|running| std::mem::replace(&mut running.is_trusted, true));
     let result = call();
-    with_running(|running| running.is_trusted = before == Some(true));
+    with_running(|running| running.is_trusted = before.unwrap_or(false));
     result
 }
 
@@ -199,15 +214,16 @@ pub(crate) fn trusted<T>(call: impl FnOnce() -> T) -> T {
 pub(crate) fn has_failed() -> bool {
     with_running(|running| {
         running.refusal.is_some() || running.fault.is_some() || running.corruption.is_some()
-    }) == Some(true)
+    })
+    .unwrap_or(false)
 }
 
 pub(crate) fn may_have_changed_schema() -> bool {
-    with_running(|running| running.authorizer.may_have_changed_schema) == Some(true)
+    with_running(|running| running.authorizer.may_have_changed_schema).unwrap_or(false)
 }
 
 pub(crate) fn has_altered_table() -> bool {
-    with_running(|running| running.authorizer.has_altered_table) == Some(true)
+    with_running(|running| running.authorizer.has_altered_table).unwrap_or(false)
 }
 
 /// Returns the time of day of the running command, or `None` if this thread runs none.
@@ -257,21 +273,29 @@ pub(crate) fn on_log(code: i32, message: &str) {
     with_running(|running| {
         running.last_code = code;
         let describe = || fault(code, format!("SQLite error {code}: {message}"));
+
         if matches!(code, codes::SQLITE_CORRUPT | codes::SQLITE_CORRUPT_INDEX) {
-            if running.authorizer.may_have_changed_schema && message.contains(INVALID_SCHEMA)
-                || running.authorizer.has_altered_table && code == codes::SQLITE_CORRUPT_INDEX
-            {
-                (running.has_invalid_schema, running.lost_transaction) = (true, true);
+            let has_broken_schema =
+                running.authorizer.may_have_changed_schema && message.contains(INVALID_SCHEMA);
+            let has_broken_index =
+                running.authorizer.has_altered_table && code == codes::SQLITE_CORRUPT_INDEX;
+            if has_broken_schema || has_broken_index {
+                running.has_invalid_schema = true;
+                running.lost_transaction = true;
                 running.corruption = None;
                 running.refusal.get_or_insert_with(invalid_schema);
             }
+
             if running.has_invalid_schema {
                 return;
-            } else if message.starts_with("database corruption at") {
+            }
+            if message.starts_with("database corruption at") {
                 // The next message tells whether the new schema is the cause of this corruption.
-                return running.corruption = Some(describe());
+                running.corruption = Some(describe());
+                return;
             }
         }
+
         let lacks_memory = code == codes::SQLITE_NOMEM
             && (message.starts_with("failed ") || running.has_heap_limit);
         if is_fault(code) || lacks_memory {
@@ -307,16 +331,21 @@ pub(crate) fn on_write(bytes: u64, code: i32) {
 /// Installs the hooks on the connection that applies commands, and checks that the global ones work.
 pub(crate) fn install(db: &mut Connection) -> Result<(), Fatal> {
     db.authorizer(Some(|request: AuthContext<'_>| {
-        let authorize = |running: &mut Running| match running.is_trusted {
-            true => Authorization::Allow,
-            false => running
-                .authorizer
-                .authorize(running.inputs.access, &request),
+        let authorize = |running: &mut Running| {
+            if running.is_trusted {
+                Authorization::Allow
+            } else {
+                running
+                    .authorizer
+                    .authorize(running.inputs.access, &request)
+            }
         };
         with_running(authorize).unwrap_or(Authorization::Allow)
     }))?;
-    let interrupts = || with_running(Running::on_progress) == Some(true);
+
+    let interrupts = || with_running(Running::on_progress).unwrap_or(false);
     db.progress_handler(STEPS_PER_CHECK.into(), Some(interrupts))?;
+
     // After a lost transaction, each further statement of the command would commit by itself.
     db.commit_hook(Some(|| with_running(|_| ()).is_some()))?;
     db.rollback_hook(Some(|| {
@@ -327,10 +356,11 @@ pub(crate) fn install(db: &mut Connection) -> Result<(), Fatal> {
                 .get_or_insert_with(|| Error::from_code(running.last_code));
         });
     }))?;
+
     db.update_hook(Some(|action, _: &str, table: &str, rowid| {
         // SQLite's own inserts into `sqlite_sequence` do not call this hook. So that table has a lower limit, which
         // leaves free rowids for those inserts.
-        let is_highest = rowid == i64::MAX || table == "sqlite_sequence" && rowid > i64::MAX / 2;
+        let is_highest = rowid == i64::MAX || (table == "sqlite_sequence" && rowid > i64::MAX / 2);
         if is_highest && action != Action::SQLITE_DELETE {
             with_running(|running| {
                 running.refusal.get_or_insert(Error::refuse(HIGHEST_ROWID));
@@ -341,16 +371,17 @@ pub(crate) fn install(db: &mut Connection) -> Result<(), Fatal> {
         }
     }))?;
 
-    let (works, _) =
-        run(Inputs::default(), || {
-            let fails = db.query_row("SELECT date(0, 'unixepoch', 'localtime')", [], |_| Ok(()));
-            Ok(fails.is_err()
-                && with_running(|running| running.last_code) == Some(codes::SQLITE_ERROR))
-        })?;
-    match works? {
-        true => Ok(()),
-        false => Err("this crate needs SQLite's error log and its test interface, but other code has replaced the \
-                      log, or SQLite was built with SQLITE_UNTESTABLE"
-            .into()),
+    let (works, _) = run(Inputs::default(), || {
+        let fails = db.query_row("SELECT date(0, 'unixepoch', 'localtime')", [], |_| Ok(()));
+        let last_code = with_running(|running| running.last_code);
+        Ok(fails.is_err() && last_code == Some(codes::SQLITE_ERROR))
+    })?;
+    if !works? {
+        return Err(
+            "this crate needs SQLite's error log and its test interface, but other code has replaced the \
+             log, or SQLite was built with SQLITE_UNTESTABLE"
+                .into(),
+        );
     }
+    Ok(())
 }

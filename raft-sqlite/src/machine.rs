@@ -110,10 +110,12 @@ impl<A> Sqlite<A> {
     }
 
     pub(crate) fn detail(&self, index: LogIndex) -> Option<String> {
-        let found = self
+        let position = self
             .details
-            .binary_search_by_key(&index, |(index, _)| *index);
-        Some(self.details[found.ok()?].1.clone())
+            .binary_search_by_key(&index, |(index, _)| *index)
+            .ok()?;
+        let (_, detail) = &self.details[position];
+        Some(detail.clone())
     }
 
     /// Remembers the detail of a refusal, and returns the part that is replicated.
@@ -121,6 +123,7 @@ impl<A> Sqlite<A> {
         let Error::Refused { reason, detail } = refusal else {
             return ApplyError::fatal(refusal);
         };
+
         if let Some(detail) = detail {
             tracing::debug!(%index, "refused a command: {detail}");
             if self.details.len() == MAX_DETAILS {
@@ -129,6 +132,7 @@ impl<A> Sqlite<A> {
             self.details
                 .push_back((index, detail.chars().take(MAX_DETAIL_CHARS).collect()));
         }
+
         ApplyError::new(reason)
     }
 }
@@ -138,16 +142,19 @@ impl<A: Application> Sqlite<A> {
         let folder = std::path::absolute(folder)?;
         let file = folder.join(DATABASE);
         let copies = folder.join(COPIES);
+
         // If a copy cannot be deleted now, the next start tries again.
         let _ = fs::remove_dir_all(&copies);
         fs::create_dir_all(&copies)?;
         ffi::set_temporary_folder(&copies);
+
         let mut writer = Writer::open(&file, A::setup, &options.initial_schema)?;
         tracing::info!(
             "opened {} with SQLite {}",
             file.display(),
             rusqlite::version()
         );
+
         let pool = Arc::new(Pool::new(file, copies, setup_for_reads::<A>));
         if options.shrinks {
             // `WalCopier::start` then copies the WAL, which truncates the file.
@@ -157,6 +164,7 @@ impl<A: Application> Sqlite<A> {
             }
             schema::reload(&writer.db)?;
         }
+
         Ok(Self {
             wal: WalCopier::start(&writer.db, Arc::clone(&pool))?,
             pool,
@@ -207,7 +215,8 @@ impl<A: Application> Work<A> {
     fn precedes_migrations(&self) -> bool {
         match self {
             Self::Sql(Sql::Migrations(list)) => list.is_empty(),
-            work => matches!(work, Self::VersionSwitch { .. }),
+            Self::VersionSwitch { .. } => true,
+            _ => false,
         }
     }
 }
@@ -234,29 +243,34 @@ impl<A: Application> Job<A> {
             _ => Access::Command,
         };
         writer.set_math(self.has_math).map_err(classify)?;
+
+        let apply = |db: &Connection, at: Context| match &self.work {
+            Work::Typed(command) => A::apply(db, at, command).map(Response::Typed),
+            Work::Sql(Sql::Statements(all)) => {
+                let results = statement::execute_all(db, all)?;
+                command::encode(&results).map(Response::Encoded)
+            }
+            Work::Sql(Sql::Migrations(all)) => {
+                let count = migration::apply_all(db, all)?;
+                command::encode(&count).map(Response::Encoded)
+            }
+            Work::Timer => {
+                A::on_deadline(db, at)?;
+                Ok(Response::Encoded(Vec::new()))
+            }
+            Work::VersionSwitch { from } => {
+                A::version_changed(db, *from, at.version)?;
+                Ok(Response::Encoded(Vec::new()))
+            }
+        };
+
         writer
             .run(
                 self.at,
                 self.unix_time_ms,
                 self.stamp.as_ref(),
                 access,
-                |db, at| {
-                    Ok(Response::Encoded(match &self.work {
-                        Work::Typed(command) => {
-                            return A::apply(db, at, command).map(Response::Typed);
-                        }
-                        Work::Sql(Sql::Statements(all)) => {
-                            command::encode(&statement::execute_all(db, all)?)?
-                        }
-                        Work::Sql(Sql::Migrations(all)) => {
-                            command::encode(&migration::apply_all(db, all)?)?
-                        }
-                        Work::Timer => A::on_deadline(db, at).map(|()| Vec::new())?,
-                        Work::VersionSwitch { from } => {
-                            A::version_changed(db, *from, at.version).map(|()| Vec::new())?
-                        }
-                    }))
-                },
+                apply,
             )
             .map_err(classify)
     }
@@ -278,15 +292,10 @@ impl<A: Application> Batch<'_, A> {
         stamp: Option<Stamp>,
         work: Work<A>,
     ) -> Result<Result<Response<A>, Error>, Fatal> {
-        let EntryContext {
-            index,
-            term,
-            log_time_ms,
-        } = entry;
         let at = Context {
-            index,
-            term,
-            log_time_ms,
+            index: entry.index,
+            term: entry.term,
+            log_time_ms: entry.log_time_ms,
             unix_time_ms: 0,
             version: self.machine.version,
         };
@@ -297,6 +306,7 @@ impl<A: Application> Batch<'_, A> {
             has_math: has_math(),
             work,
         };
+
         let outcome = job.run(&mut self.machine.writer)?;
         if matches!(outcome, Outcome::Applied(_)) {
             self.applied.push(job);
@@ -313,6 +323,7 @@ impl<A: Application> Batch<'_, A> {
                 lost_transaction,
             } => (refusal, lost_transaction),
         };
+
         if lost_transaction {
             self.machine.writer.restart().map_err(classify)?;
             for job in &self.applied {
@@ -325,6 +336,7 @@ impl<A: Application> Batch<'_, A> {
                 }
             }
         }
+
         Ok(Err(refusal))
     }
 }
@@ -368,8 +380,12 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         at: EntryContext,
         command: A::Command,
     ) -> Result<Result<A::Response, ApplyError>, Fatal> {
-        let stamp = batch.stamp.take().filter(|(index, _)| *index == at.index);
-        match batch.run(at, stamp.map(|(_, stamp)| stamp), Work::Typed(command))? {
+        let stamp = match batch.stamp.take() {
+            Some((index, stamp)) if index == at.index => Some(stamp),
+            _ => None,
+        };
+
+        match batch.run(at, stamp, Work::Typed(command))? {
             Ok(Response::Typed(response)) => Ok(Ok(response)),
             Ok(Response::Encoded(_)) => Err("a typed command has no typed response".into()),
             Err(refusal) => Ok(Err(batch.machine.record_refusal(at.index, refusal))),
@@ -382,24 +398,23 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         prefix: &[u8],
         has_command: bool,
     ) -> Result<Result<Vec<u8>, ApplyError>, Fatal> {
-        let prefix = command::decode::<Prefix>(prefix).ok();
-        let prefix = prefix.filter(|it| {
-            it.sql.is_none() == has_command && batch.machine.version >= A::first_version()
-        });
-        match prefix {
-            None => Ok(Err(ApplyError::unknown_command())),
-            Some(Prefix { stamp, sql: None }) => {
-                batch.stamp = Some((at.index, stamp));
-                Ok(Ok(Vec::new()))
-            }
-            Some(Prefix {
-                stamp,
-                sql: Some(sql),
-            }) => match batch.run(at, Some(stamp), Work::Sql(sql))? {
-                Ok(Response::Encoded(response)) => Ok(Ok(response)),
-                Ok(Response::Typed(_)) => Err("plain SQL has no encoded response".into()),
-                Err(refusal) => Ok(Err(batch.machine.record_refusal(at.index, refusal))),
-            },
+        let Ok(Prefix { stamp, sql }) = command::decode(prefix) else {
+            return Ok(Err(ApplyError::unknown_command()));
+        };
+        let expects_command = sql.is_none();
+        if has_command != expects_command || batch.machine.version < A::first_version() {
+            return Ok(Err(ApplyError::unknown_command()));
+        }
+
+        let Some(sql) = sql else {
+            batch.stamp = Some((at.index, stamp));
+            return Ok(Ok(Vec::new()));
+        };
+
+        match batch.run(at, Some(stamp), Work::Sql(sql))? {
+            Ok(Response::Encoded(response)) => Ok(Ok(response)),
+            Ok(Response::Typed(_)) => Err("plain SQL has no encoded response".into()),
+            Err(refusal) => Ok(Err(batch.machine.record_refusal(at.index, refusal))),
         }
     }
 
@@ -483,25 +498,26 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
             .set_math(has_math())
             .map_err(classify)?;
         let outcome = batch.machine.writer.query(A::next_deadline)?;
-        let deadline = batch.settle(outcome)?;
-        match (
-            &deadline,
-            batch.applied.last(),
-            &batch.machine.deadline_error,
-        ) {
-            (Ok(_), ..) => batch.machine.deadline_error = None,
-            (_, None, _) | (.., Some((_, true))) => {}
-            (Err(error), Some(job), _) => {
-                // Before the migrations, an error is normal. If it lasts, it becomes a health warning.
-                let is_unexpected = !job.work.precedes_migrations();
-                if is_unexpected {
-                    tracing::warn!("no timer fires, because `next_deadline` was {error}");
-                }
-                batch.machine.deadline_error =
-                    Some((ApplyError::new(error.to_string()), is_unexpected));
+        let error = match batch.settle(outcome)? {
+            Ok(deadline) => {
+                batch.machine.deadline_error = None;
+                return Ok(deadline);
             }
+            Err(error) => error,
+        };
+
+        let is_logged = matches!(batch.machine.deadline_error, Some((_, true)));
+        if !is_logged && let Some(job) = batch.applied.last() {
+            // Before the migrations, an error is normal. If it lasts, it becomes a health warning.
+            let is_unexpected = !job.work.precedes_migrations();
+            if is_unexpected {
+                tracing::warn!("no timer fires, because `next_deadline` was {error}");
+            }
+            batch.machine.deadline_error =
+                Some((ApplyError::new(error.to_string()), is_unexpected));
         }
-        Ok(deadline.unwrap_or(None))
+
+        Ok(None)
     }
 
     fn deadline_error(&self) -> Option<ApplyError> {
@@ -516,10 +532,12 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         batch: &mut Batch<'_, A>,
         at: EntryContext,
     ) -> Result<Result<(), ApplyError>, Fatal> {
-        Ok(batch.run(at, None, Work::Timer)?.map(drop).map_err(|error| {
-            tracing::warn!(index = %at.index, "the timer fires again later, because `on_deadline` was {error}");
-            ApplyError::new(error.to_string())
-        }))
+        let Err(error) = batch.run(at, None, Work::Timer)? else {
+            return Ok(Ok(()));
+        };
+
+        tracing::warn!(index = %at.index, "the timer fires again later, because `on_deadline` was {error}");
+        Ok(Err(ApplyError::new(error.to_string())))
     }
 
     fn supported_version() -> u32 {
@@ -532,6 +550,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
 
     fn version_changed(batch: &mut Batch<'_, A>, from: u32, to: u32) -> Result<(), Fatal> {
         batch.machine.version = to;
+
         // A version switch has no entry context. The version is used as the term, so that each switch gets different
         // random numbers.
         let at = EntryContext {

@@ -77,8 +77,10 @@ fn numeric(value: ValueRef<'_>) -> Value {
         ValueRef::Real(number) => Value::Real(number),
         ValueRef::Text(text) if text.trim_ascii().iter().all(is_numeral) => {
             let text = String::from_utf8_lossy(text.trim_ascii());
-            let real = |_| text.parse().map_or(Value::Null, Value::Real);
-            text.parse().map_or_else(real, Value::Integer)
+            match text.parse() {
+                Ok(number) => Value::Integer(number),
+                Err(_) => text.parse().map_or(Value::Null, Value::Real),
+            }
         }
         _ => Value::Null,
     }
@@ -100,11 +102,15 @@ impl Function {
             Value::Real(number) => Some(number),
             _ => None,
         };
+
         let result = match self.1 {
             Constant(value) => Some(value),
             Rounding(_) if matches!(argument(0), Value::Integer(_)) => return argument(0),
             Rounding(body) | Unary(body) => real(0).map(body),
-            Binary(body) => real(0).zip(real(1)).map(|(x, y)| body(x, y)),
+            Binary(body) => match (real(0), real(1)) {
+                (Some(x), Some(y)) => Some(body(x, y)),
+                _ => None,
+            },
         };
         result.map_or(Value::Null, Value::Real)
     }
@@ -126,28 +132,36 @@ impl Function {
 /// Returns those of `functions` whose names neither the application nor SQLite has defined.
 pub(crate) fn missing(db: &Connection, functions: &[Function]) -> rusqlite::Result<Vec<Function>> {
     let mut list = db.prepare("PRAGMA function_list")?;
-    let names = list.query_map([], |row| {
-        row.get::<_, String>(0)
-            .map(|name| name.to_ascii_lowercase())
-    })?;
-    let names = names.collect::<Result<HashSet<_>, _>>()?;
+    let names = list
+        .query_map([], |row| {
+            row.get::<_, String>(0)
+                .map(|name| name.to_ascii_lowercase())
+        })?
+        .collect::<Result<HashSet<_>, _>>()?;
+
     Ok(functions
         .iter()
-        .filter(|it| !names.contains(it.0))
+        .filter(|Function(name, _)| !names.contains(*name))
         .copied()
         .collect())
 }
 
 /// Registers the [missing] functions.
 pub(crate) fn install(db: &Connection, functions: &[Function]) -> rusqlite::Result<()> {
-    missing(db, functions)?
-        .into_iter()
-        .try_for_each(|it| it.register(db))
+    for function in missing(db, functions)? {
+        function.register(db)?;
+    }
+    Ok(())
 }
 
 /// Says why a command cannot call the function `name`, if it is a math function.
 pub(crate) fn advice(name: &str) -> Option<&'static str> {
-    let has = |functions: &[Function]| functions.iter().any(|it| it.0.eq_ignore_ascii_case(name));
+    let has = |functions: &[Function]| {
+        functions
+            .iter()
+            .any(|Function(known, _)| known.eq_ignore_ascii_case(name))
+    };
+
     if has(EXACT) {
         Some(NEEDS_UPGRADE)
     } else if has(ONLY_IN_READS) {

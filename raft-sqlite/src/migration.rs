@@ -43,9 +43,10 @@ impl Migration {
     /// Creates a migration, for example with `include_str!`.
     #[must_use]
     pub fn new(name: impl Into<String>, sql: impl Into<String>) -> Self {
-        let name = name.into();
-        let sql = sql.into();
-        Self { name, sql }
+        Self {
+            name: name.into(),
+            sql: sql.into(),
+        }
     }
 
     /// Returns the migration for the log. Its checksum does not depend on the line ends of a checkout.
@@ -73,6 +74,7 @@ fn applied(db: &Connection) -> rusqlite::Result<Vec<[u8; 32]>> {
         if !schema::has_table(db, "raft_migrations")? {
             return Ok(Vec::new());
         }
+
         let mut select = db.prepare("SELECT checksum FROM main.raft_migrations ORDER BY number")?;
         select.query_map([], |row| row.get(0))?.collect()
     })
@@ -86,8 +88,8 @@ pub(crate) fn record(db: &Connection, migration: &ProposedMigration) -> rusqlite
              (number INTEGER PRIMARY KEY, name TEXT NOT NULL, checksum BLOB NOT NULL)",
         )?;
         let sql = "INSERT INTO main.raft_migrations (name, checksum) VALUES (?1, ?2)";
-        db.execute(sql, (&migration.name, migration.checksum))
-            .map(drop)
+        db.execute(sql, (&migration.name, migration.checksum))?;
+        Ok(())
     })
 }
 
@@ -103,28 +105,35 @@ pub(crate) fn apply_all(db: &Connection, migrations: &[ProposedMigration]) -> Re
             )));
         }
     }
-    let Some(new) = migrations
-        .get(applied.len()..)
-        .filter(|new| !new.is_empty())
-    else {
+
+    if migrations.len() <= applied.len() {
         return Ok(0);
-    };
+    }
+    let new = &migrations[applied.len()..];
+
     let before = schema::count_orphans(db)?;
     for migration in new {
-        let missing = || Error::refuse("the command lacks the text of a new migration");
-        let sql = migration.sql.as_ref().ok_or_else(missing)?;
+        let Some(sql) = &migration.sql else {
+            return Err(Error::refuse(
+                "the command lacks the text of a new migration",
+            ));
+        };
         run_script(db, sql).map_err(|error| error.at(&format!("migration {}", migration.name)))?;
         record(db, migration)?;
     }
+
     // One migration may break foreign keys that a later migration repairs.
     let after = schema::count_orphans(db)?;
-    match after.last_table.filter(|_| after.count > before.count) {
-        Some(table) => Err(Error::refuse(format!(
+    if after.count > before.count
+        && let Some(table) = after.last_table
+    {
+        return Err(Error::refuse(format!(
             "the migrations leave rows that violate a foreign key, for example in the table {table}. Foreign keys are \
              off in a migration, so delete or update the child rows explicitly"
-        ))),
-        None => Ok(new.len()),
+        )));
     }
+
+    Ok(new.len())
 }
 
 /// Runs each statement to its end. `execute_batch` would stop at the first row.

@@ -106,17 +106,20 @@ impl NamedParams {
     /// Returns the values in the order in which SQLite numbers the parameters of `sql`.
     fn in_order(&self, sql: &str) -> Result<Vec<Value>, String> {
         let names = tokens::parameters(sql);
-        if let Some((name, _)) = self
-            .0
-            .iter()
-            .find(|(name, _)| !names.contains(&name.as_str()))
-        {
-            return Err(format!("the statement has no parameter {name}"));
+        for (name, _) in &self.0 {
+            if !names.contains(&name.as_str()) {
+                return Err(format!("the statement has no parameter {name}"));
+            }
         }
-        let value_of = |name: &&str| match self.0.iter().rfind(|(given, _)| given == name) {
-            _ if name.starts_with('?') => Err(format!("the parameter {name} has no name")),
-            Some((_, value)) => value.clone(),
-            None => Err(format!("the parameter {name} has no value")),
+
+        let value_of = |name: &&str| {
+            if name.starts_with('?') {
+                return Err(format!("the parameter {name} has no name"));
+            }
+            match self.0.iter().rfind(|(given, _)| given == name) {
+                Some((_, value)) => value.clone(),
+                None => Err(format!("the parameter {name} has no value")),
+            }
         };
         names.iter().map(value_of).collect()
     }
@@ -124,10 +127,11 @@ impl NamedParams {
 
 impl Params for NamedParams {
     fn for_each(&self, each: &mut dyn FnMut(&dyn ToSql)) {
-        self.0
-            .iter()
-            .flat_map(|(_, value)| value)
-            .for_each(|value| each(as_param(value)));
+        for (_, converted) in &self.0 {
+            if let Ok(value) = converted {
+                each(as_param(value));
+            }
+        }
     }
 
     fn as_named(&self) -> Option<&Self> {
@@ -191,7 +195,10 @@ fn to_value(value: &dyn ToSql) -> Result<Value, String> {
     let converted = CONVERTER.with(|converter| {
         let db = match converter.get() {
             Some(db) => db,
-            None => Connection::open_in_memory().map(|db| converter.get_or_init(|| db))?,
+            None => {
+                let db = Connection::open_in_memory()?;
+                converter.get_or_init(|| db)
+            }
         };
         let mut select = db.prepare_cached("SELECT ?1")?;
         select.query_row([value], |row| row.get_ref(0).map(value_of))
@@ -204,12 +211,16 @@ pub(crate) fn to_values(sql: &str, params: &impl Params) -> Result<Vec<Value>, S
     if let Some(named) = params.as_named() {
         return named.in_order(sql);
     }
-    if let Some(name) = misplaced_number(sql).filter(|_| is_first_warning(sql)) {
+
+    if let Some(name) = misplaced_number(sql)
+        && is_first_warning(sql)
+    {
         tracing::warn!(
             "SQLite numbers parameters in the order of their appearance, so {name} does not receive that value. Write \
              ?1 instead of $1, and so on, in: {sql:.200}"
         );
     }
+
     let mut values = Vec::new();
     params.for_each(&mut |value| values.push(to_value(value)));
     values.into_iter().collect()
@@ -218,13 +229,21 @@ pub(crate) fn to_values(sql: &str, params: &impl Params) -> Result<Vec<Value>, S
 /// Finds a parameter such as `$2` that is not the second one.
 fn misplaced_number(sql: &str) -> Option<&str> {
     // Most statements need no closer look.
-    let mut pairs = sql.as_bytes().windows(2);
-    pairs.find(|pair| b"$:@".contains(&pair[0]) && pair[1].is_ascii_digit())?;
-    let mut numbered = (1..).zip(tokens::parameters(sql));
+    let has_number = sql
+        .as_bytes()
+        .windows(2)
+        .any(|pair| b"$:@".contains(&pair[0]) && pair[1].is_ascii_digit());
+    if !has_number {
+        return None;
+    }
+
     let is_misplaced = |(place, name): &(usize, &str)| {
         !name.starts_with('?') && name[1..].parse().is_ok_and(|n: usize| n != *place)
     };
-    numbered.find(is_misplaced).map(|(_, name)| name)
+    (1..)
+        .zip(tokens::parameters(sql))
+        .find(is_misplaced)
+        .map(|(_, name)| name)
 }
 
 /// Limits the warnings to one for each statement, and to 100 statements.

@@ -59,6 +59,7 @@ impl Pool {
     ) -> Self {
         let mut wal = file.clone().into_os_string();
         wal.push("-wal");
+
         let state = State {
             idle: Vec::new(),
             running: 0,
@@ -86,7 +87,8 @@ impl Pool {
     /// Closes the idle connections. Reads that have a handle can still finish.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
-        (state.is_closed, state.paused_until) = (true, None);
+        state.is_closed = true;
+        state.paused_until = None;
         state.idle.clear();
         self.changed.notify_all();
     }
@@ -105,7 +107,10 @@ impl Pool {
     }
 
     pub(crate) fn take_damage(&self) -> Option<Damage> {
-        (self.damage.lock().unwrap_or_else(PoisonError::into_inner)).take()
+        self.damage
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
     }
 
     fn watch<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
@@ -120,18 +125,24 @@ impl Pool {
         while state.pause().is_some() || state.running - state.pinned >= MAX_READS {
             let timeout = state.pause().unwrap_or(Duration::MAX);
             state.waiting += 1;
-            let waited = self.changed.wait_timeout(state, timeout);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            (state, _) = self
+                .changed
+                .wait_timeout(state, timeout)
+                .unwrap_or_else(PoisonError::into_inner);
             state.waiting -= 1;
         }
+
         self.watch(self.begin(state, false).map_err(Error::from))
     }
 
     /// Begins a read transaction without waiting. Returns `None` during a pause, and if [`MAX_PINNED`] states are pinned.
     pub(crate) fn pin(self: &Arc<Self>) -> Option<Result<Lease, Error>> {
         let state = self.lock();
-        let may_begin = state.pause().is_none() && state.pinned < MAX_PINNED;
-        may_begin.then(|| self.watch(self.begin(state, true).map_err(Error::from)))
+        if state.pause().is_some() || state.pinned >= MAX_PINNED {
+            return None;
+        }
+
+        Some(self.watch(self.begin(state, true).map_err(Error::from)))
     }
 
     fn begin(
@@ -140,9 +151,12 @@ impl Pool {
         is_pinned: bool,
     ) -> rusqlite::Result<Lease> {
         state.running += 1;
-        state.pinned += usize::from(is_pinned);
+        if is_pinned {
+            state.pinned += 1;
+        }
         let idle = state.idle.pop();
         drop(state);
+
         let mut lease = Lease {
             pool: Arc::clone(self),
             db: None,
@@ -153,6 +167,7 @@ impl Pool {
             Some(idle) => idle,
             None => (self.open()?, -1),
         };
+
         db.prepare_cached("BEGIN")?.raw_execute()?;
         // A transaction sees the state at its first read.
         lease.schema_version = db
@@ -165,6 +180,7 @@ impl Pool {
     fn open(&self) -> rusqlite::Result<Connection> {
         let mut db = ffi::open(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         db.set_prepared_statement_cache_capacity(128);
+
         (self.setup)(&db)?;
         math::install(&db, math::ONLY_IN_READS)?;
         db.execute_batch("PRAGMA query_only = ON")?;
@@ -181,9 +197,11 @@ impl Pool {
     pub(crate) fn pause_reads(&self, time: Duration, extension: Duration) -> bool {
         let mut state = self.lock();
         state.paused_until = Some(Instant::now() + time);
-        let waited =
-            (self.changed).wait_timeout_while(state, time, |it| it.running > 0 && !it.is_closed);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let (mut state, _) = self
+            .changed
+            .wait_timeout_while(state, time, |state| state.running > 0 && !state.is_closed)
+            .unwrap_or_else(PoisonError::into_inner);
+
         if state.running == 0 {
             state.paused_until = Some(Instant::now() + extension);
         }
@@ -191,7 +209,8 @@ impl Pool {
     }
 
     pub(crate) fn resume_reads(&self) {
-        if self.lock().paused_until.take().is_some() {
+        let paused_until = self.lock().paused_until.take();
+        if paused_until.is_some() {
             self.changed.notify_all();
         }
     }
@@ -216,6 +235,7 @@ impl Lease {
         let (db, known) = self.db.as_mut().ok_or(rusqlite::Error::InvalidQuery)?;
         ffi::set_temporary_folder(&self.pool.temporary_folder);
         db.progress_handler(10_000, Some(is_cancelled))?;
+
         let run = || {
             if *known != self.schema_version {
                 // A statement that was cached for the old schema would report the old columns until it runs again.
@@ -237,17 +257,21 @@ impl Drop for Lease {
             db.prepare_cached("ROLLBACK").ok()?.raw_execute().ok()?;
             (!db.is_busy()).then_some((db, version))
         });
+
         let mut state = self.pool.lock();
         state.running -= 1;
-        state.pinned -= usize::from(self.is_pinned);
+        if self.is_pinned {
+            state.pinned -= 1;
+        }
         if !state.is_closed && state.idle.len() < MAX_IDLE_CONNECTIONS {
             state.idle.extend(db);
         }
-        match state.paused_until {
-            Some(_) => self.pool.changed.notify_all(),
-            // Each notification is a system call.
-            None if state.waiting == 0 => {}
-            None => self.pool.changed.notify_one(),
+
+        // Each notification is a system call, so none is sent unless a thread may be waiting.
+        if state.paused_until.is_some() {
+            self.pool.changed.notify_all();
+        } else if state.waiting > 0 {
+            self.pool.changed.notify_one();
         }
     }
 }

@@ -27,6 +27,7 @@ pub(crate) fn limit<T>(read: impl FnOnce() -> T) -> T {
             ALLOWED_BYTES.set(self.0);
         }
     }
+
     let _restore = Restore(ALLOWED_BYTES.replace(Some(0)));
     read()
 }
@@ -40,15 +41,16 @@ pub(crate) fn may_write(folder: &Path, bytes: u64) -> bool {
     let Some(allowed) = ALLOWED_BYTES.get() else {
         return true;
     };
+
     if bytes > allowed
         && raft_actor::free_bytes(folder)
             .is_some_and(|free| free < RESERVE_BYTES + CHECK_INTERVAL_BYTES)
     {
         return false;
     }
-    ALLOWED_BYTES.set(Some(
-        allowed.checked_sub(bytes).unwrap_or(CHECK_INTERVAL_BYTES),
-    ));
+
+    let remaining = allowed.checked_sub(bytes).unwrap_or(CHECK_INTERVAL_BYTES);
+    ALLOWED_BYTES.set(Some(remaining));
     true
 }
 

@@ -35,14 +35,15 @@ impl Reader {
     pub(crate) fn pin(pool: &Arc<Pool>) -> Self {
         let pinned = pool.pin();
         let query = QueryContext::current();
-        if let (None, Some(query)) = (&pinned, &query) {
+        if pinned.is_none()
+            && let Some(query) = &query
+        {
             query.request_retry();
         }
-        let pool = Arc::clone(pool);
-        let pinned = Mutex::new(pinned);
+
         Self(Arc::new(Inner {
-            pool,
-            pinned,
+            pool: Arc::clone(pool),
+            pinned: Mutex::new(pinned),
             query,
         }))
     }
@@ -58,14 +59,15 @@ impl Reader {
             query,
         } = &*self.0;
         let lock = || pinned.lock().unwrap_or_else(PoisonError::into_inner);
+
         let pinned = lock().take();
         let keeps_state = pinned.is_some() && query.is_some();
         let mut lease = pinned.unwrap_or_else(|| pool.lease())?;
+
         let query = query.clone();
-        let result = lease.run(
-            move || query.as_ref().is_some_and(QueryContext::is_cancelled),
-            read,
-        );
+        let is_cancelled = move || query.as_ref().is_some_and(QueryContext::is_cancelled);
+        let result = lease.run(is_cancelled, read);
+
         if keeps_state {
             *lock() = Some(Ok(lease));
         }

@@ -68,6 +68,7 @@ pub(crate) fn finish_change(db: &Connection, has_meta: bool) -> Result<(), Error
         let sql = format!("DROP {kind} IF EXISTS temp.{}", quote(&name));
         without_foreign_keys(db, || db.execute_batch(&sql))??;
     }
+
     let find = |sql| {
         db.query_row(sql, [], |row| row.get::<_, String>(0))
             .optional()
@@ -78,21 +79,21 @@ pub(crate) fn finish_change(db: &Connection, has_meta: bool) -> Result<(), Error
              with AS"
         )));
     }
+
     // The authorizer does not see the new name in `ALTER TABLE … RENAME TO`.
-    if find(RESERVED_PARENT)?
-        .or(find(FOREIGN_MIGRATIONS)?)
-        .is_some()
-        || !has_meta && has_table(db, "raft_meta")?
-    {
+    let has_reserved_parent = find(RESERVED_PARENT)?.is_some();
+    let has_foreign_migrations = find(FOREIGN_MIGRATIONS)?.is_some();
+    if has_reserved_parent || has_foreign_migrations || (!has_meta && has_table(db, "raft_meta")?) {
         return Err(Error::refuse(
             "raft_records, raft_meta and raft_migrations belong to raft-actor-sqlite",
         ));
     }
+
     check_no_automerge(db)?;
-    match guard::has_altered_table() {
-        true => check_expressions(db),
-        false => Ok(()),
+    if guard::has_altered_table() {
+        check_expressions(db)?;
     }
+    Ok(())
 }
 
 /// Refuses the setting `automerge` of FTS3 and FTS4. The merge runs during the commit, so its result depends on how a
@@ -101,13 +102,11 @@ pub(crate) fn check_no_automerge(db: &Connection) -> Result<(), Error> {
     let sql = "SELECT s.name FROM main.sqlite_schema v, main.sqlite_schema s
         WHERE v.rootpage = 0 AND v.sql LIKE '%USING%fts%' AND s.name = v.name || '_stat' AND s.sql LIKE '%value BLOB)'";
     for name in names(db, sql)? {
-        if db
-            .prepare(&format!(
-                "SELECT 1 FROM main.{} WHERE id = 2 AND value != 0",
-                quote(&name)
-            ))?
-            .exists([])?
-        {
+        let select = format!(
+            "SELECT 1 FROM main.{} WHERE id = 2 AND value != 0",
+            quote(&name)
+        );
+        if db.prepare(&select)?.exists([])? {
             return Err(Error::refuse(format!(
                 "{name}: `automerge` of FTS3 and FTS4 would differ between nodes. Set it to 0, and use `merge=X,Y` or FTS5"
             )));
@@ -162,6 +161,7 @@ pub(crate) fn count_orphans(db: &Connection) -> rusqlite::Result<Orphans> {
                 Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::Unknown) => 0,
                 count => count?,
             };
+
             if count > 0 {
                 orphans.count += count.cast_unsigned();
                 orphans.last_table = Some(name);

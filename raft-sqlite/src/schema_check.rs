@@ -21,9 +21,9 @@ const DATE_FUNCTIONS: [&str; 6] = [
 
 /// Logs the findings of a check. The check only advises, so its own failure is no error.
 pub(crate) fn warn<E: std::fmt::Display>(findings: Result<Vec<String>, E>) {
-    for finding in
-        findings.unwrap_or_else(|error| vec![format!("cannot check the schema: {error}")])
-    {
+    let findings =
+        findings.unwrap_or_else(|error| vec![format!("cannot check the schema: {error}")]);
+    for finding in findings {
         tracing::warn!("{finding}");
     }
 }
@@ -36,6 +36,7 @@ pub(crate) fn check(
 ) -> rusqlite::Result<Vec<String>> {
     let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     setup(&db)?;
+
     let mut findings = refused_writes(&db)?;
     if is_adopted {
         findings.extend(effects_of_foreign_keys(&db)?);
@@ -51,16 +52,17 @@ fn refused_writes(db: &Connection) -> rusqlite::Result<Vec<String>> {
     )?;
     for object in select.query_map([], |row| row.try_into())? {
         let (kind, name, sql): (String, String, String) = object?;
-        let found = forbidden_call(&sql);
-        findings.extend(found.map(|why| {
-            format!("writes that use the {kind} {name} will be refused, because {why}")
-        }));
+        if let Some(why) = forbidden_call(&sql) {
+            findings.push(format!(
+                "writes that use the {kind} {name} will be refused, because {why}"
+            ));
+        }
     }
+
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
-    for table in names(
-        db,
-        "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'",
-    )? {
+    let sql =
+        "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'";
+    for table in names(db, sql)? {
         if let Err(error) = prepare_writes(db, &table) {
             findings.push(format!(
                 "writes to the table {table} will be refused: {}",
@@ -68,6 +70,7 @@ fn refused_writes(db: &Connection) -> rusqlite::Result<Vec<String>> {
             ));
         }
     }
+
     Ok(findings)
 }
 
@@ -75,10 +78,14 @@ fn forbidden_call(sql: &str) -> Option<String> {
     // The token before each open parenthesis.
     let mut callers = Vec::<&str>::new();
     let mut previous = "";
+
     for (_, token) in tokens(sql) {
         let is_in_date = callers
             .last()
             .is_some_and(|name| is_one_of(name, &DATE_FUNCTIONS));
+        let is_time_zone = token.starts_with(['\'', '"'])
+            && is_one_of(token.trim_matches(['\'', '"']), &["localtime", "utc"]);
+
         match token {
             "(" if is_one_of(previous, &FORBIDDEN) => {
                 return Some(format!(
@@ -86,11 +93,10 @@ fn forbidden_call(sql: &str) -> Option<String> {
                 ));
             }
             "(" => callers.push(previous),
-            ")" => drop(callers.pop()),
-            _ if is_in_date
-                && is_one_of(token.trim_matches(['\'', '"']), &["localtime", "utc"])
-                && token.starts_with(['\'', '"']) =>
-            {
+            ")" => {
+                callers.pop();
+            }
+            _ if is_in_date && is_time_zone => {
                 return Some(format!(
                     "{token} depends on the time zone of each node. Remove it in a migration, store UTC, and use \
                      'localtime' in reads"
@@ -100,17 +106,19 @@ fn forbidden_call(sql: &str) -> Option<String> {
         }
         previous = token;
     }
+
     None
 }
 
 /// SQLite looks up foreign keys, triggers and functions only when it prepares a write.
 fn prepare_writes(db: &Connection, table: &str) -> rusqlite::Result<()> {
     let mut select = db.prepare("SELECT name FROM pragma_table_info(?1, 'main')")?;
-    let columns = select.query_map([table], |row| row.get::<_, String>(0))?;
-    let assignments = columns.map(|name| Ok(format!("{0} = {0}", quote(&name?))));
-    let assignments = assignments
+    let assignments = select
+        .query_map([table], |row| row.get::<_, String>(0))?
+        .map(|name| Ok(format!("{0} = {0}", quote(&name?))))
         .collect::<rusqlite::Result<Vec<_>>>()?
         .join(", ");
+
     let is_virtual = db
         .prepare("SELECT 1 FROM main.sqlite_schema WHERE name = ?1 AND rootpage = 0")?
         .exists([table])?;
@@ -133,7 +141,9 @@ fn explain(error: rusqlite::Error) -> String {
         .next()
         .unwrap_or_default()
         .trim_end_matches("()");
-    let advice = if let Some(advice) = math::advice(function).filter(|_| text.contains("function"))
+
+    let advice = if text.contains("function")
+        && let Some(advice) = math::advice(function)
     {
         advice
     } else if text.contains("foreign key mismatch") {
@@ -155,6 +165,7 @@ fn effects_of_foreign_keys(db: &Connection) -> rusqlite::Result<Vec<String>> {
         WHERE s.type = 'table' AND s.rootpage > 0 AND k.on_delete IN ('CASCADE', 'SET NULL', 'SET DEFAULT') ORDER BY 1"#;
     let parents = names(db, sql)?;
     let orphans = schema::count_orphans(db)?;
+
     let mut findings = Vec::new();
     if !parents.is_empty() {
         findings.push(format!(
@@ -164,6 +175,7 @@ fn effects_of_foreign_keys(db: &Connection) -> rusqlite::Result<Vec<String>> {
             parents.join(", ")
         ));
     }
+
     if let Some(table) = orphans.last_table {
         findings.push(format!(
             "{} rows violate a foreign key, for example in the table {table}. Foreign keys are always on, so writes \
@@ -171,5 +183,6 @@ fn effects_of_foreign_keys(db: &Connection) -> rusqlite::Result<Vec<String>> {
             orphans.count
         ));
     }
+
     Ok(findings)
 }

@@ -25,8 +25,10 @@ pub(crate) fn shrink(writer: &mut Connection, pool: &Pool) -> Result<(), Fatal> 
         (pool.setup)(&db).map(|()| db)
     };
     let original = || open(&pool.file, OpenFlags::SQLITE_OPEN_READ_ONLY);
+
     // The copy would hide damage.
     damage::check(&original()?)?;
+
     let original = original()?;
     let file = NamedTempFile::new_in(&pool.temporary_folder)?;
     let path = file.path().to_str().ok_or("its path is not UTF-8")?;
@@ -40,6 +42,7 @@ pub(crate) fn shrink(writer: &mut Connection, pool: &Pool) -> Result<(), Fatal> 
     {
         return Err("SQLite's compact copy differs from the database".into());
     }
+
     drop(original);
     copy::copy_pages(&small, writer, || Ok(()))
 }
@@ -57,12 +60,14 @@ fn restore_schema(db: &Connection, rows: &SchemaRows) -> rusqlite::Result<()> {
     if rows.iter().any(|(_, _, name, _)| name == "sqlite_sequence") {
         db.execute_batch("CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)")?;
     }
+
     db.execute_batch("UPDATE sqlite_schema SET rowid = -rowid")?;
     let update = "UPDATE sqlite_schema SET rowid = ?1, sql = ?4 WHERE type = ?2 AND name = ?3";
     for (rowid, kind, name, sql) in rows {
         db.prepare_cached(update)?
             .execute((rowid, kind, name, sql))?;
     }
+
     db.execute_batch("COMMIT")?;
     schema::reload(db)
 }

@@ -56,8 +56,9 @@ impl Statement {
     }
 
     fn begins_with(&self, verbs: &[&str]) -> bool {
-        let first = tokens(&self.sql).find(|(_, token)| *token != ";");
-        first.is_some_and(|(_, token)| is_one_of(token, verbs))
+        tokens(&self.sql)
+            .find(|(_, token)| *token != ";")
+            .is_some_and(|(_, token)| is_one_of(token, verbs))
     }
 
     /// Whether SQLite notices a new schema before this statement can succeed or fail. Such statements make up most of a
@@ -76,6 +77,7 @@ impl Statement {
     ) -> Result<T, Error> {
         self.check_params()?;
         check_text(&self.sql)?;
+
         let mut statement = db.prepare_cached(&self.sql)?;
         read(statement.query(params_from_iter(self.params.iter().map(params::as_param)))?)
     }
@@ -83,17 +85,19 @@ impl Statement {
     fn execute(&self, db: &Connection, response_bytes: &mut usize) -> Result<Executed, Error> {
         let changes_before = db.total_changes();
         let rows = self.query(db, |mut rows| {
-            let (columns, is_explain) =
-                (rows.as_ref()).map_or((0, 0), |it| (it.column_count(), it.is_explain()));
-            if is_explain != 0 {
+            let statement = rows.as_ref();
+            let columns = statement.map_or(0, |statement| statement.column_count());
+            if statement.is_some_and(|statement| statement.is_explain() != 0) {
                 return Err(Error::refuse(
                     "the result of EXPLAIN differs between nodes, so only a read may use it",
                 ));
             }
+
             let mut all = Vec::new();
             while let Some(row) = rows.next()? {
-                let values = (0..columns).map(|column| row.get_ref(column).map(params::value_of));
-                let values = values.collect::<Result<Vec<_>, _>>()?;
+                let values = (0..columns)
+                    .map(|column| row.get_ref(column).map(params::value_of))
+                    .collect::<Result<Vec<_>, _>>()?;
                 *response_bytes += values.iter().map(size_bytes).sum::<usize>();
                 if *response_bytes > MAX_RESPONSE_BYTES {
                     return Err(Error::refuse(
@@ -104,6 +108,7 @@ impl Statement {
             }
             Ok(all)
         })?;
+
         // After a statement that is not an INSERT, UPDATE or DELETE, `changes` still has the count of an earlier
         // statement.
         let changes = if db.total_changes() == changes_before {
@@ -111,10 +116,9 @@ impl Statement {
         } else {
             db.changes()
         };
-        let last_insert_rowid = db.last_insert_rowid();
         Ok(Executed {
             changes,
-            last_insert_rowid,
+            last_insert_rowid: db.last_insert_rowid(),
             rows,
             sql: String::new(),
         })
@@ -144,12 +148,12 @@ pub(crate) fn bypass_cache_after_schema_change(statements: &mut [Statement]) -> 
 
 /// Refuses SQL that contains a NUL character. SQLite would silently ignore everything after that character.
 pub(crate) fn check_text(sql: &str) -> Result<(), Error> {
-    match sql.contains('\0') {
-        true => Err(Error::refuse(
+    if sql.contains('\0') {
+        return Err(Error::refuse(
             "the SQL contains a NUL character: pass such text as a parameter",
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 fn size_bytes(value: &Value) -> usize {
@@ -166,20 +170,23 @@ pub(crate) fn execute_all(
     statements: &[Statement],
 ) -> Result<Vec<Executed>, Error> {
     let mut response_bytes = 0;
-    let execute = |(number, statement): (usize, &Statement)| {
-        let executed = statement.execute(db, &mut response_bytes);
-        let executed = executed.map_err(|error| match statements.len() {
-            1 => error,
-            _ => error.at(&format!("statement {number}")),
-        })?;
-        match statement.expected_changes {
-            Some(expected) if expected != executed.changes => {
-                Err(Error::conflict(number, executed.changes, expected))
-            }
-            _ => Ok(executed),
+    let mut results = Vec::new();
+    for (number, statement) in (1..).zip(statements) {
+        let executed = match statement.execute(db, &mut response_bytes) {
+            Ok(executed) => executed,
+            Err(error) if statements.len() == 1 => return Err(error),
+            Err(error) => return Err(error.at(&format!("statement {number}"))),
+        };
+
+        if let Some(expected) = statement.expected_changes
+            && expected != executed.changes
+        {
+            return Err(Error::conflict(number, executed.changes, expected));
         }
-    };
-    (1..).zip(statements).map(execute).collect()
+        results.push(executed);
+    }
+
+    Ok(results)
 }
 
 /// The result of one statement.
@@ -199,8 +206,9 @@ pub struct Executed {
 
 impl PartialEq for Executed {
     fn eq(&self, other: &Self) -> bool {
-        (self.changes, self.last_insert_rowid, &self.rows)
-            == (other.changes, other.last_insert_rowid, &other.rows)
+        self.changes == other.changes
+            && self.last_insert_rowid == other.last_insert_rowid
+            && self.rows == other.rows
     }
 }
 
@@ -214,18 +222,19 @@ impl Executed {
         if self.rows.is_empty() {
             return Ok(Vec::new());
         }
+
         let statement = db.prepare(&self.sql)?;
         #[allow(
             clippy::useless_conversion,
             reason = "older versions of rusqlite return a `Vec`"
         )]
-        let columns = Vec::from_iter(
-            statement
-                .column_names()
-                .into_iter()
-                .map(|name| format!("? AS {}", schema::quote(name))),
-        );
+        let columns: Vec<_> = statement
+            .column_names()
+            .into_iter()
+            .map(|name| format!("? AS {}", schema::quote(name)))
+            .collect();
         let mut select = db.prepare(&format!("SELECT {}", columns.join(", ")))?;
+
         let rows = self.rows.iter().map(|row| {
             select.query_row(
                 params_from_iter(row.iter().map(params::as_param)),

@@ -14,8 +14,8 @@ const BYTE_ORDER_MARK: &str = "\u{feff}";
 /// tokens.
 pub(crate) fn tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_space = |token: &str| token.trim_ascii().is_empty() || token == BYTE_ORDER_MARK;
-    all_tokens(sql)
-        .filter(move |(_, it)| !(is_space(it) || it.starts_with("--") || it.starts_with("/*")))
+    let is_comment = |token: &str| token.starts_with("--") || token.starts_with("/*");
+    all_tokens(sql).filter(move |(_, token)| !is_space(token) && !is_comment(token))
 }
 
 fn all_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
@@ -23,14 +23,18 @@ fn all_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
     std::iter::from_fn(move || {
         let rest = &sql[offset..];
         let first = rest.chars().next()?;
+
         let through = |skip: usize, end: &str| {
-            let found = rest[skip..].find(end);
-            found.map_or(rest.len(), |at| skip + at + end.len())
+            rest[skip..]
+                .find(end)
+                .map_or(rest.len(), |at| skip + at + end.len())
         };
         let run = |skip: usize, continues: fn(char) -> bool| {
-            let found = rest[skip..].find(|c| !continues(c));
-            found.map_or(rest.len(), |at| skip + at)
+            rest[skip..]
+                .find(|c| !continues(c))
+                .map_or(rest.len(), |at| skip + at)
         };
+
         let len = match first {
             '-' if rest.starts_with("--") => through(2, "\n"),
             '/' if rest.starts_with("/*") => through(2, "*/"),
@@ -42,20 +46,24 @@ fn all_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
             _ if is_word_char(first) => run(0, is_word_char),
             _ => 1,
         };
+
+        let start = offset;
         offset += len;
-        Some((offset - len, &rest[..len]))
+        Some((start, &rest[..len]))
     })
 }
 
 /// Fails if a comment hides the following lines, because SQLite ends a comment only at a line feed.
 pub(crate) fn check_line_ends(sql: &str) -> Result<(), &'static str> {
-    match all_tokens(sql).any(|(_, it)| it.starts_with("--") && it.trim_end().contains('\r')) {
-        true => Err(
+    let hides_lines = all_tokens(sql)
+        .any(|(_, token)| token.starts_with("--") && token.trim_end().contains('\r'));
+    if hides_lines {
+        return Err(
             "a line ends with only a carriage return, so its `--` comment includes the next lines. Convert the \
-                     line endings to LF or CRLF",
-        ),
-        false => Ok(()),
+             line endings to LF or CRLF",
+        );
     }
+    Ok(())
 }
 
 pub(crate) fn unquoted(token: &str) -> &str {
@@ -64,20 +72,23 @@ pub(crate) fn unquoted(token: &str) -> &str {
 
 /// Returns the text between semicolons, as its range and its tokens. A trigger has several such parts.
 pub(crate) fn parts(sql: &str) -> Vec<(Range<usize>, Vec<&str>)> {
-    let all = Vec::from_iter(tokens(sql));
-    let parts = all.split(|(_, token)| *token == ";").filter_map(|part| {
-        let ((start, _), (offset, last)) = (part.first()?, part.last()?);
-        let tokens = part.iter().map(|(_, token)| *token).collect();
-        Some((*start..offset + last.len(), tokens))
-    });
-    parts.collect()
+    let all: Vec<_> = tokens(sql).collect();
+    all.split(|(_, token)| *token == ";")
+        .filter_map(|part| {
+            let (start, _) = part.first()?;
+            let (offset, last) = part.last()?;
+            let tokens = part.iter().map(|(_, token)| *token).collect();
+            Some((*start..offset + last.len(), tokens))
+        })
+        .collect()
 }
 
 /// Returns the parameters of a statement, each in the place where it first appears.
 pub(crate) fn parameters(sql: &str) -> Vec<&str> {
     let mut seen = std::collections::HashSet::new();
-    let all = tokens(sql).map(|(_, token)| token);
-    all.filter(|token| token.starts_with(['?', ':', '@', '$']))
+    tokens(sql)
+        .map(|(_, token)| token)
+        .filter(|token| token.starts_with(['?', ':', '@', '$']))
         .filter(|token| *token == "?" || seen.insert(*token))
         .collect()
 }
@@ -95,9 +106,11 @@ mod tests {
         let sql = "SELECT :a, ':b''s :c' AS \":d\", @é AS [:e], $f_1 AS `:g`, -- :h\n :a AS x$y, /* :i */ ? /* :j";
         let db = rusqlite::Connection::open_in_memory().unwrap();
         let statement = db.prepare(sql).unwrap();
-        let names =
-            (1..=statement.parameter_count()).map(|n| statement.parameter_name(n).unwrap_or("?"));
-        assert_eq!(parameters(sql), Vec::from_iter(names));
+
+        let names: Vec<_> = (1..=statement.parameter_count())
+            .map(|n| statement.parameter_name(n).unwrap_or("?"))
+            .collect();
+        assert_eq!(parameters(sql), names);
         assert_eq!(parameters(sql), [":a", "@é", "$f_1", "?"]);
     }
 }

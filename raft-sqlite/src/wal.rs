@@ -50,7 +50,8 @@ thread_local! {
 /// Receives the number of pages in the WAL after each commit of a writer.
 pub(crate) fn on_commit(pages: u64) {
     if let Some(shared) = WRITING.with_borrow(Weak::upgrade) {
-        let (wal, bytes) = (&mut shared.lock().wal, pages * shared.page_bytes);
+        let wal = &mut shared.lock().wal;
+        let bytes = pages * shared.page_bytes;
         if bytes <= wal.bytes {
             *wal = Progress::default();
         }
@@ -109,10 +110,11 @@ impl Shared {
         is_done: impl Fn(&State) -> bool,
     ) -> MutexGuard<'_, State> {
         let must_wait = |state: &mut State| !state.is_closed && !is_done(state);
-        let waited = self
+        let (state, _) = self
             .changed
-            .wait_timeout_while(self.lock(), timeout, must_wait);
-        waited.unwrap_or_else(PoisonError::into_inner).0
+            .wait_timeout_while(self.lock(), timeout, must_wait)
+            .unwrap_or_else(PoisonError::into_inner);
+        state
     }
 }
 
@@ -128,13 +130,15 @@ impl WalCopier {
     /// state machine is blocked.
     pub(crate) fn before_transaction(&self) -> Result<(), Fatal> {
         WRITING.set(Arc::downgrade(&self.shared));
+
         let has_room = |it: &State| it.max_bytes.is_none_or(|max| it.wal.bytes < max);
         let mut state = self.shared.wait_until(Duration::MAX, has_room);
         state.is_writing = true;
-        state
-            .error
-            .clone()
-            .map_or(Ok(()), |error| Err(error.into()))
+
+        match state.error.clone() {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn after_transaction(&self) {
@@ -149,7 +153,10 @@ impl WalCopier {
     pub(crate) fn stop(&mut self, writer: &Connection) {
         self.shared.lock().is_closed = true;
         self.shared.changed.notify_all();
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+
         let has_failed = self.shared.lock().error.is_some();
         let _ = writer.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, has_failed);
     }
@@ -169,18 +176,21 @@ impl Worker {
         db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
         let page_bytes: u32 = db.pragma_query_value(None, "page_size", |row| row.get(0))?;
         db.busy_timeout(Duration::ZERO)?;
+
         let shared = Arc::new(Shared {
             page_bytes: page_bytes.into(),
             ..Shared::default()
         });
         WRITING.set(Arc::downgrade(&shared));
         ffi::report_commits(writer);
+
         // Closing a file releases the process's locks on it, but SQLite does not lock the WAL.
         let wal_file = File::options().write(true).open(&pool.wal)?;
         // If a sync has failed in an earlier process, a part of the WAL may exist only in the page cache.
         if wal_file.metadata()?.len() > 0 && checkpoint(&db, "TRUNCATE")? {
             wal_file.sync_all()?;
         }
+
         Ok(Self {
             db,
             wal_file,
@@ -191,9 +201,13 @@ impl Worker {
 
     fn spawn(self) -> Result<WalCopier, Fatal> {
         let shared = Arc::clone(&self.shared);
-        let thread = std::thread::Builder::new().name("raft-sqlite-wal".to_owned());
-        let thread = Some(thread.spawn(move || self.run())?);
-        Ok(WalCopier { shared, thread })
+        let thread = std::thread::Builder::new()
+            .name("raft-sqlite-wal".to_owned())
+            .spawn(move || self.run())?;
+        Ok(WalCopier {
+            shared,
+            thread: Some(thread),
+        })
     }
 
     fn run(self) {
@@ -205,22 +219,27 @@ impl Worker {
             if state.is_closed || state.error.is_some() {
                 return;
             }
+
             let needs_sync = state.wal.needs_sync();
             let wal = &mut state.wal;
-            let must_copy = wal.bytes > COPY_BYTES.max(wal.copied_bytes)
-                && (wal.bytes >= wal.retry_at_bytes || !needs_sync)
-                && Arc::strong_count(&self.pool.pins) == 1;
+            let needs_copy = wal.bytes > COPY_BYTES.max(wal.copied_bytes);
+            let may_retry = wal.bytes >= wal.retry_at_bytes || !needs_sync;
+            let must_copy = needs_copy && may_retry && Arc::strong_count(&self.pool.pins) == 1;
             if !must_copy && !needs_sync {
                 continue;
             }
+
             wal.synced_bytes = wal.bytes;
             state.max_bytes = Some(wal.bytes + COPY_BYTES / 2);
             drop(state);
-            let result = match must_copy {
-                true => self.catch_up().map_err(Fatal::from),
-                false => self.wal_file.sync_data().map_err(Fatal::from),
+
+            let result = if must_copy {
+                self.catch_up().map_err(Fatal::from)
+            } else {
+                self.wal_file.sync_data().map_err(Fatal::from)
             };
             self.pool.resume_reads();
+
             let mut state = self.shared.lock();
             state.max_bytes = None;
             state.error = result
@@ -234,21 +253,29 @@ impl Worker {
     fn catch_up(&self) -> rusqlite::Result<()> {
         let wal = self.shared.lock().wal;
         let (pause_at_bytes, pause) = wal.next_read_pause.unwrap_or(FIRST_READ_PAUSE);
+
         let mut growth = (wal.bytes / 2).max(MIN_GROWTH_BYTES);
         let mut has_copied = self.copy(growth)?;
         if wal.bytes > pause_at_bytes {
             self.limit_writer(None);
             has_copied = self.pool.pause_reads(pause, MAX_READ_PAUSE);
         }
+
         while has_copied && growth >= MIN_GROWTH_BYTES {
             let now = self.shared.lock().wal;
             growth = (growth / 2).min(now.bytes - now.copied_bytes);
-            has_copied = now.bytes < wal.bytes || self.copy(growth)?;
+            let has_restarted = now.bytes < wal.bytes;
+            if !has_restarted {
+                has_copied = self.copy(growth)?;
+            }
         }
+
         if wal.bytes > pause_at_bytes && !has_copied && !self.pool.is_closed() {
             let wal = &mut self.shared.lock().wal;
-            let next = (wal.bytes + wal.bytes / 2, (2 * pause).min(MAX_READ_PAUSE));
-            if wal.next_read_pause.replace(next).is_some() {
+            let has_failed_before = wal.next_read_pause.is_some();
+            wal.next_read_pause =
+                Some((wal.bytes + wal.bytes / 2, (2 * pause).min(MAX_READ_PAUSE)));
+            if has_failed_before {
                 tracing::warn!(
                     bytes = wal.bytes,
                     "the database's WAL keeps growing because of a long read: end or split that read"
@@ -266,13 +293,14 @@ impl Worker {
         } else {
             self.limit_writer(Some(0));
             // No pass can be the last one before the running transaction ends, so a timeout would not help.
-            bytes = self
+            let state = self
                 .shared
-                .wait_until(Duration::MAX, |it| !it.is_writing)
-                .wal
-                .bytes;
+                .wait_until(Duration::MAX, |state| !state.is_writing);
+            bytes = state.wal.bytes;
         }
+
         let has_copied = checkpoint(&self.db, "PASSIVE")?;
+
         let wal = &mut self.shared.lock().wal;
         if has_copied {
             wal.copied_bytes = wal.bytes.min(bytes);

@@ -98,10 +98,12 @@ impl Writer {
         db.execute_batch(SETUP)?;
         // This protects the schema and the internal tables of virtual tables.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+
         functions::install(&db)?;
         let risks = Risks::run_setup(&mut db, setup)?;
         let math = (math::missing(&db, math::EXACT)?, false);
         guard::install(&mut db)?;
+
         let clock = Clock::load(&db)?;
         let mut writer = Self {
             db,
@@ -115,6 +117,7 @@ impl Writer {
         if !schema::has_table(&writer.db, "raft_records")? {
             writer.initialise(initial_schema)?;
         }
+
         schema::reload(&writer.db)?;
         writer.may_defer_keys = schema::may_defer_keys(&writer.db)?;
         writer.risks.check_samples(&writer.db);
@@ -129,6 +132,7 @@ impl Writer {
         self.db.execute_batch(
             "CREATE TABLE raft_records (key INTEGER PRIMARY KEY, value BLOB NOT NULL)",
         )?;
+
         let create = |db: &Connection, _| migration::run_script(db, initial_schema);
         match self.run(Context::default(), None, None, Access::Migration, create)? {
             Outcome::Applied(()) => Ok(self.db.execute_batch("COMMIT")?),
@@ -140,17 +144,22 @@ impl Writer {
 
     /// Registers or removes the math functions, between two commands.
     pub(crate) fn set_math(&mut self, is_wanted: bool) -> Result<(), Fatal> {
-        if self.math.1 != is_wanted {
-            for function in &self.math.0 {
-                match is_wanted {
-                    true => function.register(&self.db)?,
-                    false => function.remove(&self.db)?,
-                }
-            }
-            // SQLite looks up the functions of indexes and generated columns when it reads the schema.
-            schema::reload(&self.db)?;
-            self.math.1 = is_wanted;
+        let (functions, is_registered) = &mut self.math;
+        if *is_registered == is_wanted {
+            return Ok(());
         }
+
+        for function in functions {
+            if is_wanted {
+                function.register(&self.db)?;
+            } else {
+                function.remove(&self.db)?;
+            }
+        }
+
+        // SQLite looks up the functions of indexes and generated columns when it reads the schema.
+        schema::reload(&self.db)?;
+        *is_registered = is_wanted;
         Ok(())
     }
 
@@ -169,6 +178,7 @@ impl Writer {
             self.db.pragma_update(None, "synchronous", level)?;
             self.syncs = sync;
         }
+
         // SQLite does not wait for a lock if a transaction has read before it writes.
         own!(self.db, "BEGIN IMMEDIATE")?.raw_execute()?;
         Ok(())
@@ -221,13 +231,15 @@ impl Writer {
     ) -> Result<Outcome<T>, Fatal> {
         let db = &self.db;
         let old_clock = self.clock;
-        let stamp = stamp.filter(|_| unix_time_ms.is_none() || old_clock.secret.is_none());
-        let clock = stamp.map_or(old_clock, |stamp| {
-            old_clock.corrected(stamp, at.log_time_ms)
-        });
+        let uses_stamp = unix_time_ms.is_none() || old_clock.secret.is_none();
+        let clock = match stamp {
+            Some(stamp) if uses_stamp => old_clock.corrected(stamp, at.log_time_ms),
+            _ => old_clock,
+        };
         at.unix_time_ms = unix_time_ms
             .or(stamp.map(|stamp| stamp.unix_time_ms))
             .unwrap_or_else(|| clock.unix_time_ms(at.log_time_ms));
+
         own!(db, "SAVEPOINT raft_command")?.raw_execute()?;
         if clock != old_clock {
             clock.store(db)?;
@@ -235,6 +247,7 @@ impl Writer {
         // This sets `changes()` to 0, and loads the schema if a rollback has discarded it.
         own!(db, "DELETE FROM main.raft_records WHERE 0")?.raw_execute()?;
         ffi::clear_last_insert_rowid(db);
+
         let inputs = Inputs {
             access,
             unix_time_ms: at.unix_time_ms,
@@ -243,27 +256,32 @@ impl Writer {
         let run = || {
             run_guarded(db, inputs, || {
                 let value = code(db, at)?;
-                guard::trusted(|| release(db, clock.secret.is_some())).map(|()| value)
+                guard::trusted(|| release(db, clock.secret.is_some()))?;
+                Ok(value)
             })
         };
         let (result, effects) = match access {
             Access::Command => run()?,
             Access::Migration => schema::without_foreign_keys(db, run)??,
         };
+
         let outcome = match result {
             Ok(value) => {
                 self.clock = clock;
                 Outcome::Applied(value)
             }
-            Err(refusal) => Outcome::Refused {
-                refusal,
+            Err(refusal) => {
                 // A virtual table can keep a changed setting until the transaction ends, so a change of the schema
                 // requires a restart of the transaction. If the undo fails because of the disk, that restart fails too.
-                lost_transaction: effects.lost_transaction
-                    || effects.may_have_changed_schema
-                    || undo(db).is_err(),
-            },
+                let needs_restart = effects.lost_transaction || effects.may_have_changed_schema;
+                let lost_transaction = needs_restart || undo(db).is_err();
+                Outcome::Refused {
+                    refusal,
+                    lost_transaction,
+                }
+            }
         };
+
         if effects.may_have_changed_schema
             || clock.secret != old_clock.secret
             || access == Access::Migration
@@ -282,15 +300,20 @@ impl Writer {
                 }
                 reloaded => reloaded?,
             }
-            self.may_defer_keys |= schema::may_defer_keys(db)?;
+
+            if schema::may_defer_keys(db)? {
+                self.may_defer_keys = true;
+            }
             self.may_have_new_schema = true;
         }
+
         if self.may_defer_keys || effects.may_have_changed_schema {
             // A command that repairs an old violation of a foreign key can make SQLite's count of violations negative,
             // and the commit would fail. Preparing this statement resets the count. Running it would expire all other
             // statements.
             db.prepare("PRAGMA defer_foreign_keys = OFF")?;
         }
+
         Ok(outcome)
     }
 
@@ -303,21 +326,24 @@ impl Writer {
         let db = &self.db;
         let changes = self.db.total_changes();
         let (result, effects) = run_guarded(db, Inputs::default(), || code(db))?;
+
         let lost_transaction = effects.lost_transaction
             || effects.may_have_changed_schema
             || db.total_changes() != changes;
-        let result = if lost_transaction {
-            Err(Error::refuse("it must not write"))
-        } else {
-            result
-        };
-        Ok(result.map_or_else(
-            |refusal| Outcome::Refused {
+        if lost_transaction {
+            return Ok(Outcome::Refused {
+                refusal: Error::refuse("it must not write"),
+                lost_transaction,
+            });
+        }
+
+        match result {
+            Ok(value) => Ok(Outcome::Applied(value)),
+            Err(refusal) => Ok(Outcome::Refused {
                 refusal,
                 lost_transaction,
-            },
-            Outcome::Applied,
-        ))
+            }),
+        }
     }
 }
 
@@ -344,6 +370,7 @@ fn release(db: &Connection, has_meta: bool) -> Result<(), Error> {
         return Err(refusal
             .with_detail("a deferred FOREIGN KEY constraint failed at the end of the command"));
     }
+
     // A new savepoint makes virtual tables write their buffers, which a reload of the schema would lose.
     own!(db, "SAVEPOINT raft_flush")?.raw_execute()?;
     if guard::may_have_changed_schema() {
@@ -355,7 +382,8 @@ fn release(db: &Connection, has_meta: bool) -> Result<(), Error> {
 
 fn undo(db: &Connection) -> rusqlite::Result<()> {
     own!(db, "ROLLBACK TO raft_command")?.raw_execute()?;
-    own!(db, "RELEASE raft_command")?.raw_execute().map(drop)
+    own!(db, "RELEASE raft_command")?.raw_execute()?;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -368,6 +396,7 @@ mod tests {
         const FULL: u8 = 2;
         let folder = tempfile::tempdir().unwrap();
         let mut writer = Writer::open(&folder.path().join("db"), |_| Ok(()), "").unwrap();
+
         let levels = [true, false, true, true, false].map(|sync| {
             writer.begin(sync).unwrap();
             let level = writer

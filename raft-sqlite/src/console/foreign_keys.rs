@@ -37,7 +37,7 @@ pub(super) fn needs_check(script: &Script) -> bool {
             .iter()
             .any(|sql| first_words(sql)[0] == verb)
     };
-    script.turns_keys_off || has("DROP") && (has("CREATE") || has("ALTER"))
+    script.turns_keys_off || (has("DROP") && (has("CREATE") || has("ALTER")))
 }
 
 /// If the script turns foreign keys off, refuses any statement that can run their actions. Otherwise, refuses only the
@@ -46,8 +46,9 @@ pub(super) fn check(live: &Connection, setup: Setup, script: &Script) -> Result<
     let mut copy = SchemaCopy::new(live, setup)?;
     let mut drops = Vec::new();
     for (number, sql) in (1..).zip(&script.statements) {
-        let found = copy.follow(sql, script.turns_keys_off);
-        let found = found.map_err(|error| error.at(&format!("statement {number}")))?;
+        let found = copy
+            .follow(sql, script.turns_keys_off)
+            .map_err(|error| error.at(&format!("statement {number}")))?;
         let Some(Action {
             child,
             dropped_names,
@@ -55,6 +56,7 @@ pub(super) fn check(live: &Connection, setup: Setup, script: &Script) -> Result<
         else {
             continue;
         };
+
         let effect = format!(
             "statement {number} can delete or change rows of {child} through a foreign key. {ADVICE}"
         );
@@ -65,6 +67,7 @@ pub(super) fn check(live: &Connection, setup: Setup, script: &Script) -> Result<
         }
         drops.push((dropped_names, effect));
     }
+
     for (names, effect) in drops {
         for name in names {
             if copy.table_id(&name)?.is_some() {
@@ -74,6 +77,7 @@ pub(super) fn check(live: &Connection, setup: Setup, script: &Script) -> Result<
             }
         }
     }
+
     Ok(())
 }
 
@@ -113,14 +117,17 @@ impl SchemaCopy {
         let mut db = Connection::open_in_memory()?;
         setup(&db)?;
         db.execute_batch(INTERNAL_TABLES)?;
+
         for sql in schema::names(live, SCHEMA)? {
             // Internal tables exist already. If anything else is missing, a statement that uses it is refused. Only a
             // missing foreign key would go unnoticed.
-            let has_key =
-                || crate::tokens::tokens(&sql).any(|(_, it)| is_one_of(it, &["REFERENCES"]));
-            db.execute_batch(&sql)
-                .or_else(|error| if has_key() { Err(error) } else { Ok(()) })?;
+            if let Err(error) = db.execute_batch(&sql)
+                && crate::tokens::tokens(&sql).any(|(_, token)| is_one_of(token, &["REFERENCES"]))
+            {
+                return Err(error);
+            }
         }
+
         let requests = Arc::<Mutex<Requests>>::default();
         let shared = Arc::clone(&requests);
         db.authorizer(Some(move |request: AuthContext<'_>| {
@@ -140,6 +147,7 @@ impl SchemaCopy {
             }
             authorize_read(request)
         }))?;
+
         Ok(Self {
             db,
             requests,
@@ -161,6 +169,7 @@ impl SchemaCopy {
             "INSERT" | "REPLACE" | "UPDATE" | "DELETE" | "WITH" if checks_rows => false,
             _ => return Ok(None),
         };
+
         let prepare = || {
             *lock(&self.requests) = Requests::default();
             self.db
@@ -170,33 +179,32 @@ impl SchemaCopy {
         let plain = schema::without_foreign_keys(&self.db, prepare)??;
         // For example, a dump fills a table before it creates the table that its rows refer to.
         let with_keys = prepare().map_err(|error| Error::refuse(format!("{error}. {ADVICE}")))?;
+
         let count =
             |all: &Requests, table: &String| all.writes.iter().filter(|it| *it == table).count();
         let child = with_keys.writes.iter().find(|table| {
-            Some(*table) != plain.dropped.as_ref()
-                && count(&with_keys, table) > count(&plain, table)
+            let is_dropped = plain.dropped.as_ref() == Some(*table);
+            !is_dropped && count(&with_keys, table) > count(&plain, table)
         });
+
         let mut dropped_names = Vec::new();
         if let Some(name) = plain.dropped {
-            dropped_names = self
-                .former_names
-                .get(&self.table_id(&name)?)
-                .cloned()
-                .unwrap_or_default();
+            let id = self.table_id(&name)?;
+            dropped_names = self.former_names.get(&id).cloned().unwrap_or_default();
             dropped_names.push(name);
         } else if let Some(name) = plain.altered {
-            self.former_names
-                .entry(self.table_id(&name)?)
-                .or_default()
-                .push(name);
+            let id = self.table_id(&name)?;
+            self.former_names.entry(id).or_default().push(name);
         }
+
         if changes_schema {
-            let kind = words[1..].iter().find(|it| !it.starts_with("TEMP"));
-            lock(&self.requests).skips_queries =
-                words[0] == "CREATE" && kind.is_some_and(|it| it == "TABLE");
+            let kind = words[1..].iter().find(|word| !word.starts_with("TEMP"));
+            let creates_table = words[0] == "CREATE" && kind.is_some_and(|kind| kind == "TABLE");
+            lock(&self.requests).skips_queries = creates_table;
             self.db.execute_batch(sql)?;
             lock(&self.requests).skips_queries = false;
         }
+
         Ok(child.cloned().map(|child| Action {
             child,
             dropped_names,
@@ -216,6 +224,7 @@ mod tests {
             .unwrap();
         let schema = "CREATE TABLE p (id PRIMARY KEY); CREATE TABLE c (v REFERENCES p ON DELETE CASCADE CHECK (own(v)))";
         live.execute_batch(schema).unwrap();
+
         let script = Script::parse("PRAGMA foreign_keys = OFF; DELETE FROM p");
         let error = check(&live, |_| Ok(()), &script).unwrap_err();
         assert!(error.to_string().contains("no such function"), "{error}");

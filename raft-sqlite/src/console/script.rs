@@ -28,7 +28,7 @@ impl Script {
         let mut script = Self::default();
         for sql in split(text) {
             let words = first_words(sql);
-            let words = Vec::from_iter(words.iter().map(String::as_str));
+            let words: Vec<_> = words.iter().map(String::as_str).collect();
             if let Some(turns_off) = turns_keys_off(&words) {
                 script.turns_keys_off |= turns_off;
             } else if let Some(boundary) = boundary(&words) {
@@ -44,7 +44,8 @@ impl Script {
     fn ends_in_savepoint(&self) -> bool {
         let mut open = Vec::new();
         let mut is_undone = false;
-        for words in self.statements.iter().map(|sql| first_words(sql)) {
+        for sql in &self.statements {
+            let words = first_words(sql);
             let named = open.iter().rposition(|name| Some(name) == words.last());
             is_undone = words[0] == "ROLLBACK" && named == Some(0);
             match (words[0].as_str(), named) {
@@ -54,13 +55,19 @@ impl Script {
                 _ => {}
             }
         }
+
         !open.is_empty() && !is_undone
     }
 
     /// Refuses a script that is not exactly one transaction.
     pub(super) fn check_transaction(&self) -> Result<(), Error> {
         let count = self.statements.len();
-        Err(Error::refuse(match self.boundaries[..] {
+        let has_rollback = self
+            .boundaries
+            .iter()
+            .any(|(boundary, _)| *boundary == Boundary::Rollback);
+
+        let reason = match self.boundaries[..] {
             _ if count == 0 => "the text contains no statement that reads or changes data",
             [] if self.ends_in_savepoint() => {
                 "the script has a SAVEPOINT but no RELEASE: check that the file is complete"
@@ -70,21 +77,24 @@ impl Script {
             [(Boundary::Begin, _)] => {
                 "the script has a BEGIN but no COMMIT: check that the file is complete"
             }
-            _ if self.boundaries.iter().any(|it| it.0 == Boundary::Rollback) => {
+            _ if has_rollback => {
                 "the script has a ROLLBACK, but a write is always committed. For a trial, write `SAVEPOINT trial` instead \
                  of BEGIN, and `ROLLBACK TO trial` instead of ROLLBACK"
             }
             _ => {
                 "a script runs as one transaction, so BEGIN can only be its first statement, and COMMIT its last"
             }
-        }))
+        };
+        Err(Error::refuse(reason))
     }
 }
 
 /// Returns the first tokens of a statement, in upper case and without quotes.
 pub(super) fn first_words(sql: &str) -> Vec<String> {
-    let word = |(_, token)| crate::tokens::unquoted(token).to_ascii_uppercase();
-    tokens(sql).take(8).map(word).collect()
+    tokens(sql)
+        .take(8)
+        .map(|(_, token)| crate::tokens::unquoted(token).to_ascii_uppercase())
+        .collect()
 }
 
 /// Returns `None` unless the statement is `PRAGMA foreign_keys`.
@@ -94,6 +104,7 @@ fn turns_keys_off(words: &[&str]) -> Option<bool> {
     else {
         return None;
     };
+
     match rest {
         [] => Some(false),
         ["=", value] | ["(", value, ")"] => Some(!["ON", "1", "TRUE", "YES"].contains(value)),
@@ -120,9 +131,11 @@ fn split(script: &str) -> Vec<&str> {
     let mut end = 0;
     let mut is_in_trigger = false;
     let mut previous = "";
+
     for (offset, token) in tokens(script) {
         if token != ";" {
-            (start, end) = (start.or(Some(offset)), offset + token.len());
+            start = start.or(Some(offset));
+            end = offset + token.len();
         } else if let Some(first) = start
             && (!is_in_trigger || is_one_of(previous, &["END"]))
         {
@@ -134,8 +147,11 @@ fn split(script: &str) -> Vec<&str> {
         }
         previous = token;
     }
+
     // The last statement needs no semicolon. If it is incomplete, SQLite says what is wrong.
-    statements.extend(start.map(|first| &script[first..end]));
+    if let Some(first) = start {
+        statements.push(&script[first..end]);
+    }
     statements
 }
 

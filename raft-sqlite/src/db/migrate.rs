@@ -33,6 +33,7 @@ impl<A: Application> Db<A> {
     /// to call this again.
     pub async fn migrate(&self, migrations: &[Migration]) -> Result<usize, Error> {
         let result = self.try_migrate(migrations).await;
+
         // The switch may be waiting for these migrations.
         if let Err(refusal @ Error::Refused { .. }) = &result
             && (!self.is_on_all_nodes().await || refusal.to_string().contains(math::NEEDS_UPGRADE))
@@ -42,12 +43,13 @@ impl<A: Application> Db<A> {
             for _ in 0..SWITCH_CHECKS {
                 blocking::unblock(|| std::thread::sleep(SWITCH_CHECK_INTERVAL)).await;
                 let now = self.raft.versions().await.unwrap_or_default();
-                if (now.machine, now.library) != (before.machine, before.library) {
+                if now.machine != before.machine || now.library != before.library {
                     break;
                 }
             }
             return self.try_migrate(migrations).await;
         }
+
         result
     }
 
@@ -55,6 +57,7 @@ impl<A: Application> Db<A> {
         let propose = |list| self.propose::<usize>(Sql::Migrations(list), MIGRATION_TIMEOUT);
         // An empty list also waits for a leader, and gives a new cluster its secret for random numbers.
         propose(Vec::new()).await?;
+
         let mut history = self.migration_history().await?;
         let mut count = 0;
         while let Some(part) = history.next_part(migrations, self.raft.max_command_bytes())? {
@@ -66,11 +69,18 @@ impl<A: Application> Db<A> {
                 Err(refusal @ Error::Refused { .. }) => Some(refusal),
                 Err(error) => return Err(error),
             };
+
             // If another node has applied migrations meanwhile, the command was planned for an outdated history.
-            if std::mem::replace(&mut history, self.migration_history().await?) == history {
-                return refusal.map_or(Ok(count), Err);
+            let latest = self.migration_history().await?;
+            if latest == history {
+                return match refusal {
+                    Some(refusal) => Err(refusal),
+                    None => Ok(count),
+                };
             }
+            history = latest;
         }
+
         if count > 0
             && let Ok(pool) = self.stale().with_machine(|it| Arc::clone(&it.pool)).await
         {

@@ -56,12 +56,11 @@ impl ReadQueue {
             state.jobs.push_back(Box::new((read, caller)));
             self.start_thread_if_needed(state);
         }
-        Some(
-            result
-                .await
-                .ok()?
-                .unwrap_or_else(|panic| resume_unwind(panic)),
-        )
+
+        match result.await.ok()? {
+            Ok(value) => Some(value),
+            Err(panic) => resume_unwind(panic),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -70,8 +69,10 @@ impl ReadQueue {
 
     fn start_thread_if_needed(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         if !state.jobs.is_empty() && !state.is_thread_starting && state.threads < MAX_READS {
-            (state.threads, state.is_thread_starting) = (state.threads + 1, true);
+            state.threads += 1;
+            state.is_thread_starting = true;
             drop(state);
+
             let queue = Arc::clone(self);
             blocking::unblock(move || queue.run_jobs()).detach();
         }
@@ -80,14 +81,18 @@ impl ReadQueue {
     fn run_jobs(self: &Arc<Self>) {
         let mut state = self.lock();
         state.is_thread_starting = false;
+
         while let Some(job) = state.jobs.pop_front() {
             self.start_thread_if_needed(state);
             // Dropping an unwanted read or its result runs the caller's code too.
             let _ = catch_unwind(AssertUnwindSafe(|| {
-                (!job.is_cancelled()).then(|| job.run())
+                if !job.is_cancelled() {
+                    job.run();
+                }
             }));
             state = self.lock();
         }
+
         state.threads -= 1;
     }
 }

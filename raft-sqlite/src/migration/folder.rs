@@ -52,15 +52,16 @@ impl Migration {
     pub fn from_files(
         files: impl IntoIterator<Item = (impl AsRef<Path>, impl AsRef<[u8]>)>,
     ) -> Result<Vec<Self>, Error> {
-        let files = files
+        let files: BTreeMap<_, _> = files
             .into_iter()
-            .map(|(path, bytes)| (path.as_ref().to_owned(), bytes));
-        let files = BTreeMap::from_iter(files);
+            .map(|(path, bytes)| (path.as_ref().to_owned(), bytes))
+            .collect();
         let paths = files
             .keys()
             .filter(|path| !is_hidden(path))
             .cloned()
             .collect();
+
         read_all(Path::new("migrations"), &paths, |path| {
             Ok(files[path].as_ref().to_vec())
         })
@@ -87,15 +88,20 @@ fn is_hidden(path: &Path) -> bool {
 fn list_files(root: &Path, below: &Path, paths: &mut BTreeSet<PathBuf>) -> Result<(), Error> {
     let folder = root.join(below).components().collect::<PathBuf>();
     let failed = |error| Error::file(&folder, error);
+
     for entry in fs::read_dir(&folder).map_err(failed)? {
         let path = below.join(entry.map_err(failed)?.file_name());
-        match root.join(&path).is_dir() {
-            _ if is_hidden(&path) => {}
-            true if path.iter().count() >= MAX_DEPTH => {
+        if is_hidden(&path) {
+            continue;
+        }
+
+        if root.join(&path).is_dir() {
+            if path.iter().count() >= MAX_DEPTH {
                 return Err(Error::file(&folder, "its subfolders are nested too deeply"));
             }
-            true => list_files(root, &path, paths)?,
-            false => drop(paths.insert(path)),
+            list_files(root, &path, paths)?;
+        } else {
+            paths.insert(path);
         }
     }
     Ok(())
@@ -112,28 +118,31 @@ fn read_all(
         let Some(name) = migration_name(path, paths).map_err(|why| failed(&why))? else {
             continue;
         };
-        let position = position(&name, path.ends_with("up.sql"));
-        let position = position
+        let position = position(&name, path.ends_with("up.sql"))
             .ok_or_else(|| failed(&"the name of a migration must begin with its number"))?;
+
         let bytes = if is_code(&name) {
             Vec::new()
         } else {
             read(path).map_err(|why| failed(&why))?
         };
-        let sql = String::from_utf8(bytes)
-            .ok()
-            .filter(|text| !text.contains('\0'));
-        let sql = sql.ok_or_else(|| failed(&"this file is not UTF-8: save it in that encoding"))?;
+        let sql = match String::from_utf8(bytes) {
+            Ok(text) if !text.contains('\0') => text,
+            _ => return Err(failed(&"this file is not UTF-8: save it in that encoding")),
+        };
         found.push((position, Migration::new(name, sql)));
     }
-    found.sort_by(|first, second| first.0.cmp(&second.0));
-    if let Some(pair) = found.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-        let first = &pair[0].1.name;
-        let second = &pair[1].1.name;
-        return Err(Error::file(
-            root,
-            format!("{first} and {second} have the same number"),
-        ));
+
+    found.sort_by(|(first, _), (second, _)| first.cmp(second));
+    for pair in found.windows(2) {
+        if let [(position, first), (next_position, second)] = pair
+            && position == next_position
+        {
+            return Err(Error::file(
+                root,
+                format!("{} and {} have the same number", first.name, second.name),
+            ));
+        }
     }
     if found.is_empty() {
         return Err(Error::file(
@@ -141,18 +150,25 @@ fn read_all(
             "this folder has no NAME.sql and no NAME/up.sql",
         ));
     }
+
     Ok(found.into_iter().map(|(_, migration)| migration).collect())
 }
 
 /// Returns the name of the migration in the file at `path`, or `None` if that file is no migration.
 fn migration_name(path: &Path, all: &BTreeSet<PathBuf>) -> Result<Option<String>, &'static str> {
-    let names = Vec::from_iter(path.iter().map(|name| name.to_string_lossy().into_owned()));
-    let (Some(top), Some(file)) = (names.first(), names.last()) else {
+    let names: Vec<_> = path
+        .iter()
+        .map(|name| name.to_string_lossy().into_owned())
+        .collect();
+    let Some(file) = names.last() else {
         return Ok(None);
     };
+    let top = &names[0];
+
     let lowercase = file.to_ascii_lowercase();
     let is_sql = lowercase.ends_with(".sql") && !lowercase.ends_with(".down.sql");
-    let is_migration = is_sql || is_code(file) && version(file).is_some();
+    let is_migration = is_sql || (is_code(file) && version(file).is_some());
+
     let up = Path::new(top).join("up.sql");
     if all.contains(&up) {
         Ok((path == up).then(|| top.clone()))
@@ -167,7 +183,7 @@ fn migration_name(path: &Path, all: &BTreeSet<PathBuf>) -> Result<Option<String>
 
 /// Whether this is the name of a migration that refinery or goose would compile.
 pub(super) fn is_code(name: &str) -> bool {
-    name.ends_with(".rs") || name.ends_with(".go") && !name.ends_with("_test.go")
+    name.ends_with(".rs") || (name.ends_with(".go") && !name.ends_with("_test.go"))
 }
 
 fn without_refinery_prefix(name: &str) -> Option<&str> {
@@ -182,10 +198,10 @@ fn has_date_with_dashes(name: &str) -> bool {
 fn leading_digits(name: &str) -> String {
     let name = without_refinery_prefix(name).unwrap_or(name);
     let has_dashes = has_date_with_dashes(name);
-    let start = name
-        .chars()
-        .take_while(|c| c.is_ascii_digit() || has_dashes && *c == '-');
-    start.filter(char::is_ascii_digit).collect()
+    name.chars()
+        .take_while(|c| c.is_ascii_digit() || (has_dashes && *c == '-'))
+        .filter(char::is_ascii_digit)
+        .collect()
 }
 
 /// Returns the number under which the other tools record a migration such as `2_users` or `2026-01-31-120000_users`.
@@ -197,8 +213,10 @@ pub(super) fn version(name: &str) -> Option<u128> {
 /// a counter after it.
 fn position(name: &str, is_diesel: bool) -> Option<(u128, String)> {
     const TIMESTAMP_DIGITS: usize = "20260131120000".len();
+
     let digits = leading_digits(name);
-    if has_date_with_dashes(name) || is_diesel && digits.starts_with("20") && digits.len() >= 8 {
+    let is_diesel_timestamp = is_diesel && digits.starts_with("20") && digits.len() >= 8;
+    if has_date_with_dashes(name) || is_diesel_timestamp {
         let padded = format!("{digits:0<TIMESTAMP_DIGITS$}");
         return Some((padded[..TIMESTAMP_DIGITS].parse().ok()?, digits));
     }

@@ -76,44 +76,58 @@ impl OtherRecords {
                 continue;
             }
             all.tables.push(table);
+
             let mut select = db.prepare(&format!(
                 "WITH r(v, failed) AS ({sql}) SELECT ifnull(v, '') || '', failed IS TRUE FROM r"
             ))?;
-            for row in select.query_map([], |row| {
-                Ok((version(&row.get::<_, String>(0)?), row.get(1)?))
-            })? {
-                match row? {
-                    (version, true) => all.failed = version,
-                    (version, false) => {
-                        all.versions.extend(version);
-                        all.through = all.through.max(version.filter(|_| column == HAS_ONLY_LAST));
+            let rows = select.query_map([], |row| {
+                Ok((version(&row.get::<_, String>(0)?), row.get::<_, bool>(1)?))
+            })?;
+            for row in rows {
+                let (version, has_failed) = row?;
+                if has_failed {
+                    all.failed = version;
+                } else if let Some(version) = version {
+                    all.versions.insert(version);
+                    if column == HAS_ONLY_LAST
+                        && all.through.is_none_or(|through| through < version)
+                    {
+                        all.through = Some(version);
                     }
                 }
             }
         }
+
         if let Ok(mut select) = db.prepare("SELECT version, checksum FROM _sqlx_migrations") {
             let rows = select.query_map([], |row| {
                 Ok((row.get::<_, i64>(0)?.cast_unsigned().into(), row.get(1)?))
             })?;
             all.checksums = rows.flatten().collect();
         }
+
         Ok(all)
     }
 
     /// Whether sqlx has applied another text under the number of `migration`.
     pub(super) fn has_other_text(&self, migration: &Migration) -> bool {
-        let recorded = version(&migration.name).and_then(|it| self.checksums.get(&it));
+        let Some(recorded) =
+            version(&migration.name).and_then(|version| self.checksums.get(&version))
+        else {
+            return false;
+        };
+
         let unix = migration.sql.replace('\r', "");
         let texts = [unix.replace('\n', "\r\n"), unix, migration.sql.clone()];
-        recorded.is_some_and(|recorded| {
-            texts
-                .iter()
-                .all(|text| Sha384::digest(text)[..] != recorded[..])
-        })
+        texts
+            .iter()
+            .all(|text| Sha384::digest(text)[..] != recorded[..])
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
-        version(name).is_some_and(|it| self.versions.contains(&it) || Some(it) <= self.through)
+        let Some(version) = version(name) else {
+            return false;
+        };
+        self.versions.contains(&version) || self.through.is_some_and(|through| version <= through)
     }
 }
 
@@ -131,6 +145,7 @@ mod tests {
             [Sha384::digest("a\r\nb").to_vec()],
         )
         .unwrap();
+
         let records = OtherRecords::read(&db).unwrap();
         let differs = ["a\r\nb", "a\nb", "a\nc"]
             .map(|sql| records.has_other_text(&Migration::new("1_a.sql", sql)));

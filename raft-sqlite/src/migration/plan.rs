@@ -40,15 +40,15 @@ impl History {
             let mut select =
                 db.prepare("SELECT name, checksum FROM main.raft_migrations ORDER BY number")?;
             let rows = select.query_map([], |row| {
-                let (name, checksum, sql) = (row.get(0)?, row.get(1)?, None);
                 Ok(ProposedMigration {
-                    name,
-                    checksum,
-                    sql,
+                    name: row.get(0)?,
+                    checksum: row.get(1)?,
+                    sql: None,
                 })
             })?;
             applied = rows.collect::<Result<_, _>>()?;
         }
+
         let others = OtherRecords::read(db)?;
         let has_tables = schema::tables(db)?
             .iter()
@@ -66,24 +66,33 @@ impl History {
         migrations: &[Migration],
         max_bytes: usize,
     ) -> Result<Option<Part>, Error> {
-        let (adopted, new): (Vec<_>, Vec<_>) = (self.unrecorded(migrations)?.into_iter())
-            .partition(|it| self.others.contains(&it.name));
+        let (adopted, new): (Vec<_>, Vec<_>) = self
+            .unrecorded(migrations)?
+            .into_iter()
+            .partition(|migration| self.others.contains(&migration.name));
         self.check_other_records(migrations, &adopted, &new)?;
+
         // An empty script records a migration without running it.
-        let scripts = adopted.iter().map(|it| Ok(it.with_script(String::new())));
-        let scripts = scripts.chain(new.iter().map(|it| match script(it) {
-            Ok(sql) => Ok(it.with_script(sql)),
-            Err(why) => Err(Error::refuse(format!(
-                "migration {} cannot run, because {why}",
-                it.name
-            ))),
-        }));
-        let mut scripts = scripts.collect::<Result<Vec<_>, _>>()?;
+        let mut scripts: Vec<_> = adopted
+            .iter()
+            .map(|migration| migration.with_script(String::new()))
+            .collect();
+        for migration in &new {
+            let sql = script(migration).map_err(|why| {
+                Error::refuse(format!(
+                    "migration {} cannot run, because {why}",
+                    migration.name
+                ))
+            })?;
+            scripts.push(migration.with_script(sql));
+        }
         if scripts.is_empty() {
             return Ok(None);
         }
+
         scripts.truncate(self.fitting_count(&scripts, max_bytes)?);
         self.log_adoption(&adopted);
+
         let new_count = scripts.len().saturating_sub(adopted.len());
         let list = [self.applied.clone(), scripts].concat();
         Ok(Some(Part { list, new_count }))
@@ -96,56 +105,72 @@ impl History {
                  some of them, start again from a copy that `write_first_state` has made"
             );
         }
+
         for migration in adopted {
             let name = &migration.name;
             let tables = self.others.tables.join(" and ");
-            match self.others.has_other_text(migration) {
-                false => tracing::info!("migration {name} does not run, because {tables} has it"),
-                true => tracing::warn!(
+            if self.others.has_other_text(migration) {
+                tracing::warn!(
                     "migration {name} does not run, because {tables} has its number, but with another checksum. If the \
                      database lacks a change, add it as a new migration"
-                ),
+                );
+            } else {
+                tracing::info!("migration {name} does not run, because {tables} has it");
             }
         }
     }
 
     /// Returns the migrations that `raft_migrations` lacks.
     fn unrecorded<'a>(&self, migrations: &'a [Migration]) -> Result<Vec<&'a Migration>, Error> {
-        let mut files = Vec::from_iter(
-            migrations
-                .iter()
-                .map(|it| (it.proposed(true), it))
-                .enumerate(),
-        );
-        let mut rows = Vec::from_iter(&self.applied);
-        let mut last_applied = None;
+        let mut files: Vec<_> = migrations
+            .iter()
+            .enumerate()
+            .map(|(position, file)| (position, file.proposed(true), file))
+            .collect();
+        let mut rows: Vec<_> = self.applied.iter().collect();
+        let mut last_applied: Option<usize> = None;
+
         // A migration that was only renamed is still applied.
         for compares_names in [true, false] {
             rows.retain(|row| {
-                let found = files.iter().position(|(_, (file, _))| {
+                let found = files.iter().position(|(_, file, _)| {
                     file.checksum == row.checksum && (!compares_names || file.name == row.name)
                 });
-                last_applied = last_applied.max(found.map(|at| files.remove(at).0));
-                found.is_none()
+                let Some(at) = found else {
+                    return true;
+                };
+
+                let (position, ..) = files.remove(at);
+                if last_applied.is_none_or(|last| last < position) {
+                    last_applied = Some(position);
+                }
+                false
             });
         }
+
         // Earlier releases ignored migrations that are programs, and such a cluster must keep starting.
-        let has_new_sql = files.iter().any(|(_, (_, file))| !is_code(file));
-        files.retain(|(position, (_, file))| {
-            let is_ignored = is_code(file) && last_applied.is_some_and(|last| *position < last || !has_new_sql);
+        let has_new_sql = files.iter().any(|(.., file)| !is_code(file));
+        files.retain(|(position, _, file)| {
+            let is_ignored =
+                is_code(file) && last_applied.is_some_and(|last| *position < last || !has_new_sql);
             if is_ignored && !self.others.contains(&file.name) {
-                tracing::warn!("migration {} is not applied, because it is a program: replace it with a SQL file", file.name);
+                tracing::warn!(
+                    "migration {} is not applied, because it is a program: replace it with a SQL file",
+                    file.name
+                );
             }
             !is_ignored
         });
-        let files = Vec::from_iter(files.into_iter().map(|(_, (_, file))| file));
-        let Some((row, file)) = rows.first().zip(files.first()) else {
+
+        let files: Vec<_> = files.into_iter().map(|(.., file)| file).collect();
+        if rows.is_empty() || files.is_empty() {
             return Ok(files);
-        };
+        }
+
         let edited = rows
             .iter()
             .find(|row| files.iter().any(|file| file.name == row.name));
-        Err(Error::refuse(match edited {
+        let reason = match edited {
             Some(row) => format!(
                 "{} differs from what was applied. Restore the earlier text, and add changes as a new migration",
                 row.name
@@ -153,9 +178,10 @@ impl History {
             None => format!(
                 "the list differs from what was applied: it lacks the applied migration {}, and has the new migration \
                  {}. Restore the applied migration",
-                row.name, file.name
+                rows[0].name, files[0].name
             ),
-        }))
+        };
+        Err(Error::refuse(reason))
     }
 
     /// Fails unless the records of other tools show for certain that `adopted` is applied, and `new` is not.
@@ -166,42 +192,47 @@ impl History {
         new: &[&Migration],
     ) -> Result<(), Error> {
         let tables = self.others.tables.join(" and ");
-        let recorded = &self.others.versions;
-        if let Some(failed) = self
-            .others
-            .failed
-            .filter(|failed| new.iter().any(|it| version(&it.name) == Some(*failed)))
+
+        if let Some(failed) = self.others.failed
+            && new.iter().any(|file| version(&file.name) == Some(failed))
         {
             return Err(Error::refuse(format!(
                 "according to {tables}, migration {failed} has failed, and may be applied in part. Undo or finish it, and \
                  correct that table"
             )));
         }
+
         if !self.applied.is_empty() {
             // The first call has recorded what the other tools had applied. This list may have its own numbers.
-            return adopted.iter().find(|it| !is_code(it)).map_or(Ok(()), |it| {
-                Err(Error::refuse(format!(
+            if let Some(file) = adopted.iter().find(|file| !is_code(file)) {
+                return Err(Error::refuse(format!(
                     "{} was not in the list before, but {tables} has its number. If it is new, drop {tables}. Otherwise, \
                      remove it from the list",
-                    it.name
-                )))
-            });
-        }
-        // Older files may have been deleted. Anything else suggests that the list has other numbers than the records.
-        let listed = BTreeSet::from_iter(all.iter().filter_map(|it| version(&it.name)));
-        match recorded.difference(&listed).last() {
-            Some(unknown)
-                if !all.is_empty() && recorded.last() == Some(unknown)
-                    || new.iter().any(|it| version(&it.name) < Some(*unknown)) =>
-            {
-                Err(Error::refuse(format!(
-                    "according to {tables}, the database has migration {unknown}, but no name in the list begins with \
-                     that number. Pass all migrations with their original names. If none in the list is applied, drop \
-                     {tables} first"
-                )))
+                    file.name
+                )));
             }
-            _ => Ok(()),
+            return Ok(());
         }
+
+        // Older files may have been deleted. Anything else suggests that the list has other numbers than the records.
+        let recorded = &self.others.versions;
+        let listed: BTreeSet<_> = all.iter().filter_map(|file| version(&file.name)).collect();
+        let Some(unknown) = recorded.difference(&listed).last() else {
+            return Ok(());
+        };
+
+        let lacks_latest = !all.is_empty() && recorded.last() == Some(unknown);
+        let has_older_new_migration = new
+            .iter()
+            .any(|file| version(&file.name).is_none_or(|number| number < *unknown));
+        if lacks_latest || has_older_new_migration {
+            return Err(Error::refuse(format!(
+                "according to {tables}, the database has migration {unknown}, but no name in the list begins with \
+                 that number. Pass all migrations with their original names. If none in the list is applied, drop \
+                 {tables} first"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns how many of `scripts` fit into the first command. Fails if any of them would not even fit into its own.
@@ -213,6 +244,7 @@ impl History {
         let mut earlier_bytes = OVERHEAD_BYTES + command::encode(&self.applied)?.len();
         let mut total_bytes = earlier_bytes;
         let mut count = 0;
+
         for script in scripts {
             let bytes = command::encode(script)?.len();
             if earlier_bytes + bytes > max_bytes {
@@ -223,10 +255,14 @@ impl History {
                     earlier_bytes + bytes
                 )));
             }
+
             earlier_bytes += bytes - script.sql.as_ref().map_or(0, String::len);
             total_bytes += bytes;
-            count += usize::from(total_bytes <= max_bytes);
+            if total_bytes <= max_bytes {
+                count += 1;
+            }
         }
+
         Ok(count)
     }
 }

@@ -30,14 +30,14 @@ pub(super) fn script(migration: &Migration) -> Result<String, &'static str> {
         return Err("it is a program, and the nodes can only run SQL. Replace it with a SQL file");
     }
     check_line_ends(&migration.sql)?;
+
     let mut sql = without_down_sections(migration.sql.trim_start_matches('\u{feff}'))?;
-    let local = parts(&sql)
+    let local: Vec<_> = parts(&sql)
         .into_iter()
-        .filter(|(_, tokens)| is_local(tokens));
-    for range in Vec::from_iter(local.map(|(range, _)| range))
-        .into_iter()
-        .rev()
-    {
+        .filter(|(_, tokens)| is_local(tokens))
+        .map(|(range, _)| range)
+        .collect();
+    for range in local.into_iter().rev() {
         sql.replace_range(range, "");
     }
     Ok(sql)
@@ -57,7 +57,9 @@ fn without_down_sections(sql: &str) -> Result<String, &'static str> {
             .strip_prefix("--")
             .unwrap_or_default()
             .to_ascii_lowercase();
-        match Vec::from_iter(comment.split_whitespace())[..] {
+        let words: Vec<_> = comment.split_whitespace().collect();
+
+        match words[..] {
             ["+goose" | "+migrate", "up", ..] | ["migrate:up", ..] => is_up = true,
             ["+goose" | "+migrate", "down", ..] | ["migrate:down", ..] => {
                 // The last statement of a section needs no semicolon.
@@ -73,6 +75,7 @@ fn without_down_sections(sql: &str) -> Result<String, &'static str> {
             _ => {}
         }
     }
+
     Ok(up)
 }
 
@@ -81,7 +84,7 @@ fn is_local(statement: &[&str]) -> bool {
         [first, _, ".", name, ..] | [first, name, ..] if is_one_of(first, &["PRAGMA"]) => {
             let is_utf8 = |token: &&str| is_one_of(unquoted(token), &["UTF-8", "UTF8"]);
             is_one_of(name, &LOCAL_PRAGMAS)
-                || is_one_of(name, &["encoding"]) && statement.iter().any(is_utf8)
+                || (is_one_of(name, &["encoding"]) && statement.iter().any(is_utf8))
         }
         // `ANALYZE sqlite_schema` measures nothing. It creates `sqlite_stat1`, which a dump then fills.
         [.., table] if is_one_of(unquoted(table), &["sqlite_schema", "sqlite_master"]) => false,

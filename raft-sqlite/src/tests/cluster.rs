@@ -23,8 +23,9 @@ pub(super) async fn start<A: Application>(size: u64) -> (TestCluster, Vec<Db<A>>
         margin_entries: 0,
     };
     let configure = move |config: Config| patient(config).snapshots(policy);
-    let cluster = TestCluster::new(size).unwrap().configure(configure);
-    let cluster = cluster
+    let cluster = TestCluster::new(size)
+        .unwrap()
+        .configure(configure)
         .start_with(|| Db::<A>::with(Options::new()))
         .await
         .unwrap();
@@ -50,6 +51,7 @@ pub(super) async fn select<A: Application>(db: &Db<A>, sql: &'static str) -> Str
 async fn every_node_writes_reads_and_explains_refusals() {
     let (_cluster, nodes) = start_with_users(3).await;
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+
     for (id, db) in (1..).zip(&nodes) {
         let db = db.clone();
         let name = format!("user {id}");
@@ -68,10 +70,12 @@ async fn every_node_writes_reads_and_explains_refusals() {
             );
             assert_eq!(done.get::<String>(0, 0).unwrap(), name);
             assert!(done.get::<i64>(0, 1).unwrap().cast_unsigned().abs_diff(now) < 600);
+
             let ids = db.query("SELECT id FROM users WHERE name = ?1", (&name,), |row| {
                 row.get::<_, i64>(0)
             });
             assert_eq!(ids.await.unwrap(), [id]);
+
             db.execute(
                 "INSERT INTO users (id, name) VALUES (?1, ?2)",
                 (None::<i64>, name),
@@ -79,6 +83,7 @@ async fn every_node_writes_reads_and_explains_refusals() {
             .await
             .unwrap_err()
         });
+
         let error = task.await.unwrap();
         assert_eq!(
             error.to_string(),
@@ -87,6 +92,7 @@ async fn every_node_writes_reads_and_explains_refusals() {
         assert_eq!(error.sqlite_code(), Some(ffi::SQLITE_CONSTRAINT_UNIQUE));
         assert!(error.is_certainly_not_applied());
     }
+
     let rename = |id: i64| {
         Statement::new("UPDATE users SET name = name || '!' WHERE id = ?1", [id]).expect_changes(1)
     };
@@ -98,11 +104,13 @@ async fn every_node_writes_reads_and_explains_refusals() {
         error.to_string(),
         "refused: statement 2 changed 0 rows instead of 1"
     );
+
     let done = nodes[1]
         .transaction([rename(2), Statement::new("SELECT 1", [])])
         .await
         .unwrap();
     assert_eq!((done[0].changes, done[1].changes), (1, 0));
+
     assert_eq!(
         select(&nodes[2], "SELECT name FROM users ORDER BY id").await,
         "user 1, user 2!, user 3"
@@ -119,7 +127,7 @@ async fn writes_take_effect_once_across_a_failover_and_reach_the_old_leader() {
     let insert = || join_all((0..100).map(|_| db.execute("INSERT INTO users DEFAULT VALUES", [])));
     let (first, killed) = tokio::join!(insert(), cluster.kill(leader));
     killed.unwrap();
-    let results = Vec::from_iter(first.into_iter().chain(insert().await));
+    let results: Vec<_> = first.into_iter().chain(insert().await).collect();
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     cluster.restart(leader).await.unwrap();
     let returned = Db::<SqlOnly>::new(cluster.node(leader));
@@ -133,7 +141,8 @@ async fn writes_take_effect_once_across_a_failover_and_reach_the_old_leader() {
 #[tokio::test]
 async fn reads_do_not_delay_writes_and_a_dropped_read_frees_its_place() {
     let (_cluster, nodes) = start_with_users(1).await;
-    let (db, (started, mut running)) = (&nodes[0], tokio::sync::mpsc::channel(20));
+    let db = &nodes[0];
+    let (started, mut running) = tokio::sync::mpsc::channel(20);
     let endless = (0..20).map(|_| {
         let started = started.clone();
         db.read(move |db| {

@@ -47,6 +47,7 @@ async fn a_script_that_would_act_differently_is_refused_with_its_cause() {
     let (_cluster, nodes) = start::<SqlOnly>(1).await;
     write(&nodes[0], SCHEMA).await.unwrap();
     let before = nodes[0].read(content).await.unwrap();
+
     let cascade = "rows of c through a foreign key. Foreign keys are always on here. Run the script as a migration";
     for (script, cause) in [
         (&*format!("PRAGMA foreign_keys=OFF; BEGIN; {REBUILD}; COMMIT;"), cascade),
@@ -92,6 +93,7 @@ async fn dumps_and_ordinary_cascades_work() {
         CREATE TABLE a (id INTEGER PRIMARY KEY AUTOINCREMENT, up REFERENCES a ON DELETE CASCADE);
         DELETE FROM sqlite_sequence; ANALYZE sqlite_schema; INSERT INTO sqlite_stat1 VALUES ('c', NULL, '2'); COMMIT;"
     );
+
     for (script, children) in [
         (&*dump, "2"),
         (
@@ -183,7 +185,8 @@ async fn a_query_ignores_no_part_of_its_text_and_leaves_the_limits_unchanged() {
 }
 
 fn choose<'a>(rng: &mut Rng, choices: &'a str) -> &'a str {
-    rng.choice(Vec::from_iter(choices.split('|'))).unwrap()
+    let choices: Vec<_> = choices.split('|').collect();
+    rng.choice(choices).unwrap()
 }
 
 fn random_write(rng: &mut Rng) -> String {
@@ -236,7 +239,8 @@ fn random_schema(rng: &mut Rng) -> String {
             "CREATE TABLE {name} (id INTEGER PRIMARY KEY, v {rule}); INSERT INTO {name} VALUES (1, 1), (2, 2), (3, 3), (4, 4);"
         )
     };
-    String::from_iter([parent].into_iter().chain(tables).map(create)) + &random_trigger(rng)
+    let schema: String = [parent].into_iter().chain(tables).map(create).collect();
+    schema + &random_trigger(rng)
 }
 
 /// Returns the content after the script in plain SQLite, or `None` if the script fails.
@@ -259,12 +263,14 @@ async fn check_generated_scripts(seeds: Range<u64>) {
         let rng = &mut Rng::with_seed(seed);
         let schema = random_schema(rng);
         let is_off = rng.bool();
-        let body = Vec::from_iter((0..rng.u8(1..4)).map(|_| match rng.u8(..14) {
-            0 => rng.choice([REBUILD, RENAME_FIRST]).unwrap().to_owned(),
-            1 => format!("DROP TABLE {}", choose(rng, "p|c|g")),
-            2 => random_trigger(rng),
-            _ => random_write(rng),
-        }));
+        let body: Vec<_> = (0..rng.u8(1..4))
+            .map(|_| match rng.u8(..14) {
+                0 => rng.choice([REBUILD, RENAME_FIRST]).unwrap().to_owned(),
+                1 => format!("DROP TABLE {}", choose(rng, "p|c|g")),
+                2 => random_trigger(rng),
+                _ => random_write(rng),
+            })
+            .collect();
         let (begin, end) = rng
             .choice([
                 ("", ""),
@@ -285,10 +291,8 @@ async fn check_generated_scripts(seeds: Range<u64>) {
         write(db, &schema).await.unwrap();
         let before = db.read(content).await.unwrap();
         let result = write(db, &script).await;
-        let (after, expected) = (
-            db.read(content).await.unwrap(),
-            in_plain_sqlite(&schema, &script),
-        );
+        let after = db.read(content).await.unwrap();
+        let expected = in_plain_sqlite(&schema, &script);
         let case = format!("seed {seed}: {result:?}\n{schema}\n{script}");
         if let Err(why) = result {
             assert_eq!(after, before, "{case}");

@@ -212,6 +212,7 @@ fn a_flipped_bit_in_a_name_or_in_the_header_is_not_an_ordinary_error() {
     let replica = replica.restart();
     let file = replica.machine.file();
     let intact = replica.fingerprint();
+
     let bytes = fs::read(&file).unwrap();
     let find = |text: &str| {
         bytes
@@ -219,6 +220,7 @@ fn a_flipped_bit_in_a_name_or_in_the_header_is_not_an_ordinary_error() {
             .position(|it| it == text.as_bytes())
             .unwrap()
     };
+
     const SCHEMA_FORMAT: usize = 47;
     for (offset, mask, expected) in [
         (SCHEMA_FORMAT, 1, Some(Damage::Page)),
@@ -230,6 +232,7 @@ fn a_flipped_bit_in_a_name_or_in_the_header_is_not_an_ordinary_error() {
         let mut damaged = bytes.clone();
         damaged[offset] ^= mask;
         fs::write(&file, damaged).unwrap();
+
         let found = match replica.machine.fingerprint() {
             Ok(writer) => Fingerprint::compute(writer.unwrap(), None, None).map_err(|it| it.damage),
             Err(error) => Err(Damage::of(&*error)),

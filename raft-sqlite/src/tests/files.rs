@@ -28,7 +28,11 @@ fn migrations(files: Files<'_>) -> Result<Vec<Migration>, String> {
 #[test]
 fn a_folder_of_migrations_is_read_in_numerical_order() {
     let order = |files: &[(&str, &[u8])]| {
-        String::from_iter(migrations(files).unwrap().into_iter().map(|it| it.sql))
+        migrations(files)
+            .unwrap()
+            .into_iter()
+            .map(|migration| migration.sql)
+            .collect::<String>()
     };
     let sqlx: &[(&str, &[u8])] = &[
         ("10_c.sql", b"c"),
@@ -144,6 +148,7 @@ fn a_database_that_cannot_be_replicated_is_refused_with_the_reason() {
         assert!(error.contains(expected), "{error}");
         fs::remove_file(&file).unwrap();
     };
+
     drop(create(
         &file,
         "CREATE TABLE a AS SELECT zeroblob(50000) AS x",
@@ -160,18 +165,22 @@ fn a_database_that_cannot_be_replicated_is_refused_with_the_reason() {
         fs::write(&file, &whole[..len]).unwrap();
         refusal("truncated");
     }
+
     fs::write(&file, [b'x'; 4096]).unwrap();
     refusal("not a SQLite database");
+
     drop(create(
         &file,
         "CREATE TABLE a (x); INSERT INTO a (rowid) VALUES (9223372036854775807)",
     ));
     refusal("in the table a, the rowid");
+
     drop(create(
         &file,
         "CREATE VIRTUAL TABLE o USING fts4(x); INSERT INTO o (o) VALUES ('automerge=2')",
     ));
     refusal("automerge");
+
     drop(create(
         &file,
         "CREATE TABLE a (x UNIQUE); INSERT INTO a VALUES ('indexed')",
@@ -284,6 +293,7 @@ mod slow {
             1,
             &[Command::sql("CREATE TABLE a AS SELECT 0 AS n, '' AS x")],
         );
+
         let reader = replica.machine.reader();
         let is_done = AtomicBool::new(false);
         let wal = replica.folder.path().join("db-wal");
@@ -302,6 +312,7 @@ mod slow {
                     }
                 });
             }
+
             // This writes 200 MB.
             let sizes = (2..402).map(|index| {
                 replica.apply(
@@ -318,6 +329,7 @@ mod slow {
             is_done.store(true, Relaxed);
             largest.unwrap()
         });
+
         assert!(largest < 100 << 20, "{largest}");
     }
 }

@@ -59,6 +59,7 @@ fn an_edit_from_outside_changes_only_its_part() {
     ] {
         let pinned = replica.machine.fingerprint().unwrap().unwrap();
         tool.execute_batch(sql).unwrap();
+
         let before = Fingerprint::compute(pinned, None, None).unwrap();
         let mut after = replica.fingerprint();
         after.retain(|name, part| before.get(name) != Some(part));
@@ -68,7 +69,8 @@ fn an_edit_from_outside_changes_only_its_part() {
 
 #[test]
 fn vacuum_into_keeps_the_fingerprint() {
-    let ((replica, tool), folder) = (filled(), tempfile::tempdir().unwrap());
+    let (replica, tool) = filled();
+    let folder = tempfile::tempdir().unwrap();
     tool.execute("VACUUM INTO ?1", [folder.path().join("db").to_str()])
         .unwrap();
     let machine = Machine::open(folder.path()).unwrap();

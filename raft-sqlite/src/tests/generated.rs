@@ -121,7 +121,8 @@ fn expand(text: &str, rng: &mut Rng) -> String {
         return text.to_owned();
     };
     let (_, rule) = GRAMMAR.iter().find(|(known, _)| *known == name).unwrap();
-    let chosen = rng.choice(Vec::from_iter(rule.split(" | "))).unwrap();
+    let choices: Vec<_> = rule.split(" | ").collect();
+    let chosen = rng.choice(choices).unwrap();
     format!("{before}{}{}", expand(chosen, rng), expand(after, rng))
 }
 
@@ -134,7 +135,7 @@ fn generate(rng: &mut Rng) -> Vec<Command> {
         let kind = rng.u8(..20);
         let count = rng.usize(1..5);
         let is_stamped = rng.bool();
-        let mut several = |text| Vec::from_iter((0..count).map(|_| expand(text, rng)));
+        let mut several = |text| (0..count).map(|_| expand(text, rng)).collect::<Vec<_>>();
         commands.push(match kind {
             0 => {
                 migrations.truncate(count);
@@ -203,7 +204,10 @@ fn check_seed(seed: u64) -> (usize, usize) {
                 commands.insert(position, removed);
             }
         }
-        let list = String::from_iter(commands.iter().map(|command| format!("\n{command:?}")));
+        let list: String = commands
+            .iter()
+            .map(|command| format!("\n{command:?}"))
+            .collect();
         panic!("repeat this with SQL_SEED={seed}. These commands are enough:{list}")
     })
 }
@@ -229,8 +233,10 @@ fn check_seeds(seeds: impl Iterator<Item = u64>) {
     let mut applied = 0;
     let mut refused = 0;
     for seed in seeds {
-        let counts = check_seed(seed);
-        (count, applied, refused) = (count + 1, applied + counts.0, refused + counts.1);
+        let (seed_applied, seed_refused) = check_seed(seed);
+        count += 1;
+        applied += seed_applied;
+        refused += seed_refused;
     }
     println!("{count} seeds: {applied} commands applied, {refused} refused");
     assert!(

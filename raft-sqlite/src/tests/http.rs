@@ -98,6 +98,7 @@ impl Client {
 async fn check_positions(count: usize) {
     let cluster = TestCluster::new(1).unwrap();
     let (db, server, _) = serve(&cluster).await;
+
     let is_done = AtomicBool::new(false);
     let queries = async {
         let clients = (0..10).map(|_| {
@@ -114,6 +115,7 @@ async fn check_positions(count: usize) {
         }
     };
     let (seen, ()) = tokio::join!(queries, writes);
+
     // An answer can also be at an internal entry.
     let log = db.raft().applied_log().await.unwrap();
     let mut commands = BTreeSet::new();
@@ -127,6 +129,7 @@ async fn check_positions(count: usize) {
         );
         position = last;
     }
+
     for indexes in seen.into_iter().map(Result::unwrap) {
         for (index, command) in &indexes {
             assert_eq!(
@@ -137,6 +140,7 @@ async fn check_positions(count: usize) {
         }
         assert!(indexes.is_sorted(), "{indexes:?}");
     }
+
     db.raft().shutdown().await.unwrap();
 }
 
@@ -149,7 +153,7 @@ async fn every_answer_matches_its_position_under_concurrent_writes() {
 async fn abandoned_queries_end_and_block_no_other_read() {
     let cluster = TestCluster::new(1).unwrap();
     let (db, server, running) = serve(&cluster).await;
-    let mut clients = Vec::from_iter((0..9).map(|_| Client::new(&server)));
+    let mut clients: Vec<_> = (0..9).map(|_| Client::new(&server)).collect();
     clients.iter_mut().for_each(|client| client.send(ENDLESS));
     wait_until("the queries", async || running.load(SeqCst) == 9).await;
     assert_eq!(select(&db, "SELECT 1").await, "1");

@@ -37,8 +37,11 @@ async fn adopt(sql: &str) -> (TestCluster, Db) {
     let cluster = TestCluster::new(1).unwrap();
     let file = folder.path().join("app.db");
     Connection::open(&file).unwrap().execute_batch(sql).unwrap();
-    let config = Config::at(cluster.address(NodeId(1))).data_dir(cluster.data_dir(NodeId(1)));
-    let config = config.lead().first_state(&file).propose_timeout(TIMEOUT);
+    let config = Config::at(cluster.address(NodeId(1)))
+        .data_dir(cluster.data_dir(NodeId(1)))
+        .lead()
+        .first_state(&file)
+        .propose_timeout(TIMEOUT);
     let db = Db::start(config).await.unwrap();
     (cluster, db)
 }
@@ -70,11 +73,13 @@ fn each_layout_has_the_order_of_its_tool() {
             "20240313000000_d"
         ]
     );
+
     let sqlx = ["20180114171611_b.sql", "20240313_a.sql"];
     assert_eq!(
         names(&sqlx).unwrap(),
         ["20240313_a.sql", "20180114171611_b.sql"]
     );
+
     let refinery = [
         "V10__d.sql",
         "old/V1__a.sql",
@@ -87,6 +92,7 @@ fn each_layout_has_the_order_of_its_tool() {
         names(&refinery).unwrap(),
         ["V1__a.sql", "U2__b.sql", "V3__c.rs", "V10__d.sql"]
     );
+
     let goose = [
         "00002_b.go",
         "00002_b_test.go",
@@ -95,6 +101,7 @@ fn each_layout_has_the_order_of_its_tool() {
         ".git/1_x.sql",
     ];
     assert_eq!(names(&goose).unwrap(), ["00001_a.sql", "00002_b.go"]);
+
     let error = names(&["1_a.sql", "postgres/1_a.sql"])
         .unwrap_err()
         .to_string();
@@ -181,6 +188,7 @@ async fn a_migration_of_a_merged_branch_runs_after_the_applied_ones() {
     let (_cluster, db) = single().await;
     assert_eq!(db.migrate(&list(&[PRICES, NOTES])).await.unwrap(), 2);
     assert_eq!(db.migrate(&list(&[PRICES, CENTS, NOTES])).await.unwrap(), 1);
+
     for unchanged in [
         &[PRICES, CENTS, NOTES][..],
         &[PRICES, NOTES],
@@ -188,6 +196,7 @@ async fn a_migration_of_a_merged_branch_runs_after_the_applied_ones() {
     ] {
         assert_eq!(db.migrate(&list(unchanged)).await.unwrap(), 0);
     }
+
     assert_refused(
         &db,
         &list(&[PRICES, (CENTS.0, "SELECT 1"), NOTES]),
@@ -201,6 +210,7 @@ async fn a_migration_of_a_merged_branch_runs_after_the_applied_ones() {
     )
     .await;
     assert_eq!(select(&db, "SELECT n FROM prices").await, "500");
+
     // The same text under a new name is a new migration.
     assert_eq!(
         db.migrate(&list(&[PRICES, ("0_again.sql", CENTS.1), CENTS, NOTES]))
@@ -224,6 +234,7 @@ async fn the_records_of_other_tools_are_honoured() {
         ("V3__c.sql", NOTES.1),
     ];
     let numbered = [PRICES, CENTS, NOTES];
+
     for (table, records, files) in [
         (
             "_sqlx_migrations (version, success)",
@@ -259,6 +270,7 @@ async fn the_records_of_other_tools_are_honoured() {
             PRICES.1, CENTS.1
         );
         let (_cluster, db) = adopt(&sql).await;
+
         for expected in [1, 0] {
             assert_eq!(db.migrate(&list(files)).await.unwrap(), expected, "{table}");
         }
@@ -275,6 +287,7 @@ async fn the_records_of_other_tools_are_honoured() {
 async fn records_that_do_not_match_the_list_are_refused() {
     let sql = "CREATE TABLE _sqlx_migrations (version, success); INSERT INTO _sqlx_migrations VALUES (1, 1), (2, 1), (3, 0)";
     let (_cluster, db) = adopt(sql).await;
+
     let unnumbered = [Migration::new("prices", PRICES.1)];
     assert_refused(
         &db,
@@ -300,6 +313,7 @@ async fn records_that_do_not_match_the_list_are_refused() {
         "the database has migration 2",
     )
     .await;
+
     db.execute("DROP TABLE _sqlx_migrations", []).await.unwrap();
     assert_eq!(db.migrate(&unnumbered).await.unwrap(), 1);
     db.raft().shutdown().await.unwrap();
@@ -310,6 +324,7 @@ async fn records_that_do_not_match_the_list_are_refused() {
 async fn a_cluster_with_the_mistakes_of_an_earlier_release_starts_unchanged() {
     let sql = "CREATE TABLE prices (n); CREATE TABLE _sqlx_migrations (version, success); INSERT INTO _sqlx_migrations VALUES (1, 1)";
     let (_cluster, db) = adopt(sql).await;
+
     let goose = (
         "3_goose.sql",
         "-- +goose Up\nCREATE TABLE a (x);\n-- +goose Down\nDROP TABLE a;",
@@ -322,6 +337,7 @@ async fn a_cluster_with_the_mistakes_of_an_earlier_release_starts_unchanged() {
         ("2024-03-13_170000_b/up.sql", "UPDATE prices SET n = n + 1"),
     ];
     let migrations = list(&files);
+
     let earlier = [0, 2, 4, 3].map(|position| migrations[position].proposed(false));
     let timeout = db.raft().propose_timeout();
     assert_eq!(
@@ -330,10 +346,12 @@ async fn a_cluster_with_the_mistakes_of_an_earlier_release_starts_unchanged() {
             .unwrap(),
         4
     );
+
     assert_eq!(db.migrate(&migrations).await.unwrap(), 0);
     let with = |file| [migrations.clone(), list(&[file])].concat();
     assert_eq!(db.migrate(&with(("9_last.go", "code"))).await.unwrap(), 0);
     assert_refused(&db, &with(("1_own_numbers.sql", NOTES.1)), "has its number").await;
+
     assert_eq!(
         db.migrate(&[migrations, list(&[("4_notes.sql", NOTES.1)])].concat())
             .await
@@ -361,6 +379,7 @@ fn the_check_of_an_adopted_schema_names_what_will_not_work() {
         )
         .unwrap()
     };
+
     for (sql, expected) in [
         (
             "CREATE TABLE t (at DEFAULT (datetime('now', 'LocalTime')))",
@@ -403,6 +422,7 @@ fn the_check_of_an_adopted_schema_names_what_will_not_work() {
             "{sql}: {found:?}"
         );
     }
+
     let harmless = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, p REFERENCES p, zone DEFAULT 'UTC' CHECK (zone IN ('a', 'UTC')),
             at DEFAULT (datetime('now')), n DEFAULT (floor(1.5)), twice AS (2 * n));
         CREATE VIEW v AS SELECT datetime(at, 'localtime') FROM t; CREATE VIRTUAL TABLE f USING fts5 (x);
@@ -442,7 +462,10 @@ mod slow {
                 format!("INSERT INTO prices VALUES ({n}) -- {}", "x".repeat(400_000)),
             )
         };
-        let migrations = Vec::from_iter(list(&[PRICES]).into_iter().chain((6..11).map(insert)));
+        let migrations: Vec<_> = list(&[PRICES])
+            .into_iter()
+            .chain((6..11).map(insert))
+            .collect();
         let counts =
             futures_util::future::join_all(nodes.iter().map(|db| db.migrate(&migrations))).await;
         assert_eq!(counts.into_iter().map(Result::unwrap).sum::<usize>(), 6);

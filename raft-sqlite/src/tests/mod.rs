@@ -91,9 +91,10 @@ fn rows(db: &Connection, sql: &str) -> Result<String, Error> {
     while let Some(row) = rows.next()? {
         // Until its first row, a cached statement has the columns from before a change of the schema.
         let columns = row.as_ref().column_count();
-        all.push(
-            Vec::from_iter((0..columns).map(|column| text(row.get_ref_unwrap(column)))).join("|"),
-        );
+        let values: Vec<_> = (0..columns)
+            .map(|column| text(row.get_ref_unwrap(column)))
+            .collect();
+        all.push(values.join("|"));
     }
     Ok(all.join(", "))
 }

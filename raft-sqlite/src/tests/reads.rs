@@ -77,6 +77,7 @@ async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caug
     let dbs: [Db; 3] =
         tokio::join!(start(&cluster, 1), start(&cluster, 2), start(&cluster, 3)).into();
     value(&dbs[0]).await.unwrap();
+
     // A learner cannot win an election while the test has locked its database.
     let follower = &dbs[2];
     wait_until("node 3 to be a learner", async || {
@@ -84,12 +85,14 @@ async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caug
             && follower.raft().status().await.unwrap().role != Role::Leader
     })
     .await;
+
     // The handle is there at the first poll, unless the read must wait for the node.
     let waits = || {
         let handle = follower.raft().read_handle::<Pool>(Consistency::Stale);
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         std::pin::pin!(handle).poll(&mut context).is_pending()
     };
+
     for n in 0..2 {
         assert_eq!(value(follower).await.unwrap(), n);
         let lock = rusqlite::Connection::open(follower.file().await.unwrap()).unwrap();
@@ -98,11 +101,13 @@ async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caug
             .execute("UPDATE t SET n = n + 1", [])
             .await
             .unwrap();
+
         assert!(waits());
         let stale = tokio::time::timeout(TIMEOUT, value(&follower.stale())).await;
         assert_eq!(stale.unwrap().unwrap(), n);
         assert!(!waits());
     }
+
     for db in dbs {
         db.raft().shutdown().await.unwrap();
     }
@@ -112,12 +117,14 @@ async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caug
 async fn long_and_panicking_reads_do_not_hold_up_others() {
     let cluster = TestCluster::new(1).unwrap();
     let db: Db = start(&cluster, 1).await;
+
     for _ in 0..2 * MAX_READS {
         let db = db.stale();
         let read =
             tokio::spawn(async move { db.read::<()>(|_| panic!("as the test wants it")).await });
         assert!(read.await.unwrap_err().is_panic());
     }
+
     // These reads end only if all of them run at the same time.
     let mut reads = tokio::task::JoinSet::new();
     let barrier = Arc::new(Barrier::new(MAX_READS));
@@ -135,6 +142,7 @@ async fn long_and_panicking_reads_do_not_hold_up_others() {
     tokio::time::timeout(TIMEOUT, reads.join_all())
         .await
         .unwrap();
+
     db.raft().shutdown().await.unwrap();
 }
 

@@ -64,6 +64,7 @@ impl Command {
             );
             applied.map(|answer| answer.map(|bytes| bytes.escape_ascii().to_string()))
         };
+
         let answer = match self {
             Self::Statements(all) => prefix(Some(Sql::Statements(all.clone())))?,
             Self::Migrations(all) => {
@@ -79,6 +80,7 @@ impl Command {
                 Machine::apply(batch, at, lines.clone())?.map(|response| format!("{response:?}"))
             }
         };
+
         Machine::next_deadline(batch)?;
         Ok(answer.map_err(|refusal| refusal.reason().to_owned()))
     }
@@ -117,8 +119,10 @@ impl Replica {
     }
 
     pub(super) fn shrink(self) -> Self {
-        let (Self { machine, folder }, options) = (self, Options::new().shrink_at_start(true));
+        let Self { machine, folder } = self;
         drop(machine);
+
+        let options = Options::new().shrink_at_start(true);
         let machine = Machine::open_with(folder.path(), &options).unwrap();
         let replica = Self { machine, folder };
         assert_eq!(replica.query("PRAGMA freelist_count").unwrap(), "0");
@@ -142,10 +146,8 @@ impl Replica {
         };
         let answers = (first..).zip(commands).map(apply).collect();
         let mut record = Record::default();
-        (record.key, record.value) = (
-            first + commands.len() as u64 - 1,
-            first.to_be_bytes().into(),
-        );
+        record.key = first + commands.len() as u64 - 1;
+        record.value = first.to_be_bytes().into();
         Machine::commit(batch, &record).unwrap();
         answers
     }

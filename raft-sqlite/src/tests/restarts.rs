@@ -169,6 +169,7 @@ fn a_setup_that_writes_or_leaves_temporary_objects_causes_a_warning() {
             "temporary table t,",
         ),
     ];
+
     for (setup, expected) in cases {
         let warning = warning_for(setup).expect(expected);
         assert!(warning.contains(expected), "{warning}");

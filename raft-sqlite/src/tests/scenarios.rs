@@ -27,25 +27,24 @@ fn parse_line(line: &str) -> (&str, &str, String, &str) {
 
 /// Checks the results on one replica, and compares that replica with another one for each of `others`.
 fn run(scenario: &str, others: &[After]) {
-    let lines = Vec::from_iter(
-        scenario
-            .lines()
-            .filter(|line| !line.is_empty() && !line.starts_with('#'))
-            .map(parse_line),
-    );
+    let lines: Vec<_> = scenario
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(parse_line)
+        .collect();
     let (reads, writes): (Vec<_>, Vec<_>) = lines.iter().partition(|(_, kind, ..)| *kind == "read");
+
     let mut migrations = Vec::new();
     let mut commands = Vec::new();
     for (_, kind, sql, _) in &writes {
         let parts = || sql.split(" ;; ");
         commands.push(match *kind {
             "sql" => {
-                Command::Statements(Vec::from_iter(parts().map(
-                    |sql| match sql.split_once(" <- ") {
-                        Some((sql, param)) => Statement::new(sql, [param]),
-                        None => Statement::new(sql, []),
-                    },
-                )))
+                let statements = parts().map(|sql| match sql.split_once(" <- ") {
+                    Some((sql, param)) => Statement::new(sql, [param]),
+                    None => Statement::new(sql, []),
+                });
+                Command::Statements(statements.collect())
             }
             "code" | "unstamped" => {
                 Command::Script(parts().map(String::from).collect(), *kind == "code")
@@ -57,6 +56,7 @@ fn run(scenario: &str, others: &[After]) {
             }
         });
     }
+
     let first = Replica::run(&commands, || After::Continue);
     for (index, ((expected, _, sql, text), answer)) in (1..).zip(writes.iter().zip(&first.1)) {
         let found = first
@@ -70,10 +70,12 @@ fn run(scenario: &str, others: &[After]) {
         );
         assert!(found.contains(text), "{sql}: {found}");
     }
+
     for after in others {
         let other = Replica::run(&commands, || *after);
         assert_equal(&commands, &first, &other);
     }
+
     for (expected, _, sql, rows) in reads {
         match (*expected, first.0.query(sql)) {
             ("ok", found) => assert_eq!(found.unwrap(), *rows, "{sql}"),
@@ -86,16 +88,17 @@ fn run(scenario: &str, others: &[After]) {
 fn run_all(is_slow: bool, others: &[After]) {
     let file = std::env::var("SQL_SCENARIOS").map(|path| std::fs::read_to_string(path).unwrap());
     let text = file.as_deref().unwrap_or(SCENARIOS);
-    let scenarios = text
+    let scenarios: Vec<_> = text
         .split("\n== ")
         .skip(1)
-        .map(|scenario| scenario.split_once('\n').unwrap());
-    let scenarios =
-        Vec::from_iter(scenarios.filter(|(name, _)| name.ends_with("(slow)") == is_slow));
-    let failed = scenarios
+        .map(|scenario| scenario.split_once('\n').unwrap())
+        .filter(|(name, _)| name.ends_with("(slow)") == is_slow)
+        .collect();
+    let failed: Vec<_> = scenarios
         .iter()
-        .filter(|(_, scenario)| catch_unwind(|| run(scenario, others)).is_err());
-    let failed = Vec::from_iter(failed.map(|(name, _)| *name));
+        .filter(|(_, scenario)| catch_unwind(|| run(scenario, others)).is_err())
+        .map(|(name, _)| *name)
+        .collect();
     assert!(
         !scenarios.is_empty() && failed.is_empty(),
         "these scenarios fail: {failed:?}"
@@ -131,7 +134,7 @@ mod slow {
         let mut commands = vec![Command::sql("CREATE TABLE t (a)")];
         for count in [300, 990, 20_000] {
             let last = count - 1;
-            let tables = String::from_iter(chain(count));
+            let tables: String = chain(count).collect();
             commands.extend([
                 Command::sql(&format!(
                     "WITH c0 AS (SELECT 1 AS a){tables} INSERT INTO t SELECT a FROM c{last}"
@@ -149,6 +152,7 @@ mod slow {
                 )),
             ]);
         }
+
         let triggers = (0..1100).map(|n| {
             format!("CREATE TABLE t{n} (a); CREATE TRIGGER g{n} AFTER INSERT ON t{n} BEGIN INSERT INTO t{} VALUES (1); END;", n + 1)
         });
@@ -156,6 +160,7 @@ mod slow {
             triggers.collect::<String>() + "CREATE TABLE t1100 (a)",
         ]));
         commands.extend([0, 200].map(|n| Command::sql(&format!("INSERT INTO t{n} VALUES (1)"))));
+
         let (_, answers) = Replica::run(&commands, || After::Commit);
         assert!(
             answers[1].is_ok() && answers.last().unwrap().is_ok(),

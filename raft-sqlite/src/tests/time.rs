@@ -203,10 +203,12 @@ fn strict_failure<const MISTAKE: u8>() -> Option<(Rule, String)> {
                 .read(|db| rows(db, "SELECT * FROM sessions"))
                 .unwrap()
         };
+
         // The check draws its first seed from this generator.
         fastrand::seed(1);
         check(machine, command, view).seeds(6)
     };
+
     if MISTAKE == KEEPS_ROWS {
         check().run();
     }
@@ -301,6 +303,7 @@ mod slow {
     #[ignore = "slow"]
     fn only_a_strict_check_fails_for_mistakes_in_timers_and_for_commands_that_are_never_accepted() {
         assert_eq!(strict_failure::<CORRECT>(), None);
+
         for (failure, rule, text) in [
             (
                 strict_failure::<KEEPS_ROWS>(),

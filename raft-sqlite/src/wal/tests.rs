@@ -130,8 +130,10 @@ fn the_last_pass_includes_the_running_transaction_and_delays_the_next_one() {
     let mut db = Database::new();
     let worker = db.worker();
     let shared = Arc::clone(&worker.shared);
-    let thread = None;
-    let copier = WalCopier { shared, thread };
+    let copier = WalCopier {
+        shared,
+        thread: None,
+    };
     copier.before_transaction().unwrap();
     let pass = std::thread::spawn(move || (worker.copy(0).unwrap(), worker));
     wait_until("the lowered limit", || {
