@@ -36,6 +36,7 @@ pub(crate) fn print_summary(
             "purpose": purpose,
         })
     })?;
+
     let snapshot = match copied.snapshot {
         Some(last) => format!("the snapshot through {} and ", text::entry(last)),
         None => String::new(),
@@ -51,6 +52,7 @@ pub(crate) fn print_summary(
             text::entry(copied.last)
         ),
     };
+
     out.line(format!(
         "{} contains {snapshot}{entries}. Its checksums are correct",
         to.display()

@@ -39,6 +39,7 @@ pub(crate) fn ca(args: &CertCaArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let mut params = CertificateParams::new([])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
     // The name includes part of the key identifier, so that different CAs can be told apart.
     let number: String = params
         .key_identifier(&key)
@@ -53,6 +54,7 @@ pub(crate) fn ca(args: &CertCaArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let made = Made::new(&args.out, [CA_CERT, CA_KEY], args.force)?;
     made.write(&ca.pem(), &key.serialize_pem())?;
     made.publish()?;
+
     let [cert, key] = &made.paths;
     out.json(|| {
         json!({
@@ -61,6 +63,7 @@ pub(crate) fn ca(args: &CertCaArgs, out: &mut Out) -> anyhow::Result<Exit> {
             "not_after": format_rfc3339_seconds(not_after).to_string(),
         })
     })?;
+
     let until = format_rfc3339_seconds(not_after);
     out.line(format!(
         "created the certificate of the CA, {}, valid until {until}: copy it to every node, and start the nodes with --tls-ca",
@@ -97,6 +100,7 @@ pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let bound = TlsName::new(name.clone())?;
     let mut names = vec![name.clone()];
     names.extend(args.hosts.iter().filter(|host| **host != name).cloned());
+
     let mut params = CertificateParams::new(names.clone())?;
     params.distinguished_name = named(&name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -106,12 +110,14 @@ pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
     ];
     params.use_authority_key_identifier_extension = true;
     let not_after = valid_for(&mut params, args.days);
+
     let key = KeyPair::generate()?;
     let cert = params.signed_by(&key, &issuer)?;
 
     let files = [&format!("{file}.pem"), &format!("{file}.key")];
     let made = Made::new(&args.out, files.map(String::as_str), args.force)?;
     made.write(&cert.pem(), &key.serialize_pem())?;
+
     let [cert, key] = made.unpublished();
     let files = TlsFiles {
         ca: ca.clone(),
@@ -123,6 +129,7 @@ pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
         bail!("a node could not use the new certificate: {error}");
     }
     made.publish()?;
+
     let [cert, key] = &made.paths;
     out.json(|| {
         json!({
@@ -133,10 +140,12 @@ pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
             "not_after": format_rfc3339_seconds(not_after).to_string(),
         })
     })?;
+
     let until = format_rfc3339_seconds(not_after);
-    let whose = args
-        .id
-        .map_or_else(|| "a new node".to_owned(), |id| format!("node {id}"));
+    let whose = match args.id {
+        Some(id) => format!("node {id}"),
+        None => "a new node".to_owned(),
+    };
     out.line(format!(
         "created the certificate of {whose} for {}, valid until {until}",
         names.join(", ")
@@ -168,6 +177,7 @@ fn valid_for(params: &mut CertificateParams, days: u16) -> SystemTime {
     let unix = SystemTime::UNIX_EPOCH;
     let now = SystemTime::now().duration_since(unix).unwrap_or_default();
     let end = now + DAY * u32::from(days);
+
     let epoch = date_time_ymd(1970, 1, 1);
     params.not_before = epoch + now.saturating_sub(SINCE);
     params.not_after = epoch + end;
@@ -184,7 +194,7 @@ impl Made {
     fn new(dir: &Path, names: [&str; 2], force: bool) -> anyhow::Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let paths = names.map(|name| dir.join(name));
-        if let (false, Some(path)) = (force, paths.iter().find(|path| path.exists())) {
+        if !force && let Some(path) = paths.iter().find(|path| path.exists()) {
             return Err(Exists(path.clone()).into());
         }
         Ok(Self { paths, force })
@@ -199,18 +209,16 @@ impl Made {
     }
 
     fn write(&self, cert: &str, key: &str) -> anyhow::Result<()> {
-        for (path, content, mode) in self
-            .unpublished()
-            .iter()
-            .zip([(cert, 0o644), (key, 0o600)])
-            .map(|(path, (content, mode))| (path, content, mode))
-        {
+        let [cert_path, key_path] = self.unpublished();
+        for (path, content, mode) in [(&cert_path, cert, 0o644), (&key_path, key, 0o600)] {
             let write = || {
                 // A file left by an earlier attempt may have different permissions.
-                match fs::remove_file(path) {
-                    Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                    _ => {}
+                if let Err(error) = fs::remove_file(path)
+                    && error.kind() != ErrorKind::NotFound
+                {
+                    return Err(error);
                 }
+
                 let mut file = platform::file_options(mode).create_new(true).open(path)?;
                 file.write_all(content.as_bytes())?;
                 file.sync_all()
@@ -234,6 +242,7 @@ impl Made {
             };
             place().with_context(|| format!("cannot create {}", to.display()))?;
         }
+
         if let Some(dir) = self.paths[0].parent() {
             platform::sync_folder(dir)?;
         }

@@ -19,12 +19,12 @@ impl<'a> Command<'a> {
         if let Some((prefix, typed)) = raft_actor::split_prefix(data) {
             // The prefix of raft-actor-sqlite contains a time stamp. It also contains the SQL, unless a typed command
             // follows.
-            let (Self(ValueRef::Array(mut fields)), []) = (Self::decode_value(prefix)?, typed)
-            else {
-                return Self::decode_value(typed);
+            return match Self::decode_value(prefix)? {
+                Self(ValueRef::Array(mut fields)) if typed.is_empty() => fields.pop().map(Self),
+                _ => Self::decode_value(typed),
             };
-            return fields.pop().map(Self);
         }
+
         if str::from_utf8(data).is_ok_and(|text| !text.starts_with(char::is_control)) {
             return None;
         }

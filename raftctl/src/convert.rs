@@ -13,18 +13,18 @@ pub(crate) fn convert(args: &ConvertArgs, out: &mut Out) -> anyhow::Result<Exit>
         StoreKind::Segments => StoreKind::RocksDb,
         _ => StoreKind::Segments,
     };
+
     let dir = args.dir.display();
     let to = args.to.display();
     let entries = if args.yes {
         let entries = offline::convert(&args.dir, &args.to)?.entries;
-        let next = match crate::log::is_backup(&offline::status(&args.to)?) {
-            true => {
-                format!("{to} is a backup, too: never start a node on it without `raftctl recover`")
-            }
-            false => format!(
+        let next = if crate::log::is_backup(&offline::status(&args.to)?) {
+            format!("{to} is a backup, too: never start a node on it without `raftctl recover`")
+        } else {
+            format!(
                 "Start the node with the data folder {to}, or move that folder to the old path. If you use the setting \
                  `store`, change it to {store}"
-            ),
+            )
         };
         out.line(format!(
             "done: {to} uses the store {store}, and its {entries} entries were checked. {dir} is disabled, and can be \
@@ -44,12 +44,14 @@ pub(crate) fn convert(args: &ConvertArgs, out: &mut Out) -> anyhow::Result<Exit>
             ))?,
             Some(refusal) => return Err(OfflineError::from(refusal).into()),
         }
+
         if status.used != FolderUse::Free {
             out.line(format!("- {dir} is in use: stop the node first"))?;
         }
         out.line("nothing was changed: to do it, add --yes")?;
         None
     };
+
     out.json(|| {
         json!({
             "to": to.to_string(),

@@ -41,6 +41,7 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
     if left == 0 {
         return Ok(Exit::Good);
     }
+
     let mut end_ms = 0;
     let rest = EntryRange {
         from,
@@ -51,8 +52,11 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
         end_ms = LogTimes::timestamp_ms(&entry).unwrap_or(end_ms);
         true
     });
-    let source = LogSource::open(&args.dir, None);
-    let times = source.map(|it| times::read(&it)).unwrap_or_default();
+
+    let times = LogSource::open(&args.dir, None)
+        .map(|source| times::read(&source))
+        .unwrap_or_default();
+
     let mut failed = None;
     let mut first = true;
     offline::entries(&args.dir, range, |entry| {
@@ -61,26 +65,23 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
         if first && args.last.is_some_and(is_older) {
             return true;
         }
+
         let time_ms = times.unix_time_ms(&entry);
-        let shown = show(
-            &entry,
-            age_ms,
-            time_ms,
-            args.data,
-            std::mem::take(&mut first),
-            out,
-        );
-        failed = shown.err();
+        failed = show(&entry, age_ms, time_ms, args.data, first, out).err();
+        first = false;
         left -= 1;
         failed.is_none() && left > 0
     })?;
     if let Some(error) = failed {
         return Err(error);
     }
+
     if first {
         let status = offline::status(&args.dir)?;
-        let contained = status.content.as_ref().map(log::range);
-        let contained = contained.unwrap_or_else(|| "no entries".to_owned());
+        let contained = match &status.content {
+            Some(content) => log::range(content),
+            None => "no entries".to_owned(),
+        };
         eprintln!("raftctl: nothing to print: the log contains {contained}");
     }
     Ok(Exit::Good)
@@ -97,11 +98,18 @@ fn show(
     let id = entry.id;
     let size = entry.data.len();
     let kind = kind(entry.kind);
+
     if out.is_json() {
-        let (words, (name, raw)) = (in_words(entry), unwrapped(entry));
+        let words = in_words(entry);
+        let (name, raw) = unwrapped(entry);
         let data = sql::without_secret(raw.clone());
         let is_command = entry.kind == EntryKind::Command && words.is_none();
-        let decoded = is_command.then(|| Command::decode(&data)).flatten();
+        let decoded = if is_command {
+            Command::decode(&data)
+        } else {
+            None
+        };
+
         return out.json(|| {
             let mut value = json!({
                 "index": id.index.0,
@@ -136,16 +144,14 @@ fn show(
             value
         });
     }
+
     if first {
-        let index = "index";
-        let term = "term";
-        let kind = "kind";
-        let bytes = "bytes";
         out.line(format!(
-            "{index:>10} {term:>8} {:>9} {:<24} {kind:<13} {bytes:>9}  data",
-            "age", "time"
+            "{:>10} {:>8} {:>9} {:<24} {:<13} {:>9}  data",
+            "index", "term", "age", "time", "kind", "bytes"
         ))?;
     }
+
     // A program such as grep must see the whole command.
     let data = describe(entry, whole || !std::io::stdout().is_terminal())?;
     let age = match age_ms.map(|age| age / 1000) {
@@ -168,26 +174,34 @@ pub(crate) fn describe(entry: &Entry, whole: bool) -> anyhow::Result<String> {
     if let Some((words, _)) = in_words(entry) {
         return Ok(words);
     }
-    let data = sql::without_secret(unwrapped(entry).1);
+
+    let (_, raw) = unwrapped(entry);
+    let data = sql::without_secret(raw);
     // A node puts this byte before a command whose variant some member lacks.
     if let Some(refused) = data.strip_prefix(&[0xc1]).and_then(Command::decode) {
         let json = text::printable_json(&serde_json::to_string(&refused)?);
-        return Ok(format!(
-            "refused as unknown: {json:.*}",
-            if whole {
-                u16::MAX.into()
-            } else {
-                PREVIEW_CHARS
-            }
-        ));
+        let max_chars = if whole {
+            usize::from(u16::MAX)
+        } else {
+            PREVIEW_CHARS
+        };
+        return Ok(format!("refused as unknown: {json:.max_chars$}"));
     }
-    let decoded = Command::decode(&data).filter(|_| entry.kind == EntryKind::Command);
-    let mut line = text::printable_json(&match (sql::describe(&data), decoded) {
-        (Some(sql), _) => Vec::from_iter(sql.trim().lines().map(str::trim)).join(" "),
-        (None, Some(decoded)) => serde_json::to_string(&decoded)?,
-        (None, None) => return Ok(text::preview(&data, (!whole).then_some(PREVIEW_BYTES))),
-    });
-    if let Some((end, _)) = line.char_indices().nth(PREVIEW_CHARS).filter(|_| !whole) {
+
+    let description = if let Some(sql) = sql::describe(&data) {
+        let lines: Vec<_> = sql.trim().lines().map(str::trim).collect();
+        lines.join(" ")
+    } else if entry.kind == EntryKind::Command
+        && let Some(decoded) = Command::decode(&data)
+    {
+        serde_json::to_string(&decoded)?
+    } else {
+        let max_bytes = if whole { None } else { Some(PREVIEW_BYTES) };
+        return Ok(text::preview(&data, max_bytes));
+    };
+
+    let mut line = text::printable_json(&description);
+    if !whole && let Some((end, _)) = line.char_indices().nth(PREVIEW_CHARS) {
         line.replace_range(end.., "…");
     }
     Ok(line)
@@ -200,8 +214,11 @@ fn unwrapped(entry: &Entry) -> (Option<ProposalId>, bytes::Bytes) {
 
 /// Returns the proposal id, if any, and the command of an entry, or `None` if the entry contains no command.
 pub(crate) fn command(entry: &Entry) -> Option<(Option<ProposalId>, bytes::Bytes)> {
-    match (entry.kind, LogEntryData::decode(&entry.data)?) {
-        (EntryKind::Command, (_, LogEntryData::Command { id, command })) => Some((id, command)),
+    let (_, data) = LogEntryData::decode(&entry.data)?;
+    match data {
+        LogEntryData::Command { id, command } if entry.kind == EntryKind::Command => {
+            Some((id, command))
+        }
         _ => None,
     }
 }
@@ -229,52 +246,44 @@ fn in_words(entry: &Entry) -> Option<(String, Value)> {
                 let value = json!({ "log_time_ms": time_ms, "says": words });
                 return Some((words, value));
             }
+
             if let Some(clock_ms) = LogTimes::clock_ms(&entry.data) {
                 let words = format!("the leader's clock shows {}", times::format(clock_ms));
                 let value = json!({ "log_time_ms": LogTimes::timestamp_ms(entry), "says": words });
                 return Some((words, value));
             }
-            let (time_ms, words) = match LogEntryData::decode(&entry.data)? {
-                (_, LogEntryData::Command { .. }) => return None,
-                (time_ms, LogEntryData::OpenSession { timeout_ms }) => {
-                    let session = entry.id.index;
-                    (
-                        time_ms,
-                        format!(
-                            "session {session} is opened, and expires when it is idle for {timeout_ms} ms"
-                        ),
-                    )
-                }
-                (time_ms, LogEntryData::CloseSession(SessionId(0))) => (
-                    time_ms,
-                    "no command: a timer of the state machine is due, or a node needs a new entry"
-                        .to_owned(),
+
+            let (time_ms, data) = LogEntryData::decode(&entry.data)?;
+            let words = match data {
+                LogEntryData::Command { .. } => return None,
+                LogEntryData::OpenSession { timeout_ms } => format!(
+                    "session {} is opened, and expires when it is idle for {timeout_ms} ms",
+                    entry.id.index
                 ),
-                (time_ms, LogEntryData::CloseSession(SessionId(u64::MAX))) => {
-                    (time_ms, "marker: the replicas are compared".to_owned())
+                LogEntryData::CloseSession(SessionId(0)) => {
+                    "no command: a timer of the state machine is due, or a node needs a new entry"
+                        .to_owned()
                 }
-                (time_ms, LogEntryData::CloseSession(session)) => {
-                    (time_ms, format!("session {session} is closed"))
+                LogEntryData::CloseSession(SessionId(u64::MAX)) => {
+                    "marker: the replicas are compared".to_owned()
                 }
-                (time_ms, LogEntryData::Cancel(id)) => {
-                    let sequence = id.sequence;
-                    let session = id.session;
-                    (
-                        time_ms,
-                        format!("sequence {sequence} of session {session} is cancelled"),
-                    )
-                }
+                LogEntryData::CloseSession(session) => format!("session {session} is closed"),
+                LogEntryData::Cancel(id) => format!(
+                    "sequence {} of session {} is cancelled",
+                    id.sequence, id.session
+                ),
             };
             let value = json!({ "log_time_ms": time_ms, "says": words });
             Some((words, value))
         }
         EntryKind::Birth => {
             let ClusterFormation { cluster, members } = ClusterFormation::decode(&entry.data)?;
-            let nodes = members
+            let nodes: Vec<_> = members
                 .iter()
-                .map(|(id, folder)| format!("{id} ({folder})"));
-            let nodes: Vec<_> = nodes.collect();
+                .map(|(id, folder)| format!("{id} ({folder})"))
+                .collect();
             let words = format!("forms cluster {cluster} with nodes {}", nodes.join(", "));
+
             let members: serde_json::Map<_, _> = members
                 .iter()
                 .map(|(id, folder)| (id.to_string(), folder.to_string().into()))

@@ -36,15 +36,18 @@ pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit>
         });
     }
     SqliteLeftover::check(&args.file)?;
+
     let mut later_commands = 0_u64;
     let count = |entry| {
-        later_commands += u64::from(entries::command(&entry).is_some());
+        if entries::command(&entry).is_some() {
+            later_commands += 1;
+        }
         true
     };
     let extracted = offline::extract(&args.source, &args.file, count, |snapshot, to| {
         copy_state(args, snapshot, to)
-    });
-    let extracted = extracted.map_err(|error| explain(error, args))?;
+    })
+    .map_err(|error| explain(error, args))?;
 
     let mut warnings = Vec::new();
     if later_commands > 0 && args.source.is_file() {
@@ -70,6 +73,7 @@ pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit>
             "{source} is a raw export, which has no checksums: it may be damaged or incomplete"
         ));
     }
+
     out.json(|| {
         json!({
             "file": file.to_string(),
@@ -86,6 +90,7 @@ pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit>
         "extracted the state through {last} to {file}, {size}"
     ))?;
     out.finish()?;
+
     for warning in warnings {
         eprintln!("raftctl: warning: {warning}");
     }
@@ -102,6 +107,7 @@ fn copy_state(
     if let Some(kind @ FileKind::Sqlite) = FileKind::of(&args.source) {
         bail!("{source} needs no extraction: {}", kind.advice());
     }
+
     let (mut from, failure): (Box<dyn Read>, _) = match snapshot {
         Some(snapshot) => (
             Box::new(ChunkReader::new(snapshot)),
@@ -119,12 +125,15 @@ fn copy_state(
         }
         SnapshotRest::Checkpoint => return Err(only_checkpoint(&args.source)),
     };
+
     let mut to = BufWriter::with_capacity(CHUNK_BYTES, to);
-    let copied = io::copy(&mut from, &mut to).and_then(|bytes| to.flush().map(|()| bytes));
+    let cannot_copy = || format!("cannot copy the state to {}", args.file.display());
+    let bytes = io::copy(&mut from, &mut to).with_context(cannot_copy)?;
+    to.flush().with_context(cannot_copy)?;
+
     Ok(Extracted {
         last,
-        bytes: copied
-            .with_context(|| format!("cannot copy the state to {}", args.file.display()))?,
+        bytes,
         is_verified: snapshot.is_some(),
     })
 }

@@ -22,24 +22,27 @@ pub(crate) fn status(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
         FolderUse::By(None) => offline::folder_use(dir).err(),
         _ => None,
     };
+
     out.json(|| status_json(&status, unknown.as_ref()))?;
     for line in status_lines(&status, unknown.as_ref()) {
         out.line(line)?;
     }
-    Ok(match status.refusal {
-        None if members::departed(&status).is_none() => Exit::Good,
-        _ => Exit::Bad,
-    })
+
+    let can_start = status.refusal.is_none() && members::departed(&status).is_none();
+    Ok(if can_start { Exit::Good } else { Exit::Bad })
 }
 
 /// Formats the status as text. `unknown` is the error, if any, from checking whether the folder is in use.
 fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<String> {
     let mut lines = vec![row("data folder", status.dir.display())];
-    lines.extend(store(status).map(|store| row("store", store)));
+    if let Some(store) = store(status) {
+        lines.push(row("store", store));
+    }
     lines.push(match unknown {
         Some(reason) => row("in use", format!("unknown: {reason}")),
         None => row("in use", in_use(status.used)),
     });
+
     if let Some(mark) = &status.mark {
         lines.push(members::node_row(status));
         lines.push(row("incarnation", mark.incarnation));
@@ -49,6 +52,7 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         lines.push(row("log store", held(content)));
         content_lines(content, &mut lines);
     }
+
     let has_checkpoint = status
         .snapshot
         .as_ref()
@@ -61,16 +65,16 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         };
         lines.push(row(kind, snapshot_words(snapshot)));
     }
+
     let disk = status.disk;
-    let total = disk.total;
-    let database = disk.database;
-    let snapshots = disk.snapshots;
-    let parts = format!(
-        "log store {}, snapshots {}",
-        size(database),
-        size(snapshots)
+    let usage = format!(
+        "{} (log store {}, snapshots {})",
+        size(disk.total),
+        size(disk.database),
+        size(disk.snapshots)
     );
-    lines.push(row("on disk", format!("{} ({parts})", size(total))));
+    lines.push(row("on disk", usage));
+
     lines.push(String::new());
     lines.push(match (&status.refusal, members::departed(status)) {
         (Some(refusal), _) => members::refusal_line(refusal),
@@ -130,16 +134,18 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
         );
         lines.push(row("outvoted", words));
     }
+
     lines.push(row("log", range(content)));
     let hidden = content.terms.len().saturating_sub(TERMS_SHOWN);
     if hidden > 0 {
         lines.push(row("terms", format!("{hidden} earlier terms, then")));
     }
     for (at, range) in content.terms.iter().skip(hidden).enumerate() {
-        let name = if at + hidden == 0 { "terms" } else { "" };
+        let name = if at == 0 && hidden == 0 { "terms" } else { "" };
         let words = format!("term {}: {} to {}", range.term, range.first, range.last);
         lines.push(row(name, words));
     }
+
     let configuration = match &content.configuration {
         None => "the initial members".to_owned(),
         Some((at, configuration)) => format!("{configuration} (since entry {at})"),
@@ -154,6 +160,7 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
         );
         lines.push(row("recovered", words));
     }
+
     for (at, (name, index)) in content.readers().enumerate() {
         let title = if at == 0 { "cursors" } else { "" };
         lines.push(row(
@@ -224,6 +231,7 @@ fn status_json(status: &FolderStatus, unknown: Option<&StorageError>) -> Value {
         FolderUse::Free => (false, None),
         FolderUse::By(process) => (true, process),
     };
+
     json!({
         "dir": status.dir.display().to_string(),
         "store": store(status),
@@ -279,6 +287,7 @@ fn content_json(content: &DatabaseStatus) -> Value {
         .readers()
         .map(|(name, at)| (name.clone(), at.0.into()))
         .collect();
+
     json!({
         "starts": content.owner.map(|(_, _, starts)| starts),
         "term": content.hard_state.term.0,
@@ -317,6 +326,7 @@ pub(crate) fn verify(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
             return Ok(Exit::NotDone);
         }
     };
+
     let checked = report.checked;
     out.json(|| {
         let list = |problems: &[Problem]| problems.iter().map(problem_json).collect::<Vec<_>>();
@@ -330,6 +340,7 @@ pub(crate) fn verify(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
             "notes": list(&report.notes),
         })
     })?;
+
     for problem in &report.problems {
         out.line(format!("problem: {problem}"))?;
     }
@@ -340,6 +351,7 @@ pub(crate) fn verify(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
         "{} entries, {} records and {} snapshot chunks are intact",
         checked.entries, checked.records, checked.chunks
     ))?;
+
     Ok(match report.problems.len() {
         0 => {
             out.line("no problem found")?;

@@ -42,31 +42,36 @@ use crate::remote::{Failure, NodeArgs, Task};
 
 fn main() {
     let args = Args::parse();
+
     // Reading the folder of a running node requires all its files to be open at once.
     raft_storage::offline::raise_files_limit();
     // Without this, some Windows consoles print escape sequences as text.
     anstyle_query::windows::enable_ansi_colors();
+
     let mut out = Out::new(args.json);
-    let exit = run(args.command, &args.nodes, &mut out);
-    let exit = exit.and_then(|exit| out.finish().map(|()| exit));
-    std::process::exit(match exit {
-        Ok(exit) => exit as i32,
-        Err(error) if out::is_broken_pipe(&error) => Exit::Good as i32,
+    let result = run(args.command, &args.nodes, &mut out).and_then(|exit| {
+        out.finish()?;
+        Ok(exit)
+    });
+
+    let exit = match result {
+        Ok(exit) => exit,
+        Err(error) if out::is_broken_pipe(&error) => Exit::Good,
         Err(error) => {
             let mut out = Out::new(args.json);
             let words = words(&error);
+            let to_json = || match error.downcast_ref::<Failure>() {
+                Some(failure) => failure.json(),
+                None => serde_json::json!({ "error": words }),
+            };
+
             // The standard output may be closed. Write errors are ignored, as the message also goes to standard error.
-            let _ = out
-                .json(|| {
-                    error
-                        .downcast_ref()
-                        .map_or_else(|| serde_json::json!({ "error": words }), Failure::json)
-                })
-                .and_then(|()| out.finish());
+            let _ = out.json(to_json).and_then(|()| out.finish());
             eprintln!("raftctl: {words}");
-            exit_of(&error) as i32
+            exit_of(&error)
         }
-    });
+    };
+    std::process::exit(exit as i32);
 }
 
 fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
@@ -132,6 +137,7 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     if let Some(failure) = error.downcast_ref::<Failure>() {
         return failure.exit;
     }
+
     if error.is::<cert::Exists>()
         || error.is::<member_arg::UnknownAddress>()
         || error.is::<raft_storage::offline::SqliteLeftover>()
@@ -140,6 +146,7 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     {
         return Exit::NotDone;
     }
+
     match error.downcast_ref() {
         Some(
             OfflineError::NotADataFolder { .. }

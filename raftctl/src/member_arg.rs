@@ -23,8 +23,9 @@ impl FromStr for MemberArg {
         if text.contains(':') {
             return Ok(Self::Address(text.trim().to_owned()));
         }
-        let id = crate::args::node(text).map(Self::Id);
-        id.map_err(|error| format!("{error}, and an address is HOST:PORT"))
+        crate::args::node(text)
+            .map(Self::Id)
+            .map_err(|error| format!("{error}, and an address is HOST:PORT"))
     }
 }
 
@@ -35,6 +36,7 @@ impl MemberArg {
             Self::Id(id) => return Ok(*id),
             Self::Address(address) => address,
         };
+
         let mut found = members
             .iter()
             .filter(|(_, other)| other.eq_ignore_ascii_case(address));
@@ -43,13 +45,18 @@ impl MemberArg {
             (Some(_), Some(_)) => "several members have",
             (None, _) => "no member has",
         };
+
         let members = members
             .iter()
-            .map(|(id, address)| match address.is_empty() {
-                true => id.to_string(),
-                false => format!("{id} at {}", crate::text::preview(address.as_bytes(), None)),
-            });
-        let members = members.collect::<Vec<_>>().join(", ");
+            .map(|(id, address)| {
+                if address.is_empty() {
+                    id.to_string()
+                } else {
+                    format!("{id} at {}", crate::text::preview(address.as_bytes(), None))
+                }
+            })
+            .collect::<Vec<_>>()
+            .join(", ");
         Err(UnknownAddress(format!(
             "{problem} the address {address}: the members are {members}"
         )))
@@ -62,8 +69,8 @@ mod tests {
 
     #[test]
     fn an_address_must_belong_to_exactly_one_member() {
-        let members = [(1, "a:1"), (2, "a:10"), (3, "b:1"), (4, "b:1")];
-        let members = members.map(|(id, address)| (NodeId(id), address.to_owned()));
+        let members = [(1, "a:1"), (2, "a:10"), (3, "b:1"), (4, "b:1")]
+            .map(|(id, address)| (NodeId(id), address.to_owned()));
         let resolve = |text: &str| text.parse::<MemberArg>().unwrap().resolve(&members).ok();
         assert_eq!(
             ["A:1", "a:10", "9", "b:1", "c:1"].map(resolve),

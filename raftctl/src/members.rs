@@ -26,8 +26,11 @@ pub(crate) fn members(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
     let cluster = content.and_then(|content| content.cluster);
     let departed = departed(&status);
     // Members can also be read on a read-only file system.
-    let refusal = status.refusal.as_ref();
-    let refusal = refusal.filter(|refusal| !is_read_only(refusal));
+    let refusal = status
+        .refusal
+        .as_ref()
+        .filter(|refusal| !is_read_only(refusal));
+
     out.json(|| {
         json!({
             "node": node(&status).map(|node| node.0),
@@ -40,6 +43,7 @@ pub(crate) fn members(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
             "refusal": refusal.map(ToString::to_string),
         })
     })?;
+
     let mut lines = Vec::new();
     // If the database could not be read, nothing is known of the members.
     let is_known = content.is_some() || refusal.is_none();
@@ -49,6 +53,7 @@ pub(crate) fn members(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
     if departed.is_some() {
         lines.push(row("", "it has left its cluster, or was removed"));
     }
+
     match known {
         Some(known) => rows("recorded", known, &mut lines),
         None if is_known => lines.push(row("recorded", NONE)),
@@ -65,6 +70,7 @@ pub(crate) fn members(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
     if let Some(refusal) = refusal {
         lines.push(refusal_line(refusal));
     }
+
     for line in lines {
         out.line(line)?;
     }
@@ -128,7 +134,11 @@ pub(crate) fn node(status: &FolderStatus) -> Option<NodeId> {
 /// Returns the id of the node that owns the folder, if that node has left its cluster or was removed.
 pub(crate) fn departed(status: &FolderStatus) -> Option<NodeId> {
     let content = status.content.as_ref()?;
-    node(status).filter(|_| content.has_departed())
+    if content.has_departed() {
+        node(status)
+    } else {
+        None
+    }
 }
 
 /// Formats the output row with the id of the node that owns the folder.
@@ -143,9 +153,11 @@ pub(crate) fn node_row(status: &FolderStatus) -> String {
 pub(crate) fn latest(content: &DatabaseStatus) -> Option<Configuration> {
     let known = content.known.as_ref();
     // The log of a node can end before the entry that added or removed it.
-    let in_log = content.configuration.as_ref().map(|(_, in_log)| in_log);
-    let in_log = in_log.filter(|in_log| known.is_none_or(|known| !is_older(in_log, known)));
-    let mut latest = in_log.or(known)?.clone();
+    let mut latest = match &content.configuration {
+        Some((_, in_log)) if known.is_none_or(|known| !is_older(in_log, known)) => in_log.clone(),
+        _ => known?.clone(),
+    };
+
     // The initial members are described only in the record.
     for (id, member) in known.iter().flat_map(|known| &known.about) {
         latest.about.entry(*id).or_insert_with(|| member.clone());
@@ -168,9 +180,11 @@ pub(crate) fn rows(title: &str, configuration: &Configuration, lines: &mut Vec<S
 
 /// Returns the members as a JSON object, keyed by id.
 pub(crate) fn json(configuration: &Configuration) -> Map<String, Value> {
-    let members = configuration.members().into_iter();
-    let members = members.map(|id| (id.to_string(), member_json(configuration, id)));
-    members.collect()
+    configuration
+        .members()
+        .into_iter()
+        .map(|id| (id.to_string(), member_json(configuration, id)))
+        .collect()
 }
 
 /// Describes a member's role. Returns `None` for a regular voter, which is the common case.
@@ -190,7 +204,9 @@ fn role(configuration: &Configuration, node: NodeId) -> Option<&'static str> {
 fn member(configuration: &Configuration, node: NodeId) -> String {
     let member = configuration.about.get(&node).cloned().unwrap_or_default();
     let mut words = Vec::new();
-    words.extend(role(configuration, node).map(str::to_owned));
+    if let Some(role) = role(configuration, node) {
+        words.push(role.to_owned());
+    }
     if let Some(incarnation) = member.incarnation {
         words.push(format!("incarnation {incarnation}"));
     }
@@ -199,15 +215,17 @@ fn member(configuration: &Configuration, node: NodeId) -> String {
             words.push(format!("{what} {value}"));
         }
     }
-    match words.is_empty() {
-        true => node.to_string(),
-        false => format!("{node} ({})", words.join(", ")),
+
+    if words.is_empty() {
+        node.to_string()
+    } else {
+        format!("{node} ({})", words.join(", "))
     }
 }
 
 fn member_json(configuration: &Configuration, node: NodeId) -> Value {
     let member = configuration.about.get(&node).cloned().unwrap_or_default();
-    let said = |text: String| Some(text).filter(|text| !text.is_empty());
+    let said = |text: String| if text.is_empty() { None } else { Some(text) };
     json!({
         "votes": configuration.votes(node),
         "joins": configuration.joining.contains(&node),

@@ -63,6 +63,7 @@ impl Out {
 
 /// Whether the reader has closed the pipe, as in `raftctl log entries DIR | head`. This is not a failure.
 pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    let io = error.downcast_ref::<std::io::Error>();
-    io.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
+    error
+        .downcast_ref::<std::io::Error>()
+        .is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }

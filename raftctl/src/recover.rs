@@ -19,9 +19,9 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
     } else {
         costs(&recovery, &offline::status(&args.dir)?)
     };
+
     // Print the consequences before the folder is changed.
-    let head = headline(args, &recovery);
-    out.line(&head)?;
+    out.line(headline(args, &recovery))?;
     if !recovery.done {
         // One number is easier to compare between machines than a term and an index.
         let rank =
@@ -34,12 +34,18 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
         out.line(format!("- {cost}"))?;
     }
     out.finish()?;
-    let done = match args.yes {
-        true => Some(recovery.carry_out()?),
-        false => None,
+
+    let done = if args.yes {
+        Some(recovery.carry_out()?)
+    } else {
+        None
     };
-    let peers = recovery.voters.iter().map(|id| format!("{id}=HOST:PORT"));
-    let peers: Vec<_> = peers.collect();
+
+    let peers: Vec<_> = recovery
+        .voters
+        .iter()
+        .map(|id| format!("{id}=HOST:PORT"))
+        .collect();
     let (words, exit) = match done {
         _ if recovery.done => (
             format!(
@@ -73,6 +79,7 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
         ),
     };
     out.line(&words)?;
+
     // A single voter gets a random cluster id, so the id from a run without --yes is not the final one.
     let is_id_known = args.yes || recovery.done || voters.len() > 1;
     out.json(|| {
@@ -97,27 +104,30 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
 
 /// Resolves `--voters` to node ids. Addresses are looked up in the membership stored in the folder.
 fn resolve_voters(args: &RecoverArgs) -> anyhow::Result<BTreeSet<NodeId>> {
-    let mut members = Vec::new();
-    if args
+    let has_address = args
         .voters
         .iter()
-        .any(|voter| matches!(voter, MemberArg::Address(_)))
-    {
+        .any(|voter| matches!(voter, MemberArg::Address(_)));
+    let mut members = Vec::new();
+    if has_address {
         let status = offline::status(&args.dir)?;
         let Some(latest) = status.content.as_ref().and_then(crate::members::latest) else {
             let refusal = status.refusal.as_ref().map(crate::members::refusal_line);
             anyhow::bail!(refusal.unwrap_or_else(|| "the folder has no members".to_owned()));
         };
-        let address = |id| latest.about.get(&id).map(|member| member.address.clone());
-        members.extend(
-            latest
-                .members()
-                .into_iter()
-                .map(|id| (id, address(id).unwrap_or_default())),
-        );
+
+        for id in latest.members() {
+            let address = latest.about.get(&id).map(|member| member.address.clone());
+            members.push((id, address.unwrap_or_default()));
+        }
     }
-    let voters = args.voters.iter().map(|voter| voter.resolve(&members));
-    Ok(voters.collect::<Result<_, _>>()?)
+
+    let voters = args
+        .voters
+        .iter()
+        .map(|voter| voter.resolve(&members))
+        .collect::<Result<_, _>>()?;
+    Ok(voters)
 }
 
 fn headline(args: &RecoverArgs, recovery: &Recovery) -> String {
@@ -140,6 +150,7 @@ fn costs(recovery: &Recovery, status: &FolderStatus) -> Vec<String> {
     let before = &recovery.voters_before;
     let left = recovery.voters.intersection(before).count();
     let lost: BTreeSet<_> = before.difference(&recovery.voters).copied().collect();
+
     let mut costs = Vec::new();
     if let Some(at) = status.content.as_ref().and_then(|it| it.outvoted_at()) {
         costs.push(format!(
@@ -154,6 +165,7 @@ fn costs(recovery: &Recovery, status: &FolderStatus) -> Vec<String> {
             before.len()
         ));
     }
+
     costs.push(
         "entries that only the lost nodes had are gone for good, even if they were acknowledged"
             .to_owned(),
@@ -162,14 +174,19 @@ fn costs(recovery: &Recovery, status: &FolderStatus) -> Vec<String> {
         "entries that were never acknowledged may become committed if they are in a remaining log"
             .to_owned(),
     );
-    costs.push(match lost.is_empty() {
-        true => "nodes that are not in this list must never be started again with their old folders".to_owned(),
-        false => format!(
+
+    if lost.is_empty() {
+        costs.push(
+            "nodes that are not in this list must never be started again with their old folders"
+                .to_owned(),
+        );
+    } else {
+        costs.push(format!(
             "the lost nodes ({}) must never be started again with their old folders, because a majority of them would \
              continue as the old cluster. Keep these folders until you have checked the recovered data, then delete them",
             list(&lost)
-        ),
-    });
+        ));
+    }
     if recovery.voters.len() > 1 {
         costs.push(format!(
             "the folder of EACH remaining node ({}) must be recovered with the same list, while all of them are stopped: \
@@ -177,6 +194,7 @@ fn costs(recovery: &Recovery, status: &FolderStatus) -> Vec<String> {
             list(&recovery.voters)
         ));
     }
+
     let log = match recovery.last.index.0 {
         0 => "the log is empty".to_owned(),
         _ => format!("the log ends at {}", entry(recovery.last)),
@@ -188,6 +206,7 @@ fn costs(recovery: &Recovery, status: &FolderStatus) -> Vec<String> {
     costs.push(format!(
         "later entries of other nodes are lost, so recover the node with the highest rank: here, {log}, and {snapshot}"
     ));
+
     if !recovery.changes.is_empty() {
         let changes: Vec<_> = recovery.changes.iter().map(ToString::to_string).collect();
         costs.push(format!(

@@ -12,6 +12,7 @@ pub(crate) fn repair(args: &RepairArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let dir = args.dir.display();
     let to = args.to.display();
     let is_complete = report.missing.is_empty();
+
     let advice = |result: String, last_resort: String| {
         format!(
             "{result}. Keep {dir}. Next steps:
@@ -36,6 +37,7 @@ pub(crate) fn repair(args: &RepairArgs, out: &mut Out) -> anyhow::Result<Exit> {
         ),
         None => advice("incomplete: nothing was written".to_owned(), String::new()),
     };
+
     for note in &report.notes {
         out.line(note)?;
     }
@@ -43,6 +45,7 @@ pub(crate) fn repair(args: &RepairArgs, out: &mut Out) -> anyhow::Result<Exit> {
         out.line(format!("missing: {missing}"))?;
     }
     out.line(&words)?;
+
     out.json(|| {
         json!({
             "to": report.copy.as_ref().map(|_| to.to_string()),

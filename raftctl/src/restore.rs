@@ -12,8 +12,10 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
     let (details, restored) = match args.before {
         None => (String::new(), offline::restore(&args.file, &args.dir)?),
         Some(before) => {
-            let sources =
-                Vec::from_iter([&args.file].into_iter().chain(&args.log).map(AsRef::as_ref));
+            let sources: Vec<_> = std::iter::once(&args.file)
+                .chain(&args.log)
+                .map(|path| path.as_path())
+                .collect();
             let found = times::find(&sources, &args.dir, before).map_err(|error| {
                 match error.downcast() {
                     Ok(error) => anyhow::Error::new::<OfflineError>(*error),
@@ -24,9 +26,12 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
             (describe(&report, &found)?, report.copy)
         }
     };
+
     let node = restored.node.unwrap_or_default();
-    let cluster = restored.cluster;
-    let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
+    let cluster = restored
+        .cluster
+        .map(|id| id.to_string())
+        .unwrap_or_default();
     let dir = args.dir.display();
     let steps = format!(
         "{details}Node {node} is now the only voter of the new cluster {cluster}. To replace the old cluster:
@@ -59,6 +64,7 @@ fn describe(report: &RestoreReport, found: &times::Found) -> anyhow::Result<Stri
             format!("warning: no source has entry {before}, so check that this is the right index")
         }
     });
+
     if report.has_copied_database {
         lines.push(format!(
             "warning: the database was copied as it is, because no earlier full snapshot fits the log. If it has applied \
@@ -70,5 +76,6 @@ fn describe(report: &RestoreReport, found: &times::Found) -> anyhow::Result<Stri
          --extract, and copy the lost data back"
             .to_owned(),
     );
+
     Ok(lines.iter().map(|line| format!("- {line}\n")).collect())
 }

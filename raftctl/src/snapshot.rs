@@ -19,6 +19,7 @@ pub(crate) fn export(args: &ExportArgs, out: &mut Out) -> anyhow::Result<Exit> {
     } else {
         ExportFormat::Framed
     };
+
     if args.to == Path::new("-") {
         // The standard output carries the snapshot, and nothing else.
         let mut stdout = std::io::stdout().lock();
@@ -26,6 +27,7 @@ pub(crate) fn export(args: &ExportArgs, out: &mut Out) -> anyhow::Result<Exit> {
         eprintln!("raftctl: {}", summary(&exported.info));
         return Ok(Exit::Good);
     }
+
     let to = ExportTarget::File {
         path: &args.to,
         replace: args.force,
@@ -34,6 +36,7 @@ pub(crate) fn export(args: &ExportArgs, out: &mut Out) -> anyhow::Result<Exit> {
         offline::OfflineError::Exists { path } => crate::cert::Exists(path).into(),
         error => anyhow::Error::from(error),
     })?;
+
     out.json(|| {
         let mut value = info_json(&exported.info);
         value["file"] = args.to.display().to_string().into();
@@ -50,6 +53,7 @@ pub(crate) fn import(args: &ImportArgs, out: &mut Out) -> anyhow::Result<Exit> {
     if args.yes {
         import.carry_out()?;
     }
+
     out.json(|| {
         let mut value = info_json(&import.info);
         value["done"] = args.yes.into();
@@ -62,6 +66,7 @@ pub(crate) fn import(args: &ImportArgs, out: &mut Out) -> anyhow::Result<Exit> {
         value["entries_kept"] = keeps.into();
         value
     })?;
+
     let dir = args.dir.display();
     out.line(format!("{}:", summary(&import.info)))?;
     let last = import.info.meta.last.index;
@@ -85,6 +90,7 @@ pub(crate) fn import(args: &ImportArgs, out: &mut Out) -> anyhow::Result<Exit> {
         ))?;
     }
     out.line("- the folder is opened, which counts as a start of the node")?;
+
     if args.yes {
         out.line(format!("done: {dir} contains the snapshot"))?;
         return Ok(Exit::Good);

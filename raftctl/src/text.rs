@@ -18,6 +18,7 @@ pub(crate) fn size(bytes: u64) -> String {
     if bytes < 1024 {
         return format!("{bytes} bytes");
     }
+
     let mut value = bytes as f64 / 1024.0;
     let mut unit = 0;
     while value >= 1024.0 && unit + 1 < UNITS.len() {
@@ -38,7 +39,11 @@ pub(crate) fn list<'n>(nodes: impl IntoIterator<Item = &'n NodeId>) -> String {
 
 /// Formats the first `max` bytes as text, or all bytes if `max` is `None`. Unprintable bytes are escaped.
 pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
-    let shown = &data[..max.unwrap_or(data.len()).min(data.len())];
+    let shown = match max {
+        Some(max) if max < data.len() => &data[..max],
+        _ => data,
+    };
+
     let mut text = String::new();
     for chunk in shown.utf8_chunks() {
         text += &raft_actor::printable(chunk.valid());
@@ -47,6 +52,7 @@ pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
             let _ = write!(text, "\\x{byte:02x}");
         }
     }
+
     if shown.len() < data.len() {
         text.push('…');
     }
@@ -55,9 +61,12 @@ pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
 
 /// Like [`preview`], but also escapes combining marks and joiners. Scripts depend on this form of the JSON field.
 pub(crate) fn json_preview(data: &[u8], max: usize) -> String {
-    let escape = |c: char| match c.is_ascii() {
-        true => c.to_string(),
-        false => c.escape_debug().to_string(),
+    let escape = |c: char| {
+        if c.is_ascii() {
+            c.to_string()
+        } else {
+            c.escape_debug().to_string()
+        }
     };
     preview(data, Some(max)).chars().map(escape).collect()
 }
@@ -77,10 +86,11 @@ pub(crate) fn printable_json(json: &str) -> String {
 
 /// Bytes in hexadecimal.
 pub(crate) fn hex(data: &[u8]) -> String {
-    data.iter().fold(String::new(), |mut hex, byte| {
+    let mut hex = String::new();
+    for byte in data {
         let _ = write!(hex, "{byte:02x}");
-        hex
-    })
+    }
+    hex
 }
 
 /// Formats a log id as `entry 8 of term 1`.

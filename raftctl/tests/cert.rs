@@ -114,9 +114,11 @@ fn a_node_that_joins_needs_a_name_and_no_id() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     told(&["cert", "ca", "--out", path]);
+
     let (code, _, error) = told(&["cert", "node", "--ca", path, "--out", path]);
     assert_eq!(code, 2, "{error}");
     assert!(error.contains("--id"), "{error}");
+
     let args = [
         "cert",
         "node",
@@ -130,6 +132,7 @@ fn a_node_that_joins_needs_a_name_and_no_id() {
     let (code, out, error) = told(&args);
     assert_eq!(code, 0, "{error}");
     assert!(out.contains("--own-tls-name new.example"), "{out}");
+
     let files = TlsFiles {
         ca: dir.path().join("ca.pem"),
         cert: dir.path().join("new.example.pem"),

@@ -106,6 +106,7 @@ fn a_status_tells_people_and_scripts_the_same() {
     for kind in stores() {
         let dir = member_with(kind);
         let dir = path(dir.path());
+
         let (code, text, _) = told(&["log", "status", dir]);
         assert_eq!(code, 0, "{text}");
         for expected in [
@@ -121,6 +122,7 @@ fn a_status_tells_people_and_scripts_the_same() {
         ] {
             assert!(text.contains(expected), "{expected}\nis not in\n{text}");
         }
+
         let (code, lines) = json(&["log", "status", dir]);
         let status = &lines[0];
         assert_eq!((code, lines.len()), (0, 1));
@@ -134,6 +136,7 @@ fn a_status_tells_people_and_scripts_the_same() {
         assert_eq!(status["departed"], false);
         assert_eq!(status["store"], kind.to_string());
         assert!(text.contains(&format!("store          {kind}\n")), "{text}");
+
         let third = &status["content"]["members"]["3"];
         assert_eq!(
             (&third["votes"], &third["tls_name"]),
@@ -377,6 +380,7 @@ fn entries_are_listed_from_and_through() {
     for kind in stores() {
         let dir = member_with(kind);
         let dir = path(dir.path());
+
         let (code, text, _) = told(&["log", "entries", dir, "--from", "118", "--through", "119"]);
         let lines: Vec<_> = text
             .lines()
@@ -394,6 +398,7 @@ fn entries_are_listed_from_and_through() {
             ]
         );
         assert_eq!(lines.len(), 3);
+
         let (_, lines) = json(&["log", "entries", dir, "--limit", "2", "--data"]);
         assert_eq!(lines.len(), 2);
         assert_eq!(lines[0]["preview"], "entry 1 of term 3");
@@ -432,6 +437,7 @@ fn the_first_entry_is_described_to_people_and_keeps_its_name_for_scripts() {
     batch.push(Some(hard_state), None, [entry].into());
     store.write(&batch).unwrap();
     store.close().unwrap();
+
     let entries = ["log", "entries", path(dir.path())];
     let (code, text, _) = told(&entries);
     assert_eq!(code, 0, "{text}");
@@ -442,6 +448,7 @@ fn the_first_entry_is_described_to_people_and_keeps_its_name_for_scripts() {
         text.contains(" first entry ") && text.ends_with(&words),
         "{text}"
     );
+
     let (_, lines) = json(&entries);
     assert_eq!(lines[0]["kind"], "birth");
 }
@@ -457,12 +464,14 @@ fn a_verification_ends_with_0_with_1_or_with_2() {
             text.contains("1 snapshot chunks") && text.contains("no problem found"),
             "{text}"
         );
+
         let folder = fs::read_dir(dir.path().join("snapshots")).unwrap();
         let file = folder.last().unwrap().unwrap().path();
         let mut bytes = fs::read(&file).unwrap();
         let at = bytes.len() - 30;
         bytes[at] ^= 1;
         fs::write(&file, bytes).unwrap();
+
         let (code, text, _) = told(&["log", "verify", path(dir.path())]);
         assert_eq!(code, 1);
         let problem = format!(
@@ -473,9 +482,11 @@ fn a_verification_ends_with_0_with_1_or_with_2() {
             text.contains(&problem) && text.contains("1 problem found"),
             "{text}"
         );
+
         let (code, lines) = json(&["log", "verify", path(dir.path())]);
         assert_eq!(code, 1);
         assert_eq!(lines[0]["problems"][0]["item"], "chunk 0 of the snapshot");
+
         let (code, _, error) = told(&["log", "verify", "/nowhere/at/all"]);
         assert_eq!(code, 2);
         assert!(
@@ -603,7 +614,9 @@ fn missing_parents_are_created_but_not_in_a_data_folder() {
         vec!["restore", from],
         vec!["snapshot", "export", from, "--to"],
     ];
-    commands.extend(cfg!(feature = "rocksdb").then(|| vec!["convert", "--yes", from]));
+    if cfg!(feature = "rocksdb") {
+        commands.push(vec!["convert", "--yes", from]);
+    }
     for command in commands {
         let run = |to: &Path| told(&[&command[..], &[path(to)]].concat());
         let (_, _, error) = run(&dir.path().join("new/to"));
@@ -650,19 +663,23 @@ fn each_restore_of_a_backup_is_another_cluster_unless_several_nodes_remain() {
             let repeated = json(&recover).1;
             assert_eq!(repeated[0]["done_before"], true);
             assert_eq!(repeated[0]["cluster"], first[0]["cluster"]);
+
             let (_, text, _) = told(&["log", "status", path(&copy)]);
             assert!(
                 text.ends_with("a node can start on this folder\n"),
                 "{text}"
             );
+
             let opened = open(&copy, Some(NODE)).unwrap();
             let cluster = opened.identity.cluster.unwrap();
             assert_eq!(first[0]["cluster"], cluster.to_string());
             cluster
         };
+
         let alone = restore(dir.path(), "a", "2");
         assert_ne!(restore(dir.path(), "b", "2"), alone);
         assert_ne!(restore(&temp.path().join("a"), "a2", "2"), alone);
+
         let several = restore(dir.path(), "c", "2,3");
         assert_eq!(restore(dir.path(), "d", "2,3"), several);
         assert_eq!(restore(&temp.path().join("c"), "c2", "2,3"), several);
@@ -694,18 +711,21 @@ fn commands_in_messagepack_are_shown_as_json_and_text_as_text() {
     let entry = |(index, data): (u64, Vec<u8>)| {
         Entry::new(Term(3), LogIndex(index), EntryKind::Command, data.into())
     };
+
     let dir = member();
     let mut store = open(dir.path(), None).unwrap().store;
     let mut batch = Batch::new();
     batch.push(None, None, (121..).zip(commands).map(entry).collect());
     store.write(&batch).unwrap();
     store.close().unwrap();
+
     let entries = ["log", "entries", path(dir.path()), "--from", "121"];
     let (code, text, _) = told(&entries);
     assert_eq!((code, text.lines().count()), (0, cases.len() + 2), "{text}");
     for (line, (_, expected)) in text.lines().skip(1).zip(cases) {
         assert_eq!(line.rsplit("  ").next(), Some(expected));
     }
+
     let (_, lines) = json(&entries);
     assert_eq!(lines[0]["command"]["Put"]["k"], "a");
     assert_eq!(lines[1]["preview"], r"\x93\u{1}\xa3ada\xa5grün");
@@ -764,6 +784,7 @@ fn a_recovery_takes_addresses_for_ids() {
 fn wrong_questions_end_with_2_and_a_sentence() {
     let dir = member();
     let dir = path(dir.path());
+
     for (args, words) in [
         (
             vec!["recover", dir, "--voters", "2,7"],
@@ -789,6 +810,7 @@ fn wrong_questions_end_with_2_and_a_sentence() {
         assert_eq!(code, 2, "{args:?}: {error}");
         assert!(error.contains(words), "{args:?}: {error}");
     }
+
     let (_, lines) = json(&["log", "status", "/nowhere"]);
     assert!(lines[0]["error"].as_str().unwrap().contains("/nowhere"));
 }
@@ -827,7 +849,8 @@ fn a_folder_is_converted_to_the_other_store_and_back() {
     if stores().count() == 1 {
         let (code, _, error) = told(&["convert", first, second, "--yes"]);
         assert!(code == 1 && error.contains("feature `rocksdb`"), "{error}");
-        return assert_eq!(status(first), before);
+        assert_eq!(status(first), before);
+        return;
     }
     for (from, to, store) in [(first, second, "rocksdb"), (second, third, "segments")] {
         let (code, text, _) = told(&["convert", from, to]);

@@ -87,9 +87,14 @@ impl Node {
 
     /// Returns the node's warning about damage.
     async fn damage(&self) -> Option<String> {
-        let mut warnings = self.db.raft().health_warnings().await.ok()?.into_iter();
-        let damage = warnings.find(|it| matches!(it, HealthWarning::Damaged { .. }));
-        damage.map(|it| it.to_string())
+        self.db
+            .raft()
+            .health_warnings()
+            .await
+            .ok()?
+            .into_iter()
+            .find(|it| matches!(it, HealthWarning::Damaged { .. }))
+            .map(|it| it.to_string())
     }
 
     async fn wait_for_damage(&self) -> String {
@@ -110,8 +115,11 @@ impl Node {
         let mut select = db
             .prepare(&format!("SELECT pgoffset FROM dbstat WHERE {condition}"))
             .unwrap();
-        let places = select.query_map([], |row| row.get::<_, u32>(0)).unwrap();
-        let places = places.map(|it| it.unwrap() as usize).collect();
+        let places = select
+            .query_map([], |row| row.get::<_, u32>(0))
+            .unwrap()
+            .map(|offset| offset.unwrap() as usize)
+            .collect();
         (fs::read(&self.file).unwrap(), places)
     }
 
@@ -141,6 +149,7 @@ impl Node {
         if kind != "WAL" {
             self.empty_wal().await;
         }
+
         let (mut bytes, mut pages) = self.pages(condition);
         let mut file = self.file.clone();
         let number = |bytes: &[u8], at: usize| {
@@ -152,17 +161,20 @@ impl Node {
             // The WAL has a header of 32 bytes. Each page follows a header of 24 bytes, which begins with its number.
             file.set_file_name("db-wal");
             bytes = fs::read(&file).unwrap();
-            let frames = (32..bytes.len()).step_by(24 + PAGE_BYTES);
-            let frames =
-                frames.filter(|at| pages.contains(&((number(&bytes, *at) - 1) * PAGE_BYTES)));
-            pages = frames.map(|at| at + 24).collect();
+            pages = (32..bytes.len())
+                .step_by(24 + PAGE_BYTES)
+                .filter(|at| pages.contains(&((number(&bytes, *at) - 1) * PAGE_BYTES)))
+                .map(|at| at + 24)
+                .collect();
         }
+
         let page = pages[rng.usize(..pages.len())];
-        let used = |range: Range<usize>| Vec::from_iter(range.filter(|at| bytes[*at] != 0));
+        let used = |range: Range<usize>| range.filter(|at| bytes[*at] != 0).collect();
         let header = if page == 0 { 100 } else { page };
-        let places = match rng.bool() {
-            true => Vec::from_iter(header..header + 12),
-            false => used(page..page + PAGE_BYTES),
+        let places: Vec<usize> = if rng.bool() {
+            (header..header + 12).collect()
+        } else {
+            used(page..page + PAGE_BYTES)
         };
         flip(&file, places[rng.usize(..places.len())], rng.u8(..8));
     }
@@ -215,17 +227,20 @@ impl Cluster {
     }
 
     async fn join(&self) -> Node {
-        let (id, members) = (
-            NodeId(4),
-            [1, 2, 3].map(|id| self.places.address(NodeId(id))),
-        );
+        let id = NodeId(4);
+        let members = [1, 2, 3].map(|id| self.places.address(NodeId(id)));
         let config = Config::at(self.places.address(id)).data_dir(self.places.data_dir(id));
         Node::start(config.join(members)).await
     }
 
     /// Runs `raftctl` with the URLs of all nodes, in their order. Returns its exit code and its output.
     async fn raftctl(&self, args: &[&str]) -> (i32, String) {
-        let urls = Vec::from_iter(self.nodes.iter().map(|it| it.server.url())).join(",");
+        let urls = self
+            .nodes
+            .iter()
+            .map(|node| node.server.url())
+            .collect::<Vec<_>>()
+            .join(",");
         let args = [&["--node", &urls], args].concat();
         let (code, out, error) = tokio::task::block_in_place(|| crate::common::told(&args));
         (code, out + &error)
@@ -526,6 +541,7 @@ mod slow {
     async fn nodes_that_know_of_their_damage_do_not_outvote_the_intact_one() {
         let cluster = Cluster::start().await;
         let [intact, damaged @ ..] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+
         for node in damaged {
             node.damage_index().await;
         }
@@ -544,6 +560,7 @@ mod slow {
             })
         })
         .await;
+
         // Only the intact index finds the row.
         let update = "UPDATE users SET photo = 1 WHERE name = 'user 0007'";
         intact.db.execute(update, []).await.unwrap();
@@ -554,6 +571,7 @@ mod slow {
                 .any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
         })
         .await;
+
         assert!(intact.content().await.starts_with("okCREATE"));
         cluster.stop(None).await;
     }

@@ -56,9 +56,13 @@ impl StateMachine for Text {
         let text = self.text.clone();
         let controls = Arc::clone(&self.controls);
         controls.snapshots.add_permits(1);
-        Box::new(move |to| match *controls.writing.blocking_lock() {
-            true => Err(io::Error::other("as the test wants it")),
-            false => to.write_all(text.as_bytes()),
+        Box::new(move |to| {
+            let fails = controls.writing.blocking_lock();
+            if *fails {
+                Err(io::Error::other("as the test wants it"))
+            } else {
+                to.write_all(text.as_bytes())
+            }
         })
     }
 
@@ -151,8 +155,12 @@ async fn every_kind_of_source_gives_the_same_bytes() {
     told(&["snapshot", "export", arg(&dir), "--to", arg(&export)]);
     let (_, _, hint) = told(&["snapshot", "export", arg(&dir), "--raw", "--to", arg(&raw)]);
     assert!(hint.contains("`raftctl extract`"), "{hint}");
-    let stored = fs::read_dir(dir.join("snapshots")).unwrap().next();
-    let stored = stored.unwrap().unwrap().path();
+    let stored = fs::read_dir(dir.join("snapshots"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
     for source in [&backup, &folder, &export, &raw, &stored, &dir] {
         let (text, json, error) = extract(source);
         assert!(text == state, "{source:?}");

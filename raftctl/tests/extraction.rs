@@ -161,7 +161,7 @@ async fn a_refusal_repeats_only_a_few_commands_of_an_extraction() {
     let db = Db::<Counted>::start_with(config, options.clone())
         .await
         .unwrap();
-    let commands = Vec::from_iter((0..2000).map(|n| (n, "नमस्ते".to_owned())));
+    let commands: Vec<_> = (0..2000).map(|n| (n, "नमस्ते".to_owned())).collect();
     futures_util::future::join_all(commands.iter().map(|it| db.apply(it))).await;
     db.apply(&commands[7]).await.unwrap();
     let last = db.raft().read_index().await.unwrap();
@@ -199,11 +199,12 @@ async fn a_timer_without_its_table_is_reported_only_after_the_migrations() {
             .with_writer(log.reopen().unwrap())
             .finish(),
     );
+
     let config = Config::at("memory/timer:1")
         .lead()
         .data_dir(temp.path().join("data"))
-        .propose_timeout(TIMEOUT);
-    let config = config.delivery_arbiter(actix::Arbiter::current());
+        .propose_timeout(TIMEOUT)
+        .delivery_arbiter(actix::Arbiter::current());
     let db = Db::<Mails>::start_with(config, Options::new())
         .await
         .unwrap();
@@ -213,6 +214,7 @@ async fn a_timer_without_its_table_is_reported_only_after_the_migrations() {
             .matches("no timer fires")
             .count()
     };
+
     db.migrate(&[raft_sqlite::Migration::new(
         "outbox",
         "CREATE TABLE outbox (expires)",
@@ -220,6 +222,7 @@ async fn a_timer_without_its_table_is_reported_only_after_the_migrations() {
     .await
     .unwrap();
     assert_eq!(warnings(), 0);
+
     db.execute("DROP TABLE outbox", []).await.unwrap();
     assert_eq!(warnings(), 1);
     db.raft().shutdown().await.unwrap();

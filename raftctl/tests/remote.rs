@@ -42,6 +42,7 @@ impl Cluster {
             .zip(1..)
             .map(|(id, n)| (id, places.address(NodeId(n))))
             .collect();
+
         let start = async |id| {
             let config = patient(Config::new(id))
                 .peers(peers.clone())
@@ -55,6 +56,7 @@ impl Cluster {
             (raft, server)
         };
         let nodes = ids.map(|id| runtime.block_on(start(id))).into();
+
         let cluster = Self {
             runtime,
             nodes,
@@ -273,8 +275,8 @@ fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
     cluster.until(&["status", "--json"], 4, "\"leader\":null");
     let starting = cluster
         .runtime
-        .block_on(async { Server::bind("127.0.0.1:0") });
-    let starting = starting.unwrap();
+        .block_on(async { Server::bind("127.0.0.1:0") })
+        .unwrap();
     let urls = format!("{0},{0},{1}", starting.url(), cluster.url(2));
     until(
         &urls,
@@ -286,8 +288,9 @@ fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
     // These servers answer every request with their report, so no download succeeds.
     let node = |cluster: Option<&str>, last_term: Option<u64>, last: u64| {
         let mut report = json!(NodeReport::default());
-        (report["cluster"], report["last_term"], report["last"]) =
-            (json!(cluster), json!(last_term), json!(last));
+        report["cluster"] = json!(cluster);
+        report["last_term"] = json!(last_term);
+        report["last"] = json!(last);
         fake_node(move || response(200, report.to_string().as_bytes()))
     };
     let log = |last_term, last| node(Some("a"), last_term, last);
@@ -320,7 +323,8 @@ fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
 fn the_status_has_the_warnings_of_all_listed_nodes() {
     let urls = [("1", "both"), ("2", "both"), ("3", "only one")].map(|(id, warning)| {
         let mut report = ClusterReport::default();
-        (report.node.id, report.node.warnings) = (id.to_owned(), vec![warning.to_owned()]);
+        report.node.id = id.to_owned();
+        report.node.warnings = vec![warning.to_owned()];
         fake_node(move || response(200, json!(report).to_string().as_bytes()))
     });
     let text = "Warning from nodes 1, 2: both\nWarning from node 3: only one\n";
@@ -341,11 +345,13 @@ fn the_status_shows_a_member_without_disk_space() {
 #[test]
 fn the_status_shows_a_damaged_member_and_the_last_check() {
     let mut report = ClusterReport::default();
-    (report.node.id, report.node.leader) = ("1".to_owned(), Some("1".to_owned()));
+    report.node.id = "1".to_owned();
+    report.node.leader = Some("1".to_owned());
     report.node.checked_ago_ms = Some(5000);
     for id in ["1", "2"] {
         let mut member = MemberReport::default();
-        (member.id, member.state) = (id.to_owned(), MemberState::Healthy);
+        member.id = id.to_owned();
+        member.state = MemberState::Healthy;
         member.damaged = Some(id == "2");
         report.members.push(member);
     }
@@ -363,13 +369,17 @@ fn the_status_shows_a_damaged_member_and_the_last_check() {
 #[test]
 fn a_node_with_a_damaged_database_is_neither_outvoted_nor_trusted() {
     let mut report = ClusterReport::default();
-    (report.node.id, report.node.leader) = ("1".to_owned(), Some("1".to_owned()));
+    report.node.id = "1".to_owned();
+    report.node.leader = Some("1".to_owned());
     // Node 1 has only a damaged log.
     for (id, is_in_database) in [("1", Some(false)), ("2", Some(true))] {
         let mut member = MemberReport::default();
-        (member.id, member.state, member.votes) = (id.to_owned(), MemberState::Healthy, true);
-        (member.damaged, member.database_damaged, member.outvoted) =
-            (Some(true), is_in_database, is_in_database);
+        member.id = id.to_owned();
+        member.state = MemberState::Healthy;
+        member.votes = true;
+        member.damaged = Some(true);
+        member.database_damaged = is_in_database;
+        member.outvoted = is_in_database;
         report.members.push(member);
     }
     let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
@@ -483,8 +493,10 @@ fn snapshot_and_upgrade_act_on_each_listed_node() {
     for (raft, _) in &cluster.nodes {
         assert!(cluster.runtime.block_on(raft.status()).unwrap().snapshot.0 > 0);
     }
+
     let warning = format!("Warning from nodes 1, 2, {LAST}: the cluster uses old versions");
     cluster.until(&["status"], 0, &warning);
+
     // A switch cannot be undone, so node 1 must not lead at any time after it has the permission.
     cluster.until(&["demote", "1"], 0, "Done");
     let role = || {
@@ -495,6 +507,7 @@ fn snapshot_and_upgrade_act_on_each_listed_node() {
             .role
     };
     wait_for(PATIENCE, || (role() != Role::Leader).then_some(())).unwrap();
+
     until(cluster.url(0), &["upgrade"], 1, "none of these nodes leads");
     assert_eq!(
         cluster
@@ -588,11 +601,14 @@ fn text_from_a_server_stays_text() {
     fn fill(value: Value) -> String {
         value.to_string().replace("\"\"", &json!(TEXT).to_string())
     }
+
     let mut report = ClusterReport::default();
-    (report.members, report.history) =
-        (vec![MemberReport::default()], vec![HistoryEvent::default()]);
-    (report.node.warnings, report.node.cluster) = (vec![String::new()], Some(String::new()));
+    report.members = vec![MemberReport::default()];
+    report.history = vec![HistoryEvent::default()];
+    report.node.warnings = vec![String::new()];
+    report.node.cluster = Some(String::new());
     report.time_ms = u64::MAX;
+
     for (status, body, commands) in [
         (200, json!(report), &["status", "members"][..]),
         (200, json!({ "summary": "" }), &["snapshot"]),
@@ -649,8 +665,8 @@ fn raftctl_authenticates_without_printing_its_token() {
     let [ca, cert, key, token] = ["ca.pem", "x.pem", "x.key", "token"].map(path);
     let config = HttpConfig::new("127.0.0.1:0")
         .tls(&cert, &key)
-        .client_ca(&ca, [Right::Read]);
-    let config = config.access(Access::new().token(TOKEN, [Right::Admin]));
+        .client_ca(&ca, [Right::Read])
+        .access(Access::new().token(TOKEN, [Right::Admin]));
     let server = cluster
         .runtime
         .block_on(raft_http::serve(config, &cluster.nodes[0].0, Api::new()))
@@ -730,6 +746,7 @@ fn wrong_arguments_are_explained_and_completions_have_all_commands() {
             "{args:?}: {code}: {error}"
         );
     }
+
     let ended = run(
         "\"$0\" completions bash | bash -n || exit 9",
         &["completions", "zsh"],
@@ -855,7 +872,12 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
         });
     }
 
-    let urls = Vec::from_iter(cluster.nodes.iter().rev().map(|(_, server)| server.url()));
+    let urls: Vec<_> = cluster
+        .nodes
+        .iter()
+        .rev()
+        .map(|(_, server)| server.url())
+        .collect();
     for (nodes, source) in [(urls.join(","), "2"), (urls[0].to_owned(), "3")] {
         let file = cluster.places.data_dir(NodeId(9)).with_extension(source);
         let (code, output, errors) =

@@ -143,6 +143,7 @@ fn a_node_without_sql_says_why() {
         "/v1/sql/query",
         post(async || r#"{"columns": ["own route"], "rows": []}"#),
     );
+
     for (node, code, text) in [
         (
             Node::start(false, open(), Api::new()),
@@ -198,7 +199,8 @@ fn values_stay_exact_and_stay_text() {
 
 #[test]
 fn a_script_is_one_transaction_with_an_expected_total() {
-    let (node, dir) = (Node::open(), tempfile::tempdir().unwrap());
+    let node = Node::open();
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("rows.sql");
     let script = "CREATE TABLE u (v); INSERT INTO t VALUES (1), ('a;b');\nINSERT INTO u VALUES (last_insert_rowid());";
     std::fs::write(&file, script).unwrap();
@@ -211,6 +213,7 @@ fn a_script_is_one_transaction_with_an_expected_total() {
             rows,
         ]
     };
+
     node.expect(
         &from_file("2"),
         1,
@@ -228,6 +231,7 @@ fn a_script_is_one_transaction_with_an_expected_total() {
         "statement 2: UNIQUE constraint failed",
     );
     assert_eq!(node.rows("SELECT * FROM t"), json!([]));
+
     node.expect(&from_file("3"), 0, "changed 3 rows");
     node.expect(
         &["--write", "DELETE FROM t", "--expect", "1"],
@@ -250,6 +254,7 @@ fn the_log_shows_sql_but_not_the_secret() {
             .0
     };
     let secret = bytes(&secret);
+
     let client = raft_http::Client::new([node.server.url()]).unwrap();
     for path in ["/v1/log", "/v1/log?bytes=true"] {
         let page: Value = node
@@ -257,7 +262,11 @@ fn the_log_shows_sql_but_not_the_secret() {
             .block_on(client.call(raft_http::Method::GET, path, None))
             .unwrap();
         let entries = page["entries"].as_array().unwrap();
-        let texts = Vec::from_iter(entries.iter().map(|it| it["sql"].as_str().unwrap()));
+
+        let texts: Vec<_> = entries
+            .iter()
+            .map(|entry| entry["sql"].as_str().unwrap())
+            .collect();
         assert_eq!(
             texts,
             [
@@ -323,6 +332,7 @@ fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
         for db in &dbs[1..] {
             db.raft().shutdown().await.unwrap();
         }
+
         // Two of five nodes elect no leader, so node 1 stays behind.
         let serve = async |id| {
             let db = start(id).await;
@@ -335,6 +345,7 @@ fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
         };
         [serve(1).await, serve(2).await]
     });
+
     let urls = nodes.each_ref().map(|(server, _)| server.url()).join(",");
     let ended = run("", &["--node", &urls, "sql", "--stale", "SELECT v FROM t"]);
     assert!(
@@ -343,6 +354,7 @@ fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
         ended.stdout,
         ended.stderr
     );
+
     let client = raft_http::Client::new([nodes[0].0.url()]).unwrap();
     let query = serde_json::from_str(r#"{"sql": "SELECT v FROM t", "timeout_ms": 200}"#).unwrap();
     // Queries that wait for the leader do not count towards the limit of two.
@@ -352,6 +364,7 @@ fn a_stale_query_asks_the_node_that_is_furthest_ahead() {
         let error = outcome.unwrap_err();
         assert!(error.to_string().contains("after 200ms"), "{error}");
     }
+
     for (_, db) in nodes {
         runtime.block_on(db.raft().shutdown()).unwrap();
     }
@@ -365,6 +378,7 @@ mod slow {
     fn a_query_has_limits_and_cannot_write() {
         let node = Node::open();
         let endless = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n)";
+
         // If they kept running, these queries would occupy all connections.
         for _ in 0..9 {
             node.expect(
@@ -377,6 +391,7 @@ mod slow {
                 "interrupted after 100ms",
             );
         }
+
         node.expect(
             &[
                 "--timeout",
@@ -386,6 +401,7 @@ mod slow {
             1,
             "more than 16 MiB",
         );
+
         node.expect(&["SELECT randomblob(900000000)"], 1, "too big");
         node.expect(&["DELETE FROM t"], 1, "use --write");
         node.expect(&["SELECT 1; SELECT 2"], 1, "a single statement");
@@ -396,7 +412,8 @@ mod slow {
     #[test]
     #[ignore = "slow"]
     fn a_large_script_is_refused_with_the_limit_that_applies() {
-        let (node, file) = (Node::open(), tempfile::NamedTempFile::new().unwrap());
+        let node = Node::open();
+        let file = tempfile::NamedTempFile::new().unwrap();
         let args = ["--write", "--file", file.path().to_str().unwrap()];
         for (mib, limit) in [(2, "1048576"), (7, "1 MiB")] {
             std::fs::write(&file, format!("SELECT '{}'", "x".repeat(mib << 20))).unwrap();

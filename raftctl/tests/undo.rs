@@ -36,7 +36,7 @@ fn config(dir: &Path, name: &str, n: u16, size: u16) -> Config {
 fn raftctl(dir: &Path, line: &str, code: i32) -> String {
     let ended = crate::common::run(
         &format!("cd '{}'", dir.display()),
-        &Vec::from_iter(line.split(' ')),
+        &line.split(' ').collect::<Vec<_>>(),
     );
     let output = ended.stdout + &ended.stderr;
     assert_eq!(ended.status.code(), Some(code), "{line}: {output}");
@@ -77,6 +77,7 @@ async fn entries_show_their_age_their_sql_and_comparisons() {
     db.migrate(&[Migration::new("orders", SCHEMA)])
         .await
         .unwrap();
+
     // The log time has to advance.
     tokio::time::sleep(Duration::from_millis(100)).await;
     db.execute(
@@ -87,6 +88,7 @@ async fn entries_show_their_age_their_sql_and_comparisons() {
     .unwrap();
     db.raft().compare().await.unwrap();
     db.raft().shutdown().await.unwrap();
+
     let entries = |flags: &str| -> Vec<Value> {
         let output = raftctl(
             temp.path(),
@@ -98,10 +100,12 @@ async fn entries_show_their_age_their_sql_and_comparisons() {
             .map(|it| serde_json::from_str(it).unwrap())
             .collect()
     };
+
     let all = entries("--from 1");
     let find = |sql: &str| all.iter().find(|it| it["sql"] == sql).unwrap();
     let migration = find(&format!("migration \"orders\": {SCHEMA}"));
     let insert = find(r#"INSERT INTO orders VALUES (?, ?, ?) [1,"tea",null]"#);
+
     let recent = entries(&format!("--last {}ms", insert["age_ms"]));
     assert!(
         recent.contains(insert) && !recent.contains(migration),
@@ -112,6 +116,7 @@ async fn entries_show_their_age_their_sql_and_comparisons() {
             .iter()
             .any(|it| it["meaning"]["says"] == "marker: the replicas are compared")
     );
+
     find("a check for new migrations");
     // The end of this statement is beyond what a terminal shows.
     assert!(raftctl(temp.path(), "log entries ages/1", 0).contains("(random()))"));

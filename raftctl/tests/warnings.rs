@@ -47,23 +47,30 @@ fn all_views_agree_while_the_state_machine_is_blocked() {
     let views = || {
         let warnings =
             runtime.block_on(async { tokio::time::timeout(TIMEOUT, raft.health_warnings()).await });
-        let handle = Vec::from_iter(
-            warnings
-                .unwrap()
+        let handle: Vec<_> = warnings
+            .unwrap()
+            .unwrap()
+            .iter()
+            .map(|warning| warning.kind().to_owned())
+            .collect();
+
+        let metrics: Vec<_> = raft
+            .metrics()
+            .lines()
+            .filter(|line| line.starts_with("raft_health_warning{") && line.ends_with(" 1"))
+            .map(|line| line.split('"').nth(3).unwrap().to_owned())
+            .collect();
+
+        let report: Value = serde_json::from_str(&status(&["--json"]).stdout).unwrap();
+        let [http, raftctl] = [&report["node"], &report].map(|report| {
+            report["warning_details"]
+                .as_array()
                 .unwrap()
                 .iter()
-                .map(|it| it.kind().to_owned()),
-        );
-        let metrics = raft.metrics();
-        let raised = metrics
-            .lines()
-            .filter(|it| it.starts_with("raft_health_warning{") && it.ends_with(" 1"));
-        let metrics = Vec::from_iter(raised.map(|it| it.split('"').nth(3).unwrap().to_owned()));
-        let report: Value = serde_json::from_str(&status(&["--json"]).stdout).unwrap();
-        let [http, raftctl] = [&report["node"], &report].map(|it| {
-            let details = it["warning_details"].as_array().unwrap().iter();
-            Vec::from_iter(details.map(|it| it["kind"].as_str().unwrap().to_owned()))
+                .map(|detail| detail["kind"].as_str().unwrap().to_owned())
+                .collect::<Vec<_>>()
         });
+
         [handle, metrics, http, raftctl].map(|mut kinds| {
             kinds.sort();
             kinds

@@ -41,11 +41,13 @@ impl NodeArgs {
         let file = |flag: &Option<PathBuf>, name| {
             flag.clone().or_else(|| variable(name).map(PathBuf::from))
         };
-        let urls = match self.node.is_empty() {
-            true => text("RAFTCTL_NODE").unwrap_or_default(),
-            false => self.node.join(","),
+
+        let list = if self.node.is_empty() {
+            text("RAFTCTL_NODE").unwrap_or_default()
+        } else {
+            self.node.join(",")
         };
-        let urls: Vec<_> = urls
+        let urls: Vec<_> = list
             .split(',')
             .filter(|url| !url.trim().is_empty())
             .collect();
@@ -55,18 +57,21 @@ impl NodeArgs {
                  `members DIR`, `backup DIR TO`, `snapshot export` or `snapshot import`",
             ));
         }
+
         // The error does not name the file, because someone may have given the token in its place.
-        let token = file(&self.token_file, "RAFTCTL_TOKEN_FILE")
-            .map(raft_http::read_text_file)
-            .transpose();
-        let token = token
-            .map_err(|error| Failure::usage(format_args!("cannot read the token file: {error}")))?;
-        let token = token.or_else(|| text("RAFTCTL_TOKEN"));
+        let unreadable =
+            |error| Failure::usage(format_args!("cannot read the token file: {error}"));
+        let token = match file(&self.token_file, "RAFTCTL_TOKEN_FILE") {
+            Some(path) => Some(raft_http::read_text_file(path).map_err(unreadable)?),
+            None => text("RAFTCTL_TOKEN"),
+        };
+
         let client = |url: &str| {
             let mut config = ClientConfig::new([url]).attempt_timeout(super::nodes::ANSWER_TIMEOUT);
             if let Some(token) = &token {
                 config = config.token(token);
             }
+
             if let Some(ca) = file(&self.cacert, "RAFTCTL_CACERT") {
                 config = config.ca(ca);
             } else if url.trim().starts_with("https:") {
@@ -74,10 +79,10 @@ impl NodeArgs {
                     "https needs --cacert, the CA of the nodes' https certificates",
                 ));
             }
-            match (
-                file(&self.cert, "RAFTCTL_CERT"),
-                file(&self.key, "RAFTCTL_KEY"),
-            ) {
+
+            let certificate = file(&self.cert, "RAFTCTL_CERT");
+            let key = file(&self.key, "RAFTCTL_KEY");
+            match (certificate, key) {
                 (Some(certificate), Some(key)) => config = config.certificate(certificate, key),
                 (None, None) => {}
                 _ => {
@@ -86,6 +91,7 @@ impl NodeArgs {
                     ));
                 }
             }
+
             Client::with_config(config).map_err(Failure::usage)
         };
         urls.into_iter().map(client).collect()

@@ -36,18 +36,19 @@ pub(super) async fn backup(
         let advice = "choose another name for the download, or copy or unpack it with `raftctl backup FROM TO`";
         return Err(Failure::usage(format_args!("{name} already exists: {advice}")).into());
     }
+
     let folder = file
         .parent()
         .filter(|folder| !folder.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
     offline::create_parents(file).map_err(Failure::usage)?;
+
     let signal = raft_actor::service::shutdown_signal()?;
     // Dropping this file deletes it. On Unix, only its owner can read it.
     let partial = tempfile::Builder::new()
         .prefix(".raftctl-")
         .suffix(".partial")
-        .tempfile_in(folder);
-    let partial = partial
+        .tempfile_in(folder)
         .map_err(|error| Failure::usage(format_args!("cannot create {name}: {}", error.kind())))?;
 
     let downloaded = tokio::select! {
@@ -68,10 +69,14 @@ pub(super) async fn backup(
         };
         failure.with_outcome(outcome)
     })?;
-    let renamed = partial.persist_noclobber(file).map_err(|error| error.error);
-    renamed.with_context(|| format!("the backup was not saved: cannot create {name}"))?;
-    let synced = raft_storage::platform::sync_folder(folder);
-    synced.with_context(|| format!("{name} is complete, but its folder cannot be synced"))?;
+
+    partial
+        .persist_noclobber(file)
+        .map_err(|error| error.error)
+        .with_context(|| format!("the backup was not saved: cannot create {name}"))?;
+    raft_storage::platform::sync_folder(folder)
+        .with_context(|| format!("{name} is complete, but its folder cannot be synced"))?;
+
     let purpose = format!(
         "To restore it: raftctl restore {name} DIR. To only read it, unpack it: raftctl backup {name} DIR. To get the \
          state machine's data: raftctl extract {name} FILE"
@@ -86,6 +91,7 @@ async fn download(
 ) -> anyhow::Result<BackupSummary> {
     let candidates = Candidates::find(nodes).await?;
     let nodes = candidates.for_backup(stale)?;
+
     let mut result = download_from(nodes[0], stale, partial).await;
     for (previous, node) in nodes.iter().zip(&nodes[1..]) {
         let Err(error) = &result else { break };
@@ -93,10 +99,12 @@ async fn download(
         let previous = previous.url();
         let next = node.url();
         eprintln!("warning: {previous} has given no backup, so trying {next}: {error:#}");
+
         // A damaged node gives a backup only if it knows that the earlier nodes are damaged too.
         tokio::time::sleep(REPORT_TIME).await;
         result = download_from(node, stale, partial).await;
     }
+
     if result.is_ok() && candidates.replicas_differ() {
         show_progress("");
         eprintln!(
@@ -113,12 +121,11 @@ async fn download_from(
 ) -> anyhow::Result<BackupSummary> {
     partial.as_file().set_len(0)?;
     partial.as_file().rewind()?;
+
     // The node reads its whole log before it answers.
     show_progress("Waiting for the node to prepare the backup");
-    let (node, path) = (
-        node.with_timeout(SNAPSHOT_TIMEOUT),
-        format!("/v1/node/backup?stale={stale}"),
-    );
+    let node = node.with_timeout(SNAPSHOT_TIMEOUT);
+    let path = format!("/v1/node/backup?stale={stale}");
     let download = node.download(&path).await.map_err(Failure::from)?;
     receive(download, partial.as_file()).await?;
 
@@ -130,6 +137,7 @@ async fn download_from(
             node.url()
         );
     }
+
     show_progress("Checking the backup");
     let file = partial.as_file().try_clone()?;
     let path = partial.path().to_owned();
@@ -145,22 +153,22 @@ async fn receive(mut download: Download, mut file: &File) -> anyhow::Result<()> 
     let total = download
         .headers()
         .get("content-length")
-        .and_then(|value| value.to_str().ok()?.parse().ok());
-    let total = total
+        .and_then(|value| value.to_str().ok()?.parse().ok())
         .map(|total| format!(" of {}", text::size(total)))
         .unwrap_or_default();
+
     let mut received = 0;
     let mut shown = Instant::now();
     loop {
-        let chunk = timeout(MAX_SILENCE, download.chunk())
-            .await
-            .ok()
-            .context("the node has sent nothing for a minute");
-        let chunk = chunk.and_then(|chunk| Ok(chunk?));
+        let chunk = match timeout(MAX_SILENCE, download.chunk()).await {
+            Ok(chunk) => chunk.map_err(anyhow::Error::from),
+            Err(_) => Err(anyhow::anyhow!("the node has sent nothing for a minute")),
+        };
         let ended = || format!("the download ended after {}{total}", text::size(received));
         let Some(chunk) = chunk.with_context(ended)? else {
             return Ok(());
         };
+
         file.write_all(&chunk).context("cannot write the file")?;
         received += chunk.len() as u64;
         if shown.elapsed() >= PROGRESS_INTERVAL {

@@ -32,9 +32,11 @@ pub(super) async fn run(
         if !args.yes {
             return preview(&before, &trusted, out);
         }
+
         let body = Some(json!({ "trust": trusted }));
-        let found =
-            serde_json::from_value(send(node, Method::POST, PATH, body, args.timeout).await?)?;
+        let answer = send(node, Method::POST, PATH, body, args.timeout).await?;
+        let found = serde_json::from_value(answer)?;
+
         // The comparison may have found damage.
         let after = report(nodes).await.unwrap_or(before);
         let wrong = members_to_rebuild(&after, Some(&found), &trusted);
@@ -43,24 +45,35 @@ pub(super) async fn run(
             list(&wrong)
         )))?;
         out.finish()?;
+
         if !wait_for_rebuilds(nodes, &wrong, args.timeout).await {
             out.line("The rebuilds have not finished within --timeout. They continue.")?;
         }
+
         // A `Failure` would say that the command had no effect.
         let candidates = Candidates::find(nodes).await.map_err(not_confirmed)?;
         node = candidates.ready();
     }
+
     let found = node
         .with_timeout(args.timeout)
         .call::<Comparison>(Method::POST, PATH, None)
-        .await;
-    let found = found.map_err(|error| match args.trust {
-        Some(_) => not_confirmed(error.into()),
-        None => Failure::from(error).into(),
-    })?;
+        .await
+        .map_err(|error| match args.trust {
+            Some(_) => not_confirmed(error.into()),
+            None => Failure::from(error).into(),
+        })?;
     out.json(|| json!(found))?;
     print(&found, out)?;
-    out.line(match found.verdict.as_str() {
+
+    let has_pending_rebuild = |report: ClusterReport| report.members.iter().any(needs_rebuild);
+    let is_healthy = |report: ClusterReport| {
+        report
+            .members
+            .iter()
+            .all(|member| member.state == MemberState::Healthy)
+    };
+    let advice = match found.verdict.as_str() {
         "equal" => return Ok(Exit::Good),
         "tie" | "minority_differs" if args.trust.is_some() => {
             "\nThe replicas still differ. A node that cannot restore the trusted state keeps its own, and its log says why.\n\
@@ -70,15 +83,16 @@ pub(super) async fn run(
             "\nNo state was changed, and the nodes' answers can differ. Do not replace a node: it may have the only right state.\n\
              Find out which node is right, and run `raftctl compare --trust NODE`."
         }
-        _ if report(nodes).await.is_ok_and(|it| it.members.iter().any(needs_rebuild)) => {
+        _ if report(nodes).await.is_ok_and(has_pending_rebuild) => {
             "\nA node that is outvoted or has a damaged database waits for a decision. See `raftctl status`, find out which\n\
              node is right, and run `raftctl compare --trust NODE`."
         }
-        _ if report(nodes).await.is_ok_and(|it| it.members.iter().all(|it| it.state == MemberState::Healthy)) => {
+        _ if report(nodes).await.is_ok_and(is_healthy) => {
             "\nAll nodes serve. If they run different releases, compare again when the upgrade is complete."
         }
         _ => "\nCheck these nodes with `raftctl status`, and compare again when they serve.",
-    })?;
+    };
+    out.line(advice)?;
     Ok(Exit::Degraded)
 }
 
@@ -100,18 +114,22 @@ fn preview(report: &ClusterReport, trusted: &str, out: &mut Out) -> anyhow::Resu
         report.members.iter().any(can_be_trusted),
         "cannot trust node {trusted}, because it is not a running voter"
     );
+
     let is_damaged = |it: &MemberReport| it.id == trusted && it.database_damaged == Some(true);
     anyhow::ensure!(
         !report.members.iter().any(is_damaged),
         "cannot trust node {trusted}, because its database is damaged"
     );
-    let waits = |it: &MemberReport| {
-        it.id == trusted && [it.too_old, it.waits_at_removed_variant].contains(&Some(true))
+
+    let waits = |member: &MemberReport| {
+        member.id == trusted
+            && (member.too_old == Some(true) || member.waits_at_removed_variant == Some(true))
     };
     anyhow::ensure!(
         !report.members.iter().any(waits),
         "cannot trust node {trusted}, because it cannot apply its log"
     );
+
     let last = report.comparison.as_ref();
     let wrong = members_to_rebuild(report, last, trusted);
     out.json(
@@ -140,14 +158,13 @@ fn members_to_rebuild<'a>(
     trusted: &str,
 ) -> Vec<&'a str> {
     let parts = |id: &str| {
-        Some(
-            &found?
-                .members
-                .iter()
-                .find(|it| it.id == id && it.missing.is_none())?
-                .parts,
-        )
+        found?
+            .members
+            .iter()
+            .find(|member| member.id == id && member.missing.is_none())
+            .map(|member| &member.parts)
     };
+
     let program =
         |it: &'a MemberReport| (it.machine_version, it.library_version, &it.missing_variants);
     let trusted_program = report
@@ -158,37 +175,43 @@ fn members_to_rebuild<'a>(
     let waits = |it: &'a MemberReport| {
         it.waits_at_removed_variant == Some(true) && Some(program(it)) == trusted_program
     };
-    let is_wrong = |it: &&'a MemberReport| match (parts(&it.id), parts(trusted)) {
-        (Some(own), Some(right)) => own != right,
-        (None, _) if it.state != MemberState::Unreachable && (needs_rebuild(it) || waits(it)) => {
-            true
-        }
-        // A node that waits for a rebuild is trusted without a comparison.
-        _ => report
-            .members
-            .iter()
-            .any(|it| it.id == trusted && it.outvoted == Some(true)),
+
+    let awaits_rebuild = |member: &'a MemberReport| {
+        member.state != MemberState::Unreachable && (needs_rebuild(member) || waits(member))
     };
-    let wrong = report
+    let is_trusted_outvoted = report
+        .members
+        .iter()
+        .any(|member| member.id == trusted && member.outvoted == Some(true));
+    let is_wrong = |member: &&'a MemberReport| match (parts(&member.id), parts(trusted)) {
+        (Some(own), Some(right)) => own != right,
+        (None, _) if awaits_rebuild(member) => true,
+        // A node that waits for a rebuild is trusted without a comparison.
+        _ => is_trusted_outvoted,
+    };
+
+    report
         .members
         .iter()
         .filter(is_wrong)
-        .map(|it| it.id.as_str());
-    wrong.filter(|id| *id != trusted).collect()
+        .map(|member| member.id.as_str())
+        .filter(|id| *id != trusted)
+        .collect()
 }
 
 /// Waits until the members `ids` serve requests again or are gone. Returns `false` after `timeout`.
 async fn wait_for_rebuilds(nodes: &[Client], ids: &[&str], timeout: Duration) -> bool {
-    let is_done = |it: &MemberReport| {
-        let serves = it.state == MemberState::Healthy && it.outvoted != Some(true);
-        serves || it.unreachable_ms > Some(RESTART_MS) || !ids.contains(&it.id.as_str())
+    let is_done = |member: &MemberReport| {
+        let serves = member.state == MemberState::Healthy && member.outvoted != Some(true);
+        let is_gone = member.unreachable_ms.is_some_and(|ms| ms > RESTART_MS);
+        serves || is_gone || !ids.contains(&member.id.as_str())
     };
+
     let started = Instant::now();
     while started.elapsed() < timeout {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if report(nodes)
-            .await
-            .is_ok_and(|it| it.members.iter().all(is_done))
+        if let Ok(report) = report(nodes).await
+            && report.members.iter().all(is_done)
         {
             return true;
         }
@@ -206,6 +229,7 @@ fn list(ids: &[&str]) -> String {
 
 fn print(found: &Comparison, out: &mut Out) -> anyhow::Result<()> {
     out.line(printable(&found.summary))?;
+
     let mut rows = Vec::new();
     for member in &found.members {
         let id = &member.id;
@@ -225,6 +249,7 @@ fn print(found: &Comparison, out: &mut Out) -> anyhow::Result<()> {
             ]);
         }
     }
+
     rows.sort_by(|a, b| a[0].cmp(&b[0]));
     if !rows.is_empty() {
         let table = status::table(["PART", "NODE", "ROWS", "HASH"], rows.into_iter());

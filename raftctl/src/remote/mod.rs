@@ -118,6 +118,7 @@ pub(crate) fn run(args: &NodeArgs, task: Task, out: &mut Out) -> anyhow::Result<
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     let exit = runtime.block_on(async {
         match task {
             Task::Cluster(command) => run_command(&nodes, command, out).await,
@@ -128,6 +129,7 @@ pub(crate) fn run(args: &NodeArgs, task: Task, out: &mut Out) -> anyhow::Result<
             Task::Backup { file, stale } => backup::backup(&nodes, &file, stale, out).await,
         }
     });
+
     // Dropping the runtime would wait for a name lookup that hangs.
     runtime.shutdown_background();
     exit
@@ -139,12 +141,8 @@ async fn run_command(
     out: &mut Out,
 ) -> anyhow::Result<Exit> {
     let choose = async || {
-        Ok::<_, Failure>(
-            Candidates::find(nodes)
-                .await
-                .map_err(Failure::of_change)?
-                .ready(),
-        )
+        let candidates = Candidates::find(nodes).await.map_err(Failure::of_change)?;
+        Ok::<_, Failure>(candidates.ready())
     };
     let update =
         async |member: MemberArg, how: args::ChangeArgs, body: &dyn Fn(String) -> Value| {
@@ -153,6 +151,7 @@ async fn run_command(
             let path = format!("/v1/members?dry_run={}&force={}", how.dry_run, how.force);
             send(node, Method::PATCH, &path, Some(body), CHANGE_TIMEOUT).await
         };
+
     let answer = match command {
         ClusterCommand::Status { fail_on } => return status::status(nodes, fail_on, out).await,
         ClusterCommand::Watch => return status::watch(nodes, out).await,
@@ -166,14 +165,8 @@ async fn run_command(
         } => {
             let path = format!("/v1/members?dry_run={dry_run}");
             let body = json!({ "address": address, "learner": learner });
-            send(
-                choose().await?,
-                Method::POST,
-                &path,
-                Some(body),
-                CHANGE_TIMEOUT,
-            )
-            .await
+            let node = choose().await?;
+            send(node, Method::POST, &path, Some(body), CHANGE_TIMEOUT).await
         }
         ClusterCommand::Remove { id, how } => {
             update(id, how, &|id| json!({ "remove": [id] })).await
@@ -194,16 +187,11 @@ async fn run_command(
                 None => None,
             };
             let path = format!("/v1/leader?dry_run={dry_run}");
-            send(
-                node,
-                Method::POST,
-                &path,
-                Some(json!({ "to": to })),
-                CHANGE_TIMEOUT,
-            )
-            .await
+            let body = json!({ "to": to });
+            send(node, Method::POST, &path, Some(body), CHANGE_TIMEOUT).await
         }
     };
+
     print_answer(&answer?, out)?;
     Ok(Exit::Good)
 }
@@ -215,16 +203,17 @@ async fn resolve(node: &Client, member: &MemberArg) -> Result<String, Failure> {
         let node = node.with_timeout(nodes::ANSWER_TIMEOUT);
         let report = node
             .call::<ClusterReport>(Method::GET, "/v1/cluster", None)
-            .await;
-        let report = report.map_err(|error| Failure::from(error).of_change())?;
+            .await
+            .map_err(|error| Failure::from(error).of_change())?;
         let known = |member: MemberReport| Some((NodeId(member.id.parse().ok()?), member.address));
         members.extend(report.members.into_iter().filter_map(known));
     }
+
     let id = member.resolve(&members).map_err(|error| Failure {
         code: Some(Code::NotAMember),
         ..Failure::new(Exit::Bad, error).of_change()
-    });
-    Ok(id?.to_string())
+    })?;
+    Ok(id.to_string())
 }
 
 /// Sends a request that changes something.
@@ -239,11 +228,10 @@ async fn send(
         .map(|body| Json::new(&body))
         .transpose()
         .map_err(Failure::usage)?;
-    let answer = node
-        .with_timeout(timeout)
+    node.with_timeout(timeout)
         .call(method, path, body.as_ref())
-        .await;
-    answer.map_err(|error| Failure::from(error).of_change())
+        .await
+        .map_err(|error| Failure::from(error).of_change())
 }
 
 fn print_answer(answer: &Value, out: &mut Out) -> anyhow::Result<()> {
@@ -254,8 +242,6 @@ fn print_answer(answer: &Value, out: &mut Out) -> anyhow::Result<()> {
 
 /// Sends a request to each node in turn, and continues if one fails. Returns the answers if all succeed.
 async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Result<Vec<Value>> {
-    let mut answers = Vec::new();
-    let mut failures = Vec::new();
     // Other failures are reported for each node.
     if nodes.len() > 1
         && let Err(failure) = Candidates::find(nodes).await
@@ -263,6 +249,9 @@ async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Re
     {
         return Err(failure.of_change().into());
     }
+
+    let mut answers = Vec::new();
+    let mut failures = Vec::new();
     for node in nodes {
         let answer = match Candidates::find(slice::from_ref(node)).await {
             Ok(_) => send(node, Method::POST, path, None, SNAPSHOT_TIMEOUT).await,
@@ -283,6 +272,7 @@ async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Re
             }
         }
     }
+
     let done = answers.len();
     let failures = failures.join(", ");
     anyhow::ensure!(

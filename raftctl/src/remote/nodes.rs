@@ -31,9 +31,11 @@ impl Cluster<'_> {
     /// Returns the report of the first node that knows the latest leader.
     pub(super) fn report(&self) -> &ClusterReport {
         let rank = |node: &NodeReport| (node.leader.is_some(), node.cluster.is_some(), node.term);
-        let reports = self.0.iter().map(|(_, report)| report);
-        let best = reports.min_by_key(|report| Reverse(rank(&report.node)));
-        best.unwrap_or(&self.0[0].1)
+        self.0
+            .iter()
+            .map(|(_, report)| report)
+            .min_by_key(|report| Reverse(rank(&report.node)))
+            .unwrap_or(&self.0[0].1)
     }
 
     pub(super) fn urls(&self) -> Vec<&str> {
@@ -54,8 +56,9 @@ pub(super) async fn clusters(nodes: &[Client]) -> Result<Vec<Cluster<'_>>, Failu
 pub(super) fn check_same(clusters: &[Cluster<'_>]) -> Result<(), Failure> {
     let clusters = clusters
         .iter()
-        .map(|cluster| (cluster.report().node.cluster.as_deref(), cluster.urls()));
-    refuse_several(clusters.collect())
+        .map(|cluster| (cluster.report().node.cluster.as_deref(), cluster.urls()))
+        .collect();
+    refuse_several(clusters)
 }
 
 /// The listed nodes that answer, all of which belong to the same cluster or to none.
@@ -91,12 +94,15 @@ impl<'a> Candidates<'a> {
             }
         };
         let is_member = |state: &State| state.is_ready || state.cluster().is_some();
+
         let groups = group_by_cluster(ask_all(nodes, ask, is_member).await?, State::cluster);
         let clusters = groups.iter().map(|group| {
-            let urls = group.iter().map(|(node, _)| node.url());
-            (group[0].1.cluster(), urls.collect())
+            let (_, state) = &group[0];
+            let urls = group.iter().map(|(node, _)| node.url()).collect();
+            (state.cluster(), urls)
         });
         refuse_several(clusters.collect())?;
+
         let answers: Answers<_> = groups.into_iter().flatten().collect();
         let is_known = |url: &str| {
             answers
@@ -123,26 +129,34 @@ impl<'a> Candidates<'a> {
                 .as_ref()
                 .is_some_and(|it| it.warnings.is_empty())
         };
-        self.best_by(|state| (state.is_ready, state.cluster().is_some(), is_sound(state)))
-            .0
+        let (node, _) =
+            self.best_by(|state| (state.is_ready, state.cluster().is_some(), is_sound(state)));
+        node
     }
 
     /// Returns the node that has applied the most entries. Nodes whose state may be wrong or unreadable come last.
     pub(super) fn furthest_ahead(&self) -> &'a Client {
-        let rank = |it: &NodeReport| {
-            let is_doubtful = [it.in_minority, it.damaged].contains(&Some(true))
-                || it.versions.waits_for_program
-                || it.warning_details.iter().any(|it| it.kind == "Outvoted");
-            (it.applied > 0, !is_doubtful, it.applied)
+        let rank = |report: &NodeReport| {
+            let is_doubtful = report.in_minority == Some(true)
+                || report.damaged == Some(true)
+                || report.versions.waits_for_program
+                || report
+                    .warning_details
+                    .iter()
+                    .any(|warning| warning.kind == "Outvoted");
+            (report.applied > 0, !is_doubtful, report.applied)
         };
-        self.best_by(|state| (state.report.as_ref().map(rank), state.is_ready))
-            .0
+
+        let (node, _) = self.best_by(|state| (state.report.as_ref().map(rank), state.is_ready));
+        node
     }
 
     /// Whether any node knows that the replicas differ.
     pub(super) fn replicas_differ(&self) -> bool {
-        let mut reports = self.0.iter().filter_map(|(_, state)| state.report.as_ref());
-        reports.any(|it| it.replicas_differ == Some(true))
+        self.0
+            .iter()
+            .filter_map(|(_, state)| state.report.as_ref())
+            .any(|report| report.replicas_differ == Some(true))
     }
 
     /// Returns the nodes to ask for a backup, the best one first. There is at least one node.
@@ -150,42 +164,59 @@ impl<'a> Candidates<'a> {
     /// A node in the minority comes last. For a `stale` backup, the node with the newest log is best (§5.4.1).
     /// Otherwise, a node with a warning comes after the other ready nodes, because it may be damaged.
     pub(super) fn for_backup(&self, stale: bool) -> Result<Vec<&'a Client>, Failure> {
-        let mut reports = self.0.iter().filter_map(|(_, state)| state.report.as_ref());
-        let knows_terms = reports.all(|report| report.last_term.is_some());
-        let end = |report: &NodeReport| (report.last_term.filter(|_| knows_terms), report.last);
-        let is_empty = |state: &State| state.report.as_ref().is_some_and(|it| it.last == 0);
-        let is_usable = |state: &State| match stale {
-            true => state.cluster().is_some() && !is_empty(state),
-            false => state.is_ready,
+        let knows_terms = self
+            .0
+            .iter()
+            .filter_map(|(_, state)| state.report.as_ref())
+            .all(|report| report.last_term.is_some());
+        let end = |report: &NodeReport| {
+            let term = if knows_terms { report.last_term } else { None };
+            (term, report.last)
         };
-        let mut nodes = Vec::from_iter(&self.0);
+
+        let is_empty = |state: &State| state.report.as_ref().is_some_and(|it| it.last == 0);
+        let is_usable = |state: &State| {
+            if stale {
+                state.cluster().is_some() && !is_empty(state)
+            } else {
+                state.is_ready
+            }
+        };
+
+        let mut nodes: Vec<_> = self.0.iter().collect();
         nodes.sort_by_key(|(_, state)| {
             let report = state.report.as_ref();
-            let is_sound = report.is_some_and(|it| it.warnings.is_empty());
+            let is_in_minority = report.is_some_and(|report| report.in_minority == Some(true));
+            let log_end = if stale { report.map(end) } else { None };
+            let is_sound = report.is_some_and(|report| report.warnings.is_empty());
             Reverse((
-                is_usable(state) && report.is_none_or(|it| it.in_minority != Some(true)),
-                report.filter(|_| stale).map(end),
+                is_usable(state) && !is_in_minority,
+                log_end,
                 state.is_ready,
                 state.cluster().is_some(),
                 is_sound,
             ))
         });
-        if stale && is_empty(&nodes[0].1) {
+
+        let (best, best_state) = nodes[0];
+        if stale && is_empty(best_state) {
             let message = "no node that answers has data: list the URLs of all nodes";
             return Err(Failure::new(Exit::Bad, message));
         }
-        let others = nodes[1..].iter().filter(|(_, state)| is_usable(state));
-        Ok(nodes[..1]
+
+        let others = nodes[1..]
             .iter()
-            .chain(others)
-            .map(|(node, _)| *node)
-            .collect())
+            .filter(|(_, state)| is_usable(state))
+            .map(|(node, _)| *node);
+        Ok(std::iter::once(*best).chain(others).collect())
     }
 
     /// Returns the first of the nodes with the highest rank.
     fn best_by<K: Ord>(&self, rank: impl Fn(&State) -> K) -> &(&'a Client, State) {
-        let best = self.0.iter().min_by_key(|(_, state)| Reverse(rank(state)));
-        best.unwrap_or(&self.0[0])
+        self.0
+            .iter()
+            .min_by_key(|(_, state)| Reverse(rank(state)))
+            .unwrap_or(&self.0[0])
     }
 }
 
@@ -210,28 +241,39 @@ async fn ask_all<T>(
     let request =
         async |place: usize| (place, ask(nodes[place].with_timeout(ANSWER_TIMEOUT)).await);
     let mut requests: FuturesUnordered<_> = (0..nodes.len()).map(request).collect();
+
     let mut answers = Vec::new();
     let mut errors = Vec::new();
     let mut deadline = None;
-    while let Some((place, answer)) = match deadline {
-        Some(deadline) => timeout_at(deadline, requests.next()).await.unwrap_or(None),
-        None => requests.next().await,
-    } {
+    loop {
+        let next = match deadline {
+            Some(deadline) => timeout_at(deadline, requests.next()).await.unwrap_or(None),
+            None => requests.next().await,
+        };
+        let Some((place, answer)) = next else { break };
+
         // A rejected token also starts the grace period, because the other nodes would reject it too.
-        if answer.as_ref().map_or_else(is_refusal, &is_member) {
+        let starts_grace_period = match &answer {
+            Ok(answer) => is_member(answer),
+            Err(error) => is_refusal(error),
+        };
+        if starts_grace_period {
             deadline.get_or_insert(Instant::now() + GRACE_PERIOD);
         }
+
         match answer {
             Ok(answer) => answers.push((place, answer)),
             Err(error) => errors.push(error),
         }
     }
+
     if answers.is_empty() {
         return Err(explain(&errors));
     }
+
     answers.sort_by_key(|(place, _)| *place);
-    let answers = answers.into_iter();
     Ok(answers
+        .into_iter()
         .map(|(place, answer)| (&nodes[place], answer))
         .collect())
 }
@@ -242,7 +284,8 @@ fn group_by_cluster<T>(
     answers: Answers<'_, T>,
     cluster: impl Fn(&T) -> Option<&str>,
 ) -> Vec<Answers<'_, T>> {
-    let (mut groups, mut without): (Vec<Answers<'_, T>>, _) = (Vec::new(), Vec::new());
+    let mut groups: Vec<Answers<'_, T>> = Vec::new();
+    let mut without = Vec::new();
     for answer in answers {
         let id = cluster(&answer.1);
         match groups.iter_mut().find(|group| cluster(&group[0].1) == id) {
@@ -251,6 +294,7 @@ fn group_by_cluster<T>(
             None => without.push(answer),
         }
     }
+
     match &mut groups[..] {
         [] => groups.push(without),
         [only] => only.extend(without),
@@ -264,6 +308,7 @@ fn refuse_several(clusters: Vec<(Option<&str>, Vec<&str>)>) -> Result<(), Failur
     if clusters.len() < 2 {
         return Ok(());
     }
+
     let describe = |(id, urls): &(Option<&str>, Vec<&str>)| {
         format!("{:.8} at {}", id.unwrap_or_default(), urls.join(","))
     };
@@ -286,6 +331,7 @@ fn explain(errors: &[ClientError]) -> Failure {
     if let Some(refusal) = errors.iter().find(|error| is_refusal(error)) {
         return refusal.clone().into();
     }
+
     let causes: Vec<_> = errors.iter().map(ClientError::to_string).collect();
     let mut failure = Failure::new(Exit::Bad, causes.join("; "));
     failure.code = errors.iter().find_map(ClientError::code);

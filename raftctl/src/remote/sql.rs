@@ -30,11 +30,13 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
     if args.csv && out.is_json() {
         return Err(Failure::usage("choose either --csv or --json").into());
     }
+
     let sql = match &args.file {
         None => args.sql.clone().unwrap_or_default(),
         Some(file) => read_file(file)?,
     };
     let sql = sql.trim_start_matches('\u{feff}');
+
     if args.write {
         let SqlWritten {
             changes,
@@ -53,29 +55,30 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
         }
         return Ok(Exit::Good);
     }
+
     let timeout_ms = u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX);
     let body = Json::new(&json!({ "sql": sql, "stale": args.stale, "timeout_ms": timeout_ms }))?;
     let candidates = Candidates::find(nodes).await?;
-    let node = match args.stale {
-        true => candidates.furthest_ahead(),
-        false => candidates.ready(),
+    let node = if args.stale {
+        candidates.furthest_ahead()
+    } else {
+        candidates.ready()
     };
-    let node = node.with_timeout(args.timeout + ANSWER_TIMEOUT);
+
     let rows = node
+        .with_timeout(args.timeout + ANSWER_TIMEOUT)
         .call::<Rows>(Method::POST, "/v1/sql/query", Some(&body))
-        .await;
-    let rows = rows.map_err(|error| Failure {
-        effect: Effect::None,
-        ..explain(error.into())
-    })?;
+        .await
+        .map_err(|error| Failure {
+            effect: Effect::None,
+            ..explain(error.into())
+        })?;
+
     out.json(|| json!(rows))?;
     if args.csv {
         print_csv(&rows, out)?;
     } else if !out.is_json() {
-        let cells = rows
-            .rows
-            .iter()
-            .map(|row| Vec::from_iter(row.iter().map(cell)));
+        let cells = rows.rows.iter().map(|row| row.iter().map(cell));
         out.line(status::table(&rows.columns, cells))?;
         out.line(format!("({})", count_rows(rows.rows.len() as u64)))?;
     }
@@ -86,18 +89,20 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
 fn read_file(file: &Path) -> Result<String, Failure> {
     // UTF-16 needs up to twice as many bytes.
     const MAX_BYTES: usize = 2 * MAX_BODY_BYTES;
+
     let failed = |error| Failure::usage(format_args!("cannot read the SQL: {error}"));
-    let source: Box<dyn Read> = match file.as_os_str() == "-" {
-        true => Box::new(stdin()),
-        false => Box::new(File::open(file).map_err(failed)?),
+    let source: Box<dyn Read> = if file.as_os_str() == "-" {
+        Box::new(stdin())
+    } else {
+        Box::new(File::open(file).map_err(failed)?)
     };
+
     let mut bytes = Vec::new();
-    if source
+    let len = source
         .take(MAX_BYTES as u64)
         .read_to_end(&mut bytes)
-        .map_err(failed)?
-        == MAX_BYTES
-    {
+        .map_err(failed)?;
+    if len == MAX_BYTES {
         return Err(too_large().of_change());
     }
     raft_http::decode_text(bytes).map_err(failed)
@@ -149,16 +154,20 @@ fn count_rows(count: u64) -> String {
 }
 
 fn cell(value: &Value) -> String {
-    match (value, Base64::deserialize(&value["base64"])) {
-        (Value::Null, _) => "NULL".to_owned(),
-        (Value::String(text), _) => text.clone(),
-        (_, Ok(bytes)) => format!("x'{}'", text::hex(&bytes.0)),
-        (number, _) => number.to_string(),
+    match value {
+        Value::Null => "NULL".to_owned(),
+        Value::String(text) => text.clone(),
+        _ => match Base64::deserialize(&value["base64"]) {
+            Ok(bytes) => format!("x'{}'", text::hex(&bytes.0)),
+            Err(_) => value.to_string(),
+        },
     }
 }
 
 fn print_csv(Rows { columns, rows }: &Rows, out: &mut Out) -> anyhow::Result<()> {
-    out.line(Vec::from_iter(columns.iter().map(|name| csv_text(name))).join(","))?;
+    let header: Vec<_> = columns.iter().map(|name| csv_text(name)).collect();
+    out.line(header.join(","))?;
+
     let field = |value: &Value| match value {
         // Readers skip an empty line.
         Value::Null if columns.len() == 1 => csv_text(""),
@@ -166,8 +175,11 @@ fn print_csv(Rows { columns, rows }: &Rows, out: &mut Out) -> anyhow::Result<()>
         Value::String(text) => csv_text(text),
         other => cell(other),
     };
-    rows.iter()
-        .try_for_each(|row| out.line(Vec::from_iter(row.iter().map(field)).join(",")))
+    for row in rows {
+        let fields: Vec<_> = row.iter().map(field).collect();
+        out.line(fields.join(","))?;
+    }
+    Ok(())
 }
 
 /// Quotes every text, so that an empty text differs from NULL. Line breaks and tabs are the only control characters
@@ -178,15 +190,14 @@ fn csv_text(text: &str) -> String {
     } else {
         ""
     };
-    let pieces = text.split_inclusive(['\n', '\t']).map(|piece| {
+
+    let escape = |piece: &str| {
         let end = ["\r\n", "\n", "\t"]
             .into_iter()
             .find(|end| piece.ends_with(end))
             .unwrap_or("");
         text::printable_json(&piece[..piece.len() - end.len()]) + end
-    });
-    format!(
-        "\"{guard}{}\"",
-        String::from_iter(pieces).replace('"', "\"\"")
-    )
+    };
+    let escaped: String = text.split_inclusive(['\n', '\t']).map(escape).collect();
+    format!("\"{guard}{}\"", escaped.replace('"', "\"\""))
 }

@@ -34,6 +34,7 @@ pub(super) async fn status(
     let (text, value) = describe_all(&clusters);
     out.json(|| value)?;
     out.line(text)?;
+
     let [cluster] = &clusters[..] else {
         return Ok(Exit::Unavailable);
     };
@@ -50,29 +51,38 @@ pub(super) async fn status(
         .comparison
         .as_ref()
         .is_some_and(|it| it.verdict == "minority_differs" && it.covers_state);
-    let has_warning = warnings(cluster).into_keys().any(|text| {
-        let urgency =
-            details_of(cluster, text).and_then(|it| Urgency::from_str(&it.urgency, false).ok());
-        Some(urgency.unwrap_or(Urgency::Now)) <= fail_on
+
+    let has_warning = fail_on.is_some_and(|threshold| {
+        warnings(cluster).into_keys().any(|text| {
+            let urgency = details_of(cluster, text)
+                .and_then(|details| Urgency::from_str(&details.urgency, false).ok())
+                .unwrap_or(Urgency::Now);
+            urgency <= threshold
+        })
     });
-    let mut urls = nodes.iter().map(Client::url);
-    let unasked = fail_on.and_then(|_| urls.find(|url| !cluster.urls().contains(url)));
+
+    let unasked = if fail_on.is_some() {
+        nodes
+            .iter()
+            .map(Client::url)
+            .find(|url| !cluster.urls().contains(url))
+    } else {
+        None
+    };
     if let Some(url) = unasked {
         eprintln!(
             "raftctl: the warnings of {url} are unknown, because it does not answer or refuses the request"
         );
     }
-    let has_warning = has_warning || unasked.is_some();
-    Ok(
-        if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
-            Exit::Unavailable
-        } else if report.members.iter().all(is_healthy) && !differs && !has_minority && !has_warning
-        {
-            Exit::Good
-        } else {
-            Exit::Degraded
-        },
-    )
+
+    let needs_attention = differs || has_minority || has_warning || unasked.is_some();
+    if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
+        Ok(Exit::Unavailable)
+    } else if report.members.iter().all(is_healthy) && !needs_attention {
+        Ok(Exit::Good)
+    } else {
+        Ok(Exit::Degraded)
+    }
 }
 
 pub(super) async fn members(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
@@ -80,8 +90,12 @@ pub(super) async fn members(nodes: &[Client], out: &mut Out) -> anyhow::Result<E
     nodes::check_same(&clusters)?;
     let report = clusters[0].report();
     out.json(|| json!({ "verdict": report.verdict, "members": report.members }))?;
+
     let rows = report.members.iter().map(|member| {
-        let versions = member.machine_version.zip(member.library_version);
+        let versions = match (member.machine_version, member.library_version) {
+            (Some(machine), Some(library)) => Some(format!("machine {machine}, library {library}")),
+            _ => None,
+        };
         [
             member.id.clone(),
             member.role.clone(),
@@ -89,9 +103,7 @@ pub(super) async fn members(nodes: &[Client], out: &mut Out) -> anyhow::Result<E
             member.priority.to_string(),
             member.address.clone(),
             or_dash(member.url.as_ref()),
-            or_dash(
-                versions.map(|(machine, library)| format!("machine {machine}, library {library}")),
-            ),
+            or_dash(versions),
         ]
     });
     let table = table(
@@ -125,15 +137,19 @@ pub(super) async fn watch(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exi
                 failure.json(),
             ),
         };
+
         if is_terminal || printed.as_ref() != Some(&state) {
             out.json(|| value)?;
-            match (is_terminal, &printed) {
-                (true, _) => out.line(format!("{CLEAR_SCREEN}{text}"))?,
-                (false, None) => out.line(text)?,
-                (false, Some(_)) => out.line(format!("\n\n{text}"))?,
+            if is_terminal {
+                out.line(format!("{CLEAR_SCREEN}{text}"))?;
+            } else if printed.is_none() {
+                out.line(text)?;
+            } else {
+                out.line(format!("\n\n{text}"))?;
             }
             out.finish()?;
         }
+
         printed = Some(state);
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
@@ -142,13 +158,19 @@ pub(super) async fn watch(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exi
 /// Returns the values that `watch` compares when it writes to a pipe. It prints the status again if one changes.
 fn watched_state(cluster: &Cluster<'_>) -> Value {
     let report = cluster.report();
-    let members = report.members.iter();
-    let members = members.map(|member| (&member.id, &member.role, member.state, member.priority));
-    let last_event = report.history.last();
-    let last_event = last_event.map(|event| (&event.kind, &event.node, event.term));
+    let members: Vec<_> = report
+        .members
+        .iter()
+        .map(|member| (&member.id, &member.role, member.state, member.priority))
+        .collect();
+    let last_event = report
+        .history
+        .last()
+        .map(|event| (&event.kind, &event.node, event.term));
+
     json!([
         report.verdict,
-        members.collect::<Vec<_>>(),
+        members,
         last_event,
         report.comparison.as_ref().map(|it| &it.verdict),
         warnings(cluster)
@@ -160,20 +182,23 @@ fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
     let mut value = json!(clusters[0].report());
     value["warnings"] = json!(warnings(&clusters[0]));
     let details = warnings(&clusters[0]).into_iter().map(|(text, ids)| {
-        let (kind, urgency) = details_of(&clusters[0], text)
-            .map(|it| (&it.kind, &it.urgency))
-            .unzip();
+        let warning = details_of(&clusters[0], text);
+        let kind = warning.map(|warning| &warning.kind);
+        let urgency = warning.map(|warning| &warning.urgency);
         json!({ "kind": kind, "urgency": urgency, "text": text, "nodes": ids })
     });
     value["warning_details"] = details.collect();
+
     let Err(failure) = nodes::check_same(clusters) else {
         return (describe(&clusters[0]), value);
     };
+
     let mut text = format!("Error: {failure}.");
     for cluster in clusters {
         let urls = cluster.urls().join(",");
         text += &format!("\n\n== The cluster at {urls}\n\n{}", describe(cluster));
     }
+
     let to_json =
         |cluster: &Cluster<'_>| json!({ "urls": cluster.urls(), "report": cluster.report() });
     value["error"] = failure.to_string().into();
@@ -197,11 +222,11 @@ fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
 
 /// Returns the name and the urgency of the warning with this text, unless only earlier releases report it.
 fn details_of<'a>(cluster: &'a Cluster<'_>, text: &str) -> Option<&'a WarningDetails> {
-    let mut all = cluster
+    cluster
         .0
         .iter()
-        .flat_map(|(_, it)| &it.node.warning_details);
-    all.find(|it| it.text == text)
+        .flat_map(|(_, report)| &report.node.warning_details)
+        .find(|warning| warning.text == text)
 }
 
 /// Describes the versions, the missing variants, the labels and the last comparison. For each listed node, also describes
@@ -209,82 +234,89 @@ fn details_of<'a>(cluster: &'a Cluster<'_>, text: &str) -> Option<&'a WarningDet
 fn describe_details(cluster: &Cluster<'_>) -> String {
     let report = cluster.report();
     let nodes = cluster.0.iter().map(|(_, report)| &report.node);
+
     // A node whose program is too old has not applied the latest switch.
-    let versions = nodes
+    let (machine, library) = nodes
         .clone()
-        .map(|node| (node.versions.machine, node.versions.library));
-    let (machine, library) = versions.max().unwrap_or_default();
+        .map(|node| (node.versions.machine, node.versions.library))
+        .max()
+        .unwrap_or_default();
     let mut lines = vec![format!(
         "Version in use: machine {machine}, library {library}"
     )];
+
     let mut add = |title: &str, items: Vec<String>| {
-        lines.extend(
-            (!items.is_empty()).then(|| printable(&format!("{title}: {}", items.join(", ")))),
-        );
+        if !items.is_empty() {
+            lines.push(printable(&format!("{title}: {}", items.join(", "))));
+        }
     };
+
     for member in &report.members {
         // Only a node that has a variant knows who lacks it.
-        let views = cluster.0.iter().flat_map(|(_, report)| &report.members);
-        let missing = views
-            .filter(|it| it.id == member.id)
-            .flat_map(|it| it.missing_variants.clone());
+        let missing: BTreeSet<_> = cluster
+            .0
+            .iter()
+            .flat_map(|(_, report)| &report.members)
+            .filter(|view| view.id == member.id)
+            .flat_map(|view| view.missing_variants.clone())
+            .collect();
         add(
             &format!("Commands that node {} lacks", member.id),
-            Vec::from_iter(BTreeSet::from_iter(missing)),
+            missing.into_iter().collect(),
         );
-        let labels = member.labels.iter().filter(|(name, _)| *name != "url");
-        add(
-            &format!("Labels of node {}", member.id),
-            labels
-                .map(|(name, value)| format!("{name}={value}"))
-                .collect(),
-        );
+
+        let labels = member
+            .labels
+            .iter()
+            .filter(|(name, _)| *name != "url")
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
+        add(&format!("Labels of node {}", member.id), labels);
     }
+
     let sizes = nodes.clone().filter_map(|node| {
-        Some(format!(
-            "{} on node {}",
-            text::size(node.database_bytes?),
-            node.id
-        ))
+        let size = text::size(node.database_bytes?);
+        Some(format!("{size} on node {}", node.id))
     });
     add("Database", sizes.collect());
+
     let logs = nodes.clone().filter_map(|node| {
-        Some(format!(
-            "{} on node {}",
-            duration(node.log_age_ms?),
-            node.id
-        ))
+        let age = duration(node.log_age_ms?);
+        Some(format!("{age} on node {}", node.id))
     });
     add("The log reaches back", logs.collect());
+
     let checks = nodes.map(|node| match node.checked_ago_ms {
         Some(age) => format!("{} ago on node {}", duration(age), node.id),
         None => format!("not yet on node {}", node.id),
     });
     add("Checked for damage", checks.collect());
-    let age = report
-        .comparison_age_ms
-        .map(|age| format!(", {} ago", duration(age)));
-    add(
-        &format!("Last comparison{}", age.unwrap_or_default()),
-        report
-            .comparison
-            .iter()
-            .map(|it| it.summary.clone())
-            .collect(),
-    );
+
+    if let Some(comparison) = &report.comparison {
+        let age = report
+            .comparison_age_ms
+            .map(|age| format!(", {} ago", duration(age)))
+            .unwrap_or_default();
+        add(
+            &format!("Last comparison{age}"),
+            vec![comparison.summary.clone()],
+        );
+    }
+
     lines.join("\n")
 }
 
 fn describe(cluster: &Cluster<'_>) -> String {
     let report = cluster.report();
     let node = &report.node;
+
     let rows = report.members.iter().map(|member| {
         let milliseconds =
             |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1} ms")));
-        let age = member.age_ms.filter(|age| *age >= OLD_AFTER_MS);
-        let age = age
-            .map(|age| format!("({} ago)", duration(age)))
-            .unwrap_or_default();
+        let age = match member.age_ms {
+            Some(age) if age >= OLD_AFTER_MS => format!("({} ago)", duration(age)),
+            _ => String::new(),
+        };
         [
             member.id.clone(),
             member.role.clone(),
@@ -296,18 +328,20 @@ fn describe(cluster: &Cluster<'_>) -> String {
             age,
         ]
     });
+
     let mut lines = vec![printable(&report.verdict), printable(&report.reason)];
-    lines.extend(warnings(cluster).into_iter().map(|(text, ids)| {
+    for (text, ids) in warnings(cluster) {
         let plural = if ids.len() == 1 { "" } else { "s" };
-        let name =
-            details_of(cluster, text).map(|it| format!(" ({}, urgency: {})", it.kind, it.urgency));
-        printable(&format!(
-            "Warning from node{plural} {}: {text}{}",
-            ids.join(", "),
-            name.unwrap_or_default()
-        ))
-    }));
+        let name = details_of(cluster, text)
+            .map(|details| format!(" ({}, urgency: {})", details.kind, details.urgency))
+            .unwrap_or_default();
+        lines.push(printable(&format!(
+            "Warning from node{plural} {}: {text}{name}",
+            ids.join(", ")
+        )));
+    }
     lines.retain(|line| !line.is_empty());
+
     let mut parts = vec![
         lines.join("\n"),
         table(
@@ -343,15 +377,17 @@ fn describe(cluster: &Cluster<'_>) -> String {
     if !events.is_empty() {
         parts.push(table(["AGO", "EVENT", "NODE", "CAUSE"], rows));
     }
+
     // humantime cannot print a time after the year 9999.
     let time = UNIX_EPOCH + Duration::from_millis(report.time_ms.min(250_000_000_000_000));
+    let name = node
+        .cluster_name
+        .as_ref()
+        .map(|name| format!(" ({name})"))
+        .unwrap_or_default();
     parts.push(printable(&format!(
-        "Cluster {:.8}{}, term {}, commit {}, as seen by node {} at {}",
+        "Cluster {:.8}{name}, term {}, commit {}, as seen by node {} at {}",
         or_dash(node.cluster.as_ref()),
-        node.cluster_name
-            .as_ref()
-            .map(|name| format!(" ({name})"))
-            .unwrap_or_default(),
         node.term,
         report.commit,
         node.id,
@@ -364,30 +400,29 @@ fn state(member: &MemberReport) -> String {
     // `outvoted` is also set for a node that has stopped applying because of damage.
     let is_damaged = member.database_damaged.or(member.damaged) == Some(true);
     let cause = if is_damaged { "damaged" } else { "outvoted" };
-    match (
-        member.state,
-        member.unreachable_ms,
-        member
-            .snapshot_received_bytes
-            .zip(member.snapshot_total_bytes),
-    ) {
-        (MemberState::Unreachable, ..) if member.outvoted == Some(true) => {
-            format!("stopped, {cause}")
-        }
+
+    match member.state {
+        MemberState::Unreachable if member.outvoted == Some(true) => format!("stopped, {cause}"),
         _ if member.outvoted == Some(true) => cause.to_owned(),
-        (MemberState::Healthy, ..) if member.in_minority == Some(true) => "differs".to_owned(),
-        (MemberState::Healthy, ..) if member.damaged == Some(true) => "damaged".to_owned(),
-        (MemberState::Healthy, ..) => "healthy".to_owned(),
-        (MemberState::Unreachable, Some(time), _) => format!("unreachable for {}", duration(time)),
-        (MemberState::Unreachable, None, _) => "unreachable".to_owned(),
+        MemberState::Healthy if member.in_minority == Some(true) => "differs".to_owned(),
+        MemberState::Healthy if member.damaged == Some(true) => "damaged".to_owned(),
+        MemberState::Healthy => "healthy".to_owned(),
+        MemberState::Unreachable => match member.unreachable_ms {
+            Some(time) => format!("unreachable for {}", duration(time)),
+            None => "unreachable".to_owned(),
+        },
         _ if member.waits_at_removed_variant == Some(true) => "needs a rebuild".to_owned(),
         _ if member.too_old == Some(true) => "program too old".to_owned(),
         _ if member.missing_disk_bytes.is_some() => "needs disk space".to_owned(),
-        (MemberState::CatchingUp, ..) => "catching up".to_owned(),
-        (MemberState::Snapshot, _, Some((done, total))) => {
-            format!("snapshot {} of {}", text::size(done), text::size(total))
+        MemberState::CatchingUp => "catching up".to_owned(),
+        MemberState::Snapshot => {
+            match (member.snapshot_received_bytes, member.snapshot_total_bytes) {
+                (Some(done), Some(total)) => {
+                    format!("snapshot {} of {}", text::size(done), text::size(total))
+                }
+                _ => "receiving a snapshot".to_owned(),
+            }
         }
-        (MemberState::Snapshot, _, None) => "receiving a snapshot".to_owned(),
         _ => "not healthy".to_owned(),
     }
 }
@@ -396,28 +431,33 @@ pub(super) fn table(
     header: impl IntoIterator<Item: AsRef<str>>,
     rows: impl Iterator<Item: IntoIterator<Item = String>>,
 ) -> String {
-    let mut lines = vec![Vec::from_iter(
-        header.into_iter().map(|name| printable(name.as_ref())),
-    )];
-    lines.extend(rows.map(|row| Vec::from_iter(row.into_iter().map(|cell| printable(&cell)))));
-    let widths = Vec::from_iter((0..lines[0].len()).map(|column| {
-        let widths = lines
+    let titles: Vec<_> = header
+        .into_iter()
+        .map(|name| printable(name.as_ref()))
+        .collect();
+    let mut lines = vec![titles];
+    for row in rows {
+        lines.push(row.into_iter().map(|cell| printable(&cell)).collect());
+    }
+
+    let width_of = |column: usize| {
+        lines
             .iter()
-            .filter_map(|line| Some(line.get(column)?.width()));
-        widths
+            .filter_map(|line| Some(line.get(column)?.width()))
             .filter(|width| *width <= MAX_COLUMN_WIDTH)
             .max()
             .unwrap_or(0)
-    }));
+    };
+    let widths: Vec<_> = (0..lines[0].len()).map(width_of).collect();
+
     let pad = |(cell, width): (&String, &usize)| {
         cell.clone() + &" ".repeat(width.saturating_sub(cell.width()) + 2)
     };
     let join = |line: Vec<_>| {
-        String::from_iter(line.iter().zip(&widths).map(pad))
-            .trim_end()
-            .to_owned()
+        let padded: String = line.iter().zip(&widths).map(pad).collect();
+        padded.trim_end().to_owned()
     };
-    Vec::from_iter(lines.into_iter().map(join)).join("\n")
+    lines.into_iter().map(join).collect::<Vec<_>>().join("\n")
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

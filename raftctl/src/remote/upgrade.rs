@@ -16,6 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
     let mut answers = on_each_node(nodes, PATH, out).await?;
+
     let began = Instant::now();
     loop {
         // This route needs only the permission `admin`.
@@ -24,36 +25,42 @@ pub(super) async fn run(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit>
         for node in nodes {
             match nodes::node_report(&node.with_timeout(nodes::ANSWER_TIMEOUT)).await {
                 Ok(report) => reports.push(report),
-                Err(error) => is_any_silent |= error.problem().is_none(),
+                Err(error) if error.problem().is_none() => is_any_silent = true,
+                Err(_) => {}
             }
         }
+
         let versions = reports.iter().map(|it| &it.versions);
         let wanted = versions
             .clone()
             .map(|it| (it.supported_machine, it.supported_library))
             .max();
         let used = versions.clone().map(|it| (it.machine, it.library)).max();
+
         // Nodes of early releases refuse to give a report to an administrator.
         if used.is_none() && !is_any_silent && answers.iter().any(|it| it["is_leader"] == true) {
             return Ok(Exit::Good);
         }
-        if let Some((machine, library)) = used.filter(|_| used >= wanted) {
+        if let Some((machine, library)) = used
+            && wanted.is_none_or(|wanted| (machine, library) >= wanted)
+        {
             out.line(format!("The cluster uses version {machine} of the state machine and {library} of the library."))?;
             return Ok(Exit::Good);
         }
+
         if began.elapsed() >= TIMEOUT {
-            let newest =
-                versions.filter(|it| Some((it.supported_machine, it.supported_library)) == wanted);
-            let missing = newest.map(|it| &it.missing).min_by_key(|it| it.len());
-            anyhow::bail!(printable(&explain(
-                missing.map_or(&[], Vec::as_slice),
-                &answers
-            )));
+            let missing: &[String] = versions
+                .filter(|node| Some((node.supported_machine, node.supported_library)) == wanted)
+                .map(|node| node.missing.as_slice())
+                .min_by_key(|missing| missing.len())
+                .unwrap_or_default();
+            anyhow::bail!(printable(&explain(missing, &answers)));
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
         // A node that has restarted meanwhile has forgotten the permission.
-        for (node, answer) in nodes.iter().zip(&mut answers) {
-            if reports.iter().any(|it| !it.versions.automatic) {
+        if reports.iter().any(|report| !report.versions.automatic) {
+            for (node, answer) in nodes.iter().zip(&mut answers) {
                 *answer = node
                     .call(Method::POST, PATH, None)
                     .await
