@@ -192,10 +192,12 @@ impl DemoArgs {
     fn settings(&self) -> Result<Settings, String> {
         let nodes = Demo::new(self.data.clone(), self.port, self.fresh)
             .map_err(|error| format!("cannot find the file of this program: {error}"))?;
+
         let mut line = vec!["demo-chat".into()];
         line.extend(nodes.arguments(NodeId(1)));
         line.extend(self.name.iter().map(|name| format!("--name={name}").into()));
         let node = Args::try_parse_from(line).map_err(|error| error.to_string())?;
+
         let mut settings = node.command.settings()?;
         settings.plain = self.plain;
         if let Mode::Node { http, demo, .. } = &mut settings.mode {
@@ -204,10 +206,8 @@ impl DemoArgs {
                 .checked_add(1000)
                 .unwrap_or_else(|| self.port - 1000);
             let given = self.server.config().map_err(|error| error.to_string())?;
-            *http =
-                Some(Box::new(given.unwrap_or_else(|| {
-                    HttpConfig::new(format!("127.0.0.1:{port}"))
-                })));
+            let config = given.unwrap_or_else(|| HttpConfig::new(format!("127.0.0.1:{port}")));
+            *http = Some(Box::new(config));
             *demo = Some(Arc::new(nodes));
         }
         Ok(settings)
@@ -218,22 +218,27 @@ impl ConnectArgs {
     fn settings(&self) -> Result<Settings, String> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let mut config = ClientConfig::new(&self.addresses);
+
         // The error does not name the file, because someone may have given the token in its place.
         let token = self
             .token_file
             .as_ref()
             .map(std::fs::read_to_string)
-            .transpose();
-        let token = token.map_err(|error| format!("cannot read --token-file: {error}"))?;
+            .transpose()
+            .map_err(|error| format!("cannot read --token-file: {error}"))?;
         if let Some(token) = token.or_else(|| variable("DEMO_CHAT_TOKEN")) {
             config = config.token(token);
         }
+
         if let Some(ca) = &self.cacert {
             config = config.ca(ca);
         }
-        if let (Some(certificate), Some(key)) = (&self.cert, &self.key) {
+        if let Some(certificate) = &self.cert
+            && let Some(key) = &self.key
+        {
             config = config.certificate(certificate, key);
         }
+
         let user =
             || variable(crate::platform::USER_VARIABLE).filter(|user| check_name(user).is_ok());
         let name = self
@@ -242,6 +247,7 @@ impl ConnectArgs {
             .or_else(user)
             .unwrap_or_else(|| "guest".into());
         check_name(&name).map_err(|why| format!("--name {why}"))?;
+
         Ok(Settings {
             mode: Mode::Client(Client::with_config(config).map_err(|error| error.to_string())?),
             name: Some(name),
@@ -266,10 +272,12 @@ impl NodeArgs {
                 }
                 error => error.to_string(),
             })?;
+
         if let Some(name) = &self.name {
             check_name(name).map_err(|why| format!("--name {why}"))?;
         }
         let http = self.server.config().map_err(|error| error.to_string())?;
+
         Ok(Settings {
             mode: Mode::Node {
                 config: Box::new(config),

@@ -25,7 +25,11 @@ const FOREIGN_BYTES_SHOWN: usize = 64;
 
 /// Returns the sender name: `given` if it is set, otherwise `node-ID`, or `node` if the id is unknown.
 pub(crate) fn name(given: Option<String>, id: Option<NodeId>) -> String {
-    given.unwrap_or_else(|| id.map_or_else(|| "node".to_owned(), |id| format!("node-{id}")))
+    match (given, id) {
+        (Some(name), _) => name,
+        (None, Some(id)) => format!("node-{id}"),
+        (None, None) => "node".to_owned(),
+    }
 }
 
 /// Validates a sender name. The error has no subject ("is empty"), so the caller must prepend one.
@@ -129,6 +133,7 @@ impl Message {
                 command.len(),
                 shown.escape_ascii()
             );
+
             Self {
                 from: NOBODY.into(),
                 text,
@@ -245,6 +250,7 @@ mod tests {
             let error = encode(json).err().unwrap();
             assert!(error.contains(why), "{error}");
         }
+
         let decoded = MessageCodec.decode_command(&Message::encode("ann", "a\nb").into());
         assert_eq!(decoded.unwrap().as_str(), r#"{"from":"ann","text":"a\nb"}"#);
         assert!(MessageCodec.decode_command(&"other".into()).is_none());
@@ -273,6 +279,7 @@ mod tests {
             assert_eq!(Message::decode(bytes), None, "{bytes:?}");
             assert_eq!(Message::decode_or_describe(bytes).from, NOBODY);
         }
+
         assert_eq!(
             Message::decode_or_describe(b"a\tb").text,
             "not a chat message, 3 bytes: a\\tb"
@@ -299,6 +306,7 @@ mod tests {
             "\\u{85}\\u{2028}\\u{202e}"
         );
         assert_eq!(escape("grüße 💬 👩‍👩‍👧 نص"), "grüße 💬 👩‍👩‍👧 نص");
+
         let all: String = (0..=0x0011_0000).filter_map(char::from_u32).collect();
         assert!(!escape(&all).chars().any(must_escape));
     }

@@ -38,6 +38,7 @@ impl<'a> Entry<'a> {
         if command.starts_with('/') {
             return Self::Message(command);
         }
+
         let mut words = [""; 4];
         let mut count = 0;
         for word in command.split_ascii_whitespace() {
@@ -47,22 +48,21 @@ impl<'a> Entry<'a> {
             *place = word;
             count += 1;
         }
+
         // "/ quit" is not "/quit".
         if command.starts_with(|c: char| c.is_ascii_whitespace()) {
             return Self::Unknown(line);
         }
-        match &words[..count] {
-            ["quit"] => Self::Quit,
-            ["status"] => Self::Status,
-            ["help"] => Self::Help,
-            ["kill", node] => {
-                id(node).map_or(Self::Unknown(line), |id| Self::Control(Control::Kill, id))
-            }
-            ["restart", node] => id(node).map_or(Self::Unknown(line), |id| {
-                Self::Control(Control::Restart, id)
-            }),
-            words => wish(words).map_or(Self::Unknown(line), Self::Wish),
-        }
+
+        let entry = match &words[..count] {
+            ["quit"] => Some(Self::Quit),
+            ["status"] => Some(Self::Status),
+            ["help"] => Some(Self::Help),
+            ["kill", node] => id(node).map(|id| Self::Control(Control::Kill, id)),
+            ["restart", node] => id(node).map(|id| Self::Control(Control::Restart, id)),
+            words => wish(words).map(Self::Wish),
+        };
+        entry.unwrap_or(Self::Unknown(line))
     }
 }
 
@@ -70,14 +70,16 @@ impl<'a> Entry<'a> {
 pub(crate) fn usage(line: &str) -> Option<String> {
     let name = line.split_whitespace().next()?;
     let (commands, _) = HELP.split_once(';')?;
-    let is_it = |form: &&str| {
-        let own = form.split(' ').next();
-        own.is_some_and(|own| own.eq_ignore_ascii_case(name))
-    };
-    let form = commands.split(", ").find(is_it)?;
-    let id = match form.contains("ID") {
-        true => ", where ID is the number of a node in /members",
-        false => "",
+    let form = commands.split(", ").find(|form| {
+        form.split(' ')
+            .next()
+            .is_some_and(|command| command.eq_ignore_ascii_case(name))
+    })?;
+
+    let id = if form.contains("ID") {
+        ", where ID is the number of a node in /members"
+    } else {
+        ""
     };
     Some(format!("usage: {form}{id}"))
 }
@@ -148,6 +150,7 @@ mod tests {
         ] {
             assert_eq!(Entry::parse(line), Entry::Wish(wish), "{line:?}");
         }
+
         for line in [
             "/remove",
             "/remove 0",
@@ -167,6 +170,7 @@ mod tests {
             let usage = super::usage(line).unwrap();
             assert!(usage.starts_with(&format!("usage: {name}")), "{usage}");
         }
+
         assert_eq!(super::usage("/Help me").unwrap(), "usage: /help");
         assert_eq!(super::usage("/rem"), None);
     }

@@ -65,6 +65,7 @@ impl Demo {
         let [a, b, c] = self.ports;
         let peers = format!("1=127.0.0.1:{a},2=127.0.0.1:{b},3=127.0.0.1:{c}");
         let words = ["node", "--id", &id.to_string(), "--peers", &peers, "--data"];
+
         let mut arguments = Vec::from(words.map(OsString::from));
         arguments.push(self.path(id, "").into());
         if !CHILDREN.contains(&id) {
@@ -88,6 +89,7 @@ impl Demo {
             TcpListener::bind(("127.0.0.1", port))
                 .map_err(|error| format!("cannot listen on port {port}: {error}{PORT_ADVICE}"))?;
         }
+
         let unusable = |error| format!("cannot use the folder {}: {error}", self.folder.display());
         fs::create_dir_all(&self.folder).map_err(unusable)?;
         for data in [1, 2, 3].map(|id| self.path(NodeId(id), "")) {
@@ -95,6 +97,7 @@ impl Demo {
                 fs::remove_dir_all(data).map_err(unusable)?;
             }
         }
+
         for id in CHILDREN {
             self.control_process(Control::Restart, id)
                 .map_err(|problem| problem.detail)?;
@@ -111,9 +114,8 @@ impl Demo {
 
     /// Connects the demo to node 1, which has started, and keeps the leadership away from that node.
     pub(crate) fn attach(&self, raft: &Addr<RaftActor>) {
-        actix::spawn(avoid_leading(
-            self.raft.get_or_init(|| raft.clone()).clone(),
-        ));
+        let raft = self.raft.get_or_init(|| raft.clone());
+        actix::spawn(avoid_leading(raft.clone()));
     }
 
     /// Kills or restarts a child for the user. A removed node is not restarted, because the cluster would reject it.
@@ -131,8 +133,9 @@ impl Demo {
             );
             return Err(Problem::new(Code::NotAMember, detail).into());
         }
-        let task = tokio::task::spawn_blocking(move || self.control_process(control, id));
-        task.await
+
+        tokio::task::spawn_blocking(move || self.control_process(control, id))
+            .await
             .map_err(|error| Problem::new(Code::Internal, error))?
     }
 
@@ -140,23 +143,35 @@ impl Demo {
         let Some(raft) = self.raft.get() else {
             return false;
         };
-        let status = raft.send(GetStatus).await;
-        status.is_ok_and(|status| status.configuration.has_departed(id))
+        raft.send(GetStatus)
+            .await
+            .is_ok_and(|status| status.configuration.has_departed(id))
     }
 
     /// Kills or starts a child, unless it already is in the requested state. This blocks until a killed process has
     /// ended.
     fn control_process(&self, control: Control, id: NodeId) -> Result<(), Box<Problem>> {
-        let mut children = self.children();
-        let result = match control {
-            Control::Kill => children.remove(&id).map_or(Ok(()), |mut child| {
-                child.kill().and_then(|()| child.wait()).map(drop)
-            }),
-            Control::Restart if children.get_mut(&id).is_some_and(is_running) => Ok(()),
-            Control::Restart => self.spawn(id).map(|child| drop(children.insert(id, child))),
+        let failed = |error: io::Error| {
+            let detail = format!("cannot start or kill node {id}: {error}");
+            Problem::new(Code::Internal, detail)
         };
-        let failed = |error| format!("cannot start or kill node {id}: {error}");
-        result.map_err(|error| Problem::new(Code::Internal, failed(error)).into())
+
+        let mut children = self.children();
+        match control {
+            Control::Kill => {
+                if let Some(mut child) = children.remove(&id) {
+                    child.kill().map_err(failed)?;
+                    child.wait().map_err(failed)?;
+                }
+            }
+            Control::Restart if children.get_mut(&id).is_some_and(is_running) => {}
+            Control::Restart => {
+                let child = self.spawn(id).map_err(failed)?;
+                children.insert(id, child);
+            }
+        }
+
+        Ok(())
     }
 
     fn spawn(&self, id: NodeId) -> io::Result<Child> {
@@ -173,16 +188,18 @@ impl Demo {
     fn list(&self) -> impl IntoResponse + use<> {
         let nodes = CHILDREN.map(|id| {
             let running = self.children().get_mut(&id).map(is_running);
-            let error = (running == Some(false)).then(|| {
+            let has_ended = running == Some(false);
+            let error = has_ended.then(|| {
                 let log = fs::read_to_string(self.path(id, ".log")).unwrap_or_default();
-                let cause = log
-                    .lines()
+                log.lines()
                     .last()
-                    .and_then(|line| line.strip_prefix("demo-chat: "));
-                cause.unwrap_or("its process has ended").to_owned()
+                    .and_then(|line| line.strip_prefix("demo-chat: "))
+                    .unwrap_or("its process has ended")
+                    .to_owned()
             });
             json!({"id": id.to_string(), "running": running == Some(true), "error": error})
         });
+
         let headers = [
             ("content-type", "application/json"),
             ("cache-control", "no-store"),
@@ -196,11 +213,14 @@ impl Demo {
             let demo = Arc::clone(self);
             move |Path(id): Path<String>| async move {
                 let id = id.parse().map_err(|_| not_a_child())?;
-                let result = Arc::clone(&demo).control(control, NodeId(id)).await;
-                result.map(|()| demo.list()).map_err(|problem| *problem)
+                match Arc::clone(&demo).control(control, NodeId(id)).await {
+                    Ok(()) => Ok(demo.list()),
+                    Err(problem) => Err(*problem),
+                }
             }
         };
         let one = routing::delete(handler(Control::Kill)).put(handler(Control::Restart));
+
         let demo = Arc::clone(self);
         Router::new()
             .route("/v1/demo/nodes", routing::get(async move || demo.list()))
@@ -229,10 +249,13 @@ async fn avoid_leading(raft: Addr<RaftActor>) {
             // seconds.
             let _ = raft.send(TransferLeadership { to: None }).await;
         } else if status.leader.is_some() && !has_priorities {
-            let prefer = |change: ChangeMembership, id| change.priority(id, 1);
-            let change = CHILDREN.into_iter().fold(ChangeMembership::new(), prefer);
+            let mut change = ChangeMembership::new();
+            for id in CHILDREN {
+                change = change.priority(id, 1);
+            }
             has_priorities = matches!(raft.send(change).await, Ok(Ok(_)));
         }
+
         tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
     }
 }

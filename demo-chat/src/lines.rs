@@ -32,6 +32,7 @@ impl<R: BufRead> Lines<R> {
     pub(crate) fn next_line(&mut self) -> io::Result<Option<Line>> {
         let mut kept = Vec::new();
         let mut len = 0_usize;
+
         loop {
             let available = match self.input.fill_buf() {
                 Ok(available) => available,
@@ -41,10 +42,14 @@ impl<R: BufRead> Lines<R> {
             if available.is_empty() && len == 0 {
                 return Ok(None);
             }
+
             let end = available.iter().position(|byte| *byte == b'\n');
-            let part = &available[..end.unwrap_or(available.len())];
             let is_end = end.is_some() || available.is_empty();
-            let used = part.len() + usize::from(end.is_some());
+            let (part, used) = match end {
+                Some(newline) => (&available[..newline], newline + 1),
+                None => (available, available.len()),
+            };
+
             len = len.saturating_add(part.len());
             if len <= self.len_max {
                 kept.extend_from_slice(part);
@@ -52,13 +57,14 @@ impl<R: BufRead> Lines<R> {
                 kept = Vec::new();
             }
             self.input.consume(used);
+
             if is_end {
-                let whole = len <= self.len_max;
-                return Ok(Some(if whole {
+                let line = if len <= self.len_max {
                     Line::Whole(kept)
                 } else {
                     Line::TooLong { len }
-                }));
+                };
+                return Ok(Some(line));
             }
         }
     }

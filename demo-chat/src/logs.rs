@@ -26,6 +26,7 @@ where
         }),
         _ => EnvFilter::new(FILTER),
     };
+
     let logging = tracing_subscriber::fmt()
         .compact()
         .with_ansi(false)
@@ -71,6 +72,7 @@ impl Write for Recent {
         if self.is_echoed.load(Ordering::Relaxed) {
             stderr::complain(text.trim_end());
         }
+
         let text = text.trim_end().chars().take(Self::LINE_CHARS_MAX).collect();
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         if lines.len() == Self::LINES_MAX {
@@ -96,6 +98,7 @@ mod tests {
             recent.write_all(format!("{n}\n").as_bytes()).unwrap();
         }
         recent.write_all("x".repeat(5000).as_bytes()).unwrap();
+
         let last = recent.last(3);
         assert_eq!(last[..2], ["1998", "1999"]);
         assert_eq!(last[2].len(), Recent::LINE_CHARS_MAX);

@@ -51,6 +51,7 @@ fn main() {
                 Mode::Node { demo, .. } => demo.clone(),
                 Mode::Client(_) => None,
             };
+
             let system = actix::System::new();
             let plain = settings.plain
                 || !std::io::stdin().is_terminal()
@@ -60,6 +61,7 @@ fn main() {
             } else {
                 system.block_on(tui::run(settings))
             };
+
             // Dropping the system would wait for blocking tasks, such as a DNS lookup.
             std::mem::forget(system);
             if let Some(demo) = demo {
@@ -68,6 +70,7 @@ fn main() {
             exit
         }
     };
+
     if let Some(message) = exit.message {
         stderr::complain(&message);
     }

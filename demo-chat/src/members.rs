@@ -90,6 +90,7 @@ pub(crate) fn json(members: &Members) -> String {
         members: members.members.iter().map(Member::from).collect(),
         tolerance: members.tolerance.as_ref().map(HowMany::from),
     };
+
     // Serializing strings and numbers cannot fail.
     serde_json::to_string(&json).unwrap_or_default()
 }
@@ -103,6 +104,7 @@ pub(crate) fn text(members: &Members) -> Vec<String> {
     if !members.committed || members.joint {
         lines.push("a membership change is in progress".to_owned());
     }
+
     for member in &members.members {
         let mut line = format!("node {:<4} {}", member.id.0, member.address);
         if let Some(role) = member.role {
@@ -144,6 +146,7 @@ mod tests {
             healthy: Some(id == 1),
             progress: None,
         };
+
         Members {
             leader: NodeId(1),
             term: Term(3),

@@ -166,10 +166,12 @@ impl Node {
         let has_terminal =
             io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
         let is_service = !has_terminal && matches!(mode, Mode::Node { .. });
-        let reload = is_service
-            .then(ReloadSignal::listen)
-            .transpose()
-            .map_err(no_signals)?;
+        let reload = if is_service {
+            Some(ReloadSignal::listen().map_err(no_signals)?)
+        } else {
+            None
+        };
+
         let (link, server, demo, ended) = match mode {
             Mode::Client(client) => (Link::Client(Remote::start(client)), None, None, None),
             Mode::Node {
@@ -183,6 +185,7 @@ impl Node {
                     // It is safe to interrupt the startup, because the next run can repeat it.
                     _ = signals.recv() => return Err(Exit::clean()),
                 };
+
                 let ended: Future0<_> = Box::pin(raft.clone().send(WaitForEnd));
                 if let Some(demo) = &demo {
                     demo.attach(&raft);
@@ -194,9 +197,11 @@ impl Node {
                         Err(error) => tracing::warn!("{error}"),
                     }
                 }
+
                 (Link::Replica(raft), server, demo, Some(ended))
             }
         };
+
         let mut status_times = interval(status_interval);
         status_times.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Self {
@@ -225,10 +230,10 @@ impl Node {
     }
 
     async fn ask_status(&self) -> Option<NodeStatus> {
-        timeout(STATUS_MAX, self.raft()?.send(GetStatus))
-            .await
-            .ok()?
-            .ok()
+        match timeout(STATUS_MAX, self.raft()?.send(GetStatus)).await {
+            Ok(Ok(status)) => Some(status),
+            _ => None,
+        }
     }
 
     /// The id of the node, or `None` for a client or if the replica does not answer.
@@ -238,10 +243,10 @@ impl Node {
 
     /// The address of the page, if this is node 1 of the demo.
     pub(crate) fn demo_url(&self) -> Option<&str> {
-        self.demo
-            .as_ref()
-            .and(self.server.as_ref())
-            .map(Server::url)
+        match &self.server {
+            Some(server) if self.demo.is_some() => Some(server.url()),
+            _ => None,
+        }
     }
 
     /// The connection of a client, or `None` for a replica.
@@ -298,7 +303,10 @@ impl Node {
 
     /// Carries out a command for the cluster.
     pub(crate) fn ask(&mut self, wish: Wish) -> Future0<Said> {
-        self.may_leave |= wish == Wish::Leave;
+        if wish == Wish::Leave {
+            self.may_leave = true;
+        }
+
         match self.raft() {
             Some(raft) => Box::pin(wish.carry_out(raft)),
             None => Box::pin(async move {
@@ -318,15 +326,14 @@ impl Node {
             ),
             Control::Restart => (format!("/restart {id}"), "its process runs".into()),
         };
-        let result = match &self.demo {
-            Some(demo) => Some(Arc::clone(demo).control(control, id).await),
-            None => None,
+
+        let Some(demo) = &self.demo else {
+            return Said::Line(format!("failed {what}: this works only in demo-chat demo"));
         };
-        Said::Line(match result {
-            Some(Ok(())) => format!("done {what}: {done}"),
-            Some(Err(problem)) => format!("failed {what}: {problem}"),
-            None => format!("failed {what}: this works only in demo-chat demo"),
-        })
+        match Arc::clone(demo).control(control, id).await {
+            Ok(()) => Said::Line(format!("done {what}: {done}")),
+            Err(problem) => Said::Line(format!("failed {what}: {problem}")),
+        }
     }
 
     /// Records that a message was delivered or acknowledged, so that a later failure is not reported as a failed start.
@@ -350,7 +357,10 @@ impl Node {
 
     /// Lets the HTTP server finish its requests and streams, unless a signal or a key ends the program at once.
     pub(crate) async fn close(self, exit: Exit) -> Exit {
-        if let Some(server) = self.server.filter(|_| exit.code < 128) {
+        let is_immediate = exit.code >= 128;
+        if let Some(server) = self.server
+            && !is_immediate
+        {
             server.shutdown().await;
         }
         exit
@@ -369,7 +379,9 @@ impl Node {
                     });
                 }
                 status = poll(&mut self.status) => if let Ok(status) = status {
-                    self.took_part |= matches!(status.phase, Phase::Running);
+                    if matches!(status.phase, Phase::Running) {
+                        self.took_part = true;
+                    }
                     return Event::Status(Box::new(status));
                 },
                 _ = self.status_times.tick() => if self.status.is_none() {
@@ -377,7 +389,9 @@ impl Node {
                 },
                 change = self.link.changed(), if self.closing.is_none() => return match change {
                     Ok(connection) => {
-                        self.took_part |= matches!(connection, Connection::Connected { .. });
+                        if matches!(connection, Connection::Connected { .. }) {
+                            self.took_part = true;
+                        }
                         Event::Connection(connection)
                     }
                     Err(error) => Event::Over(disconnected(&error, self.took_part)),
@@ -450,15 +464,19 @@ async fn start_replica(
         None => Exit::failed_start(format!("--http: {error}")),
     };
     let server = http.map(Server::bind).transpose().map_err(no_server)?;
-    demo.map_or(Ok(()), Demo::start)
-        .map_err(Exit::failed_start)?;
+
+    if let Some(demo) = demo {
+        demo.start().map_err(Exit::failed_start)?;
+    }
+
     let started = match start {
         Start::Listed => RaftActor::start(config).await,
         Start::Cluster(addresses) => RaftActor::start(config.cluster(addresses)).await,
         Start::Lead => RaftActor::lead(config).await,
         Start::Join(addresses) => RaftActor::join(config, addresses).await,
     };
-    Ok((started.map_err(|error| no_start(&error))?, server))
+    let raft = started.map_err(|error| no_start(&error))?;
+    Ok((raft, server))
 }
 
 async fn shut_down_replica(raft: Addr<RaftActor>) -> Exit {
@@ -480,6 +498,7 @@ fn disconnected(error: &raft_http::ClientError, took_part: bool) -> Exit {
         _ => "",
     };
     let message = crate::chat::one_line(&format!("{error}{advice}"));
+
     if took_part {
         Exit::failed(message)
     } else {
@@ -519,20 +538,21 @@ fn end_of(ended: Result<Result<(), NodeFailure>, MailboxError>, took_part: bool)
         Ok(Err(failure @ NodeFailure::Removed { .. })) => {
             return Exit::departed(format!("the node has ended: {failure}"));
         }
-        Ok(Err(failure)) => (
-            matches!(
+        Ok(Err(failure)) => {
+            let is_rejected = matches!(
                 failure,
                 NodeFailure::Refused { .. }
                     | NodeFailure::LostAcknowledged { .. }
                     | NodeFailure::OldCopy { .. }
-            ),
-            format!("the node failed: {failure}"),
-        ),
+            );
+            (is_rejected, format!("the node failed: {failure}"))
+        }
         Err(_) => (
             false,
             "the node stopped unexpectedly, probably because of a panic".to_owned(),
         ),
     };
+
     if never_will || !took_part {
         Exit::failed_start(cause)
     } else {
@@ -564,11 +584,13 @@ mod tests {
         assert_eq!(end_of(failure(), true).code, 1);
         assert_eq!(end_of(failure(), false).code, 2);
         assert_eq!(end_of(Err(MailboxError::Closed), true).code, 1);
+
         let removed = || Ok(Err(NodeFailure::Removed { cluster: None }));
         assert_eq!(end_of(removed(), true).code, 3);
         assert_eq!(end_of(removed(), false).code, 3);
         let departed = no_start(&StartError::Departed { node: None });
         assert_eq!(departed.code, 3);
+
         assert_eq!(
             end_of(failure(), true).message.unwrap(),
             "the node failed: storage: no space"
@@ -596,6 +618,7 @@ mod tests {
                 Some(&self.1)
             }
         }
+
         let inner = std::fmt::Error.to_string();
         assert_eq!(
             with_causes(&Outer("cannot open", std::fmt::Error)),

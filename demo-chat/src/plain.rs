@@ -73,6 +73,7 @@ pub(crate) async fn run(settings: Settings) -> Exit {
     };
     let writer = stderr.clone();
     logs::start(move || writer.clone());
+
     let Settings { mode, name, .. } = settings;
     let mut exit = match Node::start(mode, STATUS_INTERVAL).await {
         Ok(mut node) => {
@@ -82,7 +83,11 @@ pub(crate) async fn run(settings: Settings) -> Exit {
         }
         Err(exit) => exit,
     };
-    let last_line = exit.message.take().map(|it| crate::stderr::line(&it));
+
+    let last_line = exit
+        .message
+        .take()
+        .map(|message| crate::stderr::line(&message));
     stderr.drain(last_line.unwrap_or_default(), LAST_WORDS);
     exit
 }
@@ -95,6 +100,7 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
     let printer = Printer::start_in_arbiter(&thread.handle(), move |_| {
         Printer::new(io::stdout(), told, tell_gap)
     });
+
     let mut lines = match read_stdin(Message::text_len_max(&name)) {
         Ok(lines) => lines,
         Err(error) => {
@@ -103,6 +109,7 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
             ));
         }
     };
+
     node.subscribe(printer.clone().recipient(), printer.clone().recipient())
         .await;
 
@@ -110,20 +117,23 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
     if let Some(url) = node.demo_url() {
         talk.say(format!("demo-chat: open {url} in a browser\n"));
     }
+
     let mut outcomes = FuturesUnordered::new();
     let mut wishes = FuturesUnordered::new();
     let mut input_ended = false;
     let mut quitting: Option<Instant> = None;
     let started = Instant::now();
     let mut cause = None;
+
     let exit = loop {
         let may_read = !input_ended && quitting.is_none() && !node.is_ending() && talk.has_room();
-        if quitting.is_some_and(|until| {
-            until <= Instant::now() || talk.is_settled(printed.borrow().through)
-        }) {
+        if let Some(until) = quitting
+            && (until <= Instant::now() || talk.is_settled(printed.borrow().through))
+        {
             node.shut_down();
             quitting = None;
         }
+
         tokio::select! {
             event = node.next() => match event {
                 Event::Over(exit) => break exit,
@@ -152,10 +162,10 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
                             outcomes.push(async move { (n, outcome.await) });
                         }
                         Entry::Quit => quitting = Some(Instant::now() + QUIT_PATIENCE),
-                        Entry::Status => {
-                            let status = node.status_json().await;
-                            talk.say(status.unwrap_or_else(|| "demo-chat: the node does not answer".into()) + "\n");
-                        }
+                        Entry::Status => match node.status_json().await {
+                            Some(status) => talk.say(status + "\n"),
+                            None => talk.say("demo-chat: the node does not answer\n".into()),
+                        },
                         Entry::Wish(wish) if wishes.len() >= WISHES_MAX => {
                             talk.say(format!("failed {wish}: too many commands are waiting, try again later\n"));
                         }
@@ -191,12 +201,14 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
     };
     let _ = timeout(LAST_WORDS, last_outcomes).await;
     talk.give_up();
+
     let last_wishes = async {
         while let Some(said) = wishes.next().await {
             talk.say(line_of(said));
         }
     };
     let _ = timeout(LAST_WORDS, last_wishes).await;
+
     let _ = timeout(LAST_WORDS, printer.send(Flush)).await;
     let last_words = async {
         while talk.has_to_tell() {
@@ -205,6 +217,7 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
         }
     };
     let _ = timeout(LAST_WORDS, last_words).await;
+
     match cause {
         Some(cause) if exit.code == 0 => cause,
         _ => exit,
@@ -308,14 +321,11 @@ impl Talk {
     }
 
     fn refuse_too_long(&mut self, text_len: usize) {
-        let len = Message::encoded_len(&self.name, text_len);
-        self.refuse(
-            &ProposeError::TooLarge {
-                len,
-                max: chat::COMMAND_BYTES_MAX,
-            }
-            .to_string(),
-        );
+        let error = ProposeError::TooLarge {
+            len: Message::encoded_len(&self.name, text_len),
+            max: chat::COMMAND_BYTES_MAX,
+        };
+        self.refuse(&error.to_string());
     }
 
     fn settle(&mut self, (n, outcome): (u64, Outcome)) {
@@ -323,6 +333,7 @@ impl Talk {
             return;
         };
         self.outstanding_bytes -= len;
+
         match outcome {
             Outcome::Committed(index) => {
                 self.acked = self.acked.max(index);
@@ -387,6 +398,7 @@ mod tests {
         for text in ["b", "c", "d", "e"] {
             talk.begin(text);
         }
+
         let committed = Committed {
             index: LogIndex(9),
             term: Term(1),
@@ -394,14 +406,18 @@ mod tests {
         };
         talk.settle((3, Ok(Ok(committed)).into()));
         talk.settle((1, Ok(Err(ProposeError::Busy)).into()));
-        let cause = UnknownCause::TimedOut;
-        let id = None;
-        talk.settle((4, Ok(Err(ProposeError::Unknown { cause, id })).into()));
+        let timed_out = ProposeError::Unknown {
+            cause: UnknownCause::TimedOut,
+            id: None,
+        };
+        talk.settle((4, Ok(Err(timed_out)).into()));
         talk.settle((5, Err(MailboxError::Closed).into()));
         assert!(!talk.is_settled(9));
+
         talk.give_up();
         assert!(talk.is_settled(9) && !talk.is_settled(8));
         assert_eq!(talk.outstanding_bytes, 0);
+
         let told: Vec<String> = talk.telling.into();
         assert_eq!(
             told,
@@ -424,10 +440,12 @@ mod tests {
             talk.begin("x");
         }
         assert!(!talk.has_room());
+
         talk.settle((1, Ok(Err(ProposeError::Busy)).into()));
         assert!(!talk.has_room(), "the outcome is not told yet");
         talk.telling.clear();
         assert!(talk.has_room());
+
         talk.begin(&"x".repeat(OUTSTANDING_BYTES_MAX));
         talk.settle((2, Ok(Err(ProposeError::Busy)).into()));
         talk.settle((3, Ok(Err(ProposeError::Busy)).into()));

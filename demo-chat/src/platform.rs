@@ -14,9 +14,11 @@ pub(crate) const USER_VARIABLE: &str = if cfg!(windows) { "USERNAME" } else { "U
 
 /// Removes the carriage return with which Windows ends a line, before the newline.
 pub(crate) fn trim_line(line: &str) -> &str {
-    line.strip_suffix('\r')
-        .filter(|_| cfg!(windows))
-        .unwrap_or(line)
+    if cfg!(windows) {
+        line.strip_suffix('\r').unwrap_or(line)
+    } else {
+        line
+    }
 }
 
 const SIGINT: i32 = 2;

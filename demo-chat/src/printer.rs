@@ -52,11 +52,13 @@ impl<W: Write + Unpin + 'static> Handler<DeliveredBatch> for Printer<W> {
         let Some(last) = batch.last().map(|delivered| delivered.index.0) else {
             return;
         };
+
         let lines: String = batch.iter().map(line).collect();
         let written = self
             .output
             .write_all(lines.as_bytes())
             .and_then(|()| self.output.flush());
+
         self.printed.send_modify(|printed| match written {
             Ok(()) => printed.through = last,
             Err(error) => printed.failed = Some(Arc::new(error)),
@@ -150,6 +152,7 @@ mod tests {
                 .unwrap();
         }
         printer.send(Flush).await.unwrap();
+
         let printed = printed.borrow_and_update().clone();
         assert_eq!(printed.failed.unwrap().kind(), io::ErrorKind::BrokenPipe);
         assert_eq!(printed.through, 0);

@@ -96,9 +96,9 @@ impl Remote {
     pub(crate) fn propose(&self, message: &Message) -> impl Future<Output = Outcome> + use<> {
         let (answer, outcome) = oneshot::channel();
         // Serializing two strings as JSON cannot fail.
-        let _ = self
-            .outbox
-            .send((Json::new(message).unwrap_or_default(), answer));
+        let json = Json::new(message).unwrap_or_default();
+        let _ = self.outbox.send((json, answer));
+
         async {
             outcome
                 .await
@@ -108,20 +108,18 @@ impl Remote {
 
     /// Waits until the connection changes. Nothing is lost if the future is dropped.
     pub(crate) async fn changed(&mut self) -> Change {
+        let (_, changes) = &mut self.changes;
         // The channel never closes, because this value has a sender.
-        self.connection = self
-            .changes
-            .1
-            .recv()
-            .await
-            .unwrap_or(Ok(Connection::Connecting))?;
+        self.connection = changes.recv().await.unwrap_or(Ok(Connection::Connecting))?;
         Ok(self.connection.clone())
     }
 
     /// Closes the client's session. If the request fails, the session expires later.
     pub(crate) fn close(&self) -> impl Future<Output = ()> + use<> {
         let client = self.client.clone();
-        async move { drop(tokio::time::timeout(CLOSE_TIMEOUT, client.close()).await) }
+        async move {
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, client.close()).await;
+        }
     }
 }
 
@@ -130,25 +128,26 @@ async fn send(client: Client, mut outgoing: mpsc::UnboundedReceiver<Outgoing>) {
     while outgoing.recv_many(&mut waiting, MAX_BATCH_MESSAGES).await > 0 {
         while !waiting.is_empty() {
             let mut bytes = 0;
-            let fitting = waiting.iter().take_while(|(json, _)| {
+            let mut count = 0;
+            for (json, _) in &waiting {
                 bytes += json.as_str().len();
-                bytes <= MAX_BATCH_BYTES
-            });
-            let count = fitting.count().max(1);
+                if count > 0 && bytes > MAX_BATCH_BYTES {
+                    break;
+                }
+                count += 1;
+            }
             let (messages, answers): (Vec<_>, Vec<_>) = waiting.drain(..count).unzip();
-            for (result, answer) in client
-                .propose_batch(messages)
-                .await
-                .into_iter()
-                .zip(answers)
-            {
-                let _ = answer.send(match result {
+
+            let results = client.propose_batch(messages).await;
+            for (result, answer) in results.into_iter().zip(answers) {
+                let outcome = match result {
                     Ok(applied) => Outcome::Committed(applied.index),
                     Err(error) if error.effect() == Effect::None => {
                         Outcome::Failed(error.to_string())
                     }
                     Err(error) => Outcome::Unknown(error.to_string()),
-                });
+                };
+                let _ = answer.send(outcome);
             }
         }
     }
@@ -165,6 +164,7 @@ async fn receive(
     let mut events = read_after(START);
     let mut last = 0;
     let mut is_connected = None;
+
     loop {
         let mut batch = Vec::new();
         let mut change = None;
@@ -172,35 +172,46 @@ async fn receive(
         for event in events.next().await? {
             match event {
                 Ok(LogEvent::Command(entry)) => {
-                    (last, change) = (entry.index, Some(Ok(())));
+                    last = entry.index;
+                    change = Some(Ok(()));
                     batch.push(delivered(entry));
                 }
-                Ok(LogEvent::Progress(progress)) => (last, change) = (progress.index, Some(Ok(()))),
+                Ok(LogEvent::Progress(progress)) => {
+                    last = progress.index;
+                    change = Some(Ok(()));
+                }
                 Ok(LogEvent::Interrupted(error)) => change = Some(Err(error)),
                 Ok(_) => {}
                 Err(error) => end = Some(error),
             }
         }
+
         if !batch.is_empty() {
             messages.send(DeliveredBatch(Arc::new(batch))).await.ok()?;
         }
+
         if let Some(error) = end {
-            let compacted = error
+            let first = error
                 .problem()
-                .filter(|problem| problem.code == Code::Compacted);
-            let Some(first) = compacted.and_then(|problem| problem.first).map(LogIndex) else {
+                .filter(|problem| problem.code == Code::Compacted)
+                .and_then(|problem| problem.first)
+                .map(LogIndex);
+            let Some(first) = first else {
                 return Some(error);
             };
-            gaps.send(Compacted::Gap {
+
+            let gap = Compacted::Gap {
                 from: LogIndex(last).next(),
                 first,
-            })
-            .await
-            .ok()?;
+            };
+            gaps.send(gap).await.ok()?;
             last = first.prev().0;
             events = read_after(&last.to_string());
         }
-        let connection = match change.filter(|change| Some(change.is_ok()) != is_connected) {
+
+        let connection = match change {
+            Some(Err(_)) if is_connected == Some(false) => continue,
+            Some(Ok(())) if is_connected == Some(true) => continue,
             Some(Err(error)) => Connection::Lost {
                 reason: error.to_string(),
             },
@@ -217,8 +228,8 @@ async fn receive(
 /// Checks that the cluster has a leader. An open stream does not prove that: a node without a leader also accepts a
 /// stream, and closes it a few seconds later.
 async fn has_leader(client: &Client) -> bool {
-    let client = client.with_timeout(CONFIRM_TIMEOUT);
     client
+        .with_timeout(CONFIRM_TIMEOUT)
         .call::<LogPage>(Method::GET, "/v1/log?after=now&limit=1", None)
         .await
         .is_ok()
@@ -232,6 +243,7 @@ fn delivered(entry: LogEntry) -> Delivered {
             Err(_) => json.as_str().to_owned().into(),
         },
     };
+
     Delivered {
         index: LogIndex(entry.index),
         term: Term(entry.term),

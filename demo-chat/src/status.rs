@@ -47,6 +47,7 @@ pub(crate) fn json(status: &NodeStatus) -> String {
         Phase::Forming { waiting_for } => waiting_for.as_slice(),
         _ => &[],
     };
+
     let json = Json {
         id: status.id.0,
         role: status.role.to_string(),
@@ -70,6 +71,7 @@ pub(crate) fn json(status: &NodeStatus) -> String {
         proposals_waiting: status.proposals_waiting,
         tolerance: status.tolerance.as_ref().map(HowMany::from),
     };
+
     // Serializing strings and numbers cannot fail.
     serde_json::to_string(&json).unwrap_or_default()
 }
@@ -98,23 +100,25 @@ pub(crate) fn text(status: &NodeStatus) -> Vec<String> {
             or_none(status.cluster.map(|cluster| cluster.to_string()))
         ),
     ];
+
     for member in &status.members {
-        let connected = match member.connected {
-            _ if member.id == status.id => "this one",
-            true => "connected",
-            false => "not connected",
+        let connected = if member.id == status.id {
+            "this one"
+        } else if member.connected {
+            "connected"
+        } else {
+            "not connected"
         };
         lines.push(format!(
             "node {:<4} {}, {connected}",
             member.id.0, member.address
         ));
     }
+
     if let Phase::Forming { waiting_for } = &status.phase {
-        lines.extend(
-            waiting_for
-                .iter()
-                .map(|(id, why)| format!("waiting for node {id}: {why}")),
-        );
+        for (id, why) in waiting_for {
+            lines.push(format!("waiting for node {id}: {why}"));
+        }
     }
     lines
 }
@@ -126,6 +130,7 @@ pub(crate) fn example() -> NodeStatus {
         ClusterId, Configuration, Incarnation, LogId, LogIndex, MemberRole, MemberStatus, NodeId,
         Role, Term,
     };
+
     NodeStatus {
         id: NodeId(1),
         incarnation: Incarnation(7),
@@ -189,6 +194,7 @@ mod tests {
         status.phase = Phase::Forming {
             waiting_for: vec![(NodeId(2), "a \"b\"\n".into())],
         };
+
         let json = json(&status);
         assert!(
             json.contains(r#""leader":null"#) && json.contains(r#""cluster":null"#),

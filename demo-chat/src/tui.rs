@@ -45,6 +45,7 @@ pub(crate) async fn run(settings: Settings) -> Exit {
     let logs = Recent::default();
     let writer = logs.clone();
     logs::start(move || writer.clone());
+
     // The screen opens only after the node has started. That can take a while, so tell the user what it waits for.
     let Settings { mode, name, .. } = settings;
     if let Mode::Node { start, .. } = &mode {
@@ -60,11 +61,13 @@ pub(crate) async fn run(settings: Settings) -> Exit {
         // The log lists the nodes that this node is waiting for.
         logs.echo(matches!(start, Start::Cluster(_)));
     }
+
     let mut node = match Node::start(mode, STATUS_INTERVAL).await {
         Ok(node) => node,
         Err(exit) => return exit,
     };
     logs.echo(false);
+
     let name = chat::name(name, node.id().await);
     let exit = match Screen::open(&format!("{name} – demo-chat")) {
         Ok(screen) => converse(&mut node, screen, App::new(name, logs)).await,
@@ -96,6 +99,7 @@ impl Handler<DeliveredBatch> for Feed {
             let message = Message::decode_or_describe(&delivered.command);
             app.history.push(delivered.index.0, &message);
         }
+
         app.delivered();
         self.news.notify_one();
     }
@@ -119,6 +123,7 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
     app.connection = node.connection().cloned();
     app.demo_url = node.demo_url().map(str::to_owned);
     let app = Rc::new(RefCell::new(app));
+
     let news = Rc::new(Notify::new());
     let feed = Feed {
         app: app.clone(),
@@ -135,6 +140,7 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
     let mut lost_terminal = None;
     let mut is_stale = true;
     let mut next_frame = Instant::now();
+
     loop {
         tokio::select! {
             event = node.next() => match event {
@@ -150,7 +156,9 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
                 }
                 Event::Status(status) => {
                     let mut app = app.borrow_mut();
-                    is_stale |= app.overlay == Some(Overlay::Logs) || app.status.as_ref() != Some(&status);
+                    if app.overlay == Some(Overlay::Logs) || app.status.as_ref() != Some(&status) {
+                        is_stale = true;
+                    }
                     app.set_status(*status);
                 }
             },
@@ -163,12 +171,20 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
                             let outcome = node.propose(&app.borrow().name, &text);
                             outcomes.push(async move { (number, outcome.await) });
                         }
-                        Some(Action::Quit) if node.interrupt() => {
-                            return Exit { code: 130, message: Some("stopped by a second ctrl-c, without waiting for the node".into()) };
+                        Some(Action::Quit) => {
+                            if node.interrupt() {
+                                return Exit {
+                                    code: 130,
+                                    message: Some("stopped by a second ctrl-c, without waiting for the node".into()),
+                                };
+                            }
+                            app.borrow_mut().is_ending = true;
                         }
-                        Some(Action::Quit) => app.borrow_mut().is_ending = true,
                         Some(Action::Abort) => {
-                            return Exit { code: 131, message: Some("stopped by ctrl-\\".into()) };
+                            return Exit {
+                                code: 131,
+                                message: Some("stopped by ctrl-\\".into()),
+                            };
                         }
                         Some(Action::Ask(wish)) if wishes.len() < WISHES_MAX => wishes.push(node.ask(wish)),
                         Some(Action::Ask(_)) => {
@@ -215,9 +231,11 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
             },
             () = sleep_until(next_frame), if is_stale && lost_terminal.is_none() => {
                 lost_terminal = screen.draw(&mut app.borrow_mut()).err();
-                (is_stale, next_frame) = (false, Instant::now() + FRAME_TIME);
+                is_stale = false;
+                next_frame = Instant::now() + FRAME_TIME;
             },
         }
+
         if lost_terminal.is_some() && !node.is_ending() {
             node.shut_down();
         }

@@ -49,8 +49,7 @@ impl Wish {
             Ok(Said::Line(outcome)) => Said::Line(format!("done {what}: {outcome}")),
             Ok(members) => members,
             Err(error @ MembershipError::NoLeader { .. }) => {
-                let why = no_leader(raft).await;
-                let why = why.unwrap_or_else(|| error.to_string());
+                let why = no_leader(raft).await.unwrap_or_else(|| error.to_string());
                 Said::Line(format!("failed {what}: {why}"))
             }
             // The text ends with "or force the change".
@@ -90,6 +89,7 @@ impl Wish {
             Self::Demote(node, false) => change.demote(node),
             Self::Priority(node, priority) => change.priority(node, priority),
         };
+
         let changed = raft.send(change).await.map_err(gone)??;
         Ok(Said::Line(outcome(&changed)))
     }
@@ -111,6 +111,7 @@ fn outcome(changed: &MembershipChanged) -> String {
     if changed.catching_up.is_empty() {
         return now;
     }
+
     let ids: Vec<_> = changed.catching_up.iter().map(NodeId::to_string).collect();
     format!(
         "{now}; becoming voters when they have caught up: {}",
@@ -153,6 +154,7 @@ mod tests {
             catching_up: Vec::new(),
         };
         assert_eq!(outcome(&changed), "since entry 7: voters 1 2");
+
         changed.index = None;
         changed.catching_up = vec![NodeId(3)];
         assert_eq!(

@@ -90,9 +90,10 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
             );
             wait_until("the cluster to react", || {
                 let report = get("GET /v1/cluster");
-                match running {
-                    true => report["tolerance"]["healthy"] == 3,
-                    false => report["node"]["leader"] == other,
+                if running {
+                    report["tolerance"]["healthy"] == 3
+                } else {
+                    report["node"]["leader"] == other
                 }
             });
         }
@@ -141,6 +142,7 @@ fn a_node_without_a_terminal_reloads_on_sighup() {
     );
     std::fs::create_dir_all(&folder).unwrap();
     let log = format!("{folder}/log");
+
     let mut command = Command::new(env!("CARGO_BIN_EXE_demo-chat"));
     command.args(["lead", "--http=127.0.0.1:0", "--data=data"]);
     command
@@ -152,8 +154,10 @@ fn a_node_without_a_terminal_reloads_on_sighup() {
         .stdout(Stdio::null());
     command.stderr(std::fs::File::create(&log).unwrap());
     let mut node = Process(command.spawn().unwrap());
+
     let count = |text| std::fs::read_to_string(&log).unwrap().matches(text).count();
     wait_until("the server", || count("serving http") == 1);
+
     for reloads in 1..=2 {
         let kill = format!("kill -HUP {}", node.0.id());
         Command::new("sh").args(["-c", &kill]).status().unwrap();
@@ -162,6 +166,7 @@ fn a_node_without_a_terminal_reloads_on_sighup() {
             count("received SIGHUP, reloading") == reloads
         });
     }
+
     drop(node);
     let _ = std::fs::remove_dir_all(folder);
 }

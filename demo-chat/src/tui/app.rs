@@ -136,9 +136,11 @@ impl App {
             own.state = state;
         }
         self.delivered();
+
         let is_trouble =
             |own: &Own| matches!(own.state, OwnState::Failed(_) | OwnState::Unknown(_));
-        if self.own.iter().filter(|own| is_trouble(own)).count() > TROUBLES_MAX
+        let troubles = self.own.iter().filter(|own| is_trouble(own)).count();
+        if troubles > TROUBLES_MAX
             && let Some(oldest) = self.own.iter().position(is_trouble)
         {
             self.own.remove(oldest);
@@ -188,6 +190,7 @@ impl App {
         let page = height.saturating_sub(1).max(1);
         let ctrl = key.modifiers.contains(KeyModifiers::CONTROL);
         let alt = key.modifiers.contains(KeyModifiers::ALT);
+
         self.notice = None;
         match key.code {
             KeyCode::Char('c') if ctrl => return Some(Action::Quit),
@@ -197,7 +200,9 @@ impl App {
             KeyCode::F(1) => self.toggle(Overlay::Help),
             KeyCode::F(2) => self.toggle(Overlay::Logs),
             KeyCode::Esc => self.escape(),
-            KeyCode::Enter if alt => drop(self.input.insert("\n")),
+            KeyCode::Enter if alt => {
+                self.input.insert("\n");
+            }
             KeyCode::Enter => return self.enter(),
             KeyCode::PageUp => self.history.scroll_up(page, columns, height),
             KeyCode::PageDown => self.history.scroll_down(page, columns),
@@ -222,7 +227,9 @@ impl App {
             KeyCode::Backspace => self.input.backspace(),
             KeyCode::Delete => self.input.delete(),
             // AltGr is reported as ctrl plus alt.
-            KeyCode::Char(c) if ctrl == alt => drop(self.input.insert(c.encode_utf8(&mut [0; 4]))),
+            KeyCode::Char(c) if ctrl == alt => {
+                self.input.insert(c.encode_utf8(&mut [0; 4]));
+            }
             _ => {}
         }
         None
@@ -240,7 +247,8 @@ impl App {
     /// outcome, or scroll to the newest message.
     fn escape(&mut self) {
         let waits = |own: &Own| matches!(own.state, OwnState::Sending | OwnState::Committed(_));
-        if self.overlay.take().is_some() {
+        if self.overlay.is_some() {
+            self.overlay = None;
         } else if !self.own.iter().all(waits) {
             self.own.retain(waits);
         } else {
@@ -252,6 +260,7 @@ impl App {
         if self.is_ending {
             return None;
         }
+
         let waiting = self
             .own
             .iter()
@@ -264,6 +273,7 @@ impl App {
             ));
             return None;
         }
+
         let line = self.input.take();
         match Entry::parse(&line) {
             Entry::Message(text) if text.trim().is_empty() => {}
@@ -276,6 +286,7 @@ impl App {
                     text: text.clone(),
                     state: OwnState::Sending,
                 });
+
                 self.overlay = None;
                 self.history.follow();
                 return Some(Action::Send(number, text));
@@ -354,23 +365,28 @@ mod tests {
             Some(Action::Send(2, "/hi".into()))
         );
         assert_eq!(type_line(&mut app, "  "), None);
+
         assert_eq!(type_line(&mut app, "/status"), None);
         assert_eq!(app.overlay, Some(Overlay::Status));
+
         assert_eq!(type_line(&mut app, "/hepl me"), None);
         assert!(app.notice.as_ref().unwrap().contains("/hepl:"));
         assert_eq!(type_line(&mut app, "/remove"), None);
         let notice = app.notice.as_ref().unwrap();
         assert!(notice.starts_with("usage: /remove ID"), "{notice}");
+
         assert_eq!(
             type_line(&mut app, "/members"),
             Some(Action::Ask(Wish::Members))
         );
-        let text = vec!["node 1".to_owned()];
-        let json = String::new();
-        app.told(Said::Members { json, text });
+        app.told(Said::Members {
+            json: String::new(),
+            text: vec!["node 1".to_owned()],
+        });
         assert_eq!(app.overlay, Some(Overlay::Members));
         app.told(Said::Line("done /leave: gone".into()));
         assert_eq!(app.notice.as_deref(), Some("done /leave: gone"));
+
         assert_eq!(type_line(&mut app, "/quit"), Some(Action::Quit));
         for key in ['\\', '4'] {
             assert_eq!(
@@ -391,6 +407,7 @@ mod tests {
         type_line(&mut app, "two");
         app.settle(1, OwnState::Committed(7));
         assert_eq!(app.own.len(), 2);
+
         app.history.push(
             7,
             &Message {
@@ -400,6 +417,7 @@ mod tests {
         );
         app.delivered();
         assert_eq!(app.own.len(), 1);
+
         app.history.push(
             8,
             &Message {
@@ -420,9 +438,11 @@ mod tests {
         }
         type_line(&mut app, "y");
         assert_eq!(app.own.len(), TROUBLES_MAX + 1);
+
         press(&mut app, KeyCode::F(2), KeyModifiers::NONE);
         press(&mut app, KeyCode::Esc, KeyModifiers::NONE);
         assert_eq!((app.own.len(), app.overlay), (TROUBLES_MAX + 1, None));
+
         press(&mut app, KeyCode::Esc, KeyModifiers::NONE);
         assert_eq!(app.own.len(), 1);
     }
@@ -441,13 +461,14 @@ mod tests {
     fn every_key_is_harmless() {
         use KeyCode::*;
         let mut app = app();
-        let codes = [
+        let special_keys = [
             Up, Down, Left, Right, Home, End, PageUp, PageDown, Backspace, Delete, Esc, Tab,
         ];
-        let codes = codes
+        let codes = special_keys
             .into_iter()
             .chain(('a'..='z').map(Char))
             .chain((1..13).map(F));
+
         for code in codes {
             for modifiers in [KeyModifiers::NONE, KeyModifiers::CONTROL, KeyModifiers::ALT] {
                 press(&mut app, code, modifiers);

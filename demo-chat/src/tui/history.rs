@@ -60,6 +60,7 @@ impl History {
             self.entries.pop_front();
             self.first += 1;
         }
+
         let from: String = message.from.chars().take(NAME_CHARS_MAX).collect();
         let from = wrap::printable(&from).replace('\n', "\\n");
         self.name_width = self.name_width.max(wrap::width(&from));
@@ -110,13 +111,15 @@ impl History {
 
     /// Returns the position of the bottom visible row, or `None` if the history is empty.
     fn bottom(&self, columns: usize) -> Option<Bottom> {
-        let last = self
-            .end()
-            .checked_sub(1)
-            .filter(|_| !self.entries.is_empty())?;
-        let number = self
-            .bottom
-            .map_or(last, |bottom| bottom.number.max(self.first));
+        if self.entries.is_empty() {
+            return None;
+        }
+
+        let number = match self.bottom {
+            Some(bottom) => bottom.number.max(self.first),
+            None => self.end() - 1,
+        };
+
         let all = self.rows_of(number, columns);
         let rows = match self.bottom {
             Some(bottom) if bottom.number == number => bottom.rows.min(all),
@@ -130,6 +133,7 @@ impl History {
         let Some(start) = self.bottom(columns) else {
             return;
         };
+
         let wanted = height.saturating_add(rows);
         let mut above = start.rows;
         let mut number = start.number;
@@ -137,10 +141,12 @@ impl History {
             number -= 1;
             above += self.rows_of(number, columns);
         }
+
         let mut left = above.saturating_sub(height).min(rows);
         if left == 0 {
             return;
         }
+
         let mut bottom = start;
         while left >= bottom.rows {
             left -= bottom.rows;
@@ -148,6 +154,7 @@ impl History {
             bottom.rows = self.rows_of(bottom.number, columns);
         }
         bottom.rows -= left;
+
         if self.bottom.is_none() {
             self.seen = self.end();
         }
@@ -162,12 +169,14 @@ impl History {
         let Some(mut bottom) = self.bottom(columns) else {
             return;
         };
+
         bottom.rows = bottom.rows.saturating_add(rows);
         loop {
             let all = self.rows_of(bottom.number, columns);
             let is_last = bottom.number + 1 == self.end();
             if is_last && bottom.rows >= all {
-                return self.follow();
+                self.follow();
+                return;
             }
             if bottom.rows <= all {
                 break;
@@ -175,44 +184,45 @@ impl History {
             bottom.rows -= all;
             bottom.number += 1;
         }
+
         self.bottom = Some(bottom);
     }
 
     /// Returns at most `height` visible rows, from top to bottom, with the text wrapped to `columns`.
     pub(crate) fn visible(&self, columns: usize, height: usize) -> Vec<Row<'_>> {
-        let mut rows = VecDeque::new();
         let Some(bottom) = self.bottom(columns) else {
             return Vec::new();
         };
+
+        let mut rows = VecDeque::new();
         let mut number = bottom.number;
         let mut take = bottom.rows;
-        while let Some(entry) = self.entry(number).filter(|_| rows.len() < height) {
-            for (at, text) in wrap::wrap(&entry.text, columns)
-                .into_iter()
-                .take(take)
-                .enumerate()
-                .rev()
-            {
+        while rows.len() < height
+            && let Some(entry) = self.entry(number)
+        {
+            let wrapped = wrap::wrap(&entry.text, columns);
+            for (at, text) in wrapped.into_iter().take(take).enumerate().rev() {
                 rows.push_front(Row {
                     entry,
                     is_first: at == 0,
                     text,
                 });
             }
+
             take = usize::MAX;
             let Some(before) = number.checked_sub(1) else {
                 break;
             };
             number = before;
         }
+
         // If the screen has become wider, the rows so far may not fill it. Add the rows below the anchor.
         let mut below = bottom;
-        while let Some(entry) = self.entry(below.number).filter(|_| rows.len() < height) {
-            for (at, text) in wrap::wrap(&entry.text, columns)
-                .into_iter()
-                .enumerate()
-                .skip(below.rows)
-            {
+        while rows.len() < height
+            && let Some(entry) = self.entry(below.number)
+        {
+            let wrapped = wrap::wrap(&entry.text, columns);
+            for (at, text) in wrapped.into_iter().enumerate().skip(below.rows) {
                 rows.push_back(Row {
                     entry,
                     is_first: at == 0,
@@ -224,6 +234,7 @@ impl History {
                 rows: 0,
             };
         }
+
         if below.number == bottom.number {
             rows.drain(..rows.len().saturating_sub(height));
         } else {
@@ -238,18 +249,20 @@ fn kept(text: &str) -> String {
     if text.len() <= TEXT_LEN_MAX {
         return wrap::printable(text);
     }
-    let cut = text
+
+    let grapheme_boundary = text
         .grapheme_indices(true)
         .map(|(at, _)| at)
         .take_while(|at| *at <= TEXT_LEN_MAX)
-        .last()
-        .filter(|at| *at > 0)
-        .or_else(|| {
-            (0..=TEXT_LEN_MAX)
-                .rev()
-                .find(|at| text.is_char_boundary(*at))
-        })
-        .unwrap_or(0);
+        .last();
+    let cut = match grapheme_boundary {
+        Some(at) if at > 0 => at,
+        _ => (0..=TEXT_LEN_MAX)
+            .rev()
+            .find(|at| text.is_char_boundary(*at))
+            .unwrap_or(0),
+    };
+
     format!(
         "{}… ({} more bytes)",
         wrap::printable(&text[..cut]),
@@ -293,6 +306,7 @@ mod tests {
         assert_eq!(shown(&history, 1, 3), ["b", "c", "d"]);
         assert_eq!(shown(&history, 9, 9), ["a", "b b", "c", "d"]);
         assert_eq!(history.unseen(), None);
+
         history.scroll_up(1, 1, 3);
         assert_eq!(shown(&history, 1, 3), ["b", "b", "c"]);
         push(&mut history, 9, "e");
@@ -300,6 +314,7 @@ mod tests {
         assert_eq!(history.unseen(), Some(1));
         history.scroll_up(99, 1, 3);
         assert_eq!(shown(&history, 1, 3), ["a", "b", "b"]);
+
         history.scroll_down(2, 1);
         assert_eq!(shown(&history, 1, 3), ["b", "c", "d"]);
         history.scroll_down(1, 1);
@@ -313,11 +328,13 @@ mod tests {
         let mut history = history(&["one two three", "x", "a b c d e", "y"]);
         let all = shown(&history, 3, 100);
         assert_eq!(all.len(), 4 + 1 + 3 + 1);
+
         for up in 0..20_usize {
             let bottom = all.len() - up.min(all.len() - 4);
             assert_eq!(shown(&history, 3, 4), all[bottom - 4..bottom], "{up} up");
             history.scroll_up(1, 3, 4);
         }
+
         for down in 0..20_usize {
             let top = down.min(all.len() - 4);
             assert_eq!(shown(&history, 3, 4), all[top..top + 4], "{down} down");
@@ -332,6 +349,7 @@ mod tests {
         assert_eq!(history.unseen(), None);
         history.scroll_down(5, 9);
         assert_eq!(shown(&history, 9, 2), ["a", "b"]);
+
         let mut empty = History::default();
         empty.scroll_up(1, 1, 1);
         empty.scroll_down(1, 1);
@@ -355,6 +373,7 @@ mod tests {
         assert!(history.entries[0].text.len() < TEXT_LEN_MAX + 100);
         push(&mut history, 2, &"\u{301}".repeat(1 << 16));
         assert!(history.entries[1].text.len() < TEXT_LEN_MAX + 100);
+
         history.scroll_up(50, 5, 10);
         for index in 3..MESSAGES_MAX as u64 + 100 {
             push(&mut history, index, "x");
@@ -362,6 +381,7 @@ mod tests {
         assert_eq!(history.entries.len(), MESSAGES_MAX);
         assert_eq!(shown(&history, 5, 2), ["x", "x"]);
         assert!(history.unseen().unwrap() > 0);
+
         history.scroll_down(usize::MAX, 5);
         assert_eq!(history.unseen(), None);
         assert_eq!(history.last_index(), MESSAGES_MAX as u64 + 99);

@@ -31,7 +31,9 @@ impl Input {
     /// one.
     pub(crate) fn take(&mut self) -> String {
         let text = std::mem::take(&mut self.text);
-        (self.cursor, self.recalled) = (0, None);
+        self.cursor = 0;
+        self.recalled = None;
+
         if !text.trim().is_empty() && self.before.front() != Some(&text) {
             self.before.truncate(LINES_MAX - 1);
             self.before.push_front(text.clone());
@@ -42,16 +44,19 @@ impl Input {
     /// Inserts `text` at the cursor, dropping control characters other than newlines and tabs. Returns `false` if the
     /// text was truncated to fit the length limit.
     pub(crate) fn insert(&mut self, text: &str) -> bool {
-        let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let mut text: String = text
+            .replace("\r\n", "\n")
+            .replace('\r', "\n")
             .chars()
             .filter(|c| matches!(c, '\n' | '\t') || !c.is_control())
             .collect();
+
         let room = LINE_LEN_MAX - self.text.len();
         let fits = text.len() <= room;
         while text.len() > room {
             text.pop();
         }
+
         self.text.insert_str(self.cursor, &text);
         self.cursor += text.len();
         self.leave_character();
@@ -160,8 +165,12 @@ impl Input {
         let Some(line) = self.before.get(at) else {
             return;
         };
+
         let shown = std::mem::replace(&mut self.text, line.clone());
-        let typed = self.recalled.take().map_or(shown, |(_, typed)| typed);
+        let typed = match self.recalled.take() {
+            Some((_, typed)) => typed,
+            None => shown,
+        };
         self.recalled = Some((at, typed));
         self.end();
     }
@@ -171,6 +180,7 @@ impl Input {
         let Some((at, typed)) = self.recalled.take() else {
             return;
         };
+
         if at == 0 {
             self.text = typed;
         } else {
@@ -184,13 +194,11 @@ impl Input {
     /// priority, and text after it fills the remaining space.
     pub(crate) fn window(&self, columns: usize) -> (String, usize) {
         let columns = columns.max(1);
+        let (before, after) = self.text.split_at(self.cursor);
+
         let mut shown = Vec::new();
         let mut cursor = 0;
-        for grapheme in self.text[..self.cursor]
-            .graphemes(true)
-            .rev()
-            .map(on_one_row)
-        {
+        for grapheme in before.graphemes(true).rev().map(on_one_row) {
             // One column is left for the cursor.
             if cursor + grapheme.width() >= columns {
                 break;
@@ -199,14 +207,16 @@ impl Input {
             shown.push(grapheme);
         }
         shown.reverse();
+
         let mut used = cursor;
-        for grapheme in self.text[self.cursor..].graphemes(true).map(on_one_row) {
+        for grapheme in after.graphemes(true).map(on_one_row) {
             used += grapheme.width();
             if used > columns {
                 break;
             }
             shown.push(grapheme);
         }
+
         (shown.concat(), cursor)
     }
 }
@@ -235,11 +245,13 @@ mod tests {
         line.left();
         line.backspace();
         assert_eq!(line.text(), "ae\u{301}b");
+
         line.left();
         line.delete();
         assert_eq!(line.text(), "ab");
         line.insert("x");
         assert_eq!(line.text(), "axb");
+
         line.home();
         line.backspace();
         line.left();
@@ -258,6 +270,7 @@ mod tests {
         line.insert("\u{200d}");
         line.backspace();
         assert!(line.text().is_char_boundary(line.cursor));
+
         line.home();
         line.insert("e");
         line.insert("\u{301}");
@@ -273,6 +286,7 @@ mod tests {
         line.word_left();
         line.delete_to_end();
         assert_eq!(line.text(), "one  ");
+
         line.insert("é");
         line.word_left();
         line.word_left();
@@ -280,6 +294,7 @@ mod tests {
         assert_eq!(line.cursor, 3);
         line.delete_to_start();
         assert_eq!(line.text(), "  é");
+
         line.word_left();
         line.delete_word();
         assert_eq!(line.text(), "  é");
@@ -292,14 +307,17 @@ mod tests {
             line.insert(text);
             line.take();
         }
+
         line.insert("thr");
         line.down();
         assert_eq!(line.text(), "thr");
+
         line.up();
         assert_eq!(line.text(), "two");
         line.up();
         line.up();
         assert_eq!(line.text(), "one");
+
         line.down();
         line.down();
         assert_eq!(line.text(), "thr");
@@ -328,6 +346,7 @@ mod tests {
             }
             line.end();
         }
+
         assert_eq!(line.window(6), ("本語".into(), 4));
         line.home();
         assert_eq!(line.window(6), ("abcdef".into(), 0));

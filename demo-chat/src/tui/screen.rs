@@ -37,6 +37,7 @@ impl Screen {
                 hook(panic);
             }));
         });
+
         IS_TAKEN.store(true, Ordering::SeqCst);
         let open = || -> io::Result<_> {
             enable_raw_mode()?;
@@ -52,9 +53,14 @@ impl Screen {
             execute!(io::stdout(), Clear(ClearType::All))?;
             Terminal::new(CrosstermBackend::new(io::stdout()))
         };
-        open()
-            .map(|terminal| Self { terminal })
-            .inspect_err(|_| restore())
+
+        match open() {
+            Ok(terminal) => Ok(Self { terminal }),
+            Err(error) => {
+                restore();
+                Err(error)
+            }
+        }
     }
 
     pub(crate) fn draw(&mut self, app: &mut App) -> io::Result<()> {

@@ -61,10 +61,12 @@ fn name_style(name: &str) -> Style {
     if name == NOBODY {
         return DIM;
     }
+
     // FNV-1a.
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
+
     // Use the high bits, because the low bits of this hash are poorly distributed.
     let colour = NAME_COLOURS[((hash >> 32) % NAME_COLOURS.len() as u64) as usize];
     Style::new()
@@ -77,9 +79,14 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
     let area = frame.area();
     let height = usize::from(area.height);
     let columns = usize::from(area.width);
-    let shown_if = |enough: usize| u16::from(height >= enough);
+    let shown_if = |enough: usize| -> u16 { if height >= enough { 1 } else { 0 } };
+
     // Errors take as many rows from the history as they need, because their advice comes last.
-    let demo_rows = shown_if(9) * u16::from(app.demo_url.is_some());
+    let demo_rows = if app.demo_url.is_some() {
+        shown_if(9)
+    } else {
+        0
+    };
     let fixed = [1, 3, 7, 8].map(shown_if).iter().sum::<u16>() + demo_rows;
     let room = height - usize::from(fixed);
     let mut notice = fit(notice_rows(app, columns), room);
@@ -87,6 +94,7 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
         notice.push(Line::styled(hints_that_fit(columns), DIM));
     }
     let own = own_rows(app, columns, room - notice.len());
+
     let [header, members, demo, history, rule, waiting, input, hints] = Layout::vertical([
         Constraint::Length(shown_if(3)),
         Constraint::Length(shown_if(8)),
@@ -110,6 +118,7 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
         let reason = wrap::cut(&format!(" {}", crate::chat::one_line(reason)), columns);
         frame.render_widget(Paragraph::new(reason).style(WARN), members);
     }
+
     if let Some(url) = &app.demo_url {
         let line = Line::from(vec![
             Span::raw(" Open "),
@@ -122,20 +131,20 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
         ]);
         frame.render_widget(Paragraph::new(line), demo);
     }
+
     match app.overlay {
         None => draw_history(frame, app, history),
         Some(overlay) => draw_overlay(frame, app, overlay, history),
     }
-    let over_rule = if rule.height > 0 {
-        rule
-    } else {
-        last_row(history)
-    };
+
     if rule.height > 0 {
         let line = "─".repeat(usize::from(rule.width));
         frame.render_widget(Paragraph::new(line).style(DIM), rule);
+        draw_unseen(frame, app, rule);
+    } else {
+        draw_unseen(frame, app, last_row(history));
     }
-    draw_unseen(frame, app, over_rule);
+
     frame.render_widget(Paragraph::new(own), waiting);
     draw_input(frame, app, input);
     frame.render_widget(Paragraph::new(notice), hints);
@@ -143,8 +152,11 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
 
 /// Truncates `rows` to `room` rows. If any are dropped, the last row shows an ellipsis.
 fn fit(mut rows: Vec<Line<'static>>, room: usize) -> Vec<Line<'static>> {
+    if rows.len() <= room {
+        return rows;
+    }
+
     match room {
-        _ if rows.len() <= room => {}
         0 => {}
         1 => rows[0].push_span("…"),
         _ => rows[room - 1] = Line::styled(" … enlarge the window for more", DIM),
@@ -155,9 +167,12 @@ fn fit(mut rows: Vec<Line<'static>>, room: usize) -> Vec<Line<'static>> {
 
 /// Wraps the notice about the last key or command into rows. An error with advice may need several.
 fn notice_rows(app: &App, columns: usize) -> Vec<Line<'static>> {
-    let notice = app.notice.iter();
-    notice
-        .flat_map(|notice| wrap::wrap(&crate::chat::one_line(notice), columns.saturating_sub(2)))
+    let Some(notice) = &app.notice else {
+        return Vec::new();
+    };
+
+    wrap::wrap(&crate::chat::one_line(notice), columns.saturating_sub(2))
+        .into_iter()
         .map(|row| Line::styled(format!(" {row}"), WARN))
         .collect()
 }
@@ -192,6 +207,7 @@ fn header_line(app: &App, columns: u16) -> Line<'static> {
         Span::raw(" "),
         Span::styled(name.clone(), name_style(&app.name)),
     ];
+
     let mut used = 1 + wrap::width(&name);
     for (text, style) in facts(app) {
         let text = format!("  {text}");
@@ -220,28 +236,29 @@ fn facts(app: &App) -> Vec<(String, Style)> {
             Some(connection) => (format!("{connection}…"), WARN),
         }];
     };
-    let mut facts = Vec::new();
-    match (&status.phase, status.role, status.leader) {
-        _ if app.is_ending => facts.push(("shutting down…".into(), WARN)),
+
+    let state = match (&status.phase, status.role, status.leader) {
+        _ if app.is_ending => ("shutting down…".into(), WARN),
         (Phase::Forming { waiting_for }, ..) => {
             let ids: Vec<_> = waiting_for.iter().map(|(id, _)| id.to_string()).collect();
             let nodes = if ids.len() == 1 { "node" } else { "nodes" };
-            facts.push((format!("waiting for {nodes} {}", ids.join(", ")), WARN));
+            (format!("waiting for {nodes} {}", ids.join(", ")), WARN)
         }
-        (Phase::Failed(failure), ..) => facts.push((format!("failed: {failure}"), BAD)),
-        (Phase::Leaving, ..) => facts.push(("leaving…".into(), WARN)),
-        (Phase::ShuttingDown, ..) => facts.push(("shutting down…".into(), WARN)),
-        (Phase::Running, Role::Leader, _) => facts.push(("★ leader".into(), GOOD)),
-        (Phase::Running, _, Some(leader)) => {
-            facts.push((format!("follower of node {leader}"), PLAIN))
-        }
-        (Phase::Running, Role::Follower, None) => facts.push(("waiting for a leader".into(), WARN)),
-        (Phase::Running, role, None) => facts.push((format!("{role}, no leader"), WARN)),
-    }
-    facts.push((format!("term {}", status.term), DIM));
-    facts.push((format!("commit {}", status.commit), DIM));
-    facts.push((format!("applied {}", status.applied), DIM));
-    facts
+        (Phase::Failed(failure), ..) => (format!("failed: {failure}"), BAD),
+        (Phase::Leaving, ..) => ("leaving…".into(), WARN),
+        (Phase::ShuttingDown, ..) => ("shutting down…".into(), WARN),
+        (Phase::Running, Role::Leader, _) => ("★ leader".into(), GOOD),
+        (Phase::Running, _, Some(leader)) => (format!("follower of node {leader}"), PLAIN),
+        (Phase::Running, Role::Follower, None) => ("waiting for a leader".into(), WARN),
+        (Phase::Running, role, None) => (format!("{role}, no leader"), WARN),
+    };
+
+    vec![
+        state,
+        (format!("term {}", status.term), DIM),
+        (format!("commit {}", status.commit), DIM),
+        (format!("applied {}", status.applied), DIM),
+    ]
 }
 
 /// Lists all members on one line, with as much detail as fits in `columns`.
@@ -257,6 +274,7 @@ fn members_line(status: &NodeStatus, columns: u16) -> Line<'static> {
             spans.push(Span::styled(dot, style));
             let word = if detail > 0 { " node " } else { "" };
             spans.push(Span::raw(format!("{word}{}", member.id)));
+
             if detail > 1 {
                 spans.push(Span::styled(format!(" {}", member.address), DIM));
             }
@@ -270,6 +288,7 @@ fn members_line(status: &NodeStatus, columns: u16) -> Line<'static> {
         }
         Line::from(spans)
     };
+
     let fits = |line: &Line<'_>| line.width() <= usize::from(columns) + 3;
     [2, 1]
         .into_iter()
@@ -280,8 +299,10 @@ fn members_line(status: &NodeStatus, columns: u16) -> Line<'static> {
 
 fn draw_history(frame: &mut Frame<'_>, app: &mut App, area: Rect) {
     if app.history.is_empty() {
-        return draw_centred(frame, area, why_empty(app));
+        draw_centred(frame, area, why_empty(app));
+        return;
     }
+
     let width = usize::from(area.width);
     let digits = app.history.last_index().to_string().len().max(3);
     let number_width = if width >= 50 { digits + 2 } else { 0 };
@@ -312,19 +333,24 @@ fn draw_history(frame: &mut Frame<'_>, app: &mut App, area: Rect) {
         } else {
             spans.push(Span::raw(" ".repeat(number_width + name_width + 3)));
         }
+
         let is_foreign = row.entry.from == NOBODY;
         spans.push(Span::styled(row.text, if is_foreign { DIM } else { PLAIN }));
         lines.push(Line::from(spans));
     }
+
     frame.render_widget(Paragraph::new(lines), area);
 }
 
 /// Returns the placeholder text for an empty history.
 fn why_empty(app: &App) -> Vec<(String, Style)> {
     let Some(status) = &app.status else {
-        let is_connected = matches!(app.connection, Some(Connection::Connected { .. }));
-        return Vec::from_iter(is_connected.then(|| ("No recent messages.".into(), DIM)));
+        return match app.connection {
+            Some(Connection::Connected { .. }) => vec![("No recent messages.".into(), DIM)],
+            _ => Vec::new(),
+        };
     };
+
     match &status.phase {
         Phase::Forming { waiting_for } => {
             let mut lines = vec![
@@ -334,10 +360,9 @@ fn why_empty(app: &App) -> Vec<(String, Style)> {
                 ),
                 (String::new(), PLAIN),
             ];
-            let waits = |(id, why): &(_, String)| {
-                (format!("node {id}: {}", crate::chat::one_line(why)), WARN)
-            };
-            lines.extend(waiting_for.iter().map(waits));
+            for (id, why) in waiting_for {
+                lines.push((format!("node {id}: {}", crate::chat::one_line(why)), WARN));
+            }
             lines
         }
         Phase::Running if status.leader.is_none() => vec![
@@ -357,14 +382,14 @@ fn why_empty(app: &App) -> Vec<(String, Style)> {
 
 fn draw_centred(frame: &mut Frame<'_>, area: Rect, lines: Vec<(String, Style)>) {
     let columns = usize::from(area.width).saturating_sub(2);
-    let rows = lines
-        .iter()
-        .flat_map(|(text, style)| {
-            let rows = wrap::wrap(text, columns).into_iter();
-            rows.map(|row| Line::styled(row, *style).centered())
-        })
-        .collect();
+    let mut rows = Vec::new();
+    for (text, style) in lines {
+        for row in wrap::wrap(&text, columns) {
+            rows.push(Line::styled(row, style).centered());
+        }
+    }
     let rows = fit(rows, usize::from(area.height));
+
     let above = usize::from(area.height).saturating_sub(rows.len()) / 2;
     let area = Rect {
         y: area.y + above as u16,
@@ -377,16 +402,16 @@ fn draw_centred(frame: &mut Frame<'_>, area: Rect, lines: Vec<(String, Style)>) 
 fn draw_overlay(frame: &mut Frame<'_>, app: &App, overlay: Overlay, area: Rect) {
     let columns = usize::from(area.width).saturating_sub(2);
     let height = usize::from(area.height).saturating_sub(1);
+
     let (title, lines) = match overlay {
         Overlay::Help if app.connection.is_some() => {
             let is_for_nodes = |line: &str| NODE_COMMANDS.iter().any(|name| line.starts_with(name));
-            let lines = HELP.lines().filter(|line| !is_for_nodes(line));
-            (
-                "help",
-                lines
-                    .map(|line| line.replace("this node", "this chat"))
-                    .collect(),
-            )
+            let lines = HELP
+                .lines()
+                .filter(|line| !is_for_nodes(line))
+                .map(|line| line.replace("this node", "this chat"))
+                .collect();
+            ("help", lines)
         }
         Overlay::Status if app.connection.is_some() => (
             "status",
@@ -400,16 +425,19 @@ fn draw_overlay(frame: &mut Frame<'_>, app: &App, overlay: Overlay, area: Rect) 
         Overlay::Members => ("members", app.members.clone()),
         Overlay::Logs => ("logs", app.logs.last(height)),
     };
+
     let mut rows = Vec::new();
     for line in lines {
         rows.extend(wrap::wrap(&crate::chat::one_line(&line), columns));
     }
+
     // If the text does not fit, show the end of the logs, but the beginning of any other overlay.
     let skip = if overlay == Overlay::Logs {
         rows.len().saturating_sub(height)
     } else {
         0
     };
+
     let title = Line::styled(format!(" {title} · esc closes"), WARN);
     let rows = rows
         .into_iter()
@@ -429,6 +457,7 @@ fn draw_unseen(frame: &mut Frame<'_>, app: &App, row: Rect) {
         Some(new) => format!(" ↓ {new} new below "),
         None => return,
     };
+
     let width = (wrap::width(&text) as u16).min(row.width);
     let x = row.right().saturating_sub(width + 1).max(row.x);
     let area = Rect { x, width, ..row }.intersection(row);
@@ -440,21 +469,29 @@ fn draw_unseen(frame: &mut Frame<'_>, app: &App, row: Rect) {
 fn own_rows(app: &App, columns: usize, room: usize) -> Vec<Line<'static>> {
     let last = |count: usize| {
         let (hidden, shown) = app.own.split_at(app.own.len() - count);
-        let more = Line::styled(format!(" … and {} more", hidden.len()), DIM);
-        let more = (!hidden.is_empty()).then_some(more);
-        let shown = shown.iter().flat_map(|own| own_message_rows(own, columns));
-        more.into_iter().chain(shown).collect::<Vec<_>>()
+        let mut rows = Vec::new();
+        if !hidden.is_empty() {
+            rows.push(Line::styled(format!(" … and {} more", hidden.len()), DIM));
+        }
+        for own in shown {
+            rows.extend(own_message_rows(own, columns));
+        }
+        rows
     };
-    let most = match app.own.len() {
-        all @ ..=MAX_OWN_SHOWN => all,
-        _ => MAX_OWN_SHOWN - 1,
+
+    let most = if app.own.len() <= MAX_OWN_SHOWN {
+        app.own.len()
+    } else {
+        MAX_OWN_SHOWN - 1
     };
+
     // Show several messages only if they fit in half of the available rows. Otherwise show only the newest.
     let several = (2..=most)
         .rev()
         .map(last)
         .find(|rows| rows.len() <= room / 2);
     let mut rows = several.unwrap_or_else(|| last(most.min(1)));
+
     if rows.len() > room && most > 1 {
         // Drop the "… and N more" row first.
         rows.remove(0);
@@ -469,6 +506,7 @@ fn own_message_rows(Own { text, state, .. }: &Own, columns: usize) -> Vec<Line<'
         OwnState::Failed(reason) => (" ✗ ", format!("not sent: {reason}"), BAD),
         OwnState::Unknown(reason) => (" ? ", format!("possibly sent: {reason}"), WARN),
     };
+
     let text: String = text.chars().take(columns).collect();
     let text = wrap::printable(&text).replace('\n', "⏎");
     let room = columns.saturating_sub(wrap::width(mark) + 3);
@@ -477,18 +515,20 @@ fn own_message_rows(Own { text, state, .. }: &Own, columns: usize) -> Vec<Line<'
         room.saturating_sub(wrap::width(&what)).max(columns / 4),
     );
     let width = wrap::width(&text);
-    let mut before = vec![
+
+    let mut spans = vec![
         Span::styled(mark, style),
         Span::styled(text, DIM.add_modifier(Modifier::ITALIC)),
     ];
     let indent = vec![Span::raw(" ".repeat(wrap::width(mark) + width))];
-    let rows = wrap::wrap(&what, room.saturating_sub(width)).into_iter();
-    rows.map(|row| {
-        let mut spans = std::mem::replace(&mut before, indent.clone());
+
+    let mut rows = Vec::new();
+    for row in wrap::wrap(&what, room.saturating_sub(width)) {
         spans.push(Span::styled(format!("  {row}"), style));
-        Line::from(spans)
-    })
-    .collect()
+        rows.push(Line::from(spans));
+        spans = indent.clone();
+    }
+    rows
 }
 
 fn draw_input(frame: &mut Frame<'_>, app: &App, area: Rect) {
@@ -500,10 +540,12 @@ fn draw_input(frame: &mut Frame<'_>, app: &App, area: Rect) {
     };
     let prompt = Span::styled(name.clone(), name_style(&app.name));
     let prompt_width = wrap::width(&name) + 3;
+
     let room = columns.saturating_sub(prompt_width + 1).max(1);
     let (text, cursor) = app.input.window(room);
     let line = Line::from(vec![prompt, Span::styled(" › ", DIM), Span::raw(text)]);
     frame.render_widget(Paragraph::new(line), area);
+
     let x = area.x.saturating_add((prompt_width + cursor) as u16);
     if !area.is_empty() && !app.is_ending {
         frame.set_cursor_position(Position::new(x.min(area.right() - 1), area.y));

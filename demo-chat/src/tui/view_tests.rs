@@ -97,6 +97,7 @@ fn a_chat_reads_like_one() {
     );
     send(&mut app, "on its way");
     app.on_event(&crossterm::event::Event::Paste("typing".into()));
+
     assert_eq!(
         draw(&mut app, 60, 13),
         [
@@ -240,6 +241,7 @@ fn no_size_and_no_content_panics() {
         }
     }
     busy.on_event(&crossterm::event::Event::Paste("日本語 ".repeat(50)));
+
     let mut failed = app();
     failed.status.as_mut().unwrap().phase = Phase::Failed(NodeFailure::Storage("x".repeat(500)));
     let mut waiting = app();
@@ -247,6 +249,7 @@ fn no_size_and_no_content_panics() {
     let mut starting = app();
     starting.status = None;
     starting.notice = Some("x".repeat(300));
+
     let overlays = [
         None,
         Some(Overlay::Help),

@@ -30,6 +30,7 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.to_owned();
     }
+
     let mut out = String::new();
     let mut used = 0;
     for grapheme in text.graphemes(true) {
@@ -39,6 +40,7 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
         }
         out.push_str(grapheme);
     }
+
     if columns > 0 {
         out.push('…');
     }
@@ -59,27 +61,33 @@ fn wrap_paragraph(text: &str, columns: usize, rows: &mut Vec<String>) {
     let mut row_width = 0;
     // The byte offset of the last word in the row, and the width of the row before that word.
     let mut word = None;
+
     for grapheme in text.graphemes(true) {
         let grapheme_width = grapheme.width();
         let is_blank = grapheme == " ";
         if row_width + grapheme_width > columns && !row.is_empty() {
             if is_blank {
                 rows.push(std::mem::take(&mut row));
-                (row_width, word) = (0, None);
+                row_width = 0;
+                word = None;
                 continue;
             }
+
             let (at, width_to_word) = word.take().unwrap_or((row.len(), row_width));
             let rest = row.split_off(at);
             row.truncate(row.trim_end_matches(' ').len());
-            rows.push(std::mem::replace(&mut row, rest));
+            rows.push(row);
+            row = rest;
             row_width -= width_to_word;
         }
+
         row.push_str(grapheme);
         row_width += grapheme_width;
         if is_blank {
             word = Some((row.len(), row_width));
         }
     }
+
     rows.push(row);
 }
 
