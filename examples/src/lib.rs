@@ -24,6 +24,7 @@ pub fn free_ports() -> io::Result<u16> {
     // the node restarts, so all ports here are lower.
     const FIRST: u16 = 10_000;
     const TRIPLES: u16 = 7_000;
+
     // Examples that run at the same time start their search at different ports.
     let start = (std::process::id() % u32::from(TRIPLES)) as u16;
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();

@@ -45,18 +45,22 @@ impl Processes {
     /// # Errors
     /// The error of the operating system if the process cannot be started.
     pub fn start<A: AsRef<OsStr>>(&mut self, id: u64, arguments: &[A]) -> Result<()> {
-        let mut command = Command::new(env::current_exe()?);
-        command
+        let mut process = Command::new(env::current_exe()?)
             .args(arguments)
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
-        let mut process = command.spawn()?;
+            .stdout(Stdio::piped())
+            .spawn()?;
+
         let output = process.stdout.take().context("no standard output")?;
         let sender = self.sender.clone();
         thread::spawn(move || {
-            let mut lines = BufReader::new(output).lines().map_while(Result::ok);
-            lines.all(|line| sender.send((id, line)).is_ok())
+            for line in BufReader::new(output).lines().map_while(Result::ok) {
+                if sender.send((id, line)).is_err() {
+                    break;
+                }
+            }
         });
+
         self.running.insert(id, process);
         Ok(())
     }
@@ -89,8 +93,10 @@ impl Processes {
     /// No process has printed anything for a minute.
     pub fn wait_for(&self, prefix: &str) -> Result<(u64, String)> {
         loop {
-            let received = self.lines.recv_timeout(TIMEOUT);
-            let (id, line) = received.with_context(|| format!("no process prints {prefix:?}"))?;
+            let (id, line) = self
+                .lines
+                .recv_timeout(TIMEOUT)
+                .with_context(|| format!("no process prints {prefix:?}"))?;
             match line.strip_prefix(prefix) {
                 Some(rest) => return Ok((id, rest.trim().to_owned())),
                 None => println!("node {id} {line}"),
@@ -106,6 +112,7 @@ impl Processes {
         for process in self.running.values_mut() {
             drop(process.stdin.take());
         }
+
         for (id, mut process) in self.running {
             let status = process.wait()?;
             ensure!(
@@ -122,8 +129,11 @@ impl Processes {
 pub fn stdin_lines() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(1);
     thread::spawn(move || {
-        let mut input = io::stdin().lines().map_while(Result::ok);
-        input.all(|line| sender.blocking_send(line).is_ok())
+        for line in io::stdin().lines().map_while(Result::ok) {
+            if sender.blocking_send(line).is_err() {
+                break;
+            }
+        }
     });
     lines
 }

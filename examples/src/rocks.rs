@@ -118,10 +118,13 @@ impl Transaction<'_> {
         if let Some(native) = self.native.get() {
             return native.get(key);
         }
+
         let key = key.as_ref();
         let writes = self.command_writes.borrow();
-        let written = writes.get(key).or_else(|| self.earlier_writes.get(key));
-        written.cloned().map_or_else(|| self.db.get(key), Ok)
+        match writes.get(key).or_else(|| self.earlier_writes.get(key)) {
+            Some(written) => Ok(written.clone()),
+            None => self.db.get(key),
+        }
     }
 
     /// Sets the value of `key`.
@@ -140,8 +143,12 @@ impl Transaction<'_> {
 
     fn write(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), rocksdb::Error> {
         if let Some(native) = self.native.get() {
-            return value.map_or_else(|| native.delete(key), |value| native.put(key, value));
+            return match value {
+                Some(value) => native.put(key, value),
+                None => native.delete(key),
+            };
         }
+
         let mut writes = self.command_writes.borrow_mut();
         writes.insert(key.into(), value.map(Vec::from));
         Ok(())
@@ -149,7 +156,9 @@ impl Transaction<'_> {
 
     /// Makes the writes so far final for this batch.
     fn keep_writes(&mut self) {
-        self.native.get().inspect(|native| native.set_savepoint());
+        if let Some(native) = self.native.get() {
+            native.set_savepoint();
+        }
         while let Some((key, value)) = self.command_writes.get_mut().pop_first() {
             self.earlier_writes.insert(key, value);
         }
@@ -158,7 +167,10 @@ impl Transaction<'_> {
     /// Undoes the writes since [`keep_writes`](Self::keep_writes).
     fn undo_writes(&mut self) -> Result<(), rocksdb::Error> {
         self.command_writes.get_mut().clear();
-        (self.native.get()).map_or(Ok(()), |native| native.rollback_to_savepoint())
+        if let Some(native) = self.native.get() {
+            native.rollback_to_savepoint()?;
+        }
+        Ok(())
     }
 }
 
@@ -169,9 +181,11 @@ impl<'a> std::ops::Deref for Transaction<'a> {
         self.native.get_or_init(|| {
             let native = self.db.transaction();
             let add = |writes: &Writes| {
-                let added = native.rebuild_from_writebatch(&to_write_batch(writes));
-                added.expect("an optimistic transaction takes no locks");
+                native
+                    .rebuild_from_writebatch(&to_write_batch(writes))
+                    .expect("an optimistic transaction takes no locks");
             };
+
             add(&self.earlier_writes);
             native.set_savepoint();
             add(&self.command_writes.borrow());
@@ -249,9 +263,12 @@ impl<A> Rocks<A> {
     fn has_all_files(&self) -> Result<bool, Fatal> {
         let folder = self.folder.join(DATABASE);
         let log_bytes = || -> io::Result<u64> {
-            let files = log_files(&folder)?.into_iter();
-            files.map(|file| Ok(file.metadata()?.len())).sum()
+            log_files(&folder)?
+                .into_iter()
+                .map(|file| Ok(file.metadata()?.len()))
+                .sum()
         };
+
         // The current file of the write-ahead log exists if a write makes it grow. Only a flush needs older files.
         let before = log_bytes()?;
         self.db.write(WriteBatchWithTransaction::default())?;
@@ -259,10 +276,12 @@ impl<A> Rocks<A> {
             let records = self
                 .db
                 .property_int_value_cf(self.record_family()?, property)?;
-            if (self.db.property_int_value(property)?, records) != (Some(0), Some(0)) {
+            let application = self.db.property_int_value(property)?;
+            if application != Some(0) || records != Some(0) {
                 return Ok(false);
             }
         }
+
         let mut names = vec![fs::read_to_string(folder.join("CURRENT"))?];
         names.extend(self.db.live_files()?.into_iter().map(|table| table.name));
         let exists = |name: &String| folder.join(name.trim_matches(['/', '\n'])).is_file();
@@ -270,8 +289,9 @@ impl<A> Rocks<A> {
     }
 
     fn record_family(&self) -> Result<&ColumnFamily, Fatal> {
-        let family = self.db.cf_handle(RECORDS);
-        Ok(family.ok_or("the column family for records is missing")?)
+        self.db
+            .cf_handle(RECORDS)
+            .ok_or_else(|| "the column family for records is missing".into())
     }
 }
 
@@ -285,6 +305,7 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         // If a copy cannot be deleted now, the next start tries again.
         let _ = fs::remove_dir_all(&copies);
         fs::create_dir_all(&copies)?;
+
         Ok(Self {
             db: Arc::new(open_database(&folder.join(DATABASE), A::options())?),
             folder: folder.into(),
@@ -296,8 +317,14 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         // Big-endian keys have the same order as their numbers.
         let from = from.to_be_bytes();
         let start = IteratorMode::From(&from, Direction::Forward);
-        let records = self.db.iterator_cf(self.record_family()?, start).take(16);
-        records.map(|record| Ok(record?.1.into_vec())).collect()
+        self.db
+            .iterator_cf(self.record_family()?, start)
+            .take(16)
+            .map(|record| {
+                let (_, value) = record?;
+                Ok(value.into_vec())
+            })
+            .collect()
     }
 
     fn begin(&mut self, sync: bool) -> Result<Batch<'_>, Fatal> {
@@ -333,10 +360,12 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
             Some(native) => native.get_writebatch(),
             None => to_write_batch(&batch.tx.earlier_writes),
         };
+
         writes.put_cf(batch.records, record.key.to_be_bytes(), &record.value);
         for key in &record.obsolete {
             writes.delete_cf(batch.records, key.to_be_bytes());
         }
+
         let mut options = WriteOptions::default();
         options.set_sync(batch.sync);
         Ok(batch.tx.db.write_opt(writes, &options)?)
@@ -373,33 +402,41 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         if self.has_all_files().unwrap_or(false) {
             return Ok(());
         }
+
         // A RocksDB checkpoint flushes the write-ahead log, and then needs every other file except `CURRENT`.
         let check = || -> Result<(), Fatal> {
             fs::metadata(self.folder.join(DATABASE).join("CURRENT"))?;
             self.link_files().map(drop)
         };
+
         // RocksDB's errors have only a text, which differs between Unix and Windows.
-        let is_missing = |text: &str| text.contains("No such file") || text.contains("cannot find");
-        check().map_err(|error| match is_missing(&error.to_string()) {
-            true => damaged_database(format!("in {}: {error}", self.folder.display())),
-            false => io::Error::other(error),
+        check().map_err(|error| {
+            let text = error.to_string();
+            let is_missing = text.contains("No such file") || text.contains("cannot find");
+            if is_missing {
+                damaged_database(format!("in {}: {error}", self.folder.display()))
+            } else {
+                io::Error::other(error)
+            }
         })
     }
 
     fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
         let folder = empty.join(DATABASE);
         fs::create_dir(&folder)?;
+
         while let Some(name) = read_name(from)? {
             let mut size = [0; 8];
             from.read_exact(&mut size)?;
             let mut file = File::create_new(folder.join(name))?;
             copy_exactly(from, &mut file, u64::from_be_bytes(size))?;
         }
+
         // Without this file, `open` would create an empty database.
-        match folder.join("CURRENT").try_exists()? {
-            true => Ok(()),
-            false => Err("the snapshot contains no RocksDB database".into()),
+        if !folder.join("CURRENT").try_exists()? {
+            return Err("the snapshot contains no RocksDB database".into());
         }
+        Ok(())
     }
 
     fn next_deadline(batch: &mut Batch<'_>) -> Result<Option<u64>, Fatal> {
@@ -427,6 +464,7 @@ pub fn write_first_state(database: &rocksdb::DB, file: &Path) -> Result<(), Fata
     let folder = file.parent().ok_or("the file has no name")?;
     let copy = tempfile::tempdir_in(folder)?;
     Checkpoint::new(database)?.create_checkpoint(copy.path().join(DATABASE))?;
+
     let mut temporary = tempfile::NamedTempFile::new_in(folder)?;
     write_files(&copy.path().join(DATABASE), &mut temporary)?;
     temporary.as_file().sync_all()?;
@@ -438,24 +476,28 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     options = without_other_folders(options);
     options.create_if_missing(true);
     options.create_missing_column_families(true);
+
     // After a power cut, recovery must stop at the first transaction that is missing from the write-ahead log.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_manual_wal_flush(false);
     // Both column families are flushed together, so that the small records keep no old files of that log.
     options.set_atomic_flush(true);
     options.set_enable_pipelined_write(false);
+
     // Files reach the disk in small parts, because the syncs of the node's log would wait behind a large part.
     options.set_bytes_per_sync(1 << 20);
     options.set_wal_bytes_per_sync(1 << 20);
     // RocksDB would reserve more than 64 MiB for each log file, which can fill the disk right after a restore.
     let mut database = options
         .get_options_from_string("allow_fallocate=false;avoid_flush_during_recovery=false")?;
+
     // With the default of 0, flushed data would stay in memory for the check for conflicts.
     options.set_max_write_buffer_size_to_maintain(1);
     let mut records = Options::default();
     records.set_max_write_buffer_size_to_maintain(1);
     records.set_write_buffer_size(16 << 20);
     records.set_compression_type(DBCompressionType::None);
+
     let open = |database: &Options| {
         let families = [
             ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
@@ -463,6 +505,7 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
         ];
         Database::open_cf_descriptors(database, folder, families)
     };
+
     fs::create_dir_all(folder)?;
     let logs = log_files(folder)?;
     for log in &logs {
@@ -470,6 +513,7 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
         // database would not open.
         File::options().write(true).open(log)?.sync_all()?;
     }
+
     // Only `track_and_verify_wals` detects that one log file has lost its end while the next one has survived. It
     // refuses a database without a log file, such as a restored one, so opening it once must create that file.
     if logs.is_empty() {
@@ -491,8 +535,9 @@ fn without_other_folders(mut options: Options) -> Options {
 
 /// Returns the files of the write-ahead log.
 fn log_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let files = fs::read_dir(folder)?.map(|file| Ok(file?.path()));
-    let mut files = files.collect::<io::Result<Vec<_>>>()?;
+    let mut files = fs::read_dir(folder)?
+        .map(|file| Ok(file?.path()))
+        .collect::<io::Result<Vec<_>>>()?;
     files.retain(|file| file.extension().is_some_and(|end| end == "log"));
     Ok(files)
 }
@@ -521,6 +566,7 @@ fn verify(folder: &Path, options: &Options) -> Result<(), rocksdb::Error> {
         (RECORDS, Options::default()),
     ];
     let db = rocksdb::DB::open_cf_with_opts_for_read_only(options, folder, families, false)?;
+
     for family in [DEFAULT_COLUMN_FAMILY_NAME, RECORDS]
         .iter()
         .filter_map(|name| db.cf_handle(name))
@@ -541,7 +587,9 @@ fn write_files(folder: &Path, to: &mut dyn Write) -> io::Result<()> {
         let name = entry.file_name();
         let mut file = File::open(entry.path())?;
         let size = file.metadata()?.len();
-        to.write_all(&[u8::try_from(name.len()).map_err(io::Error::other)?])?;
+
+        let length = u8::try_from(name.len()).map_err(io::Error::other)?;
+        to.write_all(&[length])?;
         to.write_all(name.as_encoded_bytes())?;
         to.write_all(&size.to_be_bytes())?;
         copy_exactly(&mut file, to, size)?;
@@ -556,16 +604,23 @@ fn read_name(from: &mut dyn Read) -> Result<Option<String>, Fatal> {
     let mut name = vec![0; length[0].into()];
     from.read_exact(&mut name)?;
     let name = String::from_utf8(name)?;
+
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     if name.starts_with('.') || !name.chars().all(is_plain) {
         return Err(format!("the snapshot contains the invalid file name {name:?}").into());
     }
-    Ok(Some(name).filter(|name| !name.is_empty()))
+
+    if name.is_empty() {
+        Ok(None)
+    } else {
+        Ok(Some(name))
+    }
 }
 
 fn copy_exactly(from: &mut dyn Read, to: &mut dyn Write, size: u64) -> io::Result<()> {
-    match io::copy(&mut from.take(size), to)? == size {
-        true => Ok(()),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    let copied = io::copy(&mut from.take(size), to)?;
+    if copied != size {
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
+    Ok(())
 }

@@ -58,8 +58,8 @@ impl Node {
 
 #[test]
 fn imported_rows_and_transfers_reach_all_nodes_and_survive_kills() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let temp = tempfile::tempdir().unwrap();
+    let folder = temp.path();
     // The connection stays open, so the row is only in the WAL.
     let existing = Connection::open(folder.join("old.db")).unwrap();
     let sql = "PRAGMA journal_mode = WAL;

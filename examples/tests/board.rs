@@ -26,6 +26,7 @@ impl Node {
     fn start(folder: &Path, addresses: &[String], number: usize) -> Self {
         let output = Capture::in_memory().unwrap();
         let archive = folder.join(format!("archive{number}"));
+
         let mut board = patient_command(env!("CARGO_BIN_EXE_board"));
         board
             .args(["--author", "ann", "--at", &addresses[number]])
@@ -47,6 +48,7 @@ impl Node {
             .arg(&archive)
             .stdin(Stdio::piped())
             .stdout(output.stdio().unwrap());
+
         let process = Process::start("board", board, Capture::in_memory().ok()).unwrap();
         Self {
             input: process.stdin().unwrap(),
@@ -85,12 +87,11 @@ impl Node {
         let last = format!("post {}\n", count - 1);
         self.wait_until("lacks the last post", || self.output.text().contains(&last));
         let text = self.output.text();
-        let posts = text
+        let posts: Vec<_> = text
             .lines()
-            .filter_map(|line| line.strip_prefix('#')?.split_once(' '));
-        let posts = Vec::from_iter(
-            posts.map(|(index, post)| (index.parse().unwrap(), format!("{post}\n"))),
-        );
+            .filter_map(|line| line.strip_prefix('#')?.split_once(' '))
+            .map(|(index, post)| (index.parse().unwrap(), format!("{post}\n")))
+            .collect();
         assert!(
             posts
                 .iter()
@@ -113,9 +114,12 @@ impl Node {
 fn all_nodes_have_the_same_posts_after_the_leader_is_killed() {
     let folder = tempfile::tempdir().unwrap();
     let ports = free_ports(3).unwrap();
-    let addresses = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}")));
+    let addresses: Vec<_> = ports
+        .iter()
+        .map(|port| format!("127.0.0.1:{port}"))
+        .collect();
     let start = |number| Node::start(folder.path(), &addresses, number);
-    let mut nodes = Vec::from_iter((0..3).map(start));
+    let mut nodes: Vec<_> = (0..3).map(start).collect();
     nodes[0].post(0..5);
     nodes.iter().for_each(|node| drop(node.posts(5)));
 

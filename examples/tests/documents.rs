@@ -62,8 +62,12 @@ impl Node {
     fn find(&self, after: Option<&str>) -> Vec<Value> {
         let find = json!({"Find": {"field": "colour", "equals": "blue", "after": after}});
         let answer = self.post("queries", &find);
-        let found = answer["value"].as_array().unwrap().iter();
-        found.map(|document| document["id"].clone()).collect()
+        answer["value"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|document| document["id"].clone())
+            .collect()
     }
 }
 
@@ -104,6 +108,7 @@ fn unknown_fields_are_refused_and_sighup_reloads() {
         "lead",
     );
     assert_eq!(node.put("sky", "blue", None)["response"], 1);
+
     for (route, body) in [
         (
             "commands",
@@ -120,6 +125,7 @@ fn unknown_fields_are_refused_and_sighup_reloads() {
     ] {
         assert_eq!(node.post(route, &body)["status"], 400, "{body}");
     }
+
     node.process.signal(Signal::HUP);
     wait_for(TIMEOUT, || node.process.read_log().find("received SIGHUP")).unwrap();
     assert_eq!(node.find(None), ["sky"]);

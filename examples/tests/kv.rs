@@ -36,8 +36,8 @@ impl Node {
         let output = Capture::in_memory().unwrap();
         command.stdout(output.stdio().unwrap());
         let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
-        let http = wait_for(TIMEOUT, || http::port_in(&output.text()));
-        let http = http.unwrap_or_else(|| panic!("{}", process.error_with_log("did not start")));
+        let http = wait_for(TIMEOUT, || http::port_in(&output.text()))
+            .unwrap_or_else(|| panic!("{}", process.error_with_log("did not start")));
         Self { process, http }
     }
 
@@ -190,6 +190,7 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
         folder.path(),
         Some(flag),
     );
+
     let longest = "x".repeat(256 << 10);
     let too_long = format!("{longest}x");
     let put = r#"{"Put": {"key": "a/b", "value": "2"}}"#;
@@ -229,6 +230,7 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
         let token = format!("authorization: Bearer token-of-a-{user}");
         let headers = ["host: kv", "content-type: application/json", &token];
         let response = http::send(node.http, &format!("{method} {path}"), &headers, body).unwrap();
+
         let has_status = response.status == status;
         let response = response.head.clone() + &response.text().unwrap();
         assert!(
@@ -354,6 +356,7 @@ fn concurrent_reads_share_a_large_value() {
         "commands",
         &format!(r#"{{"Put": {{"key": "a", "value": "{value}"}}}}"#),
     );
+
     // Only Linux has this file.
     let peak_kib = || -> Option<usize> {
         let status =
@@ -362,6 +365,7 @@ fn concurrent_reads_share_a_large_value() {
         Some(rest.split_whitespace().next().unwrap().parse().unwrap())
     };
     let before = peak_kib();
+
     // The paused node finds all requests at once.
     node.process.signal(Signal::STOP);
     let streams = [(); READS].map(|()| {
@@ -370,6 +374,7 @@ fn concurrent_reads_share_a_large_value() {
         stream
     });
     node.process.signal(Signal::CONT);
+
     // The server closes a connection whose response is not read, so all are read at the same time.
     let readers = streams.map(|stream| std::thread::spawn(|| std::io::read_to_string(stream)));
     for reader in readers {
@@ -381,6 +386,7 @@ fn concurrent_reads_share_a_large_value() {
         );
         assert!(body.strip_suffix('\n') == Some(&value), "{head}");
     }
+
     if let Some((before, after)) = before.zip(peak_kib()) {
         assert!(after < before + 20_000, "from {before} to {after} KiB");
     }

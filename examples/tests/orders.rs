@@ -87,10 +87,9 @@ fn a_node_warns_until_its_first_state_is_renamed() {
         let mut orders = command(ORDERS);
         orders.arg("--first-state=app.db");
         let log = Node::start(orders, folder.path()).process.read_log();
-        String::from_iter(
-            log.lines()
-                .filter(|it| it.contains("WARN") && it.contains("app.db")),
-        )
+        log.lines()
+            .filter(|line| line.contains("WARN") && line.contains("app.db"))
+            .collect::<String>()
     };
     assert!(warnings().contains("If this node has run before, its data folder is missing"));
     assert!(warnings().contains("ignoring the first state"));
@@ -178,21 +177,30 @@ mod slow {
         let folder = tempfile::tempdir().unwrap();
         let output = tempfile::tempdir().unwrap();
         let node = Node::start(command(ORDERS), folder.path());
+
         // These commands make the extraction slow.
         (0..10).for_each(|_| node.write(&format!("SELECT max(i) FROM {}", numbers(200_000))));
+
         let mut extract = command(ORDERS);
         extract
             .args(["--from=data", "--extract"])
             .arg(output.path().join("lost.db"))
             .current_dir(&folder);
         let process = Process::start("the extraction", extract, Capture::in_memory().ok()).unwrap();
-        let files = || Vec::from_iter(fs::read_dir(&output).unwrap().map(|it| it.unwrap().path()));
+
+        let files = || -> Vec<_> {
+            fs::read_dir(&output)
+                .unwrap()
+                .map(|entry| entry.unwrap().path())
+                .collect()
+        };
         wait_for(TIMEOUT, || {
             files()
                 .into_iter()
                 .find(|it| it.join("node/state").exists())
         })
         .unwrap();
+
         process.signal(Signal::TERM);
         let status = process.wait(TIMEOUT).unwrap();
         assert_eq!(

@@ -45,7 +45,8 @@ fn append(machine: &mut Machine, key: u64, bytes: &[u8]) {
         assert_eq!(outcome.is_err(), *byte == 0);
     }
     let mut record = Record::default();
-    (record.key, record.value) = (key, bytes.to_vec());
+    record.key = key;
+    record.value = bytes.to_vec();
     Machine::commit(tx, &record).unwrap();
 }
 
@@ -98,8 +99,10 @@ fn a_fingerprint_is_pinned_and_does_not_depend_on_the_batches() {
 }
 
 fn files_with_extension(folder: &Path, extension: &str) -> Vec<PathBuf> {
-    let files = fs::read_dir(folder.join("db")).unwrap();
-    let mut files = Vec::from_iter(files.map(|file| file.unwrap().path()));
+    let mut files: Vec<_> = fs::read_dir(folder.join("db"))
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .collect();
     files.retain(|file| file.extension().is_some_and(|end| end == extension));
     files.sort();
     files
@@ -131,15 +134,18 @@ fn deleted_files_are_noticed_or_no_longer_needed() {
     let folder = tempfile::tempdir().unwrap();
     let mut machine = Machine::open(folder.path()).unwrap();
     append(&mut machine, 1, &[1]);
+
     for log in files_with_extension(folder.path(), "log") {
         fs::remove_file(log).unwrap();
     }
     machine.check_files().unwrap();
+
     // With all files in place, the check flushes nothing.
     let tables = files_with_extension(folder.path(), "sst");
     append(&mut machine, 2, &[0]);
     machine.check_files().unwrap();
     assert_eq!(files_with_extension(folder.path(), "sst"), tables);
+
     let db = folder.path().join("db");
     let manifest = fs::read_to_string(db.join("CURRENT")).unwrap();
     let mut files = vec![db.join("CURRENT"), db.join(manifest.trim())];
@@ -154,6 +160,7 @@ fn deleted_files_are_noticed_or_no_longer_needed() {
         fs::rename(&moved, &file).unwrap();
         machine.check_files().unwrap();
     }
+
     drop(machine);
     assert_eq!(value(&Machine::open(folder.path()).unwrap()), [1]);
 }
@@ -194,14 +201,17 @@ async fn the_state_of_an_earlier_cluster_becomes_a_first_state() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("state");
     let mut expected = Vec::new();
+
     for number in 1..=3 {
-        let config = Config::at(format!("memory/first-state:{number}")).lead();
-        let config = config.data_dir(folder.path().join(number.to_string()));
+        let config = Config::at(format!("memory/first-state:{number}"))
+            .lead()
+            .data_dir(folder.path().join(number.to_string()));
         let config = if number > 1 {
             config.first_state(&file)
         } else {
             config
         };
+
         // The second start checks the records.
         for _ in 0..2 {
             let raft = Raft::start_with(config.clone(), OnDisk::<Machine>::new())
@@ -209,9 +219,11 @@ async fn the_state_of_an_earlier_cluster_becomes_a_first_state() {
                 .unwrap();
             raft.apply::<OnDisk<Machine>>(&number).await.unwrap();
             expected.push(number);
+
             let read = raft.read(|db: &Machine| (value(db), db.snapshot().unwrap()));
             let (bytes, write) = read.await.unwrap().value;
             assert_eq!(bytes, expected);
+
             write(&mut fs::File::create(&file).unwrap()).unwrap();
             raft.shutdown().await.unwrap();
         }
@@ -223,7 +235,8 @@ async fn the_state_of_an_earlier_cluster_becomes_a_first_state() {
 #[test]
 fn recovery_stops_at_the_first_lost_transaction() {
     let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (db, crashed) = (first.path().join("db"), second.path().join("db"));
+    let db = first.path().join("db");
+    let crashed = second.path().join("db");
     let files = |are_logs: bool| -> Vec<PathBuf> {
         let all = fs::read_dir(&db).unwrap().map(|file| file.unwrap().path());
         let is_log = |file: &PathBuf| file.extension().is_some_and(|end| end == "log");
@@ -272,7 +285,8 @@ fn the_module_and_the_file_share_folders_snapshots_and_fingerprints() {
     }
     let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let [first, second, third] = folders.each_ref().map(|it| it.path());
-    let (mut file, mut snapshots) = (Machine::open(first).unwrap(), [Vec::new(), Vec::new()]);
+    let mut file = Machine::open(first).unwrap();
+    let mut snapshots = [Vec::new(), Vec::new()];
     append(&mut file, 1, &[1]);
     file.snapshot().unwrap()(&mut snapshots[0]).unwrap();
     append(&mut file, 2, &[2]);

@@ -84,8 +84,10 @@ fn tail_continues_where_it_stopped_and_mails_each_order_once() {
     // The worker had not asked for the next order after order 8, so it receives this one again, and no earlier one.
     let skipped = after(&lines, "skipped ");
     assert_eq!(skipped, ["order 8, which was already mailed"], "{lines:#?}");
-    let starts = after(&lines, "the worker starts at entry ");
-    let starts: Vec<_> = starts.into_iter().map(number).collect();
+    let starts: Vec<_> = after(&lines, "the worker starts at entry ")
+        .into_iter()
+        .map(number)
+        .collect();
     assert!(starts.len() == 2 && starts[0] <= mails[0].1, "{lines:#?}");
     assert!(
         mails[6].1 < starts[1] && starts[1] <= mails[7].1,

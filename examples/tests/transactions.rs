@@ -54,7 +54,8 @@ fn expect(stored: &mut Option<Vec<u8>>, steps: &str) -> Option<Vec<Option<Vec<u8
 fn commands_see_earlier_writes_and_refusals_change_nothing() {
     const COMMANDS: [&str; 8] = ["a", "d", "s", "ar", "dr", "asar", "dsa", "asd"];
     let folder = tempfile::tempdir().unwrap();
-    let (mut machine, mut stored) = (Rocks::<Steps>::open(folder.path()).unwrap(), None);
+    let mut machine = Rocks::<Steps>::open(folder.path()).unwrap();
+    let mut stored = None;
     for number in 0..1 << 12 {
         let at = EntryContext {
             index: LogIndex(number as u64),

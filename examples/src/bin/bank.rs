@@ -76,15 +76,21 @@ fn book(db: &Connection, Transfer { from, to, amount }: &Transfer) -> Result<i64
     // If the command is refused below, this row disappears again.
     let note = "INSERT INTO transfers (sender, receiver, amount) VALUES (?1, ?2, ?3)";
     db.prepare_cached(note)?.execute((from, to, amount))?;
+
     let debit = "UPDATE accounts SET balance = balance - ?2 WHERE name = ?1";
-    if from.is_some() && db.prepare_cached(debit)?.execute((from, amount))? == 0 {
-        return Err(Error::refuse("the sender has no account"));
+    if from.is_some() {
+        let updated = db.prepare_cached(debit)?.execute((from, amount))?;
+        if updated == 0 {
+            return Err(Error::refuse("the sender has no account"));
+        }
     }
+
     let credit = "INSERT INTO accounts (name, balance) VALUES (?1, ?2)
         ON CONFLICT DO UPDATE SET balance = balance + ?2 RETURNING balance";
-    Ok(db
+    let balance = db
         .prepare_cached(credit)?
-        .query_row((to, amount), |row| row.get(0))?)
+        .query_row((to, amount), |row| row.get(0))?;
+    Ok(balance)
 }
 
 fn options() -> Options {
@@ -93,32 +99,30 @@ fn options() -> Options {
 
 /// Carries out one line of input, and returns the answer.
 async fn run(db: &Db<Bank>, line: &str) -> Result<String> {
-    let (from, to, amount) = match line.split_whitespace().collect::<Vec<_>>()[..] {
+    let words: Vec<_> = line.split_whitespace().collect();
+    let (from, to, amount) = match words[..] {
         ["deposit", to, amount] => (None, to, amount),
         ["transfer", from, to, amount] => (Some(from.to_owned()), to, amount),
         ["balance", name] => return balance(db, name).await,
         _ => bail!(COMMANDS),
     };
+
     let transfer = Transfer {
         from,
         to: to.to_owned(),
         amount: amount.parse()?,
     };
-    Ok(format!("{to} has {}", db.apply(&transfer).await?))
+    let balance = db.apply(&transfer).await?;
+    Ok(format!("{to} has {balance}"))
 }
 
 async fn balance(db: &Db<Bank>, name: &str) -> Result<String> {
     let sql = "SELECT balance FROM accounts WHERE name = ?1";
-    Ok(
-        match db
-            .query(sql, [name], |row| row.get::<_, i64>(0))
-            .await?
-            .first()
-        {
-            Some(balance) => format!("{name} has {balance}"),
-            None => format!("{name} has no account"),
-        },
-    )
+    let balances = db.query(sql, [name], |row| row.get::<_, i64>(0)).await?;
+    match balances.first() {
+        Some(balance) => Ok(format!("{name} has {balance}")),
+        None => Ok(format!("{name} has no account")),
+    }
 }
 
 /// All queries of a read see the same state, even while commands are applied.
@@ -146,19 +150,34 @@ async fn main() -> Result<()> {
         return Ok(write_first_state(database, file, &[])?);
     }
     let config = args.node.config()?;
-    let filter = EnvFilter::builder().with_default_directive(LevelFilter::WARN.into());
-    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-    log.with_env_filter(filter.from_env_lossy()).init();
+
+    let filter = EnvFilter::builder()
+        .with_default_directive(LevelFilter::WARN.into())
+        .from_env_lossy();
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_env_filter(filter)
+        .init();
+
     println!("{COMMANDS}");
     let db = Db::<Bank>::start_with(config, options()).await?;
+
     let (sender, mut lines) = tokio::sync::mpsc::channel(1);
-    let input = || std::io::stdin().lines().map_while(Result::ok);
-    std::thread::spawn(move || input().all(|line| sender.blocking_send(line).is_ok()));
+    std::thread::spawn(move || {
+        for line in std::io::stdin().lines().map_while(Result::ok) {
+            if sender.blocking_send(line).is_err() {
+                break;
+            }
+        }
+    });
+
     let mut reports = JoinSet::new();
     loop {
         tokio::select! {
             line = lines.recv(), if reports.len() < MAX_REPORTS => match line {
-                Some(line) if line.trim() == "report" => drop(reports.spawn(report(db.clone()))),
+                Some(line) if line.trim() == "report" => {
+                    reports.spawn(report(db.clone()));
+                }
                 Some(line) => print(run(&db, &line).await),
                 None => break,
             },
@@ -166,7 +185,10 @@ async fn main() -> Result<()> {
             ended = db.raft().ended() => return Ok(ended?),
         }
     }
-    reports.join_all().await.into_iter().for_each(print);
+
+    for answer in reports.join_all().await {
+        print(answer);
+    }
     Ok(db.raft().shutdown().await?)
 }
 

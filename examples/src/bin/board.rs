@@ -53,13 +53,10 @@ impl SimpleStateMachine for Board {
 impl Board {
     /// Returns the post of an event. Like the state machine, it ignores a command of another type.
     fn from_event(event: &Delivered) -> Self {
-        Self(
-            event
-                .command_as()
-                .into_iter()
-                .map(|post| (event.index, post))
-                .collect(),
-        )
+        match event.command_as() {
+            Ok(post) => Self(BTreeMap::from([(event.index, post)])),
+            Err(_) => Self::default(),
+        }
     }
 
     fn from_snapshot(compacted: Compacted) -> Result<Self> {
@@ -71,10 +68,8 @@ impl Board {
 
     fn print(self) {
         for (index, Post { author, text }) in self.0 {
-            println!(
-                "{}",
-                format!("#{index} {author}: {text}").replace(char::is_control, " ")
-            );
+            let line = format!("#{index} {author}: {text}");
+            println!("{}", line.replace(char::is_control, " "));
         }
     }
 
@@ -125,10 +120,9 @@ impl Actor for Archiver {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        let subscribe = Subscribe::from_cursor("archive", ctx.address().recipient::<Delivered>());
-        let sent = self
-            .raft
-            .send(subscribe.or_compacted(ctx.address().recipient()));
+        let subscribe = Subscribe::from_cursor("archive", ctx.address().recipient::<Delivered>())
+            .or_compacted(ctx.address().recipient());
+        let sent = self.raft.send(subscribe);
         // While the actor waits, the node withdraws the events from before the restart. It logs a refusal itself.
         ctx.wait(sent.into_actor(self).map(|_, _, _| ()));
     }
@@ -140,17 +134,17 @@ impl Archiver {
     fn save(&self, posts: Result<Board>) -> AtomicResponse<Self, ()> {
         let folder = self.folder.clone();
         let saved = async { tokio::task::spawn_blocking(move || posts?.save(&folder)).await? };
-        AtomicResponse::new(Box::pin(saved.into_actor(self).then(
-            |saved, archiver, ctx| {
-                let Err(error) = saved else {
-                    return fut::ready(()).boxed_local();
-                };
-                eprintln!("cannot archive in {}: {error}", archiver.folder.display());
-                // The result never becomes ready, so the restarted actor receives these posts again.
-                ctx.stop();
-                fut::wrap_future(std::future::pending()).boxed_local()
-            },
-        )))
+
+        let response = saved.into_actor(self).then(|saved, archiver, ctx| {
+            let Err(error) = saved else {
+                return fut::ready(()).boxed_local();
+            };
+            eprintln!("cannot archive in {}: {error}", archiver.folder.display());
+            // The result never becomes ready, so the restarted actor receives these posts again.
+            ctx.stop();
+            fut::wrap_future(std::future::pending()).boxed_local()
+        });
+        AtomicResponse::new(Box::pin(response))
     }
 }
 
@@ -190,8 +184,11 @@ fn post_input(raft: &Addr<RaftActor>, author: &str) -> Result<()> {
 
 #[actix::main]
 async fn main() -> Result<()> {
-    let warnings = tracing_subscriber::fmt().with_env_filter("warn");
-    warnings.with_writer(io::stderr).init();
+    tracing_subscriber::fmt()
+        .with_env_filter("warn")
+        .with_writer(io::stderr)
+        .init();
+
     let Args {
         author,
         archive: folder,
@@ -199,14 +196,16 @@ async fn main() -> Result<()> {
     } = parse_args()?;
     let config = node.config()?;
     fs::create_dir_all(&folder)?;
+
     println!("waiting for the other nodes");
     let raft = RaftActor::start_with(config, Board::default()).await?;
     let mut signals = Signals::listen()?;
 
     let printer = Printer.start();
-    let subscribe = Subscribe::from_start(printer.clone().recipient::<Delivered>());
-    raft.send(subscribe.or_compacted(printer.recipient()))
-        .await??;
+    let subscribe = Subscribe::from_start(printer.clone().recipient::<Delivered>())
+        .or_compacted(printer.recipient());
+    raft.send(subscribe).await??;
+
     let archiver = Archiver {
         raft: raft.clone(),
         folder,
@@ -216,10 +215,13 @@ async fn main() -> Result<()> {
 
     let leadership = raft.send(WatchLeadership).await?;
     actix::spawn(leadership.while_leader(async |term| println!("this node leads term {term}")));
+
     println!("type a post, or stop the node with ctrl-c");
     let node = raft.clone();
     std::thread::spawn(move || {
-        post_input(&node, &author).inspect_err(|error| eprintln!("cannot post: {error}"))
+        if let Err(error) = post_input(&node, &author) {
+            eprintln!("cannot post: {error}");
+        }
     });
 
     tokio::select! {

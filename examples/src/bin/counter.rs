@@ -87,20 +87,22 @@ async fn run_node(id: NodeId, first_port: u16, folder: &Path) -> Result<()> {
         // If the leader changes, the node sends the proposal again by itself, until the timeout.
         session.propose_as(sequence, Propose::of(&1_u64)?).await?;
         sequence += 1;
-        let is_leader = view.borrow().role == Role::Leader;
-        increments_as_leader = if is_leader {
-            increments_as_leader + 1
+
+        if view.borrow().role == Role::Leader {
+            increments_as_leader += 1;
         } else {
-            0
-        };
+            increments_as_leader = 0;
+        }
         if increments_as_leader == INCREMENTS_BEFORE_KILL {
             // When the parent reads this line, it kills this process.
             println!("is the leader");
         }
+
         if !requests.is_empty() || requests.is_closed() {
             break;
         }
     }
+
     // If the parent has ended, there is no line.
     if requests.recv().await.is_some() {
         println!("increments: {}", sequence - 1);
@@ -109,6 +111,7 @@ async fn run_node(id: NodeId, first_port: u16, folder: &Path) -> Result<()> {
         let read = raft.read(|counter: &Counter| counter.0).await?;
         println!("counter: {}", read.value);
     }
+
     Ok(raft.shutdown().await?)
 }
 
@@ -120,9 +123,11 @@ async fn open_session(raft: &Raft, folder: &Path) -> Result<(Session, u64)> {
         }
         saved => saved?,
     };
+
     let (session, sequence) = saved.split_once(' ').context("no sequence number")?;
     let sequence = sequence.parse()?;
     let session = raft.resume_session(SessionId(session.parse()?), sequence);
+
     // Only for the output: the increment is proposed again in both cases.
     let outcome = match session.resolve(sequence).await? {
         Some(_) => "was already applied",
@@ -138,6 +143,7 @@ fn save_next(folder: &Path, session: SessionId, sequence: u64) -> io::Result<()>
     let mut file = File::create(folder.join("next.new"))?;
     write!(file, "{session} {sequence}")?;
     file.sync_all()?;
+
     fs::rename(folder.join("next.new"), folder.join("next"))?;
     raft_actor::store::sync_folder(folder)
 }
@@ -152,9 +158,11 @@ fn run_parent() -> Result<()> {
         let arguments: [OsString; 3] = [id.to_string().into(), port.clone().into(), folder.into()];
         processes.start(id, &arguments)
     };
+
     for id in 1..=3 {
         start(&mut processes, id)?;
     }
+
     for kill in 0..KILLS {
         let (leader, _) = processes.wait_for("is the leader")?;
         // A different delay each time, to interrupt the increments at different steps.
@@ -164,18 +172,21 @@ fn run_parent() -> Result<()> {
         start(&mut processes, leader)?;
     }
 
-    let mut increments = 0;
     for id in 1..=3 {
         processes.send(id, "stop")?;
     }
+    let mut increments = 0;
     for _ in 1..=3 {
         let (id, count) = processes.wait_for("increments:")?;
         println!("increments by node {id}: {count}");
         increments += count.parse::<u64>()?;
     }
+
     processes.send(1, "read")?;
-    let counter: u64 = processes.wait_for("counter:")?.1.parse()?;
+    let (_, value) = processes.wait_for("counter:")?;
+    let counter: u64 = value.parse()?;
     processes.finish()?;
+
     println!("{increments} increments, and the counter is {counter}");
     ensure!(
         increments == counter,

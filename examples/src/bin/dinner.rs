@@ -74,10 +74,15 @@ async fn main() -> Result<()> {
     let mut results = vec![one, two, three];
 
     // The other two nodes are a majority, so they continue with a new leader. The result does not change.
-    let mut view = nodes[0].1.watch().await?;
+    let (_, first) = &nodes[0];
+    let mut view = first.watch().await?;
     let leader = view.wait_for(|view| view.leader.is_some()).await?.leader;
-    let position = nodes.iter().position(|(id, _)| Some(*id) == leader);
-    let (id, node) = nodes.remove(position.context("the leader is not one of the three nodes")?);
+    let position = nodes
+        .iter()
+        .position(|(id, _)| Some(*id) == leader)
+        .context("the leader is not one of the three nodes")?;
+
+    let (id, node) = nodes.remove(position);
     node.shutdown().await?;
     println!("stopped the leader, node {id}");
     results.push(propose(&nodes[0], "the bakery").await?);
@@ -88,12 +93,14 @@ async fn main() -> Result<()> {
     }
     println!("restarting all nodes");
     let nodes = start(&cluster).await?;
+
     for (id, node) in &nodes {
         let read = node.read(|dinner: &Dinner| dinner.0.clone()).await?;
         let restaurant = read.value.context("the result was lost")?;
         println!("node {id} reads: {restaurant}");
         results.push(restaurant);
     }
+
     for (_, node) in &nodes {
         node.shutdown().await?;
     }

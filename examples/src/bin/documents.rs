@@ -73,6 +73,7 @@ impl Application for Documents {
                 if if_revision.is_some_and(|expected| expected != revision) {
                     return Err(ApplyError::new(format!("the revision is {revision}")));
                 }
+
                 let stored = Stored {
                     revision: revision + 1,
                     changed_ms: at.log_time_ms,
@@ -97,6 +98,7 @@ fn answer(view: View, query: Query, now_ms: u64) -> Result<Value, Fatal> {
         let age_ms = now_ms.saturating_sub(stored.changed_ms);
         Ok(json!({ "id": id, "revision": stored.revision, "age_ms": age_ms, "document": document }))
     };
+
     match query {
         Query::Get { id } => match view.get(&id)? {
             Some(bytes) => describe(&id, &bytes),
@@ -109,6 +111,7 @@ fn answer(view: View, query: Query, now_ms: u64) -> Result<Value, Fatal> {
         } => {
             // The id followed by a zero byte is the lowest possible key after that id.
             let first = after.map(|id| id + "\0").unwrap_or_default();
+
             let mut found = Vec::new();
             for item in view.range(first..) {
                 let (id, bytes) = item?;
@@ -136,8 +139,13 @@ fn main() -> ExitCode {
             Api::of::<OnDisk<Rocks<Documents>>>()
                 .blocking_queries(|db: &Rocks<Documents>| Ok(db.view()), answer)
         });
+
     // Scripts for earlier versions expect 1 for every failure. Your own program should return `code`.
-    u8::from(code != ExitCode::SUCCESS).into()
+    if code == ExitCode::SUCCESS {
+        code
+    } else {
+        ExitCode::from(1)
+    }
 }
 
 #[cfg(test)]

@@ -66,8 +66,10 @@ struct NoParameters {}
 fn api(raft: &Raft) -> Api {
     let set = |raft, Path(key), query, value| apply(raft, query, Command::Put { key, value });
     let delete = |raft, Path(key), query| apply(raft, query, Command::Delete { key });
-    let write = put(set).delete(delete);
-    let write = write.layer(DefaultBodyLimit::max(256 << 10));
+    let write = put(set)
+        .delete(delete)
+        .layer(DefaultBodyLimit::max(256 << 10));
+
     let route = |path, methods| Router::new().route(path, methods).with_state(raft.clone());
     Api::of::<Store>()
         .queries(|store: &Store, key: String| store.0.get(&key).cloned())
@@ -94,6 +96,7 @@ async fn read(raft: State<Raft>, key: Path<String>, query: Query<serde_json::Val
         None | Some("false" | "0" | "no" | "off") => raft.read(find).await.map_err(repeatable)?,
         Some(_) => raft.read_stale(find).await.map_err(repeatable)?,
     };
+
     let value = read.value.ok_or((StatusCode::NOT_FOUND, String::new()))?;
     Ok(respond(read.index, Some(value)))
 }
@@ -107,6 +110,7 @@ fn respond(index: LogIndex, value: Option<Value>) -> Response {
 
 async fn list_members(raft: State<Raft>) -> Answer<String> {
     let members = raft.members().await.map_err(repeatable)?;
+
     let mut text = String::new();
     for member in &members.members {
         let role = match member.role {
@@ -117,7 +121,10 @@ async fn list_members(raft: State<Raft>) -> Answer<String> {
         };
         text += &format!("node {} at {}: {role}\n", member.id, member.address);
     }
-    text.extend(members.tolerance.map(|tolerance| format!("{tolerance}\n")));
+
+    if let Some(tolerance) = members.tolerance {
+        text += &format!("{tolerance}\n");
+    }
     Ok(text)
 }
 
@@ -160,17 +167,25 @@ fn service(words: &[OsString]) -> Result<Service, raft_actor::Fatal> {
     if args.flags.extracts() {
         return Ok(Service::new(Config::at(""), "").flags(args.flags));
     }
-    let missing = |error| Args::command().error(ErrorKind::MissingRequiredArgument, error);
-    let config = match args.node.config_over(Config::lead) {
-        Err(error @ ConfigArgsError::Missing { .. }) => missing(error).exit(),
-        config if args.join.is_empty() => config?,
-        config => config?.join(args.join),
+
+    let mut config = match args.node.config_over(Config::lead) {
+        Err(error @ ConfigArgsError::Missing { .. }) => Args::command()
+            .error(ErrorKind::MissingRequiredArgument, error)
+            .exit(),
+        config => config?,
     };
+    if !args.join.is_empty() {
+        config = config.join(args.join);
+    }
+
     let service = Service::with_open_routes(config, args.node, args.server);
     Ok(service.on_serving(|id, server| {
         let scheme = server.url().split(':').next().unwrap_or("http");
-        let line = |address| format!("node {id} serves {scheme}://{address}/kv/\n");
-        let lines = String::from_iter(server.addresses().iter().map(line));
+        let lines: String = server
+            .addresses()
+            .iter()
+            .map(|address| format!("node {id} serves {scheme}://{address}/kv/\n"))
+            .collect();
         // Print on another thread, because a write to a full pipe blocks.
         std::thread::spawn(move || print!("{lines}"));
     }))
@@ -178,19 +193,33 @@ fn service(words: &[OsString]) -> Result<Service, raft_actor::Fatal> {
 
 fn main() -> ExitCode {
     let mut rest = std::env::args_os().peekable();
-    let mut words = Vec::from_iter(rest.next());
+    let mut words = Vec::new();
+    if let Some(program) = rest.next() {
+        words.push(program);
+    }
+
     let mut flags = ["--http", "--at", "--data"].into_iter();
     while let Some(value) = rest.next_if(|word| !word.as_encoded_bytes().starts_with(b"-")) {
-        words.extend([flags.next().unwrap_or("--join").into(), value]);
+        let flag = flags.next().unwrap_or("--join");
+        words.extend([OsString::from(flag), value]);
     }
     words.extend(rest);
-    let service = service(&words).inspect_err(|error| eprintln!("Error: {error}"));
-    let code = service.map_or(2.into(), |service| service.run(Store::default(), api));
+
+    let code = match service(&words) {
+        Ok(service) => service.run(Store::default(), api),
+        Err(error) => {
+            eprintln!("Error: {error}");
+            ExitCode::from(2)
+        }
+    };
+
     // Scripts for earlier versions, which did not have --cluster-start, expect 1 for every failure.
     let given = Args::command().ignore_errors(true).get_matches_from(words);
-    match given.contains_id("http") && !given.contains_id("cluster_start") {
-        true => u8::from(code != ExitCode::SUCCESS).into(),
-        false => code,
+    let is_old_form = given.contains_id("http") && !given.contains_id("cluster_start");
+    if is_old_form && code != ExitCode::SUCCESS {
+        ExitCode::from(1)
+    } else {
+        code
     }
 }
 
@@ -202,11 +231,13 @@ fn check_replication(seeds: u64) {
     let command = |rng: &mut raft_actor::testing::Rng| {
         let key = rng.u8(..3).to_string();
         let value = "x".repeat(rng.usize(..3));
-        match rng.bool() {
-            true => Command::Put { key, value },
-            false => Command::Delete { key },
+        if rng.bool() {
+            Command::Put { key, value }
+        } else {
+            Command::Delete { key }
         }
     };
+
     raft_actor::testing::check(Store::default, command, |store| store.0.clone())
         .seeds(seeds)
         .run();

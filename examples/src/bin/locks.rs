@@ -80,6 +80,7 @@ impl SimpleStateMachine for Locks {
             Action::Release { token } if is_holder(token) => (token, 0),
             _ => return Err(ApplyError::new("this token does not hold the lock")),
         };
+
         if let Some(lease) = self.leases.remove(&name) {
             self.ends.remove(&(lease.end_ms, name.clone()));
         }
@@ -114,7 +115,8 @@ impl SimpleStateMachine for Locks {
 
 /// Carries out one line of input, and returns the answer.
 async fn run(raft: &Raft, line: &str) -> Result<String> {
-    let (name, action, done) = match line.split_whitespace().collect::<Vec<_>>()[..] {
+    let words: Vec<_> = line.split_whitespace().collect();
+    let (name, action, done) = match words[..] {
         ["acquire", name, seconds] => {
             let seconds = seconds.parse()?;
             (name, Action::Acquire { seconds }, "acquired")
@@ -131,6 +133,7 @@ async fn run(raft: &Raft, line: &str) -> Result<String> {
         ["show", name] => return show(raft, name.to_owned()).await,
         _ => bail!(COMMANDS),
     };
+
     let token = raft.apply::<Locks>(&(name.to_owned(), action)).await?;
     Ok(format!("{done} {name} with token {token}"))
 }
@@ -149,13 +152,23 @@ async fn show(raft: &Raft, name: String) -> Result<String> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let config = Args::parse().node.config()?;
-    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
-    log.with_max_level(LevelFilter::WARN).init();
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_max_level(LevelFilter::WARN)
+        .init();
+
     println!("{COMMANDS}");
     let raft = Raft::start_with(config, Locks::default()).await?;
+
     let (sender, mut lines) = tokio::sync::mpsc::channel(1);
-    let input = || std::io::stdin().lines().map_while(Result::ok);
-    std::thread::spawn(move || input().all(|line| sender.blocking_send(line).is_ok()));
+    std::thread::spawn(move || {
+        for line in std::io::stdin().lines().map_while(Result::ok) {
+            if sender.blocking_send(line).is_err() {
+                break;
+            }
+        }
+    });
+
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
@@ -164,6 +177,7 @@ async fn main() -> Result<()> {
         let Some(line) = line else {
             return Ok(raft.shutdown().await?);
         };
+
         match run(&raft, &line).await {
             Ok(answer) => println!("{answer}"),
             Err(error) => println!("error: {error}"),
@@ -197,9 +211,12 @@ mod tests {
     }
 
     fn each_lease_has_one_timer(locks: &Locks) -> bool {
-        let leases = locks.leases.iter();
-        let ends = leases.map(|(name, lease)| (lease.end_ms, name.clone()));
-        locks.ends == ends.collect::<BTreeSet<_>>()
+        let ends: BTreeSet<_> = locks
+            .leases
+            .iter()
+            .map(|(name, lease)| (lease.end_ms, name.clone()))
+            .collect();
+        locks.ends == ends
     }
 
     fn check_replication(seeds: u64) {
@@ -247,9 +264,11 @@ mod tests {
         let mut cluster = start_cluster(3).await?;
         let leader = cluster.leader().await?;
         let token = acquire(&cluster.node(leader), 600).await?;
+
         cluster.kill(leader).await?;
         let raft = cluster.node(cluster.leader().await?);
         assert!(acquire(&raft, 600).await.is_err());
+
         run(&raft, &format!("release door {token}")).await?;
         assert!(acquire(&raft, 600).await? > token);
         Ok(())
@@ -267,6 +286,7 @@ mod tests {
             };
             locks.apply(at, ("door".into(), Action::Acquire { seconds: 1 }))
         };
+
         assert_eq!(token(0, 3, 25), Ok(25));
         assert_eq!(token(1, 3, 25), Ok(12_884_901_913));
         // A restore lowers the index, and raises the term.
@@ -278,6 +298,7 @@ mod tests {
         let cluster = start_cluster(1).await?;
         let raft = cluster.node(NodeId(1));
         let token = acquire(&raft, 600).await?;
+
         for line in [
             "renew door 0 9",
             "release door 0",
@@ -286,6 +307,7 @@ mod tests {
         ] {
             assert!(run(&raft, line).await.is_err(), "{line}");
         }
+
         run(&raft, &format!("renew door {token} 900")).await?;
         let shown = run(&raft, "show door").await?;
         let left: u64 = shown.rsplit(' ').nth(1).unwrap().parse()?;
@@ -325,12 +347,14 @@ mod tests {
         let mut cluster = start_cluster(3).await?;
         let start = Instant::now();
         acquire(&cluster.node(NodeId(1)), LEASE_SECONDS).await?;
+
         for id in 1..=3 {
             cluster.kill(NodeId(id)).await?;
         }
         for id in 1..=3 {
             cluster.restart(NodeId(id)).await?;
         }
+
         expect_release(&cluster, start).await
     }
 }

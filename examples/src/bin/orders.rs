@@ -41,11 +41,10 @@ fn main() -> ExitCode {
         .migrate(async move |raft| {
             let mut migrations = vec![Migration::new("orders", SCHEMA)];
             for file in &flags.migration {
-                migrations.push(Migration::new(
-                    file.to_string_lossy(),
-                    std::fs::read_to_string(file)?,
-                ));
+                let sql = std::fs::read_to_string(file)?;
+                migrations.push(Migration::new(file.to_string_lossy(), sql));
             }
+
             Db::<Orders>::new(raft).migrate(&migrations).await?;
             Ok(())
         })

@@ -54,6 +54,7 @@ impl LogReader for Reader {
         if log.closed {
             return Err(StorageError::Closed);
         }
+
         let stored = log
             .entries
             .range(from..)
@@ -81,11 +82,13 @@ fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
         TryLockError::WouldBlock => OpenError::Locked { dir: dir.into() },
         TryLockError::Error(error) => StorageError::io("lock", dir)(error).into(),
     })?;
+
     let mut files = BTreeMap::new();
     let mut entries = BTreeMap::new();
     let stored = load(dir, &mut files, &mut entries).map_err(StorageError::io("read", dir))?;
     let mut state = StoreState::load(dir, stored.as_deref())?;
     state.start(node)?;
+
     let mut store = FileStore {
         dir: dir.into(),
         lock: Some(lock),
@@ -110,17 +113,16 @@ fn load(
             files.insert(number, LogIndex::ZERO);
         }
     }
+
     let mut last_state = None;
     for (number, highest) in files {
         let bytes = fs::read(dir.join(number.to_string()))?;
         let (state, added): Content = rmp_serde::from_slice(&bytes).map_err(io::Error::other)?;
         for (term, index, kind, data) in added {
             let kind = EntryKind::from_number(kind).ok_or(io::ErrorKind::InvalidData)?;
-            *highest = LogIndex(index);
-            entries.insert(
-                *highest,
-                Entry::new(Term(term), *highest, kind, data.into()),
-            );
+            let index = LogIndex(index);
+            entries.insert(index, Entry::new(Term(term), index, kind, data.into()));
+            *highest = index;
         }
         last_state = Some(state);
     }
@@ -135,16 +137,20 @@ impl FileStore {
         check: impl FnOnce(&mut StoreState) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         self.settle()?;
+
         let mut state = self.reader.log().state.clone();
         let result = check(&mut state).and_then(|()| self.commit(state, batch));
-        result.inspect_err(|error| self.failed = Some(error.clone()))
+        if let Err(error) = &result {
+            self.failed = Some(error.clone());
+        }
+        result
     }
 
     fn commit(&mut self, state: StoreState, batch: &Batch) -> Result<(), StorageError> {
         self.snapshots.before_write(batch)?;
         let number = self.files.last_key_value().map_or(1, |(last, _)| last + 1);
-        let written = self.write_file(number, &state, batch);
-        written.map_err(StorageError::io("write to", &self.dir))?;
+        self.write_file(number, &state, batch)
+            .map_err(StorageError::io("write to", &self.dir))?;
         self.snapshots.after_write(&state)?;
 
         let first = *state.indexes().start();
@@ -152,13 +158,18 @@ impl FileStore {
         log.state = state;
         log.entries
             .extend(batch.entries().map(|entry| (entry.id.index, entry.clone())));
+
         if batch.snapshot().is_some() {
             log.entries = log.entries.split_off(&first);
             // A file that cannot be deleted does no harm, and stays in the list for the next attempt.
-            let delete = |number: &u64| fs::remove_file(self.dir.join(number.to_string())).is_ok();
-            self.files
-                .retain(|number, highest| *highest >= first || !delete(number));
+            self.files.retain(|number, highest| {
+                if *highest >= first {
+                    return true;
+                }
+                fs::remove_file(self.dir.join(number.to_string())).is_err()
+            });
         }
+
         let highest = batch.entries().last().map(|entry| entry.id.index);
         self.files.insert(number, highest.unwrap_or_default());
         Ok(())
@@ -168,10 +179,12 @@ impl FileStore {
     fn write_file(&self, number: u64, state: &StoreState, batch: &Batch) -> io::Result<()> {
         let fields = |e: &Entry| (e.id.term.0, e.id.index.0, e.kind as u8, e.data.to_vec());
         let content: Content = (state.encode(), batch.entries().map(fields).collect());
+
         let temporary = self.dir.join("temporary");
         let mut file = File::create(&temporary)?;
         file.write_all(&rmp_serde::to_vec(&content).map_err(io::Error::other)?)?;
         file.sync_all()?;
+
         fs::rename(temporary, self.dir.join(number.to_string()))?;
         raft_actor::store::sync_folder(&self.dir)
     }
@@ -190,7 +203,10 @@ impl LogStore for FileStore {
     }
 
     fn settle(&mut self) -> Result<(), StorageError> {
-        self.failed.clone().map_or(Ok(()), Err)
+        match &self.failed {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
@@ -205,9 +221,11 @@ impl LogStore for FileStore {
         self.reader.log().closed = true;
         self.snapshots.close();
         self.lock = None;
-        self.failed
-            .replace(StorageError::Closed)
-            .map_or(Ok(()), Err)
+
+        match self.failed.replace(StorageError::Closed) {
+            Some(earlier) => Err(earlier),
+            None => Ok(()),
+        }
     }
 }
 
@@ -225,6 +243,7 @@ fn main() -> anyhow::Result<()> {
     let config = Config::new(NodeId(1))
         .peers([(NodeId(1), "memory/store:1")])
         .custom_store(move |node| open(&dir, node));
+
     for start in 1..=3 {
         let raft = block_on(Raft::start(config.clone()))?;
         let committed = block_on(raft.propose("hello"))?;

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use clap::Parser;
 use raft_actor::testing::TestCluster;
 use raft_actor::{NodeId, Position, Raft, Update, Updates};
@@ -38,15 +38,19 @@ impl Worker {
     async fn start(node: &Raft, outbox: &Path) -> Result<Self> {
         let updates = node.updates(Position::Cursor("mailer".into())).await?;
         println!("the worker starts at entry {}", updates.subscription().next);
+
         let file = File::options().create(true).append(true).open(outbox)?;
         let last_mailed = match fs::read_to_string(outbox)?.lines().last() {
             Some(mail) => {
                 let mut numbers = mail.split(' ').map_while(|word| word.parse().ok());
-                let key = numbers.next().zip(numbers.next());
-                key.context("a mail lacks its term and index")?
+                match (numbers.next(), numbers.next()) {
+                    (Some(term), Some(index)) => (term, index),
+                    _ => bail!("a mail lacks its term and index"),
+                }
             }
             None => (0, 0),
         };
+
         Ok(Self {
             updates,
             outbox: file,
@@ -65,6 +69,7 @@ impl Worker {
                 }
                 _ => continue,
             };
+
             let term = at.term.0;
             let index = at.index.0;
             let text = String::from_utf8_lossy(&order);
@@ -72,6 +77,7 @@ impl Worker {
                 println!("skipped {text}, which was already mailed");
                 continue;
             }
+
             // A single write, so that a crash of the process cannot leave the index without the mail.
             let mail = format!("{term} {index} {text}\n");
             self.outbox.write_all(mail.as_bytes())?;
@@ -90,6 +96,7 @@ async fn main() -> Result<()> {
     // `TestCluster` provides the settings of three nodes, with temporary data folders.
     let cluster = TestCluster::new(3)?;
     let outbox = folder.path().join("outbox");
+
     let one = Raft::start(cluster.config(NodeId(1))).await?;
     let two = Raft::start(cluster.config(NodeId(2))).await?;
     let three = Raft::start(cluster.config(NodeId(3))).await?;
@@ -119,6 +126,7 @@ async fn main() -> Result<()> {
     for node in [one, two, three] {
         node.shutdown().await?;
     }
+
     let mails = fs::read_to_string(&outbox)?.lines().count();
     println!("{ORDERS} orders, {mails} mails");
     Ok(())

@@ -65,9 +65,11 @@ impl SimpleStateMachine for Room {
 
         self.key_hashes
             .insert(command.name.clone(), command.key_hash);
-        Ok(command
-            .draft
-            .map(|draft| self.add_line(command.name, draft)))
+
+        let Some(draft) = command.draft else {
+            return Ok(None);
+        };
+        Ok(Some(self.add_line(command.name, draft)))
     }
 }
 
