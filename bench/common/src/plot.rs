@@ -56,6 +56,7 @@ pub fn plot_latency_svg(title: &str, points: &[LatencyAtRate]) -> Result<String>
 fn draw_latency(title: &str, points: &[LatencyAtRate], area: SvgArea<'_>) -> Result<(), DrawError> {
     area.fill(&WHITE)?;
     let area = area.titled(title, (FONT, 18).into_font().color(&TEXT_COLOUR))?;
+
     let highest_rate = points.iter().map(|point| point.rate).fold(1.0, f64::max);
     let (low, high) = axis_range(
         points
@@ -67,6 +68,7 @@ fn draw_latency(title: &str, points: &[LatencyAtRate], area: SvgArea<'_>) -> Res
         .x_label_area_size(38)
         .y_label_area_size(70)
         .build_cartesian_2d(0.0..highest_rate * 1.05, (low..high).log_scale())?;
+
     let font = (FONT, 13).into_font().color(&TEXT_COLOUR);
     chart
         .configure_mesh()
@@ -79,6 +81,7 @@ fn draw_latency(title: &str, points: &[LatencyAtRate], area: SvgArea<'_>) -> Res
         .x_label_formatter(&|rate| format_axis_label(*rate))
         .y_label_formatter(&|ms| format_axis_label(*ms))
         .draw()?;
+
     let p99: Vec<_> = points.iter().map(|at| (at.rate, at.p99_ms)).collect();
     let median: Vec<_> = points.iter().map(|at| (at.rate, at.median_ms)).collect();
     for (name, line, colour) in [
@@ -91,6 +94,7 @@ fn draw_latency(title: &str, points: &[LatencyAtRate], area: SvgArea<'_>) -> Res
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], colour.stroke_width(2)));
         chart.draw_series(line.iter().map(|at| Circle::new(*at, 3, colour.filled())))?;
     }
+
     chart
         .configure_series_labels()
         .position(SeriesLabelPosition::UpperLeft)
@@ -132,6 +136,7 @@ fn draw_panel(
             (clients.0..clients.1).log_scale().base(2.0),
             (values.0..values.1).log_scale(),
         )?;
+
     chart
         .configure_mesh()
         .bold_line_style(GRID_COLOUR)
@@ -144,6 +149,7 @@ fn draw_panel(
         .x_label_formatter(&|clients| format_axis_label(*clients))
         .y_label_formatter(&|value| format_axis_label(*value))
         .draw()?;
+
     for (number, line) in series.iter().enumerate() {
         let colour = SERIES_COLOURS[number % SERIES_COLOURS.len()];
         let point = |(clients, cell): (&usize, _)| (*clients as f64, value(cell));
@@ -155,6 +161,7 @@ fn draw_panel(
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], colour.stroke_width(2)));
         chart.draw_series(points.map(|at| Circle::new(at, 3, colour.filled())))?;
     }
+
     if legend {
         chart
             .configure_series_labels()
@@ -202,7 +209,8 @@ mod tests {
         let series = |name, clients: &[usize], commits_per_s| {
             let mut rows = vec![Row::default(); clients.len()];
             for (row, clients) in rows.iter_mut().zip(clients) {
-                (row.clients, row.commits_per_s) = (*clients, commits_per_s);
+                row.clients = *clients;
+                row.commits_per_s = commits_per_s;
                 row.measured.median_us = 400;
             }
             Series::new(name, rows.iter())
@@ -212,6 +220,7 @@ mod tests {
             series("stalled", &[1], 0),
             series("empty", &[], 0),
         ];
+
         let svg = plot_svg("a title", &all).unwrap();
         for text in ["a title", "ours", "stalled", "commits/s", "median latency"] {
             assert!(svg.contains(text), "{text}");

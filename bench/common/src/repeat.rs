@@ -34,20 +34,24 @@ impl RetryPolicy {
                 .map(Row::unrelated_cpu_share)
                 .fold(0.0, f64::max)
         };
+
         let mut best = measure()?;
         for _ in 1..self.max_attempts {
             if best.failure.is_some() || share(&best) <= self.max_unrelated_cpu_share {
                 break;
             }
+
             let percent = share(&best) * 100.0;
             println!("           other processes used {percent:.0} % of the CPU: measuring again");
             let pause = RETRY_PAUSE.min(self.pause_budget);
             self.pause_budget -= pause;
             thread::sleep(pause);
+
             let mut other = measure()?;
             if other.failure.is_some() || share(&other) < share(&best) {
                 mem::swap(&mut best, &mut other);
             }
+
             for dropped in other.rows {
                 let kept = best
                     .rows
@@ -82,13 +86,18 @@ mod tests {
             max_attempts: 4,
             pause_budget: Duration::from_millis(5),
         };
+
         let mut attempts = 0;
         let row = repeater.measure_row(|| {
-            let mut row = Row::default();
-            (row.stolen_cores, row.measured.errors) = (shares[attempts] * cores, 1);
+            let mut row = Row {
+                stolen_cores: shares[attempts] * cores,
+                ..Row::default()
+            };
+            row.measured.errors = 1;
             attempts += 1;
             Ok(row)
         });
+
         assert_eq!(repeater.pause_budget.is_zero(), attempts > 1);
         let row = row.unwrap();
         (attempts, row.unrelated_cpu_share(), row.measured.errors)

@@ -77,14 +77,20 @@ pub fn format_tables(series: &[Series]) -> String {
     let title = "longest pause, ms (checkpoints of the leader)";
     let pause = format_table(title, series, |cell| {
         let mut text = format!("{:.0}", cell.longest_pause_us / 1_000.0);
-        text.extend((cell.checkpoints > 0.0).then(|| format!(" ({})", cell.checkpoints)));
+        if cell.checkpoints > 0.0 {
+            text += &format!(" ({})", cell.checkpoints);
+        }
         text
     });
     let title = "CPU µs per commit, with the clients (without them); errors";
     let cpu = format_table(title, series, |cell| {
         let mut text = format!("{:.1}", cell.cpu_us);
-        text.extend(cell.servers_cpu_us.map(|us| format!(" ({us:.1})")));
-        text.extend((cell.errors > 0).then(|| format!("; {} errors", cell.errors)));
+        if let Some(us) = cell.servers_cpu_us {
+            text += &format!(" ({us:.1})");
+        }
+        if cell.errors > 0 {
+            text += &format!("; {} errors", cell.errors);
+        }
         text
     });
     format!("\n{throughput}\n\n{p99}\n\n{pause}\n\n{cpu}\n")
@@ -129,9 +135,11 @@ mod tests {
         let rows = [(64, 90_000), (64, 110_000), (4_096, 1_234_567)].map(|values| {
             let mut row = Row::default();
             (row.clients, row.commits_per_s) = values;
-            (row.measured.median_us, row.measured.errors) = (1_500, 1);
+            row.measured.median_us = 1_500;
+            row.measured.errors = 1;
             row
         });
+
         let text = format_tables(&[
             Series::new("all", rows.iter()),
             Series::new("first", rows[..1].iter()),

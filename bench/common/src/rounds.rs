@@ -104,9 +104,11 @@ impl Rounds {
                     saved.rows.iter().for_each(|row| println!("{row}"));
                     continue;
                 }
+
                 let mut trial =
                     measure(round, index).with_context(|| format!("measuring {group}"))?;
-                (trial.round, trial.group) = (round, group.clone());
+                trial.round = round;
+                trial.group = group.clone();
                 self.trials.push(trial);
                 self.save()
                     .with_context(|| format!("cannot write {}", self.file.display()))?;
@@ -129,8 +131,9 @@ impl Rounds {
 
     /// Returns the trial of a group in a round, if it was measured.
     pub fn find_trial(&self, round: usize, group: &str) -> Option<&Trial> {
-        let mut trials = self.trials.iter();
-        trials.find(|trial| trial.round == round && trial.group == group)
+        self.trials
+            .iter()
+            .find(|trial| trial.round == round && trial.group == group)
     }
 
     /// Returns the workload results from all rounds, for every group whose name satisfies `matches`.

@@ -218,13 +218,17 @@ impl fmt::Display for Row {
         };
         let payload = self.payload;
         let answered = self.commits_per_s;
+
         write!(
             f,
             "{clients:>10} {payload:>8} {answered:>9} {median:>11.3} {p90:>8.2} {p99:>8.2} {p999:>8.2} {max:>8.2} \
              {:>8.1} {:>9.2} {:>8.2} {:>8}",
             self.cpu_us_per_commit, self.foreign_cores, self.stolen_cores, m.errors
         )?;
-        if let (false, Some(rate)) = (m.held, self.rate) {
+
+        if !m.held
+            && let Some(rate) = self.rate
+        {
             write!(
                 f,
                 "\n           the rate was not sustained: {answered} of {rate} per second were answered"

@@ -71,12 +71,14 @@ impl UsageSample {
                 / commits,
             ..ProcessCost::default()
         };
+
         let processes: Vec<_> = self
             .processes
             .iter()
             .zip(&end.processes)
             .map(cost)
             .collect();
+
         let cpu_us_per_commit: f64 = processes.iter().map(|cost| cost.cpu_us_per_commit).sum();
         let own_us = cpu_us_per_commit * commits + growth(self.sampler_cpu_us, end.sampler_cpu_us);
         let elapsed_us = (end.taken_at - self.taken_at).as_secs_f64() * 1e6;

@@ -99,6 +99,7 @@ impl Database {
             db.prepare_cached(SQL_GET)?
                 .query_row([key], |row| row.get::<_, String>(0))
         };
+
         let mut responses = Responses::new()?;
         let written = WrittenValues::default();
         let mut start = Instant::now();
@@ -110,11 +111,13 @@ impl Database {
             } else {
                 get(&key)?;
             }
+
             let now = Instant::now();
             responses.record(Ok(1), now - start, window.contains(now));
             responses.record_arrival(now, window);
             start = now;
         }
+
         written
             .keys()
             .iter()
@@ -133,6 +136,7 @@ pub(crate) fn measure(setup: &Setup, workload: Workload, data: &Path) -> Result<
         PAYLOAD_BYTES
     };
     let puts = &Puts::new(keys, payload, workload.compressible);
+
     let fill = |node: usize| {
         let database = Database::create(setup.state, &folder.path().join(node.to_string()))?;
         for first in (0..keys).step_by(BATCH_SIZE as usize) {
@@ -140,21 +144,26 @@ pub(crate) fn measure(setup: &Setup, workload: Workload, data: &Path) -> Result<
         }
         Ok(database)
     };
+
     thread::scope(|scope| {
         let filling = (0..setup.nodes).map(|node| scope.spawn(move || fill(node)));
         let databases = join_all(filling.collect())?.into_iter();
+
         let window = MeasurementWindow::after_warm_up(workload);
-        let writers = databases.map(|db| {
-            scope.spawn(move || match setup.db {
-                Some(_) => db.call_until_end(puts, window, workload.operation),
-                None => db.write_until_end(puts, window),
+        let writers = databases
+            .map(|db| {
+                scope.spawn(move || match setup.db {
+                    Some(_) => db.call_until_end(puts, window, workload.operation),
+                    None => db.write_until_end(puts, window),
+                })
             })
-        });
-        let writers = writers.collect();
+            .collect();
+
         let [start, end] = [window.start, window.end].map(|boundary| {
             thread::sleep(boundary.saturating_duration_since(Instant::now()));
             UsageSample::take(&[std::process::id()])
         });
+
         let mut all = Responses::new()?;
         for responses in join_all(writers)? {
             all.merge(&responses)?;

@@ -35,6 +35,7 @@ impl Child {
         let process = Process::logging_to(&log, name, command)?;
         let stdin = process.stdin()?;
         let output = process.stdout()?;
+
         let (sender, responses) = mpsc::channel();
         thread::spawn(move || {
             // A line that is not a response is treated as the end of the output.
@@ -45,6 +46,7 @@ impl Child {
                 }
             }
         });
+
         Ok(Self {
             name: name.to_owned(),
             arguments: arguments.to_vec(),

@@ -204,8 +204,11 @@ impl Cluster {
         let mut files = getrlimit(Resource::Nofile);
         files.current = files.maximum;
         let _ = setrlimit(Resource::Nofile, files);
-        let ports = free_ports(2 * (self.setup.nodes + 1))?.into_iter();
-        let addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+
+        let addresses: Vec<_> = free_ports(2 * (self.setup.nodes + 1))?
+            .into_iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect();
         // If the setup adds a round-trip time, a proxy listens at each node's public address, and forwards to the
         // node's address in `behind`.
         let (addresses, behind) = addresses.split_at(self.setup.nodes + 1);
@@ -218,19 +221,25 @@ impl Cluster {
                 ]
             })
         };
+
         let learner = &addresses[0];
         let voters = &addresses[1..];
         let peers: Vec<_> = (1..)
             .zip(voters)
             .map(|(id, at)| format!("{id}={at}"))
             .collect();
-        let authority = self.setup.tls.then(|| Authority::new(self.folder.path()));
-        let authority = authority.transpose().context("certificates")?;
+        let authority = if self.setup.tls {
+            Some(Authority::new(self.folder.path()).context("certificates")?)
+        } else {
+            None
+        };
+
         for id in 1..=voters.len() {
             let mut arguments = vec![format!("--id={id}"), format!("--peers={}", peers.join(","))];
             arguments.extend(proxy(id));
             self.start_node(&format!("node-{id}"), arguments, authority.as_ref())?;
         }
+
         if self.setup.outside {
             self.wait_for_leader()?;
             let mut arguments = vec![
@@ -238,10 +247,13 @@ impl Cluster {
                 format!("--join={}", voters.join(",")),
                 "--learner=on".to_owned(),
             ];
-            arguments.extend(self.setup.tls.then(|| "--own-tls-name=outside".to_owned()));
+            if self.setup.tls {
+                arguments.push("--own-tls-name=outside".to_owned());
+            }
             arguments.extend(proxy(0));
             self.start_node("outside", arguments, authority.as_ref())?;
         }
+
         if self.setup.http.is_some() {
             let arguments = ["http-clients".to_owned()];
             self.children
@@ -271,9 +283,15 @@ impl Cluster {
             arguments.push(format!("--slow-folder={}", folder.join(name).display()));
             arguments.push(format!("--slow-store={}", setup.store));
         }
-        arguments.extend(setup.http.map(|_| "--http".to_owned()));
-        arguments.extend(setup.here.then(|| "--here".to_owned()));
-        arguments.extend((setup.sync_inline == Some(true)).then(|| "--sync-inline=on".to_owned()));
+        if setup.http.is_some() {
+            arguments.push("--http".to_owned());
+        }
+        if setup.here {
+            arguments.push("--here".to_owned());
+        }
+        if setup.sync_inline == Some(true) {
+            arguments.push("--sync-inline=on".to_owned());
+        }
         if let Some(authority) = authority {
             arguments.extend(authority.issue(name)?);
         }
@@ -316,6 +334,7 @@ impl Cluster {
                 None => (child, Request::Measure { node, load, data }),
             },
         };
+
         self.children[child].send(request)?;
         let (start, counts_at_start) = self.sample_at_window_boundary(child, timeout)?;
         let (end, counts_at_end) = self.sample_at_window_boundary(child, timeout)?;
@@ -325,6 +344,7 @@ impl Cluster {
         if workload.operation == Operation::Propose {
             self.committed_count += measured.commits_in_all;
         }
+
         let commits = measured.commits.max(1) as f64;
         let mut row = start.build_row(&end, at, workload, measured);
         for (index, cost) in row.processes.iter_mut().enumerate() {
@@ -353,7 +373,10 @@ impl Cluster {
             Response::WindowBoundary => {}
             other => bail!("expected the start or end of the measurement window, got {other:?}"),
         }
-        let usage = UsageSample::take(&Vec::from_iter(self.children.iter().map(Child::pid)))?;
+
+        let pids: Vec<_> = self.children.iter().map(Child::pid).collect();
+        let usage = UsageSample::take(&pids)?;
+
         let mut counts = Vec::new();
         for (index, child) in self.children.iter_mut().enumerate() {
             // The child process that runs the clients cannot handle requests now, so it sends its write counts without
@@ -375,6 +398,7 @@ impl Cluster {
         if let Dataset::Accounts(accounts) = self.setup.dataset() {
             return self.fill(Request::FillBank { accounts }, accounts);
         }
+
         let workload = Workload::proposals(32, 16 << 10, 250);
         let workload = Workload {
             warm_up_ms: 0,
@@ -388,6 +412,7 @@ impl Cluster {
         while self.committed_count < WARM_UP_BYTES / workload.payload as u64 {
             self.measure_on(ClientLocation::Leader, workload, few_keys)?;
         }
+
         if let Some(keys) = self.setup.keys {
             self.fill(Request::Fill { keys }, keys)?;
             self.committed_count += keys;

@@ -53,12 +53,13 @@ pub(crate) fn run() -> Result<()> {
         for has_cursor in [false, true].repeat(ROUNDS) {
             rates[usize::from(has_cursor)].push(system.block_on(measure(in_flight, has_cursor))?);
         }
+
         let [without, with] = rates;
-        let ratios = Vec::from_iter(
-            with.iter()
-                .zip(&without)
-                .map(|(with, without)| with / without),
-        );
+        let ratios: Vec<_> = with
+            .iter()
+            .zip(&without)
+            .map(|(with, without)| with / without)
+            .collect();
         let rate = summarize(without, 0);
         let ratio = summarize(ratios, 2);
         println!(
@@ -80,12 +81,17 @@ async fn measure(in_flight: usize, has_cursor: bool) -> Result<f64> {
     let addresses = free_ports(3)?
         .into_iter()
         .map(|port| format!("127.0.0.1:{port}"));
-    let peers = Vec::from_iter((1..).map(NodeId).zip(addresses));
-    let cluster = TestCluster::new(3)?.configure(move |config| config.peers(peers.clone()));
-    let cluster = cluster.start().await?;
+    let peers: Vec<_> = (1..).map(NodeId).zip(addresses).collect();
+    let cluster = TestCluster::new(3)?
+        .configure(move |config| config.peers(peers.clone()))
+        .start()
+        .await?;
     let raft = cluster.node(cluster.leader().await?).addr().clone();
+
     let commands = CommandGenerator::new(COMMAND_BYTES, false);
-    let first = Vec::from_iter((0..in_flight).map(|_| Propose::new(commands.next())));
+    let first: Vec<_> = (0..in_flight)
+        .map(|_| Propose::new(commands.next()))
+        .collect();
     let (sender, rate) = oneshot::channel();
     let client = Client {
         raft: raft.clone(),
@@ -94,15 +100,18 @@ async fn measure(in_flight: usize, has_cursor: bool) -> Result<f64> {
         began: None,
         rate: Some(sender),
     };
+
     let to = client.start().recipient::<Delivered>();
-    let subscribe = match has_cursor {
-        true => Subscribe::from_cursor("client", to),
-        false => Subscribe::from_start(to),
+    let subscribe = if has_cursor {
+        Subscribe::from_cursor("client", to)
+    } else {
+        Subscribe::from_start(to)
     };
     raft.send(subscribe).await??;
     first
         .into_iter()
         .for_each(|proposal| raft.do_send(proposal));
+
     let rate = tokio::time::timeout(TIMEOUT, rate).await;
     Ok(rate.context("the commands were not delivered")??)
 }

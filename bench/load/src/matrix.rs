@@ -180,6 +180,7 @@ impl MatrixRunner {
                 window_ms,
                 ..workload
             };
+
             let cluster =
                 clusters.get_or_start(setup.for_workload(&workload), &self.data_folder)?;
             let trial = self.retry_policy.measure_trial(|| {
@@ -188,6 +189,7 @@ impl MatrixRunner {
                 ]))
             })?;
             println!("{}", trial.rows[0]);
+
             if follower_returns && Some(spec) == workloads.last() {
                 let rate = (trial.rows[0].commits_per_s / 2).max(1);
                 let steady = WorkloadSpec::at_rate(ClientLocation::Leader, rate);
@@ -206,6 +208,7 @@ impl MatrixRunner {
                         .zip(values),
                 );
             }
+
             all.rows.extend(trial.rows);
             // In a list of rising rates, the remaining rates would not be sustained either.
             let only_rates = workloads.iter().all(|spec| spec.rate.is_some());
@@ -213,6 +216,7 @@ impl MatrixRunner {
                 break;
             }
         }
+
         all.delivered = clusters.stop()?;
         Ok(all)
     }

@@ -89,6 +89,7 @@ pub(crate) struct ClusterOptions {
 /// Runs a node until the parent stops it.
 pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
     init_logging();
+
     let mut config = options.node.config()?;
     if options.here {
         config = config.current_thread();
@@ -102,6 +103,7 @@ pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
         let kind = options.slow_store;
         config = config.custom_store(move |id| slow_store::open(&folder, id, kind));
     }
+
     System::new().block_on(async {
         let raft = options.state.start(config, &options.join).await?;
         // By default the subscribers have their own thread, as in a typical application.
@@ -115,6 +117,7 @@ pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
             let server = raft_http::serve("127.0.0.1:0", &member.raft, options.state.api()).await?;
             member.http = server.addresses().first().copied();
         }
+
         serve_requests(vec![member], options.here).await
     })
 }
@@ -125,6 +128,7 @@ pub(crate) fn run_cluster(options: &ClusterOptions) -> Result<()> {
     let peers: Vec<_> = (1..).map(NodeId).zip(options.addresses.clone()).collect();
     let subscribers = options.subscribers;
     let apart = options.apart;
+
     System::new().block_on(async move {
         let second_thread = (apart != SecondThreadNodes::None).then(|| Arbiter::new().handle());
         let mut members = Vec::new();
@@ -136,13 +140,15 @@ pub(crate) fn run_cluster(options: &ClusterOptions) -> Result<()> {
                 .retention(RETAINED_ENTRIES);
             let mut thread = Arbiter::current();
             let is_moved = apart == SecondThreadNodes::All || *id != LEADER;
-            if let Some(second_thread) = second_thread.as_ref().filter(|_| is_moved) {
+            if is_moved && let Some(second_thread) = &second_thread {
                 config = config.delivery_arbiter(second_thread.clone());
                 thread = second_thread.clone();
             }
+
             let raft = RaftActor::spawn(config)?;
             members.push(LocalNode::new(raft, subscribers, &thread).await?);
         }
+
         make_first_node_leader(&members).await?;
         serve_requests(members, true).await
     })
@@ -207,7 +213,6 @@ impl LocalNode {
     async fn state(&self) -> Result<NodeState> {
         let status = self.raft.send(GetStatus).await.context(NO_RESPONSE)?;
         let health = self.raft.send(GetHealth).await.context(NO_RESPONSE)?;
-        let delivered = self.delivery_counts.iter();
         Ok(NodeState {
             id: status.id.0,
             running: status.phase == Phase::Running,
@@ -217,7 +222,11 @@ impl LocalNode {
             term: status.term.0,
             applied: status.applied.0,
             log_entries: status.last.index.0.saturating_sub(status.log_start.0),
-            delivered: delivered.map(|count| count.load(Ordering::Relaxed)).min(),
+            delivered: self
+                .delivery_counts
+                .iter()
+                .map(|count| count.load(Ordering::Relaxed))
+                .min(),
             http: self.http,
         })
     }
@@ -229,6 +238,7 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
     let mut comparing = None;
     let raft = |node: usize| Some(members.get(node)?.raft.clone());
     let handle = async || anyhow::Ok(Raft::from_addr(raft(0).context("no such node")?).await?);
+
     while let Some(request) = requests.recv().await {
         let response = match request? {
             Request::States => {
@@ -325,6 +335,7 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
         };
         send_response(&response.unwrap_or_else(|error| Response::Failed(format!("{error:#}"))))?;
     }
+
     // The parent has exited, so no result is needed any more.
     std::process::exit(1);
 }

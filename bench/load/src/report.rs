@@ -43,6 +43,7 @@ impl Report {
         let nodes = setup.nodes;
         let store = setup.store;
         let subscribers = setup.subscribers;
+
         let cluster = if setup.memory {
             let threads = match setup.apart {
                 None => &format!(
@@ -76,6 +77,7 @@ impl Report {
                 "{nodes} voter{plural}{learner}, one process each{threads}{syncs}, {store} with fsync{tls}"
             )
         };
+
         let http = match setup.http {
             None => String::new(),
             Some(HttpClients::BatchSize(size)) => format!("; commands per HTTP request: {size}"),
@@ -93,6 +95,7 @@ impl Report {
         let state = setup.keys.map_or(String::new(), |keys| {
             format!("; state: {} with {keys} keys", setup.state.name())
         });
+
         format!(
             "{cluster}{state}{network}{disk}{http}; subscribers per node: {subscribers}\n{}",
             self.machine
@@ -165,6 +168,7 @@ impl Report {
                 "us",
             );
         }
+
         figures.add_without_limit("fsync_us", self.machine.fsync_us as f64, "us");
         let errors: u64 = self.rows.iter().map(|row| row.measured.errors).sum();
         figures.add_at_most("errors", errors, "count", 0);

@@ -45,14 +45,17 @@ async fn fill(config: Config) -> Result<()> {
     let db = Db::start(config).await?;
     db.execute("CREATE TABLE items (id INTEGER PRIMARY KEY, value)", [])
         .await?;
+
     let write = |_| {
-        let value =
-            String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(VALUE_BYTES));
+        let value: String = std::iter::repeat_with(fastrand::alphanumeric)
+            .take(VALUE_BYTES)
+            .collect();
         db.execute(
             "INSERT OR REPLACE INTO items VALUES (?1, ?2)",
             (fastrand::u16(..10_000), value),
         )
     };
+
     // A tenth more, so that the limit in bytes has cut the log.
     for _ in 0..(LOG_BYTES + LOG_BYTES / 10) / ENTRY_BYTES / WRITES_PER_BATCH {
         try_join_all((0..WRITES_PER_BATCH).map(write)).await?;

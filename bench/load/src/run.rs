@@ -146,6 +146,7 @@ impl Options {
         } else {
             self.http_client.then_some(HttpClients::Library)
         };
+
         Setup {
             store: self.store,
             nodes: self.nodes,
@@ -174,6 +175,7 @@ impl Options {
             Some(_) if self.stale => (Operation::StaleRead, &[0][..]),
             Some(_) => (Operation::Read, &[0][..]),
         };
+
         let mut workloads = Vec::new();
         for &payload in payloads {
             let workload = |clients, rate, default_in_flight| Workload {
@@ -227,6 +229,7 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         !options.bare || options.reads.is_none() || options.db,
         "--reads with --bare needs --db"
     );
+
     let data = &create_data_folder(options.data.as_deref())?;
     let mut report = Report {
         machine: Machine::detect(data)?,
@@ -239,6 +242,7 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
     if !options.json {
         println!("{}\n{}", report.heading(), Row::TABLE_HEADER);
     }
+
     for workload in options.workloads() {
         if options.bare {
             let row = bare::measure(&report.setup, workload, data)?;
@@ -248,15 +252,18 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
             report.rows.push(row);
             continue;
         }
+
         let cluster = clusters.get_or_start(report.setup.for_workload(&workload), data)?;
         let row = cluster.measure(options.reads.unwrap_or(options.at), workload)?;
         if !options.json {
             println!("{row}");
         }
+
         if options.compare {
             is_within_limits &= cluster.measure_comparing(workload, &row)?;
         }
         report.rows.push(row);
+
         if options.returning_follower {
             let catch_up = cluster.measure_catch_up(workload)?;
             if !options.json {
@@ -266,6 +273,7 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         }
     }
     let delivered = clusters.stop()?;
+
     let figures = report.metrics();
     if options.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
@@ -273,11 +281,13 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         print!("{}{}", report.format_process_costs(), figures.text());
     }
     write_measurements("bench-run.txt", figures.text(), &target_folder()?)?;
+
     if let Some(file) = &options.svg {
         let machine = &report.machine;
         let title = format!("raft-actor, {} nodes, {}", options.nodes, machine.date);
         std::fs::create_dir_all(file.parent().unwrap_or(Path::new("")))?;
         std::fs::write(file, plot_svg(&title, &report.series())?)?;
     }
+
     Ok(figures.overall_result() == Outcome::Ok && delivered && is_within_limits)
 }

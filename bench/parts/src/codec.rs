@@ -52,20 +52,22 @@ impl Codec {
     /// A frame could not be encoded or decoded.
     pub fn run_forwarded_proposals(&mut self, batches: usize, size: usize) -> Result<()> {
         for _ in 0..batches {
-            let proposals = self
+            let forwarded = self
                 .entry_generator
                 .generate(self.next_index, size)
-                .into_iter();
-            let forwarded = proposals.map(|entry| Forwarded {
-                request: entry.id.index.0,
-                data: entry.data,
-            });
+                .into_iter()
+                .map(|entry| Forwarded {
+                    request: entry.id.index.0,
+                    data: entry.data,
+                });
             let frame = Frame::Forward(forwarded.collect());
             self.next_index.0 += size as u64;
+
             let encoded = self.encoder.encode(&frame)?;
             let Frame::Forward(proposals) = self.decode(0, &encoded)? else {
                 anyhow::bail!("received an unexpected frame")
             };
+
             let answers = proposals.iter().map(|proposal| Answer {
                 request: proposal.request,
                 outcome: ForwardOutcome::Committed {

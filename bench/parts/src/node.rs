@@ -55,8 +55,10 @@ impl LocalCluster {
     /// A node could not be started, or no leader was elected in time.
     pub fn start(count: usize, subscribers: usize) -> Result<Self> {
         let system = System::new();
-        let ports = free_ports(count)?.into_iter();
-        let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+        let addresses = free_ports(count)?
+            .into_iter()
+            .map(|port| format!("127.0.0.1:{port}"));
+
         let (nodes, leader, delivery_counts) = system.block_on(async {
             let peers: Vec<_> = (1..).map(NodeId).zip(addresses).collect();
             let node = |(id, _): &(NodeId, String)| {
@@ -65,6 +67,7 @@ impl LocalCluster {
             };
             let nodes = peers.iter().map(node).collect::<Result<Vec<_>, _>>()?;
             let leader = wait_for_leader(&nodes).await?;
+
             let mut delivery_counts = Vec::new();
             for node in &nodes {
                 for _ in 0..subscribers {
@@ -73,6 +76,7 @@ impl LocalCluster {
             }
             anyhow::Ok((nodes, leader, delivery_counts))
         })?;
+
         Ok(Self {
             system,
             nodes,

@@ -91,11 +91,12 @@ impl<S: Store> StoreClient<S> {
             let puts = self.puts.clone();
             tasks.spawn(async move {
                 for first in (client * batch_size..keys).step_by(FILLING_CLIENTS * batch_size) {
-                    let batch =
-                        Vec::from_iter((first..keys.min(first + batch_size)).map(|number| {
+                    let batch = (first..keys.min(first + batch_size))
+                        .map(|number| {
                             let (key, value) = puts.with_key(number as u64);
                             (key, value.to_owned())
-                        }));
+                        })
+                        .collect();
                     store.write_batch(batch).await?;
                 }
                 Ok(())

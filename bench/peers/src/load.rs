@@ -49,10 +49,12 @@ pub(crate) trait Client: Send + 'static {
 
 /// Runs the clients during the warm-up and the measurement.
 pub(crate) async fn run_closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Result<Row> {
-    let shards = (0..HISTOGRAM_COUNT).map(|_| Ok(Arc::new(Mutex::new(Responses::new()?))));
-    let shards = shards.collect::<Result<Vec<_>>>()?;
+    let shards = (0..HISTOGRAM_COUNT)
+        .map(|_| Ok(Arc::new(Mutex::new(Responses::new()?))))
+        .collect::<Result<Vec<_>>>()?;
     let mut unfinished = clients.len();
     ensure!(unfinished > 0, "at least one client is required");
+
     let window = MeasurementWindow::after_warm_up(job.load);
     let mut tasks = JoinSet::new();
     for (client, shard) in clients.into_iter().zip(shards.iter().cycle()) {
@@ -92,8 +94,11 @@ async fn run_client(
 ) {
     let mut sent_at = Instant::now();
     loop {
-        let outcome = client.commit().await;
-        let outcome = outcome.map(|()| 1).map_err(|error| format!("{error:#}"));
+        let outcome = client
+            .commit()
+            .await
+            .map(|()| 1)
+            .map_err(|error| format!("{error:#}"));
         let now = Instant::now();
         let failed = outcome.is_err();
         {
@@ -104,6 +109,7 @@ async fn run_client(
         if now >= window.end {
             return;
         }
+
         // The next request follows immediately, so the clock need not be read again.
         sent_at = now;
         if failed {

@@ -153,9 +153,11 @@ pub(crate) fn run_bench(
         // Make `bench` write its metrics files to its own folder, so that they do not mix with those of this
         // comparison.
         .env("FIGURES_DIR", folder);
+
     let process = Process::start("bench", command, folder)?;
     let timeout = plan.timeout(subject.group) * clients.len() as u32;
     let status = process.wait(timeout, interrupted)?;
+
     // `bench` exits with an error if a request failed, but its report is still valid.
     let report: BenchReport = serde_json::from_str(&process.output()).map_err(|error| {
         process.error(&format!("exited with {status} and gave no report: {error}"))

@@ -39,6 +39,7 @@ pub(crate) fn compute_ratios(rounds: &Rounds, plan: &RunPlan) -> Vec<Ratio> {
         {
             continue;
         }
+
         for clients in plan.client_counts(peer) {
             let divide = |value: fn(&Row) -> u64| {
                 let find = |round, subject: Subject| {
@@ -48,6 +49,7 @@ pub(crate) fn compute_ratios(rounds: &Rounds, plan: &RunPlan) -> Vec<Ratio> {
                 };
                 rounds.values_per_round(|round| Some(find(round, ours)? / find(round, peer)?))
             };
+
             let mut of_rounds = divide(|row| row.commits_per_s);
             of_rounds.sort_by(f64::total_cmp);
             let mut targets = comparison.targets.iter();

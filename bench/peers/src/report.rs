@@ -59,11 +59,13 @@ impl Report {
                 continue;
             }
             lines.push(line);
+
             let name = subject.system;
             if systems.iter().all(|system| system.name != name) {
                 systems.extend(describe(name).map(|what| SystemInfo { name, what }));
             }
         }
+
         let foreign = || rounds.rows(|_| true).map(Row::unrelated_cpu_share);
         Self {
             machine,
@@ -94,6 +96,7 @@ impl Report {
                 Some(target) => figures.add_target_only(&name, rate, "ratio", target, true),
                 None => figures.add_without_limit(&name, rate, "ratio"),
             }
+
             if ratio.peer == "etcd" && ratio.pause.is_some() {
                 figures.add_target_only(&format!("{name}_pause"), pause, "ratio", 1.0, false);
             }
@@ -107,11 +110,13 @@ impl Report {
                 );
             }
         }
+
         let missing = self
             .ratios
             .iter()
             .map(|ratio| self.rounds - ratio.of_rounds.len());
         figures.add_at_most("missing_ratios", missing.sum::<usize>(), "count", 0);
+
         let ours = rounds.rows(|group| group.contains(".ours_"));
         let errors: u64 = ours.map(|row| row.measured.errors).sum();
         figures.add_at_most("our_errors", errors, "count", 0);
@@ -138,12 +143,15 @@ impl Report {
 
     /// Returns the plot, or `None` if no key-value store was measured.
     fn render_svg(&self) -> Result<Option<String>> {
-        let series = PLOTTED_SYSTEMS.into_iter().filter_map(|(name, label)| {
-            let mut line = self.lines.iter().find(|line| line.name == name)?.clone();
-            line.name = label.to_owned();
-            Some(line)
-        });
-        let series = Vec::from_iter(series);
+        let series: Vec<_> = PLOTTED_SYSTEMS
+            .into_iter()
+            .filter_map(|(name, label)| {
+                let mut line = self.lines.iter().find(|line| line.name == name)?.clone();
+                line.name = label.to_owned();
+                Some(line)
+            })
+            .collect();
+
         let title = "A key-value store on three nodes, each write synced";
         (!series.is_empty())
             .then(|| plot_svg(title, &series))
@@ -160,6 +168,7 @@ impl Report {
         let secs = self.secs;
         let scale = self.scale;
         let plural = if rounds == 1 { "" } else { "s" };
+
         let mut text = format!(
             "All on one machine and one disk, alternating with raft-actor; {payload} bytes except in TPC-B, closed loop, medians of \
              {rounds} round{plural} of {secs} s.\nThe key-value stores have {keys} keys ({large_keys} in the group \
@@ -173,10 +182,12 @@ impl Report {
                 "Other processes used {median:.0} % of the CPU (median), {max:.0} % at most.\n"
             );
         }
+
         text += &format!("{}Systems:\n", format_tables(&self.lines));
         for system in &self.systems {
             text += &format!("- `{}`: {}\n", system.name, system.what);
         }
+
         text += "\n| ratio of commits/s | clients | median | range of the rounds | target | ratio of pauses |\n\
                  |---|---|---|---|---|---|\n";
         text.extend(self.ratios.iter().map(ratio_line));

@@ -109,6 +109,7 @@ impl RunPlan {
             scale: options.scale.unwrap_or(scale),
             groups: options.only.clone(),
         };
+
         ensure!(
             !plan.client_counts.contains(&0),
             "at least one client is required"
@@ -196,7 +197,7 @@ pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
     }
 
     let subjects = plan.subjects();
-    let names = Vec::from_iter(subjects.iter().map(|subject| subject.name()));
+    let names: Vec<_> = subjects.iter().map(|subject| subject.name()).collect();
     let mut runner = SystemRunner {
         plan: &plan,
         data_folder: folder.join("peers-data"),
@@ -245,13 +246,19 @@ impl SystemRunner<'_> {
         // A killed run may have left the folder behind.
         remove_folder(&self.data_folder)?;
         let data = create_data_folder(Some(&self.data_folder))?;
+
         let mut trial = Trial::new(Vec::new());
         let outcome = match ours::find_mode(subject.system) {
-            Some(mode) => ours::run_bench(self.plan, mode, subject, &data, &self.interrupted)
-                .map(|report| (trial.rows, self.machine) = (report.rows, report.machine)),
+            Some(mode) => {
+                ours::run_bench(self.plan, mode, subject, &data, &self.interrupted).map(|report| {
+                    trial.rows = report.rows;
+                    self.machine = report.machine;
+                })
+            }
             None => self.measure_other_system(subject, &mut trial.rows),
         };
         remove_folder(&data)?;
+
         // An interruption by a signal must not be saved as a failure of the measured system.
         self.interrupted.fail_if_set()?;
         trial.failure = outcome.err().map(|error| format!("{error:#}"));
@@ -268,6 +275,7 @@ impl SystemRunner<'_> {
             keys: self.plan.keys(subject.group),
             ..Job::default()
         };
+
         let mut servers = Vec::new();
         for command in system.server_commands(&job.folder, &job.ports)? {
             let name = format!("{}{}", job.peer, servers.len());
@@ -279,6 +287,7 @@ impl SystemRunner<'_> {
             server.wait_for_port(*port, START_TIMEOUT, &self.interrupted)?;
         }
         job.server_pids = servers.iter().map(Process::pid).collect();
+
         let mut outcome = Ok(());
         for clients in self.plan.client_counts(subject) {
             self.interrupted.fail_if_set()?;
@@ -352,7 +361,7 @@ pub(crate) mod tests {
     #[test]
     fn each_system_of_a_selected_group_is_measured_once() {
         let subjects = plan(&[Group::Reads]).subjects();
-        let names = Vec::from_iter(subjects.into_iter().map(Subject::name));
+        let names: Vec<_> = subjects.into_iter().map(Subject::name).collect();
         assert_eq!(
             names,
             [

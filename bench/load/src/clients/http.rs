@@ -77,8 +77,10 @@ impl HttpClient {
                 stream
             }
         };
+
         self.encode_request()?;
         stream.write_all(&self.buffer).await?;
+
         self.buffer.clear();
         loop {
             let count = stream.read_buf(&mut self.buffer).await?;
@@ -86,7 +88,8 @@ impl HttpClient {
             let checked = check_response(&self.buffer, self.batch_size, self.last_index);
             let response = || String::from_utf8_lossy(&self.buffer).into_owned();
             if let Some(index) = checked.with_context(response)? {
-                (self.stream, self.last_index) = (Some(stream), index);
+                self.stream = Some(stream);
+                self.last_index = index;
                 return Ok(self.batch_size as u64);
             }
         }
@@ -96,6 +99,7 @@ impl HttpClient {
         let command;
         let json = &mut self.request_body;
         json.clear();
+
         let body = match (self.batch_size, &self.commands) {
             (1, Commands::Bytes(bytes)) => {
                 command = bytes.next();
@@ -134,6 +138,7 @@ impl HttpClient {
                 json.as_bytes()
             }
         };
+
         self.buffer.clear();
         write!(self.buffer, "{}{}\r\n\r\n", self.request_start, body.len())?;
         self.buffer.extend_from_slice(body);

@@ -24,6 +24,7 @@ pub(crate) fn run_with_library(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     runtime.block_on(async {
         let shared = Client::new([server])?;
         let responses = Arc::new(Mutex::new(Responses::new()?));
@@ -42,6 +43,7 @@ pub(crate) fn run_with_library(
             ));
         }
         tasks.join_all().await;
+
         let mut all = Responses::new()?;
         all.merge(&responses.lock().unwrap_or_else(PoisonError::into_inner))?;
         Ok(all)

@@ -37,13 +37,16 @@ where
     // other half.
     let (sent, pending) = mpsc::channel(in_flight.div_ceil(2));
     let max_outstanding = (in_flight / 2).max(1);
-    let pacer = thread::Builder::new().name("pacer".into());
-    let pacer = pacer.spawn(move || send_on_schedule(&send, rate, window, &sent))?;
+    let pacer = thread::Builder::new()
+        .name("pacer".into())
+        .spawn(move || send_on_schedule(&send, rate, window, &sent))?;
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .context("cannot start a runtime")?;
     let mut responses = Responses::new()?;
     runtime.block_on(record_all(pending, max_outstanding, window, &mut responses));
+
     let unsent = pacer.join().map_err(|_| anyhow!("the pacer panicked"))?;
     for due in unsent {
         if window.contains(due) {

@@ -69,6 +69,7 @@ fn run_on_keys(
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .build()?;
+
     let slow = db.clone();
     let slow = runtime.spawn(async move {
         while has_slow_commands && std::time::Instant::now() < window.end {
@@ -76,6 +77,7 @@ fn run_on_keys(
         }
         anyhow::Ok(())
     });
+
     let written = Arc::new(WrittenValues::default());
     let responses = run_closed_loops(workload.concurrency(), window, |_| {
         let written = Arc::clone(&written);
@@ -95,6 +97,7 @@ fn run_on_keys(
             result.map(|()| 1).map_err(|error| error.to_string())
         }
     })?;
+
     runtime.block_on(async {
         slow.await?.context("a slow command has failed")?;
         for key in written.keys() {

@@ -27,7 +27,9 @@ pub(crate) async fn compare_during(raft: Addr<RaftActor>, workload: Workload) ->
             found.verdict == Verdict::Equal && found.covers_state,
             "the states are not known to be equal: {found:?}"
         );
-        seconds.extend((Instant::now() < end).then(|| began.elapsed().as_secs_f64()));
+        if Instant::now() < end {
+            seconds.push(began.elapsed().as_secs_f64());
+        }
     }
     ensure!(
         !seconds.is_empty(),
@@ -48,11 +50,13 @@ impl Cluster {
         if let Ok(bytes) = folder_size(&state) {
             println!("           the database has {} MiB", bytes >> 20);
         }
+
         for child in &self.children {
             // This resets the peak of the resident memory to the current value.
             fs::write(format!("/proc/{}/clear_refs", child.pid()), "5")?;
         }
         let memory_before = self.peak_memory_kib()?;
+
         self.children[0].call(Request::StartComparing { load: workload }, TIMEOUT)?;
         let row = self.measure(ClientLocation::Leader, workload)?;
         println!("{row}");
@@ -61,6 +65,7 @@ impl Cluster {
         else {
             bail!("no result of the comparisons was received")
         };
+
         let peaks = self.peak_memory_kib()?.into_iter().zip(memory_before);
         let growth_mib = peaks
             .map(|(peak, before)| peak.saturating_sub(before) / 1024)

@@ -107,6 +107,7 @@ impl Cluster {
         let data = self.setup.dataset();
         let stopped_at = states[follower][0].applied;
         self.children[follower].kill()?;
+
         let deadline = Instant::now() + TIMEOUT;
         // The leadership can move, so it is not enough that the leader compacts its log.
         for voter in (0..self.setup.nodes).filter(|voter| *voter != follower) {
@@ -118,6 +119,7 @@ impl Cluster {
                         data,
                     )?;
                 }
+
                 self.children[voter].call(Request::Snapshot, TIMEOUT)?;
                 let state = self.children[voter].node_states()?[0];
                 if state.applied.saturating_sub(state.log_entries) > stopped_at {
@@ -130,6 +132,7 @@ impl Cluster {
                 );
             }
         }
+
         let [leader, follower] = self.children.get_disjoint_mut([leader, follower])?;
         let applied = AtomicU64::new(leader.node_states()?[0].applied);
         let done = AtomicBool::new(false);
@@ -141,6 +144,7 @@ impl Cluster {
                 }
                 anyhow::Ok(())
             });
+
             let catch_up = wait_for_catch_up(follower, &applied);
             done.store(true, Relaxed);
             load.join().map_err(|_| anyhow!("the clients panicked"))??;

@@ -173,6 +173,7 @@ pub(super) fn all_groups(stores: &[StoreKind], large_keys: u64) -> Vec<Benchmark
                 }),
         );
     };
+
     for &store in stores {
         add(store, true, on_request(store));
         add(
@@ -184,6 +185,7 @@ pub(super) fn all_groups(stores: &[StoreKind], large_keys: u64) -> Vec<Benchmark
     if let Some(&store) = stores.last() {
         add(store, false, with_state(store, large_keys));
     }
+
     let memory = Setup {
         memory: true,
         here: true,
@@ -222,6 +224,7 @@ fn with_state(store: StoreKind, large_keys: u64) -> Vec<(String, Experiment)> {
         subscribers: 0,
         ..Setup::three_voters(store)
     };
+
     let mut all = Vec::new();
     for state in STATES {
         let clients: &[_] = if state == State::PersistentMap {
@@ -233,6 +236,7 @@ fn with_state(store: StoreKind, large_keys: u64) -> Vec<(String, Experiment)> {
             small_group(state),
             Experiment::Workloads(setup(state, SMALL_KEYS), at_leader(clients)),
         ));
+
         // A database takes a full snapshot only for a follower.
         let snapshot = matches!(state, State::Map | State::PersistentMap);
         let large = Setup {
@@ -245,12 +249,14 @@ fn with_state(store: StoreKind, large_keys: u64) -> Vec<(String, Experiment)> {
         };
         all.push((large_group(state), experiment));
     }
+
     let map = || setup(State::Map, SMALL_KEYS);
     let mut add = |name: &str, setup, workloads| {
         all.push((name.to_owned(), Experiment::Workloads(setup, workloads)))
     };
     let offered = OFFERED_RATES.map(|rate| WorkloadSpec::at_rate(ClientLocation::Leader, rate));
     add(OFFERED_LOAD_GROUP, map(), offered.to_vec());
+
     let delayed = [ClientLocation::Leader, ClientLocation::Follower].map(|at| {
         let [low, high] = ROUND_TRIP_RATES.map(|rate| WorkloadSpec::at_rate(at, rate));
         [WorkloadSpec::propose(at, 1), low, high]
@@ -263,6 +269,7 @@ fn with_state(store: StoreKind, large_keys: u64) -> Vec<(String, Experiment)> {
         },
         delayed.concat(),
     );
+
     for (name, disk) in [
         (SLOW_LEADER_GROUP, SlowDisk::Leader),
         (SLOW_FOLLOWER_GROUP, SlowDisk::Follower),

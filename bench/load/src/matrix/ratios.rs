@@ -108,6 +108,7 @@ impl MetricsBuilder<'_> {
         );
         let reads = self.ratio(reads, (THREE_NODES_GROUP, AT_LEADER(64)), GET_THROUGHPUT);
         self.add("reads_over_writes_64", reads, "ratio");
+
         for (name, group, at) in [
             (
                 "follower_over_leader_1024",
@@ -141,10 +142,12 @@ impl MetricsBuilder<'_> {
             let busy = AT_LEADER(1024);
             let small = small_group(state);
             let large = large_group(state);
+
             let ratio = self.ratio((&small, busy), (THREE_NODES_GROUP, busy), GET_THROUGHPUT);
             self.add(&format!("small_{name}_over_plain_log"), ratio, "ratio");
             let ratio = self.ratio((&large, busy), (&small, busy), GET_THROUGHPUT);
             self.add(&format!("large_{name}_over_small"), ratio, "ratio");
+
             for (size, group) in [("small", &small), ("large", &large)] {
                 let mut add = |figure, unit, value: fn(&Row) -> f64| {
                     self.add(
@@ -177,12 +180,14 @@ impl MetricsBuilder<'_> {
                 unit,
             );
         }
+
         let slow = self.ratio(
             (SLOW_LEADER_GROUP, AT_LEADER(64)),
             (SLOW_FOLLOWER_GROUP, AT_LEADER(64)),
             GET_MEDIAN_MS,
         );
         self.add("slow_leader_over_slow_follower_median", slow, "ratio");
+
         let locations = [ClientLocation::Leader, ClientLocation::Follower];
         for (at, rate) in locations
             .into_iter()
@@ -202,6 +207,7 @@ impl MetricsBuilder<'_> {
                 );
             }
         }
+
         for rate in OFFERED_RATES {
             let row = (
                 OFFERED_LOAD_GROUP,
@@ -227,8 +233,13 @@ impl MetricsBuilder<'_> {
         let foreign = median(rows().map(|row| row.foreign_cores));
         let stolen = median(rows().map(|row| row.stolen_cores));
         let errors: u64 = rows().map(|row| row.measured.errors).sum();
-        let undelivered = self.rounds.trials.iter().filter(|trial| !trial.delivered);
-        let undelivered = undelivered.count();
+        let undelivered = self
+            .rounds
+            .trials
+            .iter()
+            .filter(|trial| !trial.delivered)
+            .count();
+
         self.add("foreign_cores", foreign, "cores");
         self.add("stolen_cores", stolen, "cores");
         self.metrics
@@ -270,8 +281,10 @@ impl MetricsBuilder<'_> {
     }
 
     fn row(&self, round: usize, group: &str, spec: WorkloadSpec) -> Option<&Row> {
-        let mut rows = self.find_trial(round, group)?.rows.iter();
-        rows.find(|row| spec.matches_ignoring_clients(row) && row.clients == spec.client_count)
+        self.find_trial(round, group)?
+            .rows
+            .iter()
+            .find(|row| spec.matches_ignoring_clients(row) && row.clients == spec.client_count)
     }
 
     fn name_with_store(&self, figure: &str) -> String {
@@ -305,7 +318,8 @@ mod tests {
             cpu_us_per_commit: 8.5,
             ..Row::default()
         };
-        (row.measured.median_us, row.measured.p99_us) = (400, 800);
+        row.measured.median_us = 400;
+        row.measured.p99_us = 800;
         row
     }
 
@@ -358,6 +372,7 @@ mod tests {
             let rows = group.workloads().iter().map(|spec| row(*spec, rate));
             rounds.insert_trial(0, &group.name, rows.collect());
         }
+
         let figures = compute_metrics(&rounds, &STORES);
         for (name, value) in [
             ("segments.small_map_over_plain_log", "1 ratio"),
@@ -377,6 +392,7 @@ mod tests {
         ] {
             assert_eq!(find_line(&figures, name).as_deref(), Some(value), "{name}");
         }
+
         let stores = find_line(&figures, "segments_over_rocksdb_16_kib_64").unwrap();
         assert_eq!(stores, "1.500 ratio");
     }

@@ -52,8 +52,11 @@ impl System for Etcd {
 
     fn server_commands(&self, folder: &Path, ports: &[u16]) -> Result<Vec<Command>> {
         let url = |index: usize| format!("http://127.0.0.1:{}", ports[index]);
-        let members = (0..NODES).map(|node| format!("n{node}={}", url(NODES + node)));
-        let cluster = Vec::from_iter(members).join(",");
+        let members: Vec<_> = (0..NODES)
+            .map(|node| format!("n{node}={}", url(NODES + node)))
+            .collect();
+        let cluster = members.join(",");
+
         let server = |node| {
             let client = url(node);
             let peer = url(NODES + node);
@@ -111,10 +114,11 @@ impl Store for KvClient {
     }
 
     async fn write_batch(&mut self, puts: Vec<Put>) -> Result<()> {
-        let puts = puts
+        let puts: Vec<_> = puts
             .into_iter()
-            .map(|(key, value)| TxnOp::put(key, value, None));
-        let transaction = Txn::new().and_then(Vec::from_iter(puts));
+            .map(|(key, value)| TxnOp::put(key, value, None))
+            .collect();
+        let transaction = Txn::new().and_then(puts);
         self.txn(transaction).await?;
         Ok(())
     }
@@ -166,8 +170,10 @@ impl MergingClient {
 async fn send_transaction(mut client: KvClient, calls: Vec<Call>) {
     // etcd refuses a transaction that sets a key twice. Sending only the last value has the effect of both calls.
     let (puts, callers): (BTreeMap<_, _>, Vec<_>) = calls.into_iter().unzip();
-    let outcome = client.write_batch(Vec::from_iter(puts)).await;
-    let outcome = outcome.map_err(|error| format!("{error:#}"));
+    let outcome = client
+        .write_batch(puts.into_iter().collect())
+        .await
+        .map_err(|error| format!("{error:#}"));
     for caller in callers {
         let _ = caller.send(outcome.clone());
     }

@@ -138,7 +138,7 @@ impl Store for Client {
     }
 
     async fn write_batch(&mut self, puts: Vec<Put>) -> Result<()> {
-        let statements = Vec::from_iter(puts.into_iter().map(|put| (SQL_PUT, params(put))));
+        let statements: Vec<_> = puts.into_iter().map(|put| (SQL_PUT, params(put))).collect();
         for result in self.txn(statements).await? {
             result?;
         }

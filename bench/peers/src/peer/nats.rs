@@ -144,13 +144,19 @@ async fn find_leader_port(kind: Nats, ports: &[u16]) -> Result<u16> {
             bucket.stream
         }
     };
-    let cluster = stream.info().await?.cluster.clone();
-    let cluster = cluster.context("the stream is not clustered")?;
+
+    let cluster = stream
+        .info()
+        .await?
+        .cluster
+        .clone()
+        .context("the stream is not clustered")?;
     if cluster.replicas.len() != NODE_COUNT - 1
         || cluster.replicas.iter().any(|replica| !replica.current)
     {
         bail!("not all replicas are ready: {:?}", cluster.replicas);
     }
+
     let leader = cluster.leader.context("the stream has no leader")?;
     let place = (0..ports.len()).find(|node| server_name(*node) == leader);
     place

@@ -93,6 +93,7 @@ impl System for Postgres {
             }
             command
         };
+
         run(as_owner(
             "initdb",
             &["--username=postgres", "--no-locale", "0"],
@@ -108,6 +109,7 @@ impl System for Postgres {
             run(as_owner("cp", &["-a", "0", standby]))?;
             run(as_owner("touch", &[&format!("{standby}/standby.signal")]))?;
         }
+
         let server = |(number, port): (usize, &u16)| {
             let mut server = as_owner(
                 "postgres",
@@ -148,11 +150,13 @@ fn measure(job: &Job) -> Result<Row> {
         wait_for_standbys(primary)?;
         run(command("sync"))?;
     }
+
     let mut payments = query(primary, "SELECT count(*) FROM pgbench_history")?.parse()?;
     let row = run_pgbench(job)?;
     if job.load.operation == Operation::Propose {
         payments += row.measured.commits_in_all;
     }
+
     wait_for_standbys(primary)?;
     for port in &job.ports {
         check_totals(parse_numbers(&query(*port, SQL_TOTALS)?, '|')?, payments)?;
@@ -258,7 +262,10 @@ fn parse_log(log: &str, window: MeasurementWindow, start_time: SystemTime) -> Re
 }
 
 fn parse_numbers<const N: usize>(line: &str, separator: char) -> Result<[i64; N]> {
-    let numbers = Vec::from_iter(line.split(separator).map_while(|it| it.parse().ok()));
+    let numbers: Vec<_> = line
+        .split(separator)
+        .map_while(|field| field.parse().ok())
+        .collect();
     numbers
         .try_into()
         .map_err(|_| anyhow!("expected {N} numbers in {line:?}"))

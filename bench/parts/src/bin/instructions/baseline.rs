@@ -121,6 +121,7 @@ pub(crate) fn compare_with_baseline(
         println!("instructions: baseline recorded with {other}");
         println!("              counted with {toolchain}: using a wider tolerance");
     }
+
     let mut lines = String::new();
     let mut missed = false;
     let mut improved = false;
@@ -134,6 +135,7 @@ pub(crate) fn compare_with_baseline(
         let without_server = costs
             .iter()
             .find(|other| part == NODE_WITH_SERVER && other.component == "node");
+
         for (what, value, of_this_run) in [
             (
                 "instructions",
@@ -162,6 +164,7 @@ pub(crate) fn compare_with_baseline(
                 value < recorded * (1.0 - tolerance) - absolute_tolerance && !other_toolchain;
         }
     }
+
     print!("{lines}");
     if missed {
         println!(
@@ -173,6 +176,7 @@ pub(crate) fn compare_with_baseline(
             "instructions: a count is below the baseline. To update it, run: make instructions KEEP=1"
         );
     }
+
     processes::write_measurements("instructions.txt", &lines, target)?;
     Ok(!missed)
 }

@@ -95,8 +95,8 @@ fn parse_dump(dump: &str) -> Result<(u64, u64)> {
         trigger.contains("boundary"),
         "the dump has an unexpected trigger: {trigger}"
     );
-    let instructions = field("summary: ").context("the dump has no summary")?;
-    let instructions = instructions
+    let instructions = field("summary: ")
+        .context("the dump has no summary")?
         .trim()
         .parse()
         .context("cannot parse the summary")?;

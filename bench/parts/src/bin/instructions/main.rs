@@ -67,12 +67,15 @@ fn main() -> ExitCode {
 /// baseline.
 fn count_instructions(arguments: &Arguments) -> Result<bool> {
     let program = std::env::current_exe().context("cannot find the path of this program")?;
-    let target = program.parent().and_then(Path::parent);
-    let target = target.context("this program is not in a cargo target folder")?;
+    let target = program
+        .parent()
+        .and_then(Path::parent)
+        .context("this program is not in a cargo target folder")?;
     let Some(toolchain) = baseline::describe_toolchain()? else {
         println!("instructions: skipped: valgrind is not installed (scripts/setup bench)");
         return Ok(arguments.quick);
     };
+
     let folder = tempfile::Builder::new()
         .prefix("instructions-")
         .tempdir_in(target)
@@ -91,6 +94,7 @@ fn count_instructions(arguments: &Arguments) -> Result<bool> {
         .status()
         .context("cannot run valgrind")?;
     ensure!(status.success(), "the run under valgrind failed: {status}");
+
     if let Some(dumps) = &arguments.dumps {
         callgrind::copy_dumps(folder.path(), dumps)?;
     }
