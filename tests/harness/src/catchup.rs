@@ -206,16 +206,16 @@ fn measure_transfer(
     port: u16,
 ) -> Result<TransferStats> {
     let bystander = 3 - leader;
-    let (sender_pid, bystander_pid) = (
-        replicas.replica(leader).pid()?,
-        replicas.replica(bystander).pid()?,
-    );
+    let sender_pid = replicas.replica(leader).pid()?;
+    let bystander_pid = replicas.replica(bystander).pid()?;
     memory::reset_peak_memory(sender_pid)?;
     memory::reset_peak_memory(bystander_pid)?;
+
     let before = replicas.replica(leader).status()?;
     drop(load.take_stats());
     let started = Instant::now();
     replicas.start_node(OFFLINE_NODE)?;
+
     // This map holds the bytes sent on each connection. It keeps the last count of a connection that has been closed.
     let mut sent_bytes = BTreeMap::new();
     let mut interruption_count = 0;
@@ -228,6 +228,7 @@ fn measure_transfer(
             reset_connections(port)?;
             report.print_progress(&format!("interrupted after {} MiB", sent_bytes >> 20));
         }
+
         let status = replicas.client(OFFLINE_NODE).status().ok();
         if status.is_some_and(|status| status.is_running && status.applied >= before.commit) {
             break sent_bytes;
@@ -240,6 +241,7 @@ fn measure_transfer(
         );
         thread::sleep(POLL_INTERVAL);
     };
+
     let p99_latency = print_latencies(report, "with the snapshot", load.take_stats(), started);
     let after = replicas.replica(leader).status()?;
     report.print_progress(&format!("{} MiB were sent", sent_bytes >> 20));
@@ -277,7 +279,9 @@ pub(crate) fn bytes_sent_by_connection(port: u16) -> Result<BTreeMap<String, u64
         let sent = line
             .split_whitespace()
             .find_map(|word| word.strip_prefix("bytes_sent:"));
-        if let (Some(own), Some(sent)) = (own, sent) {
+        if let Some(own) = own
+            && let Some(sent) = sent
+        {
             let sent = sent
                 .parse()
                 .with_context(|| format!("ss printed {line:?}"))?;

@@ -36,6 +36,7 @@ fn measure_failovers(report: &mut Report, rounds: u64) -> Result<()> {
     let early = measure_kills(report, "early", &[], rounds)?;
     let rounds = report.full_or_quick(rounds, rounds.min(3));
     let waiting = measure_kills(report, "waiting", &["--no-early-campaign"], rounds)?;
+
     let figures = &mut report.metrics;
     figures.add_at_most(
         "failover_median_ms",
@@ -49,6 +50,7 @@ fn measure_failovers(report: &mut Report, rounds: u64) -> Result<()> {
         "ms",
         4 * ELECTION_TIMEOUT_MS,
     );
+
     // An early election must be clearly faster than waiting for the timeout.
     let least = early.median_ms() + 100;
     figures.add_at_least(
@@ -63,6 +65,7 @@ fn measure_failovers(report: &mut Report, rounds: u64) -> Result<()> {
         "ms",
         MAX_WAITING_FAILOVER_MS,
     );
+
     match Hosts::new(3) {
         Ok(hosts) => measure_partitions(report, &hosts)?,
         Err(why) => report.record_skip(&format!("the host that is cut off: {why:#}")),
@@ -122,8 +125,9 @@ fn time_failovers(
         drop(load.take_stats());
         let started = Instant::now();
         fail(leader)?;
-        let committed = load.first_response_since(Instant::now(), replicas, &others);
-        let committed = committed.with_context(|| format!("round {round}, leader {leader}"))?;
+        let committed = load
+            .first_response_since(Instant::now(), replicas, &others)
+            .with_context(|| format!("round {round}, leader {leader}"))?;
         sorted_times.push(committed - started);
         repair(leader)?;
     }

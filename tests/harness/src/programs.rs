@@ -63,6 +63,7 @@ fn build_workspace() -> Result<()> {
     } else {
         "--workspace --exclude released --exclude bench --exclude parts --no-default-features"
     };
+
     // Build the whole workspace, like `make programs`. A subset would get other features and recompile dependencies.
     let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--bins", "--profile", profile])

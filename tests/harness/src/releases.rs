@@ -17,15 +17,18 @@ pub struct Release {
 impl Release {
     /// All releases, oldest first. Panics if the list is malformed.
     pub fn all() -> impl Iterator<Item = Self> {
-        let lines = include_str!("../../released/releases.txt").lines();
-        let lines = lines.filter(|line| !line.starts_with('#')).enumerate();
-        lines.map(|(position, line)| {
-            Self::parse(position, line).unwrap_or_else(|| panic!("releases.txt: {line:?}"))
-        })
+        include_str!("../../released/releases.txt")
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .enumerate()
+            .map(|(position, line)| {
+                Self::parse(position, line).unwrap_or_else(|| panic!("releases.txt: {line:?}"))
+            })
     }
 
     fn parse(position: usize, line: &'static str) -> Option<Self> {
-        let [name, commit, version, format] = Vec::from_iter(line.split_whitespace())[..] else {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let [name, commit, version, format] = fields[..] else {
             return None;
         };
         commit.starts_with(name).then_some(Self {

@@ -89,10 +89,12 @@ impl Report {
                 let _ = fs::remove_dir_all(old.path());
             }
         }
+
         let dir = folder.join(format!("{own}{}", std::process::id()));
         create_empty_folder(&dir)?;
         let form = if is_quick { "short form, " } else { "" };
         println!("{name}: {form}seed {seed}");
+
         Ok(Self {
             is_quick,
             seed,
@@ -126,8 +128,8 @@ impl Report {
         let title = self.title.clone();
         let dir = self.dir.clone();
         for part in parts {
-            let name = part.to_possible_value().context("a part has a name")?;
-            let name = name.get_name();
+            let value = part.to_possible_value().context("a part has a name")?;
+            let name = value.get_name();
             let started = Instant::now();
             let faults = self.fault_counts.clone();
             let outcome = self.metrics.overall_result();
@@ -142,7 +144,8 @@ impl Report {
                 let _ = fs::remove_dir_all(&self.dir);
             }
         }
-        (self.title, self.dir) = (title, dir);
+        self.title = title;
+        self.dir = dir;
         Ok(())
     }
 
@@ -203,8 +206,9 @@ impl Report {
         evidence: Option<&Path>,
     ) {
         self.add_fault_count(kind, 1);
-        let kept = evidence.and_then(|dir| self.preserve_folder(dir));
-        let kept = kept.unwrap_or_else(|| self.dir());
+        let kept = evidence
+            .and_then(|dir| self.preserve_folder(dir))
+            .unwrap_or_else(|| self.dir());
         let seed = self.seed;
         let kept = kept.display();
         self.print_progress(&format!("FAULT {kind}, seed {seed}: {what}; kept: {kept}"));

@@ -90,6 +90,7 @@ fn a_minority_acknowledges_nothing_and_recovers() {
     }
     let leader = cluster.start_all().unwrap();
     assert_all_deliver(&cluster, "before");
+
     let others: Vec<_> = cluster
         .ids()
         .into_iter()
@@ -101,11 +102,13 @@ fn a_minority_acknowledges_nothing_and_recovers() {
         .wait_for_outcome(node.send("too few to hear it"), TIMEOUT)
         .unwrap();
     assert!(!matches!(outcome, Outcome::Ack(_)), "{outcome:?}");
+
     for id in others {
         cluster.start(id).unwrap();
     }
     cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "after");
+
     let copies = delivered_texts(&node)
         .iter()
         .filter(|text| *text == "too few to hear it")

@@ -12,8 +12,11 @@ use crate::{TIMEOUT, assert_all_deliver, delivered_texts, new_cluster, start_clu
 
 /// Returns unused addresses, in the order in which `start` assigns the ids.
 fn new_addresses(count: usize) -> Vec<String> {
-    let ports = free_ports(count).unwrap().into_iter();
-    let mut addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+    let mut addresses: Vec<_> = free_ports(count)
+        .unwrap()
+        .into_iter()
+        .map(|port| format!("127.0.0.1:{port}"))
+        .collect();
     addresses.sort();
     addresses
 }

@@ -34,6 +34,7 @@ fn an_incompatible_listener_is_logged_and_retried() {
     let (_, address) = spec.peers.split_once(",2=").unwrap();
     let listener = TcpListener::bind(address).unwrap();
     let node = cluster.start(1).unwrap();
+
     let answering = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -42,6 +43,7 @@ fn an_incompatible_listener_is_logged_and_retried() {
         stream
             .write_all(&build_handshake((98, 99), 2, 1).to_frame(WELCOME))
             .unwrap();
+
         // The node first echoes the nonce from the `Welcome` handshake frame, and then sends the frame that refuses the
         // connection.
         let (kind, _) = read_frame(&mut stream).unwrap();
@@ -52,6 +54,7 @@ fn an_incompatible_listener_is_logged_and_retried() {
     });
     node.wait_log(&["98 to 99"], TIMEOUT).unwrap();
     answering.join().unwrap();
+
     // The cluster forms once node 2 runs a compatible protocol version.
     cluster.start(2).unwrap();
     cluster.wait_leader(TIMEOUT).unwrap();

@@ -32,11 +32,13 @@ fn assert_nodes_exit_after(signal: Signal) {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
+
     let mut lines = BufReader::new(harness.stdout.take().unwrap()).lines();
     let first = lines.next().unwrap().unwrap();
     assert!(first.contains("seed"), "{first}");
     let started = || Some(child_pids(harness.id())).filter(|nodes| nodes.len() == 4);
     let nodes = wait_for(TIMEOUT, started).expect("the harness starts three nodes");
+
     kill_process(
         Pid::from_raw(i32::try_from(harness.id()).unwrap()).unwrap(),
         signal,
@@ -46,12 +48,14 @@ fn assert_nodes_exit_after(signal: Signal) {
         harness.kill().unwrap();
         panic!("the harness did not end by {signal:?}");
     }
+
     for node in nodes {
         let stat = format!("/proc/{node}/stat");
         let runs = || fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z "));
         let exited = wait_for(TIMEOUT, || (!runs()).then_some(()));
         assert!(exited.is_some(), "node process {node} outlived the harness");
     }
+
     let folder = cargo_target_dir().unwrap().join("harness");
     // Another harness may have removed the folder already.
     let _ = fs::remove_dir_all(folder.join(format!("kill-{}", harness.id())));

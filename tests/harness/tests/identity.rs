@@ -56,7 +56,8 @@ fn an_unknown_node_is_refused_and_all_nodes_log_why() {
     let (mut cluster, _) = start_cluster("unknown", 3);
     let mut spec = cluster.node_args_mut(1).unwrap().clone();
     let port = free_ports(1).unwrap()[0];
-    (spec.id, spec.sender_name) = (4, "n4".into());
+    spec.id = 4;
+    spec.sender_name = "n4".into();
     spec.peers = format!("{},4=127.0.0.1:{port}", spec.peers);
     spec.data_folder = cluster.folder.join("node4");
     let stranger = start_node(&cluster, &spec, "node4");
@@ -113,10 +114,12 @@ fn assert_replaced(cluster: &Cluster, old: u64, joined: &Node) {
 fn a_wiped_node_is_refused_and_the_others_continue() {
     let (mut cluster, leader) = start_cluster("wiped", 3);
     assert_all_deliver(&cluster, "before");
+
     cluster.kill(&[leader]).unwrap();
     fs::remove_dir_all(cluster.folder.join(format!("node{leader}"))).unwrap();
     let spec = cluster.node_args_mut(leader).unwrap().clone();
     let wiped = start_node(&cluster, &spec, "wiped");
+
     wiped
         .wait_log(
             &[&format!("node {leader} is known by data folder"), "wiped"],
@@ -130,13 +133,16 @@ fn a_wiped_node_is_refused_and_the_others_continue() {
         )
         .unwrap();
     }
+
     cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "two of three");
     assert_never_participated(&wiped);
+
     // The error shows only a prefix of the expected folder id.
     let log = wiped.output.lock().log_text();
     assert!(log.contains("…, but runs on data folder "), "{log}");
     assert!(!log.contains(&"0".repeat(24)), "{log}");
+
     let joined = rejoin(&cluster, &wiped);
     assert_replaced(&cluster, leader, &joined);
 }
@@ -146,6 +152,7 @@ fn a_wiped_majority_cannot_elect_a_leader() {
     // Two nodes with empty folders must not elect a leader that lacks the entries committed on the third node.
     let (mut cluster, _) = start_cluster("two-wiped", 3);
     assert_all_deliver(&cluster, "before");
+
     cluster.kill(&[1, 2, 3]).unwrap();
     for id in [1, 2] {
         fs::remove_dir_all(cluster.folder.join(format!("node{id}"))).unwrap();
@@ -153,6 +160,7 @@ fn a_wiped_majority_cannot_elect_a_leader() {
     for id in cluster.ids() {
         use_default_timeout(cluster.node_args_mut(id).unwrap(), "--election-timeout");
     }
+
     let whole = cluster.start(3).unwrap();
     let wiped: Vec<_> = [1, 2]
         .map(|id| {
@@ -160,6 +168,7 @@ fn a_wiped_majority_cannot_elect_a_leader() {
             start_node(&cluster, &spec, &format!("wiped{id}"))
         })
         .into();
+
     for node in &wiped {
         node.wait_log(&["is known by data folder"], TIMEOUT)
             .unwrap();
@@ -316,11 +325,13 @@ fn a_node_that_lost_acknowledged_entries_exits_and_the_others_continue() {
 
 /// Returns the path of the newest segment or RocksDB write-ahead log in the data folder `data`.
 fn newest_log_file(data: &Path) -> PathBuf {
-    let files = fs::read_dir(data.join("db")).unwrap();
-    let files = files.map(|file| file.unwrap().path());
-    let logs = files.filter(|path| {
-        path.extension()
-            .is_some_and(|extension| extension == "log" || extension == "segment")
-    });
-    logs.max().unwrap()
+    fs::read_dir(data.join("db"))
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "log" || extension == "segment")
+        })
+        .max()
+        .unwrap()
 }

@@ -91,16 +91,21 @@ pub(crate) fn wait_for_members(
 }
 
 pub(crate) fn voter_ids(members: &Members) -> Vec<u64> {
-    let voters = members.members.iter();
-    let voters = voters.filter(|member| member.role.as_deref() == Some("voter"));
-    voters.map(|member| member.id).collect()
+    members
+        .members
+        .iter()
+        .filter(|member| member.role.as_deref() == Some("voter"))
+        .map(|member| member.id)
+        .collect()
 }
 
 /// Waits until node `id` is a learner that has caught up.
 fn wait_for_learner(node: &Node, id: u64) {
     wait_for_members(node, &format!("node {id} is a learner"), |members| {
-        let mut members = members.members.iter();
-        members.any(|member| member.id == id && member.role.as_deref() == Some("learner"))
+        members
+            .members
+            .iter()
+            .any(|member| member.id == id && member.role.as_deref() == Some("learner"))
     });
 }
 

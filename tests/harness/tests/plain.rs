@@ -59,6 +59,7 @@ fn a_membership_change_without_a_quorum_reports_the_missing_nodes() {
     // Until it has stepped down, the leader would begin the change, or reject it for another reason.
     let has_no_leader = || node.status(TIMEOUT).unwrap().leader.is_none().then_some(());
     test_support::wait_for(TIMEOUT, has_no_leader).unwrap();
+
     let remove = format!("/remove {}", others[0]);
     node.send_command(&remove);
     let failed = format!("failed {remove}: ");
@@ -67,6 +68,7 @@ fn a_membership_change_without_a_quorum_reports_the_missing_nodes() {
         lines.find_map(|line| line.strip_prefix(&failed).map(str::to_owned))
     });
     let why = why.unwrap();
+
     for id in others {
         assert!(why.contains(&format!("node {id} at ")), "{why}");
     }

@@ -108,10 +108,12 @@ fn a_backup_of_a_running_node_holds_what_was_acknowledged() {
         .unwrap()
         .send_and_wait("the last", TIMEOUT)
         .unwrap();
+
     let data = cluster.node_args_mut(leader).unwrap().data_folder.clone();
     let to = cluster.folder.join("copy");
     let data = data.to_str().unwrap();
     let to = to.to_str().unwrap();
+
     let (code, output) = run_raftctl(&["log", "status", data]);
     assert_eq!(code, Some(0), "{output}");
     let pid = cluster.node(leader).unwrap().pid();
@@ -119,6 +121,7 @@ fn a_backup_of_a_running_node_holds_what_was_acknowledged() {
         output.contains(&format!("by process {pid}")) || output.contains("in use         yes"),
         "{output}"
     );
+
     let (code, output) = run_raftctl(&["backup", data, to]);
     assert_eq!(code, Some(0), "{output}");
     let at = index.to_string();
@@ -126,14 +129,14 @@ fn a_backup_of_a_running_node_holds_what_was_acknowledged() {
     assert!(entries.contains("the last"), "{entries}");
     let (code, output) = run_raftctl(&["log", "verify", to]);
     assert_eq!(code, Some(0), "{output}");
+
     // The cluster refuses a node that starts on the backup.
     cluster.kill(&[leader]).unwrap();
     cluster.wait_leader(TIMEOUT).unwrap();
     cluster.node_args_mut(leader).unwrap().data_folder = to.into();
     let copy = cluster.start(leader).unwrap();
     let refused = copy.wait(TIMEOUT, "that it is refused", |printed| {
-        let log = printed.log_lines.iter();
-        let mut reasons = log.filter(|line| {
+        let mut reasons = printed.log_lines.iter().filter(|line| {
             line.contains("another process runs as node") || line.contains("old copy")
         });
         reasons.next().cloned()

@@ -39,6 +39,7 @@ fn a_new_cluster_waits_for_a_missing_node_and_logs_it() {
     for id in [1, 2] {
         cluster.start(id).unwrap();
     }
+
     for node in cluster.running_nodes() {
         node.wait_log(&["wait", "3"], TIMEOUT).unwrap();
         let status = wait_for(TIMEOUT, || {
@@ -52,6 +53,7 @@ fn a_new_cluster_waits_for_a_missing_node_and_logs_it() {
         assert!(waiting_for.contains('3'), "{waiting_for}");
         assert_eq!((status.leader, status.commit), (None, 0), "{status:?}");
     }
+
     // A message that is sent before the cluster forms is queued, not lost.
     let early = cluster.node(1).unwrap();
     let number = early.send("said early");
@@ -68,15 +70,19 @@ fn an_invalid_list_of_peers_is_refused() {
     let mut twice = node_spec(&mut cluster, 1);
     twice.peers = "1=127.0.0.1:7001,2=127.0.0.1:7002,2=127.0.0.1:7003".into();
     assert_refused(twice, &["2", "twice"]);
+
     let mut same_address = node_spec(&mut cluster, 1);
     same_address.peers = "1=127.0.0.1:7001,2=127.0.0.1:7001".into();
     assert_refused(same_address, &["same address", "127.0.0.1:7001"]);
+
     let mut not_listed = node_spec(&mut cluster, 1);
     not_listed.id = 4;
     assert_refused(not_listed, &["4", "not in"]);
+
     let mut zero = node_spec(&mut cluster, 1);
     zero.peers = "0=127.0.0.1:7001,1=127.0.0.1:7002".into();
     assert_refused(zero, &["0"]);
+
     for nonsense in [
         "1=127.0.0.1",
         "1",
@@ -88,6 +94,7 @@ fn an_invalid_list_of_peers_is_refused() {
         spec.peers = nonsense.into();
         assert_refused(spec, &[]);
     }
+
     // None of the failed starts has created a data folder.
     assert!(!cluster.folder.join("node1").exists());
 }
@@ -157,6 +164,7 @@ fn an_incomplete_folder_is_refused_and_the_others_continue() {
     let (mut cluster, _) = start_cluster("torn", 3);
     assert_all_deliver(&cluster, "before");
     cluster.kill(&[1, 2]).unwrap();
+
     let mut parts = 0;
     // The node must refuse to start if anything other than the lock file is missing from its data folder.
     let folder = cluster.folder.join("node1");
@@ -166,9 +174,11 @@ fn an_incomplete_folder_is_refused_and_the_others_continue() {
         if name.to_lowercase().contains("lock") {
             continue;
         }
+
         let aside = cluster.folder.join("aside");
         fs::rename(&path, &aside).unwrap();
         assert_refused(node_spec(&mut cluster, 1), &["node1"]);
+
         if path.exists() {
             let remove = if path.is_dir() {
                 fs::remove_dir_all(&path)
@@ -185,9 +195,11 @@ fn an_incomplete_folder_is_refused_and_the_others_continue() {
         "database and mark were expected in {}",
         folder.display()
     );
+
     cluster.start(2).unwrap();
     cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "without it");
+
     cluster.start(1).unwrap();
     cluster.wait_leader(TIMEOUT).unwrap();
     assert_all_deliver(&cluster, "with it");
@@ -212,6 +224,7 @@ fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>
         .arg(&script)
         .status();
     assert!(written.unwrap().success());
+
     let spec = NodeArgs {
         program_path: script.clone(),
         id: 1,
@@ -223,6 +236,7 @@ fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>
         log_path: script.with_extension("log"),
     };
     let node = Node::start(spec).unwrap();
+
     if node.status(TIMEOUT).is_ok() {
         node.signal(Signal::TERM);
     }

@@ -79,6 +79,7 @@ impl Report {
             cache_sizes,
             ..
         } = self;
+
         println!(
             "{model}, {scenario}: {states} states, depth {depth}, {:.1} s",
             time.as_secs_f64()
@@ -87,6 +88,7 @@ impl Report {
         println!(
             "  {visits} visits, with {nodes} distinct node states and {steps} distinct node steps"
         );
+
         for verdict in &self.properties {
             println!("  {verdict}");
         }
@@ -121,6 +123,7 @@ pub fn check_scenario(scenario: Scenario) -> Report {
     let model_name = scenario.model_name;
     let name = scenario.name;
     let is_quick_run = scenario.is_quick_run;
+
     let begin = Instant::now();
     let cluster = match Cluster::new(scenario) {
         Ok(cluster) => cluster,
@@ -131,8 +134,9 @@ pub fn check_scenario(scenario: Scenario) -> Report {
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
         .join();
+
     let found = checker.discoveries();
-    let properties = checker
+    let properties: Vec<PropertyResult> = checker
         .model()
         .properties()
         .into_iter()
@@ -144,25 +148,26 @@ pub fn check_scenario(scenario: Scenario) -> Report {
                 is_invariant,
                 passed: found.contains_key(name) != is_invariant,
             }
-        });
-    let properties: Vec<PropertyResult> = properties.collect();
+        })
+        .collect();
+
     let violation = properties
         .iter()
-        .find(|verdict| verdict.is_invariant && !verdict.passed);
-    let violation = violation.map(|verdict| {
-        let path = found[verdict.name].clone();
-        let detail = path
-            .last_state()
-            .violation()
-            .map(|violation| violation.detail.clone());
-        let invariant_name = verdict.name;
-        let detail = detail.unwrap_or_default();
-        Counterexample {
-            invariant_name,
-            detail,
-            trace_lines: format_counterexample(&path.into_vec()),
-        }
-    });
+        .find(|verdict| verdict.is_invariant && !verdict.passed)
+        .map(|verdict| {
+            let path = found[verdict.name].clone();
+            let detail = path
+                .last_state()
+                .violation()
+                .map(|violation| violation.detail.clone())
+                .unwrap_or_default();
+            Counterexample {
+                invariant_name: verdict.name,
+                detail,
+                trace_lines: format_counterexample(&path.into_vec()),
+            }
+        });
+
     Report {
         model_name,
         scenario_name: name,
@@ -204,8 +209,9 @@ fn format_counterexample(path: &[(State, Option<Action>)]) -> Vec<String> {
             .unwrap_or_default();
         state.lines().map(|line| format!("  {line}")).collect()
     };
-    let actions = path.iter().filter_map(|(_, action)| action.as_ref());
-    let actions = actions
+    let actions = path
+        .iter()
+        .filter_map(|(_, action)| action.as_ref())
         .zip(1..)
         .map(|(action, n)| format!("{n:4}. {action:?}"));
     let mut lines = whole(path.first());
@@ -227,13 +233,19 @@ pub fn check_scenarios(scenarios: Vec<Scenario>, threads: usize) -> Result<bool>
     for _ in 0..threads.max(1) {
         let queue = Arc::clone(&queue);
         let done = done.clone();
-        let next = std::iter::from_fn(move || lock(&queue).next());
+        // The closure releases the lock before the scenario is checked.
+        let next_scenario = move || lock(&queue).next();
         thread::spawn(move || {
-            next.map(check_scenario)
-                .all(|report| done.send(report).is_ok())
+            while let Some(scenario) = next_scenario() {
+                let report = check_scenario(scenario);
+                if done.send(report).is_err() {
+                    break;
+                }
+            }
         });
     }
     drop(done);
+
     let mut all = Vec::new();
     for report in reports {
         report.print();
@@ -246,6 +258,7 @@ pub fn check_scenarios(scenarios: Vec<Scenario>, threads: usize) -> Result<bool>
         all.push(report);
     }
     ensure!(all.len() == count, "the model checker panicked");
+
     let passed = figures::report_measurements(&all, begin.elapsed())?;
     for report in &all {
         let model = report.model_name;

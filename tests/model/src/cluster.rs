@@ -227,11 +227,13 @@ impl Cluster {
         let outcome = self
             .cache()
             .step(&state.nodes[at], &node_input, &self.scenario.options);
+
         let mut next = state.clone();
         if !self.try_record_action(&mut next, action) {
             return None;
         }
         next.nodes[at] = Arc::clone(&outcome.node);
+
         let mut news = false;
         for packet in outcome
             .packets
@@ -240,6 +242,7 @@ impl Cluster {
         {
             news |= next.network.send(packet.clone());
         }
+
         let told = !outcome.answered_reads.is_empty() || !outcome.failed_reads.is_empty();
         let idle = !news && !told && outcome.violation.is_none() && outcome.node == state.nodes[at];
         let file =
@@ -247,6 +250,7 @@ impl Cluster {
         if idle && !file {
             return None;
         }
+
         next.events = outcome.events;
         let result = match &outcome.violation {
             Some(violation) => Err(violation.clone()),
@@ -261,6 +265,7 @@ impl Cluster {
             Ok(events) => next.events = events,
             Err(violation) => next.violation = Some(Arc::new(violation)),
         }
+
         self.record_cluster_events(state, &mut next, action);
         self.drop_stale_packets(&mut next);
         Some(next)
@@ -374,9 +379,11 @@ impl fmt::Debug for State {
                 writeln!(f, "  progress of its peers {:?}", view.match_indexes)?;
             }
         }
+
         for packet in self.network.iter() {
             writeln!(f, "in flight: {packet:?}")?;
         }
+
         let committed: Vec<_> = self
             .history
             .committed_entries

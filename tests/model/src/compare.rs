@@ -24,6 +24,7 @@ pub(crate) fn check_message_is_durable(
     else {
         return Ok(());
     };
+
     let disk = &node.disk;
     let term = message.term();
     let hard_state = disk.hard_state;
@@ -35,6 +36,7 @@ pub(crate) fn check_message_is_durable(
             )
         })
     };
+
     claims(hard_state.term >= term, "a term")?;
     let voted = |candidate| hard_state.term > term || hard_state.voted_for == Some(candidate);
     match message {
@@ -48,10 +50,14 @@ pub(crate) fn check_message_is_durable(
                 return Ok(());
             };
             claims(disk.log.last().index >= matched, "entries")?;
+            if hard_state.term != term {
+                return Ok(());
+            }
+
             let leader = nodes.iter().find(|node| node.id() == *to);
             let leads =
                 |node: &&Arc<Node>| node.view.role == Role::Leader && node.view.term == term;
-            let Some(leader) = leader.filter(leads).filter(|_| hard_state.term == term) else {
+            let Some(leader) = leader.filter(leads) else {
                 return Ok(());
             };
             claims(

@@ -72,8 +72,15 @@ impl Disk {
         for persist in &batch {
             self.apply_write(persist);
         }
-        let released = batch.into_iter().flat_map(|persist| persist.then.release());
-        let released = released.filter(|_| !self.sends_before_sync).collect();
+
+        let released = if self.sends_before_sync {
+            Vec::new()
+        } else {
+            batch
+                .into_iter()
+                .flat_map(|persist| persist.then.release())
+                .collect()
+        };
         Some((through, released))
     }
 

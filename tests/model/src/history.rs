@@ -108,6 +108,7 @@ impl History {
             })?;
             self.record_message(packet, &mut events)?;
         }
+
         if node.view.role == Role::Leader {
             self.record_leader(node, &mut events)?;
             self.record_commits(nodes, node, node.view.term, &mut events)?;
@@ -115,6 +116,7 @@ impl History {
             // The leader may have stepped down because it committed a configuration without itself.
             self.record_commits(nodes, node, before.view.term, &mut events)?;
         }
+
         let id = node.id();
         let commit = node.view.commit;
         ensure(
@@ -127,6 +129,7 @@ impl History {
                 )
             },
         )?;
+
         for entry in &outcome.applied_entries {
             ensure(
                 self.committed_entry(entry.id.index) == Some(entry),
@@ -142,6 +145,7 @@ impl History {
         for snapshot in &outcome.snapshots {
             self.check_snapshot(id, snapshot)?;
         }
+
         self.record_reads(node, outcome, &mut events)?;
         check_log_matching(nodes, at)?;
         check_match_indexes(nodes)?;
@@ -166,6 +170,7 @@ impl History {
         else {
             return Ok(());
         };
+
         match message {
             DurableMessage::RequestVote(m) => {
                 let rivals = self.votes.iter().any(|(voter, term, candidate)| {
@@ -250,6 +255,7 @@ impl History {
                 );
                 return Err(Invariant::CommittedIsDurable.to_violation(detail));
             };
+
             let has = |id: &NodeId| {
                 let node = nodes.iter().find(|node| node.id() == *id);
                 node.is_some_and(|node| node.disk.log.covers(entry))
@@ -264,9 +270,11 @@ impl History {
                     entry.id
                 )
             })?;
+
             events.add(Event::Committed);
             events.add_if(entry.id.term < term, Event::OlderTermCommitted);
             self.record_configuration_events(entry, events);
+
             let history = Arc::make_mut(self);
             history.committed_entries.push(entry.clone());
             history.commit_terms.push(term);
@@ -274,6 +282,7 @@ impl History {
                 self.check_leader_completeness(other)?;
             }
         }
+
         self.check_one_pending_change(leader)?;
         let same = |entry: &Entry| entry.id.index > view.commit || view.log.covers(entry);
         ensure(
@@ -379,6 +388,7 @@ impl History {
                     "node {asked} answers a read at {index}, but {floor} was committed when the read arrived"
                 )
             })?;
+
             let leads = node.view.role == Role::Leader;
             events.add(if leads {
                 Event::ReadByLeader
@@ -391,6 +401,7 @@ impl History {
                 Event::ReadInLaterTerm,
             );
         }
+
         for read in &out.failed_reads {
             Arc::make_mut(self).reads.retain(|(id, ..)| id != read);
             events.add(Event::ReadFailed);

@@ -61,6 +61,7 @@ fn main() -> Result<ExitCode> {
         } => {
             let scenarios = models::select_scenarios(quick, only.as_deref(), scene.as_deref());
             anyhow::ensure!(!scenarios.is_empty(), "no model has such a scene");
+
             // Do not print panics of the Raft core, because they are reported as violations of `no-panic`.
             std::panic::set_hook(Box::new(|_| {}));
             let passed = check::check_scenarios(scenarios, threads)?;
@@ -72,6 +73,7 @@ fn main() -> Result<ExitCode> {
                 .into_iter()
                 .next()
                 .context("the model has no such scene")?;
+
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             let cluster = Cluster::new(scene).map_err(anyhow::Error::msg)?;
             println!("serving {name} at http://{address}/; press ctrl-c to stop");

@@ -66,6 +66,7 @@ fn elect_node_1_actions() -> Vec<(Action, DropFilter)> {
 /// Scenarios for votes and pre-votes, with disks that lose unsynced writes.
 fn election_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
+
     let votes = Scenario {
         max_term: 3,
         candidates: &[1, 2],
@@ -91,6 +92,7 @@ fn election_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("election", "votes and disks")
     };
+
     let pre_votes = Scenario {
         options: NodeOptions {
             grants_all_pre_votes: false,
@@ -109,12 +111,14 @@ fn election_scenarios(quick: bool) -> Vec<Scenario> {
         expected_events: vec![Elected, ElectedAgain, VoteRefused],
         ..Scenario::new("election", "pre-votes")
     };
+
     vec![votes, pre_votes]
 }
 
 /// Scenarios in which logs diverge and converge again.
 fn replication_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
+
     let disks = Scenario {
         setup_actions: elect_node_1_actions(),
         candidates: if quick { &[2] } else { &[1, 2] },
@@ -136,6 +140,7 @@ fn replication_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("replication", "disks")
     };
+
     // An entry is truncated and replaced before it is durable.
     let rewritten = Scenario {
         setup_actions: elect_node_1_actions(),
@@ -151,6 +156,7 @@ fn replication_scenarios(quick: bool) -> Vec<Scenario> {
         expected_events: vec![Elected, Committed, Batched, Overwritten, DurableOverwritten],
         ..Scenario::new("replication", "writes behind each other")
     };
+
     let suffixes = Scenario {
         setup_actions: elect_node_1_actions(),
         options: IMMEDIATE_SYNC_OPTIONS,
@@ -174,6 +180,7 @@ fn replication_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("replication", "conflicting suffixes")
     };
+
     // Node 1 led term 1 and node 3 led term 2. Neither replicated its first entry.
     let crash = |id| {
         (
@@ -214,6 +221,7 @@ fn replication_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("replication", "figure 8")
     };
+
     let in_turn = Scenario {
         options: IMMEDIATE_SYNC_OPTIONS,
         candidates: &[1, 3],
@@ -234,12 +242,14 @@ fn replication_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("replication", "leaders in turn")
     };
+
     vec![disks, rewritten, suffixes, figure8, in_turn]
 }
 
 /// Scenarios for log compaction and the installation of snapshots.
 fn snapshot_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
+
     // Node 3 is missing entries that the other nodes have compacted.
     let mut behind = elect_node_1_actions();
     behind.push((propose_action(1), drop_filter::isolate_node_3));
@@ -270,6 +280,7 @@ fn snapshot_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("snapshot", "install on a disk")
     };
+
     // Node 3 was the first leader, and has entries that it never replicated.
     let mut contradicts = vec![(campaign(3), drop_filter::votes_only as DropFilter)];
     contradicts.push((propose_action(3), drop_filter::isolate_node_3));
@@ -297,6 +308,7 @@ fn snapshot_scenarios(quick: bool) -> Vec<Scenario> {
         expected_events: vec![Compacted, SnapshotSent, SnapshotInstalled, SnapshotReplaced],
         ..Scenario::new("snapshot", "against a conflicting log")
     };
+
     // Node 3 is missing an entry that the leader has on disk but no longer in memory.
     let mut on_disk = elect_node_1_actions();
     on_disk.push((propose_action(1), drop_filter::isolate_node_3));
@@ -323,6 +335,7 @@ fn snapshot_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("snapshot", "compaction under a read")
     };
+
     vec![install, conflict, under_way]
 }
 
@@ -331,6 +344,7 @@ fn membership_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let add = MemberChange::AddVoter;
     let remove = MemberChange::Remove;
+
     let simple = Scenario {
         node_count: 4,
         setup_actions: elect_node_1_actions(),
@@ -352,6 +366,7 @@ fn membership_scenarios(quick: bool) -> Vec<Scenario> {
         expected_events: vec![VoterAdded, ChangeRolledBack, LeaderRemoved, ElectedAgain],
         ..Scenario::new("membership", "one at a time")
     };
+
     let joint = Scenario {
         node_count: 4,
         setup_actions: elect_node_1_actions(),
@@ -381,6 +396,7 @@ fn membership_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("membership", "joint")
     };
+
     let learner = Scenario {
         voters: &[1, 2],
         setup_actions: elect_node_1_actions(),
@@ -400,6 +416,7 @@ fn membership_scenarios(quick: bool) -> Vec<Scenario> {
         expected_events: vec![LearnerPromoted, VoteAsLearner, VoterAdded, ElectedAgain],
         ..Scenario::new("membership", "learner")
     };
+
     vec![simple, joint, learner]
 }
 
@@ -408,6 +425,7 @@ fn read_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let mut begun = elect_node_1_actions();
     begun.push((propose_action(1), drop_filter::drop_nothing));
+
     let index = Scenario {
         setup_actions: begun.clone(),
         options: IMMEDIATE_SYNC_OPTIONS,
@@ -429,6 +447,7 @@ fn read_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("reads", "read index")
     };
+
     let crash = Scenario {
         setup_actions: begun.clone(),
         options: IMMEDIATE_SYNC_OPTIONS,
@@ -445,6 +464,7 @@ fn read_scenarios(quick: bool) -> Vec<Scenario> {
         expected_events: vec![ReadByFollower],
         ..Scenario::new("reads", "a reader that crashes")
     };
+
     let transfer = Scenario {
         setup_actions: begun,
         options: IMMEDIATE_SYNC_OPTIONS,
@@ -471,5 +491,6 @@ fn read_scenarios(quick: bool) -> Vec<Scenario> {
         ],
         ..Scenario::new("reads", "transfer")
     };
+
     vec![index, crash, transfer]
 }

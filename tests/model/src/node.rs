@@ -125,8 +125,8 @@ impl Node {
     /// # Errors
     /// Fails if the core rejects the configuration or the recovered state.
     pub fn start(config: Config, disk: Disk) -> Result<Self, Violation> {
-        let raft = Raft::new(config.clone(), disk.recover());
-        let raft = raft.map_err(|error| Invariant::Invariants.to_violation(error))?;
+        let raft = Raft::new(config.clone(), disk.recover())
+            .map_err(|error| Invariant::Invariants.to_violation(error))?;
         let applied_index = disk.snapshot_last_id().index;
         let view = NodeView::new(&raft, &disk);
         let mut node = Self {
@@ -173,6 +173,7 @@ impl Node {
             pre_votes_to_grant: Vec::new(),
             out,
         };
+
         let done = catch_unwind(AssertUnwindSafe(|| {
             step.handle_input(node_input)
                 .and_then(|()| step.run_automatic_actions())?;
@@ -183,6 +184,7 @@ impl Node {
             Ok(result) => result.err(),
             Err(panic) => Some(Invariant::NoPanic.to_violation(panic_message(&*panic))),
         };
+
         if step.out.violation.is_none() {
             step.record_events(self);
         }

@@ -141,13 +141,13 @@ impl Scenario {
         let sync = state
             .nodes
             .iter()
-            .find(|node| !node.disk.pending_writes.is_empty());
-        let sync = sync.map(|node| Action::Sync(node.id(), node.disk.pending_writes.len()));
+            .find(|node| !node.disk.pending_writes.is_empty())
+            .map(|node| Action::Sync(node.id(), node.disk.pending_writes.len()));
         let read = state
             .nodes
             .iter()
-            .find(|node| !node.pending_log_reads.is_empty());
-        let read = read.map(|node| Action::CompleteLogRead(node.id()));
+            .find(|node| !node.pending_log_reads.is_empty())
+            .map(|node| Action::CompleteLogRead(node.id()));
         let deliver = || state.network.iter().next().cloned().map(Action::Deliver);
         sync.or(read).or_else(deliver)
     }
@@ -215,6 +215,7 @@ impl Scenario {
         if left.reads_left > 0 && self.reading_nodes.contains(&id.0) {
             actions.push(Action::Read(id));
         }
+
         if !leads {
             return;
         }

@@ -50,6 +50,7 @@ impl StepRunner<'_> {
                 self.expire_leader_contact(envelope)?;
                 let hears = self.node.raft.leader().is_some();
                 self.step_core(Input::Received(envelope.clone()))?;
+
                 if let Message::Durable(DurableMessage::RequestVote(m)) = &envelope.message {
                     let term = self.node.raft.term();
                     let gave = self.node.raft.status().voted_for == Some(envelope.from);
@@ -181,6 +182,7 @@ impl StepRunner<'_> {
                 | Effect::Ignored { .. } => {}
             }
         }
+
         let result = self.node.raft.invariants();
         result.map_err(|violation| Invariant::Invariants.to_violation(violation))
     }
@@ -272,22 +274,26 @@ impl StepRunner<'_> {
         if crashed {
             return;
         }
+
         events.add_if(
             was.role != Role::Leader && is.role == Role::Leader,
             Event::Elected,
         );
+
         let overwritten = was.log.entries.iter().any(|entry| !is.log.covers(entry));
         events.add_if(overwritten, Event::Overwritten);
         let start = is.log.start.index > was.log.start.index;
         let installed = is.log.last().index > was.log.last().index || overwritten;
         events.add_if(start && !installed, Event::Compacted);
         events.add_if(start && overwritten, Event::SnapshotReplaced);
+
         let undone = was
             .log
             .entries
             .iter()
             .any(|entry| entry.kind == EntryKind::Configuration && !is.log.covers(entry));
         events.add_if(undone, Event::ChangeRolledBack);
+
         let after_snapshot = before.disk.snapshot_last_id().index == was.log.last().index
             && was.log.start.index > LogIndex::ZERO
             && is.role != Role::Leader

@@ -45,6 +45,7 @@ impl World {
         let variant = self.random.pick(&variants);
         let term = self.highest_leader_term;
         trace!(self, "the variant is {variant:?}");
+
         for host in &self.hosts {
             host.apply_delay.set_per_command(APPLY_MS);
         }
@@ -61,9 +62,11 @@ impl World {
                 world.change(client, change, Event::Demoted, move |it| !it.votes(id));
             }),
         }
+
         let until = self.queue.now() + Duration::from_millis(BACKLOG_MS);
         self.keep_commands_in_flight(client, until);
         self.watch_readiness(until);
+
         self.run_at(until, move |world| {
             let runs_task = world
                 .leader_node()
@@ -136,30 +139,37 @@ impl World {
         // The time, the highest applied index, and the commit index.
         let mut samples = Vec::<(Duration, LogIndex, LogIndex)>::new();
         // For each host, its first process, and the highest applied index when that process was last seen running.
-        let hosts = self.hosts.iter();
-        let mut processes: Vec<_> = hosts.map(|it| (it.process_id, LogIndex::ZERO)).collect();
+        let mut processes: Vec<_> = self
+            .hosts
+            .iter()
+            .map(|host| (host.process_id, LogIndex::ZERO))
+            .collect();
+
         self.every_ms(100, move |world| {
             let now = world.queue.now();
-            let nodes = world.used_hosts().filter_map(|at| {
+            let nodes: Vec<_> = world.used_hosts().filter_map(|at| {
                 let node = world.hosts[at].node.as_ref()?;
                 Some((at, node.status().applied, node.health().why))
-            });
-            let nodes: Vec<_> = nodes.collect();
-            let best = nodes.iter().map(|it| it.1).max().unwrap_or_default();
+            }).collect();
+
+            let best = nodes.iter().map(|(_, applied, _)| *applied).max().unwrap_or_default();
             samples.push((now, best, world.commit));
             let ago = |age| samples.iter().rfind(|it| it.0 + age <= now).copied();
             let (_, required, committed) = ago(MAX_APPLY_LAG).unwrap_or_default();
             let (_, sufficient, _) = ago(TOLERATED_LAG).unwrap_or_default();
+
             for (at, applied, why) in &nodes {
                 let (process_id, before_restart) = &mut processes[*at];
                 let has_restarted = world.hosts[*at].process_id != *process_id;
-                let required = match has_restarted {
-                    true => required.max(*before_restart),
-                    false => required,
+                let required = if has_restarted {
+                    required.max(*before_restart)
+                } else {
+                    required
                 };
                 if !has_restarted {
                     *before_restart = best;
                 }
+
                 match why {
                     None if *applied < required => world.fail(format!(
                         "not-ready: n{at} calls itself ready, but has applied {applied} instead of {required}"
@@ -172,7 +182,8 @@ impl World {
                     _ => {}
                 }
             }
-            let is_busy = best < committed && nodes.iter().all(|it| it.2.is_none());
+
+            let is_busy = best < committed && nodes.iter().all(|(_, _, why)| why.is_none());
             world.counts.add_if(is_busy, Event::ReadyUnderBacklog);
             now < until
         });
@@ -210,7 +221,9 @@ impl World {
         let mut last_term = None;
         self.every_ms(50, move |world| {
             let term = world.leader_node().and_then(Node::leader_task_term);
-            if let Some(at) = world.leader.filter(|_| term > last_term) {
+            if let Some(at) = world.leader
+                && term > last_term
+            {
                 last_term = term;
                 world.read_slowly(at, 4);
             }

@@ -48,6 +48,7 @@ impl World {
         let Some(mut answer) = self.with_node(at, request) else {
             return false;
         };
+
         let mut check = Some(check);
         let poll_answer = Box::new(move |world: &mut Self| {
             match answer.try_recv() {
@@ -63,6 +64,7 @@ impl World {
             }
             true
         });
+
         let deadline = self.queue.now() + timeout;
         self.hosts[at].pending_requests.push(PendingRequest {
             description,
@@ -132,6 +134,7 @@ impl World {
         } else if self.random.permille(self.deadline_permille) && has_timers {
             content.change = Some(DeadlineChange::random(&mut self.random));
         }
+
         let (command, mut message) = self.command_with(content);
         if !is_named {
             message = message.without_session();
@@ -140,6 +143,7 @@ impl World {
         if self.random.permille(100) {
             message = message.timeout(Duration::from_millis(self.random.between(1, 300)));
         }
+
         self.propose(at, command, (message, TIMEOUT), move |world, result| {
             // A node keeps resending a proposal that has an id until the proposal times out.
             if let Err(ProposeError::Unknown { cause, .. }) = result
@@ -166,6 +170,7 @@ impl World {
             }
             node.propose_batch(now, ProposeBatch(messages))
         };
+
         self.send_request(at, ("a batch", TIMEOUT), request, move |world, results| {
             if results.len() != count {
                 world.fail(format!("answered: a batch of {count} got {results:?}"));
@@ -189,10 +194,10 @@ impl World {
     pub(crate) fn command_with(&mut self, content: Command) -> (CommandId, Propose) {
         let id = self.history.lock().record_proposal(self.queue.now());
         // Clients use the new variant as soon as any host has had the new program.
-        let has_new_program = self
-            .hosts
-            .iter()
-            .any(|it| it.highest_version > Some(self.old_version));
+        let has_new_program = self.hosts.iter().any(|host| {
+            host.highest_version
+                .is_some_and(|version| version > self.old_version)
+        });
         let is_new =
             self.adds_variant && id.is_multiple_of(4) && has_new_program && !self.are_faults_healed;
         (
@@ -276,9 +281,13 @@ impl World {
     /// Whether the node on host `at` is running, and has applied `command`.
     pub(crate) fn has_applied(&self, at: usize, command: CommandId) -> bool {
         let history = self.history.lock();
-        let node = self.hosts[at].node.as_ref().filter(|_| self.is_up(at));
-        node.zip(history.position_of(command))
-            .is_some_and(|(node, (_, index))| node.status().applied.0 >= index)
+        let Some(node) = &self.hosts[at].node else {
+            return false;
+        };
+        self.is_up(at)
+            && history
+                .position_of(command)
+                .is_some_and(|(_, index)| node.status().applied.0 >= index)
     }
 
     /// Checks `outcome-known` for an error that a caller has just received.
@@ -325,10 +334,12 @@ impl World {
                     "read-fresh: n{at} read {value} commands, but {least} were known before"
                 ));
             }
+
             world.min_read_count = world.min_read_count.max(value);
-            world.counts.add(match world.leader == Some(at) {
-                true => Event::ReadOnLeader,
-                false => Event::ReadOnFollower,
+            world.counts.add(if world.leader == Some(at) {
+                Event::ReadOnLeader
+            } else {
+                Event::ReadOnFollower
             });
         });
     }

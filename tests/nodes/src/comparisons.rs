@@ -145,14 +145,15 @@ impl World {
     pub(crate) fn watch_state(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         let planted_at = self.comparisons.planted_at;
-        let (Some(node), watched) = (&mut host.node, &mut host.watched_state) else {
-            return;
-        };
+        let Some(node) = &mut host.node else { return };
+        let watched = &mut host.watched_state;
+
         let database = host.on_disk.as_ref().map(|on_disk| &on_disk.database);
         for bytes in node.take_states_set_aside() {
             watched.set_aside.extend(read_set_aside(&bytes, database));
             self.counts.add(Event::StateSetAside);
         }
+
         let copied_at = node.copied_at();
         let mut violation = None;
         if copied_at > watched.copied_at {
@@ -175,16 +176,18 @@ impl World {
                 ..WatchedState::default()
             };
         }
+
         watched.is_outvoted = is_outvoted(node);
         let state = node.inspect(|it: &CountingMachine| (it.applied_count(), it.state.edit));
         if !node.has_noted_difference() {
             watched.disputed_edit = None;
         } else if let Some((count, edit)) = state
             && count >= planted_at
-            && copied_at <= Some(node.applied_index())
+            && copied_at.is_none_or(|index| index <= node.applied_index())
         {
             watched.disputed_edit = Some(edit);
         }
+
         if let Some(violation) = violation {
             self.fail(format!("state-kept: n{at} {violation}"));
         }
@@ -195,6 +198,7 @@ impl World {
         self.watch_state(at);
         let host = &self.hosts[at];
         let Some(node) = &host.node else { return };
+
         let warning = node.difference();
         let last = node.last_comparison();
         let differs =
@@ -206,6 +210,7 @@ impl World {
         } else if is_outvoted(node) && !self.may_be_outvoted(at) {
             self.fail(format!("right-serves: n{at} is outvoted after {last:?}"));
         }
+
         if let Some(last) = last
             && last.verdict == Verdict::Equal
             && last.covers_state
@@ -242,10 +247,11 @@ impl World {
 
     /// Plants a difference in some runs, and then continues with the trial.
     pub(crate) fn maybe_plant_difference(&mut self) {
-        match self.random.permille(150) {
+        if self.random.permille(150) {
             // After this delay, no fault of the first phase is scheduled any more.
-            true => self.after(1_500, Self::plant_difference),
-            false => self.run_persistent_fault(),
+            self.after(1_500, Self::plant_difference);
+        } else {
+            self.run_persistent_fault();
         }
     }
 
@@ -254,15 +260,16 @@ impl World {
         let mut hosts: Vec<_> = self.used_hosts().filter(|at| *at != first).collect();
         hosts.insert(0, first);
         let edited = self.random.pick(&[1, 1, 1, 2, hosts.len() - 1]);
+
         trace!(self, "=== the hosts {:?} are edited", &hosts[..edited]);
         self.counts.add(Event::DifferencePlanted);
-        (
-            self.comparisons.is_difference_planted,
-            self.are_faults_healed,
-        ) = (true, false);
+        self.comparisons.is_difference_planted = true;
+        self.are_faults_healed = false;
+
         let count = self.history.lock().len() + 1;
         let is_shared = edited > 1 && self.random.permille(600);
-        (self.comparisons.planted_at, self.comparisons.is_edit_shared) = (count, is_shared);
+        self.comparisons.planted_at = count;
+        self.comparisons.is_edit_shared = is_shared;
         for (value, at) in (1..).zip(&hosts[..edited]) {
             let value = if is_shared { 1 } else { value };
             let edit = &self.hosts[*at].edit;
@@ -270,8 +277,10 @@ impl World {
             edit.value.store(value, Relaxed);
             edit.was_wrong.store(true, Relaxed);
         }
+
         let (command, message) = self.command(Duration::ZERO);
         self.propose(first, command, (message, TIMEOUT), |_, _| {});
+
         if edited == 1 && self.random.permille(500) {
             // This node returns after the log was compacted, and may receive the edited state.
             let away = hosts[1];
@@ -284,6 +293,7 @@ impl World {
                 world.queue.now() < until
             });
         }
+
         self.await_repair(edited, count);
     }
 
@@ -294,10 +304,12 @@ impl World {
         let load = self.random.pick(&[0, 300]);
         let mut faults = self.random.below(5);
         let mut operator_at = began + Duration::from_millis(self.random.between(100, 2_000));
+
         self.every_ms(50, move |world| {
             let now = world.queue.now();
             // A snapshot for a rebuild may need a further entry.
             world.history.lock().empty_entries_until = now + Duration::from_secs(5);
+
             let (wrong, right): (Vec<_>, Vec<_>) = world
                 .used_hosts()
                 .partition(|at| world.hosts[*at].edit.was_wrong());
@@ -311,6 +323,7 @@ impl World {
                 world.heal_faults(Self::run_persistent_fault);
                 return false;
             };
+
             // The run ends if every node has had a wrong state, which nodes that were far behind can receive.
             // `state-kept` has then checked what those nodes have set aside.
             world.is_finished = right.is_empty();
@@ -319,12 +332,14 @@ impl World {
                 let seen = node.map(|it| (it.difference(), it.last_comparison()));
                 world.fail(format!("repaired: n{unrepaired} remains at {seen:?}"));
             }
+
             if world.random.permille(load) {
                 world.propose_or_read();
             }
             if faults > 0 && world.random.permille(200) && world.disturb_rebuild() {
                 faults -= 1;
             }
+
             if now >= operator_at {
                 operator_at = now + OPERATOR_INTERVAL;
                 match world.choose_trusted(&right, now > began + OPERATOR_PATIENCE) {
@@ -346,7 +361,8 @@ impl World {
         self.used_hosts()
             .filter_map(node)
             .find_map(Node::difference)?;
-        let mut candidates = Vec::from_iter(right.iter().copied().filter_map(node));
+
+        let mut candidates: Vec<_> = right.iter().copied().filter_map(node).collect();
         if is_overdue && candidates.iter().all(|it| is_outvoted(it)) {
             candidates = self
                 .used_hosts()
@@ -354,7 +370,8 @@ impl World {
                 .filter(|it| !is_outvoted(it))
                 .collect();
         }
-        let ids = Vec::from_iter(candidates.iter().map(|it| it.id()));
+
+        let ids: Vec<_> = candidates.iter().map(|node| node.id()).collect();
         (!ids.is_empty()).then(|| self.random.pick(&ids))
     }
 

@@ -25,8 +25,7 @@ impl World {
 
     /// Returns the links that have a connection from or to this host.
     pub(crate) fn links_of(&self, at: usize) -> Vec<LinkId> {
-        let links = self.links.iter();
-        let all = links.filter_map(|(link_id, link)| {
+        let all = self.links.iter().filter_map(|(link_id, link)| {
             Some((*link_id, link.connection.as_ref()?.accepting_host))
         });
         let its = all.filter(|(link_id, to)| link_id.0 == at || *to == at);
@@ -40,6 +39,7 @@ impl World {
         };
         let due = connection.arrival_time(&frame, self.queue.now(), &mut self.random);
         let connection_id = connection.id;
+
         let is_at_risk = !self.are_faults_healed && matches!(frame, Frame::Raft(_));
         if is_at_risk && self.random.permille(3) {
             // Simulate a full send queue by dropping the frame.
@@ -58,6 +58,7 @@ impl World {
                 },
             );
         }
+
         self.queue.push(
             due,
             SimEvent::DeliverFrame {
@@ -102,12 +103,14 @@ impl World {
             return;
         };
         let process_id = host.process_id;
+
         let to = self.host_of(peer);
         let throttled = to.map_or(Duration::ZERO, |to| self.hosts[to].snapshots_blocked_until);
         let due = self.queue.now() + Duration::from_micros(self.random.between(1_000, 200_000));
         self.run_at(due.max(throttled), move |world| {
-            let to = world.host_of(peer);
-            let to = to.filter(|to| !world.is_partitioned(at, *to) && !world.is_paused(*to));
+            let to = world
+                .host_of(peer)
+                .filter(|to| !world.is_partitioned(at, *to) && !world.is_paused(*to));
             let receive =
                 |node: &mut Node, now| node.receive_snapshot(now, from, starts, &transfer);
             let used = to.and_then(|to| world.with_node(to, receive)) == Some(true);
@@ -147,16 +150,22 @@ impl World {
         let (at, peer) = link_id;
         let link = self.links.entry(link_id).or_default();
         link.dial_attempt_count += 1;
-        let (Some(node), None) = (&self.hosts[at].node, &link.connection) else {
+        let Some(node) = &self.hosts[at].node else {
             return false;
         };
+        if link.connection.is_some() {
+            return false;
+        }
+
         let from = node.id();
         let addresses = node.local().addresses(peer);
-        let to = addresses.get(link.dial_attempt_count % addresses.len().max(1));
-        let to = to.map(|address| find_host(address));
+        let to = addresses
+            .get(link.dial_attempt_count % addresses.len().max(1))
+            .map(|address| find_host(address));
         if self.is_paused(at) || to.is_some_and(|to| self.is_paused(to)) {
             return false;
         }
+
         let to = to.filter(|to| !self.is_partitioned(at, *to));
         let Some((to, other)) = to.and_then(|to| Some((to, self.hosts[to].node.as_ref()?))) else {
             let event = PeerEvent::Unreachable {
@@ -167,6 +176,7 @@ impl World {
             self.deliver_peer_event(at, event);
             return false;
         };
+
         let (accepting_end, dialling_end) = match handshake(node.local(), peer, other.local()) {
             Ok(ends) => ends,
             Err(reason) => {
@@ -175,6 +185,7 @@ impl World {
                 return false;
             }
         };
+
         let hello = accepting_end.hello.clone();
         let arrived = PeerEvent::Accepted { peer: from, hello };
         let dialling_end = match dialling_end {
@@ -191,6 +202,7 @@ impl World {
                 return false;
             }
         };
+
         let hello = dialling_end.hello.clone();
         self.last_id += 1;
         self.links.entry(link_id).or_default().connection = Some(Connection {
@@ -250,11 +262,13 @@ impl World {
             return;
         };
         let is_wanted = dial_id != 0 && link.dial_id == dial_id;
+
         let closed = PeerEvent::Closed {
             peer: from,
             reason: DisconnectReason::Closed,
         };
         self.call_when_unpaused(to, process_ids.1, |node, now| node.peer_event(now, closed));
+
         if is_wanted {
             let lost = PeerEvent::Lost {
                 peer: link_id.1,

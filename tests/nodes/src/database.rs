@@ -147,9 +147,10 @@ impl Database {
     }
 
     fn commit(&mut self, state: State, record: &Record, sync: bool) -> Result<(), Fatal> {
-        if self.last_key() >= Some(record.key) {
+        if self.last_key().is_some_and(|last| last >= record.key) {
             return Err(format!("the key {} is not the highest", record.key).into());
         }
+
         self.fail_at_random(25, Event::CommitFailed)?;
         self.current
             .as_mut()
@@ -162,6 +163,7 @@ impl Database {
         if !record.obsolete.is_empty() {
             self.count(Event::RecordsDeleted);
         }
+
         // A commit that reports an error may still have taken effect.
         Ok(self.fail_at_random(25, Event::CommitFailed)?)
     }

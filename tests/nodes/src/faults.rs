@@ -11,9 +11,10 @@ impl World {
     /// Chooses the target of a fault: often the leader, otherwise a random node.
     pub(crate) fn pick_fault_target(&mut self) -> usize {
         let any = self.random_host();
-        match self.random.permille(500) {
-            true => self.leader.unwrap_or(any),
-            false => any,
+        if self.random.permille(500) {
+            self.leader.unwrap_or(any)
+        } else {
+            any
         }
     }
 
@@ -167,7 +168,8 @@ impl World {
 
     /// Restarts a node with support for state machine version `version`, unless that is already its version.
     pub(crate) fn restart_with_version(&mut self, at: usize, version: u32) {
-        if std::mem::replace(&mut self.hosts[at].supported_version, version) != version {
+        if self.hosts[at].supported_version != version {
+            self.hosts[at].supported_version = version;
             trace!(self, "n{at} gets a program of version {version}");
             self.shut_down(at);
         }

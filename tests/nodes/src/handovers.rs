@@ -51,6 +51,7 @@ impl World {
         if !preferred.is_empty() {
             self.change(leader, change, Event::Prioritised, |_| true);
         }
+
         let now = self.queue.now();
         let all_fail = failing == others;
         let after = |ms| now + Duration::from_millis(ms);
@@ -61,6 +62,7 @@ impl World {
         self.keep_proposing(10, follower, after(OFFLINE_MS));
         self.keep_proposing(80, follower, after(TRIAL_MS));
         self.set_snapshots_failing(&failing, true);
+
         let outvoted = self.set_wrong_clocks(&[&others[..], &[follower]].concat());
         let has_yielded = |at: &usize| {
             self.hosts[*at]
@@ -68,12 +70,12 @@ impl World {
                 .as_ref()
                 .is_some_and(Node::has_yielded_for_clock)
         };
-        let must_yield = Vec::from_iter(
-            outvoted
-                .iter()
-                .copied()
-                .filter(|at| failing.is_empty() && !has_yielded(at)),
-        );
+        let must_yield: Vec<_> = outvoted
+            .iter()
+            .copied()
+            .filter(|at| failing.is_empty() && !has_yielded(at))
+            .collect();
+
         let slowed = slow.clone();
         self.after(OFFLINE_MS, move |world| {
             for at in slowed {
@@ -110,6 +112,7 @@ impl World {
                     "hands-over: n{leader} leads, but its clock is wrong"
                 ));
             }
+
             world.counts.add_if(
                 must_yield.iter().any(|at| preferred.contains(at)),
                 Event::PreferredClockWrong,
@@ -123,6 +126,7 @@ impl World {
             world
                 .counts
                 .add_if(!has_caught_up, Event::NoSnapshotAnywhere);
+
             world.set_snapshots_failing(&failing, false);
             // Request a snapshot, because the next automatic attempt can come after the time limit for the cluster's
             // recovery.

@@ -165,6 +165,7 @@ impl History {
                  although its caller was told that it never is"
             ));
         }
+
         let times = [self.proposal_times[command as usize - 1], self.now];
         let [proposed, now] = times.map(|time| time.as_millis() as i64);
         let entry = (applied.context.term.0, applied.context.log_time_ms as i64);
@@ -178,6 +179,7 @@ impl History {
         {
             self.record_violation(format!("{what} at index {index}"));
         }
+
         self.log.push(applied);
         let digest = extend_digest(self.digest(), command);
         self.prefix_digests.push(digest);
@@ -186,6 +188,7 @@ impl History {
                 "applied-once: command {command} was applied a second time, at index {index}"
             ));
         }
+
         let term = applied.context.term;
         if let Err(what) = self.order.check_applied(command, term, &mut self.counts) {
             self.record_violation(format!("{what}, at index {index}"));

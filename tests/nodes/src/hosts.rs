@@ -92,20 +92,18 @@ impl Host {
 impl World {
     pub(crate) fn node_config(&self, at: usize) -> Config {
         let host = &self.hosts[at];
-        let mut config = match host
-            .node_id
-            .filter(|_| host.is_initial_peer && !self.starts_from_list)
-        {
-            Some(id) => {
+        let mut config = match host.node_id {
+            Some(id) if host.is_initial_peer && !self.starts_from_list => {
                 let peers = (0..self.initial_peer_count)
                     .map(|at| (NodeId(at as u64 + 1), host_address(at)));
                 Config::new(id).peers(peers)
             }
-            None => Config::at(host_address(at)).learner(host.is_learner),
+            _ => Config::at(host_address(at)).learner(host.is_learner),
         };
         if let Some(old) = host.replaced_node {
             config = config.replacing(old);
         }
+
         let mut snapshots = SnapshotPolicy {
             every_entries: 60,
             margin_entries: 20,
@@ -115,6 +113,7 @@ impl World {
             snapshots = on_disk.policy;
             config = config.snapshot_pause(on_disk.snapshot_pause);
         }
+
         config
             .insecure()
             .heartbeat_interval(Duration::from_millis(50))
@@ -133,11 +132,15 @@ impl World {
     pub(crate) fn start_node(&mut self, at: usize) {
         self.prepare_database(at);
         let config = self.node_config(at);
+
         let host = &mut self.hosts[at];
-        (host.process_id, host.starting) = (host.process_id + 1, None);
+        host.process_id += 1;
+        host.starting = None;
         host.is_work_scheduled = Default::default();
-        (host.expects_disk_failure, host.is_stopping) = (false, false);
+        host.expects_disk_failure = false;
+        host.is_stopping = false;
         host.highest_version = host.highest_version.max(Some(host.supported_version));
+
         let mut machine = CountingMachine::new(
             self.history.clone(),
             Arc::clone(&host.apply_delay),
@@ -151,6 +154,7 @@ impl World {
         );
         machine.has_new_variant = self.adds_variant && host.supported_version > self.old_version;
         machine.new_variant_version = self.old_version + u32::from(self.raises_version);
+
         let count_restores = || self.history.lock().counts.of(Event::DatabaseRestored);
         let restores = count_restores();
         let times = (self.start_instant, self.queue.now());
@@ -175,6 +179,7 @@ impl World {
             }
             Err(error) => return self.fail(format!("starts: n{at} does not start: {error}")),
         };
+
         let host = &mut self.hosts[at];
         if host.on_disk.is_some() {
             let status = node.status();
@@ -184,10 +189,12 @@ impl World {
         if let Some(bug) = self.bug {
             node.break_with(bug);
         }
+
         let process_id = host.process_id;
         let id = node.id();
         host.node = Some(node);
         trace!(self, "n{at} starts as node {id}");
+
         let tick_count = self.random.below(5);
         let first = Duration::from_micros(self.random.below(10_000));
         self.queue.schedule_after(
@@ -212,6 +219,7 @@ impl World {
         let Some(node) = host.node.take() else {
             return;
         };
+
         host.disk.crash();
         if let Some(on_disk) = &host.on_disk {
             on_disk.database.lock().end_process();
@@ -225,6 +233,7 @@ impl World {
             self.leader = None;
         }
         self.poll_answers(at);
+
         let dialled = self.links.keys().filter(|link_id| link_id.0 == at);
         for link_id in dialled.copied().collect::<Vec<_>>() {
             self.disconnect(link_id, true);
@@ -232,6 +241,7 @@ impl World {
         for link_id in self.links_of(at) {
             self.break_connection(link_id, true);
         }
+
         self.schedule_restart(at);
     }
 
@@ -307,6 +317,7 @@ impl World {
                 },
             );
         }
+
         let tick_count = tick_count + 1;
         self.queue.schedule_after(
             TICK_INTERVAL,
@@ -316,10 +327,12 @@ impl World {
                 tick_count,
             },
         );
+
         if self.random.below(1000) == 0 && !self.are_faults_healed {
             let now_ms = self.queue.now().as_millis() as i64;
             (self.history.lock().clocks).jump(host_index, now_ms, &mut self.random);
         }
+
         let sweeps = tick_count.is_multiple_of(5);
         self.with_node(host_index, |node, now| node.tick(now, sweeps));
         if sweeps {
@@ -364,12 +377,14 @@ impl World {
         let outputs = node.outputs();
         let role = node.role();
         let failure = node.failure();
+
         if let Some((commit, members)) = node.committed().filter(|(at, _)| *at > self.commit) {
             self.commit = commit;
             if self.members != *members {
                 self.members = members.clone();
             }
         }
+
         host.has_formed |= role.is_some();
         // Nodes do not persist which versions their peers support. A leader that has restarted since the cluster formed
         // cannot switch versions until it reconnects to its peers, and it accepts commands in the meantime. So the
@@ -387,9 +402,11 @@ impl World {
         if !host.has_formed {
             host.deadlines_suspended_until = host.deadlines_suspended_until.max(now + TIMEOUT);
         }
+
         self.check_versions(at);
         self.check_cluster_id(at);
         self.watch_snapshot(at);
+
         match role {
             Some((Role::Leader, term)) if term.0 > self.highest_leader_term => {
                 trace!(self, "n{at} leads term {term}");
@@ -405,18 +422,21 @@ impl World {
                 self.history.lock().clocks.leaders.insert(term.0, at);
                 self.past_leaders.push(id);
                 self.had_ready_rival = self.has_ready_rival(at);
-                (self.leader, self.highest_leader_term) = (Some(at), term.0);
+                self.leader = Some(at);
+                self.highest_leader_term = term.0;
             }
             Some((Role::Leader, _)) => {}
             _ if self.leader == Some(at) => self.leader = None,
             _ => {}
         }
+
         for output in outputs {
             self.handle_output(at, output);
         }
         if let Some(failure) = failure {
             return self.on_node_failed(at, &failure);
         }
+
         self.schedule_work(at);
         self.poll_answers(at);
     }
@@ -425,6 +445,7 @@ impl World {
         trace!(self, "n{at} has failed: {failure}");
         self.hosts[at].is_stopping = true;
         self.poll_answers(at);
+
         let host = &self.hosts[at];
         match failure {
             NodeFailure::Storage(_) if host.expects_disk_failure => {
@@ -457,6 +478,7 @@ impl World {
             if host.is_work_scheduled[work as usize] || !node.has(work) {
                 continue;
             }
+
             let random = &mut self.random;
             let micros = |time: Option<Duration>| time.map_or(0, |time| time.as_micros() as u64);
             let delay = match work {
@@ -473,6 +495,7 @@ impl World {
                 Work::Task | Work::ApplyRead => random.between(50, 5_000),
                 Work::Gathered => micros(node.gathers_for()),
             };
+
             host.is_work_scheduled[work as usize] = true;
             let delay = Duration::from_micros(delay);
             let process_id = host.process_id;
@@ -526,6 +549,7 @@ impl World {
             let history = self.history.lock();
             (history.first_command(), history.highest_version)
         };
+
         if let Some(first) = first
             && let Some(node) = self.hosts[at].node.as_ref()
             && !self.is_first_version_checked
@@ -547,11 +571,16 @@ impl World {
                 ));
             }
         }
-        if version > std::mem::replace(&mut self.last_checked_version, version) {
+
+        let has_switched = version > self.last_checked_version;
+        self.last_checked_version = version;
+        if has_switched {
             self.counts.add(Event::VersionSwitched);
             let is_older = |host: &Host| {
                 let is_member = host.node_id.is_some_and(|id| self.members.contains(id));
-                host.is_initial_peer && is_member && host.highest_version < Some(version)
+                host.is_initial_peer
+                    && is_member
+                    && host.highest_version.is_none_or(|highest| highest < version)
             };
             if self.hosts.iter().any(is_older) || !self.is_upgrade_allowed {
                 self.fail(format!(

@@ -52,9 +52,10 @@ impl Connection {
         now: Duration,
         random: &mut Random,
     ) -> Duration {
-        let micros = match random.permille(20) {
-            true => random.between(1_000, 30_000),
-            false => random.between(30, 400),
+        let micros = if random.permille(20) {
+            random.between(1_000, 30_000)
+        } else {
+            random.between(30, 400)
         };
         let last_arrival = &mut self.last_arrival_times[usize::from(is_urgent(frame))];
         *last_arrival = (now + Duration::from_micros(micros)).max(*last_arrival);

@@ -59,6 +59,7 @@ impl World {
         let Some(starting) = &self.hosts[at].starting else {
             return;
         };
+
         let (question, addresses) = starting.question();
         let count = addresses.len();
         let answers = Rc::new(RefCell::new(Vec::new()));
@@ -102,16 +103,19 @@ impl World {
             Err(error) => return self.fail(format!("starts: n{at} cannot found: {error}")),
         };
         trace!(self, "n{at} decides: {step:?}");
+
         let is_progress = matches!(step, StartStep::Recorded | StartStep::Continue(_));
         if self.random.permille(if is_progress { 200 } else { 40 }) {
             let delay = self.random.below(30);
             self.after(delay, Self::disturb_founding);
         }
+
         match step {
             StartStep::Continue(id) => {
                 self.counts.add(Event::Founded);
                 let host = &mut self.hosts[at];
-                (host.node_id, host.is_initial_peer) = (Some(id), true);
+                host.node_id = Some(id);
+                host.is_initial_peer = true;
                 self.start_node(at);
             }
             StartStep::Join(addresses) => {

@@ -54,7 +54,9 @@ impl LogTimeChecker {
     ) -> Result<(), String> {
         let min_offset = log_time - applied;
         let max_offset = log_time - proposed;
-        if std::mem::replace(&mut self.term, term) != term {
+
+        if self.term != term {
+            self.term = term;
             self.term_floor_ms = self.last_time_ms;
             let allowed = self
                 .elections_since_command
@@ -65,6 +67,7 @@ impl LogTimeChecker {
                 .map(|(min_offset, lost)| min_offset - lost);
         }
         self.elections_since_command = self.is_single_fault_phase.then_some(0);
+
         let gained = self.max_offset_ms.map_or(0, |before| min_offset - before);
         let lost = self.min_offset_ms.map_or(0, |before| before - max_offset);
         self.max_offset_ms = Some(
@@ -76,6 +79,7 @@ impl LogTimeChecker {
         if log_time > self.term_floor_ms {
             self.min_offset_ms = self.min_offset_ms.max(Some(min_offset));
         }
+
         if gained > TOLERANCE_MS {
             return Err(format!(
                 "time-not-fast: the log time has gained {gained} ms"

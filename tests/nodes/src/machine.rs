@@ -55,11 +55,12 @@ pub(crate) struct State {
 
 impl State {
     fn encode(&self) -> Vec<u8> {
-        let numbers = [self.applied_count, self.digest].into_iter();
-        let numbers = numbers
+        [self.applied_count, self.digest]
+            .into_iter()
             .chain(self.deadlines.to_numbers())
-            .chain([self.edit]);
-        numbers.flat_map(u64::to_be_bytes).collect()
+            .chain([self.edit])
+            .flat_map(u64::to_be_bytes)
+            .collect()
     }
 }
 
@@ -176,15 +177,19 @@ impl BytesStateMachine for CountingMachine {
         let mut command = Command::decode(command).ok_or_else(ApplyError::unknown_command)?;
         let is_early = command.is_new && self.state.active_version < self.new_variant_version;
         command.is_refused |= is_early;
-        let violation = match is_early {
-            true => is_marked.then_some("rollback-safe: an old program would wait at the refused"),
-            false => (command.is_new && !(is_marked && self.has_new_variant))
-                .then_some("variant-known: an old program would refuse the accepted"),
+
+        let violation = if is_early && is_marked {
+            Some("rollback-safe: an old program would wait at the refused")
+        } else if !is_early && command.is_new && !(is_marked && self.has_new_variant) {
+            Some("variant-known: an old program would refuse the accepted")
+        } else {
+            None
         };
         if let Some(text) = violation {
             let text = format!("{text} entry {}", context.index);
             self.history.lock().record_violation(text);
         }
+
         self.apply_delay.simulate_delay(command.apply_ms);
         let applied = AppliedCommand {
             command: command.id,
@@ -205,38 +210,41 @@ impl BytesStateMachine for CountingMachine {
             is_early && !self.has_new_variant,
             Event::EarlyVariantRolledBack,
         );
+
         if let Some(change) = command.change {
             let event = self.state.deadlines.change(change, context.log_time_ms);
             if is_first_node {
                 history
                     .timers
                     .record_deadlines(context.index, self.state.deadlines);
-                event
-                    .into_iter()
-                    .for_each(|event| history.counts.add(event));
+                if let Some(event) = event {
+                    history.counts.add(event);
+                }
             }
         }
+
         self.state.applied_count += 1;
         self.state.digest = extend_digest(self.state.digest, command.id);
         self.edit
             .apply(self.state.applied_count, &mut self.state.edit);
-        match command.is_refused {
-            true if self.state.edit > 0 => {
-                Err(ApplyError::new(format!("edit {}", self.state.edit)))
-            }
-            true => Err(ApplyError::new("refused on request")),
-            false => Ok(Bytes::copy_from_slice(
+
+        if !command.is_refused {
+            Ok(Bytes::copy_from_slice(
                 &self.state.applied_count.to_be_bytes(),
-            )),
+            ))
+        } else if self.state.edit > 0 {
+            Err(ApplyError::new(format!("edit {}", self.state.edit)))
+        } else {
+            Err(ApplyError::new("refused on request"))
         }
     }
 
     fn next_deadline(&self) -> Option<u64> {
         // A database reports its deadline only in a transaction.
-        self.state
-            .deadlines
-            .next()
-            .filter(|_| self.database.is_none())
+        if self.database.is_some() {
+            return None;
+        }
+        self.state.deadlines.next()
     }
 
     fn on_deadline(&mut self, at: EntryContext) {

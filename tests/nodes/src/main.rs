@@ -92,8 +92,9 @@ fn report_violations(violations: &[(u64, String)]) -> ExitCode {
     for (seed, violation) in violations {
         println!("VIOLATION seed={seed} {violation}");
     }
-    match violations.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if violations.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }

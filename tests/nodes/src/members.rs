@@ -25,21 +25,27 @@ impl World {
     fn join(&mut self, at: usize, replacing: Option<NodeId>) {
         trace!(self, "n{at} asks to join, replacing {replacing:?}");
         let host = &mut self.hosts[at];
-        (host.is_used, host.replaced_node) = (true, replacing);
+        host.is_used = true;
+        host.replaced_node = replacing;
         host.is_learner = self.random.permille(150);
         host.supported_version = self.old_version + u32::from(self.random.permille(800));
-        match self.starts_from_list {
-            true => self.start_process(at),
-            false => self.retry_join(at),
+
+        if self.starts_from_list {
+            self.start_process(at);
+        } else {
+            self.retry_join(at);
         }
     }
 
     pub(crate) fn retry_join(&mut self, at: usize) {
         let pause = self.random.between(10, 200);
         let to = self.random_host();
-        self.after_in_process(at, pause, move |world| match world.starts_from_list {
-            true => world.ask_listed_nodes(at),
-            false => world.send_join_request(at, to),
+        self.after_in_process(at, pause, move |world| {
+            if world.starts_from_list {
+                world.ask_listed_nodes(at);
+            } else {
+                world.send_join_request(at, to);
+            }
         });
     }
 
@@ -55,28 +61,35 @@ impl World {
                 world.repeat_join_request(at, to, repeats - 1)
             });
         }
+
         let process_id = self.hosts[at].process_id;
         let folder = self.hosts[at].disk_incarnation();
         let knows = |members: &Configuration| members.folders().values().any(|it| *it == folder);
-        let leader = self.hosts[to]
-            .node
-            .as_ref()
-            .filter(|_| self.leader == Some(to));
-        let is_appended = leader.is_some_and(|node| knows(&node.status().configuration));
+        let is_appended = self.leader == Some(to)
+            && self.hosts[to]
+                .node
+                .as_ref()
+                .is_some_and(|node| knows(&node.status().configuration));
         self.counts.add_if(
             is_appended && !knows(&self.members),
             Event::JoinRepeatedEarly,
         );
+
         let request = join_request(&self.node_config(at), folder);
         self.send_inquiry(at, to, request, move |world, answer| {
             if world.hosts[at].process_id != process_id {
                 return;
             }
+
             // The answer to the join request may be lost. The node then repeats the request although it is already a
             // member.
             let is_lost = world.is_partitioned(at, to)
                 || !world.are_faults_healed && world.random.permille(100);
-            let answer = answer.filter(|_| !is_lost).unwrap_or_default();
+            let answer = if is_lost {
+                Bytes::new()
+            } else {
+                answer.unwrap_or_default()
+            };
             match join_answered(&world.hosts[at].disk, &answer) {
                 Ok(Admission::Joined(id)) => world.on_joined(at, id),
                 Ok(_) if repeats > 0 => {}
@@ -118,12 +131,18 @@ impl World {
     ) {
         let remote = SocketAddr::from(([127, 0, 0, at as u8 + 1], 7001));
         let is_reached = !self.is_partitioned(at, to) && !self.is_paused(to);
-        if let Some(starting) = self.hosts[to].starting.as_mut().filter(|_| is_reached) {
+        if is_reached && let Some(starting) = &mut self.hosts[to].starting {
             let answer = starting.answer(&request);
             return self.after(1, |world| then(world, answer));
         }
+
         let inquire = |node: &mut Node, now| node.inquire(now, remote, request);
-        let mut answer = is_reached.then(|| self.with_node(to, inquire)).flatten();
+        let mut answer = if is_reached {
+            self.with_node(to, inquire)
+        } else {
+            None
+        };
+
         let mut then = Some(then);
         let until = self.queue.now() + Duration::from_secs(4);
         self.every_ms(1, move |world| {
@@ -181,11 +200,15 @@ impl World {
         trace!(self, "n{at} loses its disk");
         self.counts.add(Event::DiskLost);
         self.lost_member = self.hosts[at].node_id;
+
         let other = self.hosts.iter().position(|host| !host.is_used);
         self.wipe_host(at);
-        match other.filter(|_| self.random.permille(500)) {
-            Some(other) => self.join(other, self.lost_member),
-            None => self.join(at, None),
+        if let Some(other) = other
+            && self.random.permille(500)
+        {
+            self.join(other, self.lost_member);
+        } else {
+            self.join(at, None);
         }
     }
 
@@ -206,6 +229,7 @@ impl World {
         let Some(id) = self.hosts[other].node_id else {
             return;
         };
+
         let change = ChangeMembership::new();
         match self.random.below(9) {
             0 => self.request_transfer(at, id),

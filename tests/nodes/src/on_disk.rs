@@ -49,10 +49,12 @@ impl World {
             self.counts.add_if(host.has_formed, Event::Migrated);
             trace!(self, "n{at} gets a database");
         }
+
         if let Some(on_disk) = &self.hosts[at].on_disk {
             let mut database = on_disk.database.lock();
             database.ignores_sync = self.bug == Some(Bug::IgnoredSync);
-            (database.is_faulty, database.has_failed) = (!self.are_faults_healed, false);
+            database.is_faulty = !self.are_faults_healed;
+            database.has_failed = false;
         }
     }
 
@@ -69,7 +71,8 @@ impl World {
             .on_disk
             .as_ref()
             .and_then(|it| it.database.lock().last_key());
-        if let (Some(node), Some(stored)) = (&host.node, stored)
+        if let Some(node) = &host.node
+            && let Some(stored) = stored
             && let applied = node.status().applied
             && applied.0 > stored
         {
@@ -82,9 +85,11 @@ impl World {
     /// Counts checkpoints, and allows empty entries while a node with a database has a full snapshot to replace.
     pub(crate) fn watch_snapshot(&mut self, at: usize) {
         let host = &mut self.hosts[at];
-        let (Some(node), Some(on_disk)) = (&host.node, &mut host.on_disk) else {
+        let Some(node) = &host.node else { return };
+        let Some(on_disk) = &mut host.on_disk else {
             return;
         };
+
         let snapshot = node
             .last_snapshot()
             .filter(|it| on_disk.snapshot != Some(*it));
@@ -95,7 +100,8 @@ impl World {
                 is_checkpoint && on_disk.has_full_snapshot,
                 Event::FullSnapshotReplaced,
             );
-            (on_disk.snapshot, on_disk.has_full_snapshot) = (snapshot, !is_checkpoint);
+            on_disk.snapshot = snapshot;
+            on_disk.has_full_snapshot = !is_checkpoint;
             let kind = if is_checkpoint {
                 "checkpoint"
             } else {
@@ -103,6 +109,7 @@ impl World {
             };
             trace!(self, "n{at} has a {kind} of entry {last}");
         }
+
         if on_disk.has_full_snapshot {
             self.history.lock().empty_entries_until = self.queue.now() + MAX_EMPTY_ENTRY_DELAY;
         }

@@ -60,6 +60,7 @@ impl OrderChecker {
         let Some(&Some(Submission { sender, number })) = self.submissions.get(&command) else {
             return Ok(());
         };
+
         let applied = LastApplied {
             command,
             number,
@@ -75,6 +76,7 @@ impl OrderChecker {
                 sender.0, previous.command
             ));
         }
+
         let were_both_in_flight = number <= previous.latest_number;
         counts.add_if(were_both_in_flight, Event::OrderKept);
         counts.add_if(

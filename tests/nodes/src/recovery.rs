@@ -19,7 +19,8 @@ impl World {
     /// Heals all faults, and calls `then` when the cluster has recovered.
     pub(crate) fn heal_faults(&mut self, then: fn(&mut Self)) {
         trace!(self, "=== everything is healed");
-        (self.are_faults_healed, self.isolated_host) = (true, None);
+        self.are_faults_healed = true;
+        self.isolated_host = None;
         for host in &mut self.hosts {
             host.apply_delay.set_per_command(0);
             host.apply_delay.delay_next_command(0);
@@ -29,6 +30,7 @@ impl World {
                 on_disk.database.lock().is_faulty = false;
             }
         }
+
         let began = self.queue.now();
         for at in 0..self.hosts.len() {
             self.history
@@ -36,6 +38,7 @@ impl World {
                 .clocks
                 .set(at, began.as_millis() as i64, 0, 0);
         }
+
         self.every_ms(100, move |world| {
             let waited = world.queue.now() - began;
             match world.try_repair_cluster(waited) {
@@ -66,6 +69,7 @@ impl World {
         if self.used_hosts().count() < 3 {
             self.add_node(None);
         }
+
         let leader = self.leader.ok_or("there is no leader")?;
         if self.history.lock().len() == 0 && self.hosts[leader].pending_requests.is_empty() {
             let (command, message) = self.command(Duration::ZERO);
@@ -77,6 +81,7 @@ impl World {
                 node.allow_upgrade(now)
             });
         }
+
         // The leader must promote joining learners by itself, except for a single spare.
         let voters = &self.members.voters;
         let joining = &self.members.joining;
@@ -93,6 +98,7 @@ impl World {
                 change = change.priority(id, 0);
             }
         }
+
         if change != ChangeMembership::new() {
             if self.hosts[leader].pending_requests.is_empty() {
                 self.change(leader, change, Event::Promoted, |_| true);
@@ -102,6 +108,7 @@ impl World {
         if !joining.is_empty() {
             return Err(format!("the leader promotes no learner: {}", self.members));
         }
+
         if self.active_client_count > 0 || self.queue.now() < self.callers_stop_at {
             return Err("a client does not know the outcome of its command".to_owned());
         }
@@ -114,11 +121,14 @@ impl World {
 
     fn check_node_recovered(&self, at: usize) -> Result<(), String> {
         let host = &self.hosts[at];
-        let node = host.node.as_ref().filter(|_| self.is_up(at));
-        let node = node.ok_or(format!("n{at} does not run"))?;
+        let node = match &host.node {
+            Some(node) if self.is_up(at) => node,
+            _ => return Err(format!("n{at} does not run")),
+        };
         let status = node.status();
         let versions = node.versions();
         let now = self.queue.now();
+
         let missing = if let Some(why) = node.health().why {
             format!("is not ready: {why}")
         } else if !self.members.voters.contains(&status.id) || status.configuration != self.members

@@ -37,8 +37,11 @@ impl World {
         let request = |node: &mut Node, now| node.open_session(now, message);
         let check = move |world: &mut Self, result| match result {
             Ok(session) => {
-                let sequence = 0;
-                world.schedule_next_command(ProposalId { session, sequence }, last_used_at);
+                let id = ProposalId {
+                    session,
+                    sequence: 0,
+                };
+                world.schedule_next_command(id, last_used_at);
             }
             Err(_) => world.after(20, Self::open_session),
         };
@@ -48,15 +51,17 @@ impl World {
     }
 
     fn schedule_next_command(&mut self, mut id: ProposalId, session_used_at: Duration) {
-        let pause = match self.random.permille(20) {
-            true => self.random.between(1_000, 2_500),
-            false => self.random.between(1, 100),
+        let pause = if self.random.permille(20) {
+            self.random.between(1_000, 2_500)
+        } else {
+            self.random.between(1, 100)
         };
         self.after(pause, move |world| {
             if world.queue.now() >= world.callers_stop_at {
                 world.active_client_count -= 1;
                 return;
             }
+
             id.sequence += 1;
             let (command, message) = world.command(Duration::ZERO);
             // A short timeout makes proposals often end with an unknown outcome.
@@ -79,9 +84,11 @@ impl World {
         let id = attempt.id;
         let command = attempt.command;
         let was_applied = self.history.lock().position_of(command).is_some();
-        let kind = match attempt.is_first_attempt {
-            true => 0,
-            false => self.random.below(3),
+
+        let kind = if attempt.is_first_attempt {
+            0
+        } else {
+            self.random.below(3)
         };
         let asked = match kind {
             0 => {
@@ -141,6 +148,7 @@ impl World {
                 self.send_request(at, ("a request to cancel", TIMEOUT), request, check)
             }
         };
+
         if !asked {
             self.retry_command(again);
         }
@@ -151,6 +159,7 @@ impl World {
             self.check_outcome(0, attempt.command, &Err(error.clone()));
             return self.schedule_next_command(attempt.id, attempt.session_used_at);
         }
+
         match error {
             ProposeError::Cancelled => {
                 self.history.lock().record_not_applied(attempt.command);

@@ -153,8 +153,8 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     // The real actors create timers, which need a runtime. The runtime is never driven, so the timers never fire.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
-        .build();
-    let runtime = runtime.expect("a runtime without I/O");
+        .build()
+        .expect("a runtime without I/O");
     let _entered = runtime.enter();
     let mut world = World::new(seed, options.bug, options.prints_trace);
     world.history.lock().skipped.clone_from(&options.skip);
@@ -201,10 +201,12 @@ impl World {
         // Half of the releases with a variant and a version delay the switch, so that all nodes can be rolled back.
         let is_upgrade_automatic = random.permille(850) && seed % 8 != 3;
         let starts_from_list = random.permille(250);
+
         Self {
-            initial_peer_count: match starts_from_list {
-                true => random.pick(&[3, 3, 3, 4, 5]),
-                false => random.pick(&[3, 3, 3, 3, 5, 2, 0, 0]),
+            initial_peer_count: if starts_from_list {
+                random.pick(&[3, 3, 3, 4, 5])
+            } else {
+                random.pick(&[3, 3, 3, 3, 5, 2, 0, 0])
             },
             starts_from_list,
             expendable_hosts: Vec::new(),
@@ -257,14 +259,17 @@ impl World {
         for at in 0..HOST_COUNT {
             self.wipe_host(at);
         }
-        match self.starts_from_list {
-            true => self.start_listed_nodes(),
-            false => self.start_first_nodes(),
+        if self.starts_from_list {
+            self.start_listed_nodes();
+        } else {
+            self.start_first_nodes();
         }
+
         self.keep_sending_requests();
         for _ in 0..self.active_client_count {
             self.open_session();
         }
+
         let first = self.random.between(300, 1_500);
         self.after(first, Self::keep_injecting_faults);
         self.after(FAULT_PHASE_MS, |world| {
@@ -278,13 +283,15 @@ impl World {
     fn start_first_nodes(&mut self) {
         for at in 0..self.initial_peer_count.max(1) {
             let host = &mut self.hosts[at];
-            (host.is_used, host.is_initial_peer) = (true, self.initial_peer_count > 0);
+            host.is_used = true;
+            host.is_initial_peer = self.initial_peer_count > 0;
             host.node_id = Some(NodeId(at as u64 + 1));
             host.supported_version =
                 self.old_version + u32::from(at > 0 && self.random.permille(500));
             let delay = self.random.below(300);
             self.after(delay, move |world| world.start_node(at));
         }
+
         if self.initial_peer_count == 0 {
             let host = &self.hosts[0];
             if let Err(error) =

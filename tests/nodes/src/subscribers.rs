@@ -82,6 +82,7 @@ impl Subscriber {
         let is_no_command_before =
             |index| next_command.is_none_or(|next| next.context.index >= index);
         let is_no_timer_through = |index| next_timer.is_none_or(|next| next.index > index);
+
         match update {
             Update::Timer { at, .. }
                 if next_timer == Some(*at) && is_no_command_before(at.index) =>
@@ -125,13 +126,15 @@ impl Subscriber {
             }
             _ => {}
         }
+
         Err(format!(
             "{update:?} arrives, but {next_command:?} and the timer at {next_timer:?} are next"
         ))
     }
 
     fn skip_to(&mut self, index: LogIndex) {
-        (self.last_index, self.timers_through) = (index, index);
+        self.last_index = index;
+        self.timers_through = index;
     }
 
     /// Whether a state machine has seen something that this subscriber must still receive.
@@ -150,18 +153,17 @@ impl World {
     pub(crate) fn poll_subscribers(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         let now = self.queue.now();
-        let Some(node) = host
-            .node
-            .as_mut()
-            .filter(|_| host.subscribers_stalled_until <= now)
-        else {
+        let Some(node) = &mut host.node else { return };
+        if now < host.subscribers_stalled_until {
             return;
-        };
+        }
         node.run_subscriptions(self.random.permille(500));
+
         let mut history = self.history.lock();
         if history.library_switched_by.is_none() && node.versions().library >= 2 {
             history.library_switched_by = Some(self.commit);
         }
+
         let has_copy = host.on_disk.as_ref().is_some_and(|it| it.has_full_snapshot);
         let snapshot = node.last_snapshot();
         for subscriber in &mut host.subscribers {
@@ -175,6 +177,7 @@ impl World {
             if !subscriber.is_behind(&history) {
                 subscriber.last_received_at = now;
             }
+
             // Sometimes rewind the subscriber, so that the node must replay commands.
             if !self.are_faults_healed && self.random.permille(10) {
                 subscriber.last_index.0 = subscriber
@@ -183,9 +186,11 @@ impl World {
                     .saturating_sub(self.random.below(100));
                 subscriber.events = None;
             }
-            let timeout = match has_copy && snapshot != subscriber.snapshot_at_start {
-                true => RESUBSCRIBE_TIMEOUT_AFTER_COPY,
-                false => RESUBSCRIBE_TIMEOUT,
+
+            let timeout = if has_copy && snapshot != subscriber.snapshot_at_start {
+                RESUBSCRIBE_TIMEOUT_AFTER_COPY
+            } else {
+                RESUBSCRIBE_TIMEOUT
             };
             if subscriber.events.is_none() || subscriber.last_received_at + timeout < now {
                 use SubscriberKind::{Batched, Single, Updates};

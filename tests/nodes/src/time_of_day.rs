@@ -81,18 +81,24 @@ impl SystemClocks {
         if time_ms < last_ms && !self.has_had_large_error {
             return Err(format!("time-forward: {time_ms} follows {last_ms}"));
         }
+
         let correct = [Span::default()];
         let spans = self
             .leaders
             .get(&term)
-            .and_then(|host| self.spans.get(host));
-        let spans = spans.map_or(&correct[..], Vec::as_slice);
+            .and_then(|host| self.spans.get(host))
+            .map_or(&correct[..], Vec::as_slice);
         let ends = spans.iter().skip(1).map(|it| it.since_ms).chain([applied]);
-        let readings = spans.iter().zip(ends).filter_map(|(span, end)| {
-            let from = span.since_ms.max(proposed);
-            let to = end.min(applied);
-            (from <= to).then(|| (span.read(from), span.read(to)))
-        });
+        let readings: Vec<_> = spans
+            .iter()
+            .zip(ends)
+            .filter_map(|(span, end)| {
+                let from = span.since_ms.max(proposed);
+                let to = end.min(applied);
+                (from <= to).then(|| (span.read(from), span.read(to)))
+            })
+            .collect();
+
         // A clock can also have been ahead for an entry that is no command, so the standstill is not compared with the
         // previous command.
         let standstill_ms = if self.spans.is_empty() {
@@ -100,15 +106,15 @@ impl SystemClocks {
         } else {
             MAX_STANDSTILL_MS
         };
-        let readings = Vec::from_iter(readings);
         let fits = |(low, high): &(i64, i64)| {
             (low - TOLERANCE_MS..=high + TOLERANCE_MS + standstill_ms).contains(&time_ms)
         };
-        match readings.iter().any(fits) {
-            true => Ok(()),
-            false => Err(format!(
+        if readings.iter().any(fits) {
+            Ok(())
+        } else {
+            Err(format!(
                 "time-of-day: {time_ms} is far from the leader's clock, {readings:?}"
-            )),
+            ))
         }
     }
 }

@@ -78,9 +78,12 @@ impl Deadlines {
 
     /// Returns the log time from which the timer must fire.
     pub(crate) fn due_ms(&self) -> Option<u64> {
-        self.next().map(|ms| match ms <= self.overdue_ms {
-            true => self.last_call_ms + RETRY_MS,
-            false => ms,
+        self.next().map(|ms| {
+            if ms <= self.overdue_ms {
+                self.last_call_ms + RETRY_MS
+            } else {
+                ms
+            }
         })
     }
 
@@ -104,9 +107,12 @@ impl Deadlines {
     /// Handles a call of the timer. It removes only the earliest deadlines, so later ones need further calls.
     pub(crate) fn fire(&mut self, now_ms: u64) {
         let next_ms = self.next().unwrap_or_default();
-        (self.call_count, self.last_call_ms) = (self.call_count + 1, now_ms);
+        self.call_count += 1;
+        self.last_call_ms = now_ms;
+
         if self.ignored_calls > 0 {
-            (self.ignored_calls, self.overdue_ms) = (self.ignored_calls - 1, next_ms);
+            self.ignored_calls -= 1;
+            self.overdue_ms = next_ms;
         } else {
             self.times_ms = self.times_ms.map(|ms| if ms == next_ms { 0 } else { ms });
             self.overdue_ms = 0;
@@ -187,13 +193,15 @@ impl TimerChecker {
             return Err(format!("timer-due: fired at {at:?} with {before:?}"));
         }
         if let Some(first) = self.calls.get(before.call_count as usize) {
-            return match *first == (at, before) {
-                true => Ok(false),
-                false => Err(format!(
+            return if *first == (at, before) {
+                Ok(false)
+            } else {
+                Err(format!(
                     "timer-same: fired at {at:?} with {before:?}, instead of {first:?}"
-                )),
+                ))
             };
         }
+
         let equal = before
             .times_ms
             .iter()

@@ -73,9 +73,12 @@ impl World {
         if !self.delays_handover() {
             return self.begin_trial();
         }
-        self.after(STALL_EXPIRY_MS, |world| match world.delays_handover() {
-            true => world.fail("hands-over: a node still counts old stalls".to_owned()),
-            false => world.heal_faults(Self::begin_trial),
+        self.after(STALL_EXPIRY_MS, |world| {
+            if world.delays_handover() {
+                world.fail("hands-over: a node still counts old stalls".to_owned());
+            } else {
+                world.heal_faults(Self::begin_trial);
+            }
         });
     }
 
@@ -99,9 +102,11 @@ impl World {
                 .find(|at| self.leader != Some(*at))
                 .unwrap_or(faulty);
         }
+
         trace!(self, "=== n{faulty}: {}", trial.description());
         self.counts.add(trial);
         self.history.lock().log_time.begin_single_fault_phase();
+
         let id = self.hosts[faulty].node_id.unwrap_or_default();
         let mut lasts = PERSISTENT_FAULT_MS;
         match trial {
@@ -127,6 +132,7 @@ impl World {
             Event::TrialHandovers => return self.after_backoff(Self::run_handovers),
             _ => return self.run_idle_cluster(faulty),
         }
+
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
             let delay = self.random.between(3_500, 5_000);
             let how = self.random.below(4);
@@ -134,6 +140,7 @@ impl World {
                 world.provoke_leader_change(faulty, id, how)
             });
         }
+
         let until = self.queue.now() + Duration::from_millis(lasts);
         self.keep_proposing(150, faulty, until);
         self.watch_faulty_node(faulty, id, until);
@@ -221,16 +228,20 @@ impl World {
         let mut term = self.highest_leader_term;
         let mut was_stale = false;
         let mut leads_since = None;
+
         self.every_ms(50, move |world| {
             let now = world.queue.now();
             commits.push_back((now, world.commit));
             while commits.get(1).is_some_and(|(at, _)| *at + MAX_APPLY_LAG <= now) {
                 commits.pop_front();
             }
-            let is_elected = std::mem::replace(&mut term, world.highest_leader_term) != term;
-            let (Some(node), (at, commit)) = (&world.hosts[faulty].node, commits[0]) else {
+            let is_elected = world.highest_leader_term != term;
+            term = world.highest_leader_term;
+
+            let Some(node) = &world.hosts[faulty].node else {
                 return now < until;
             };
+            let (at, commit) = commits[0];
             let applied = node.status().applied;
             let is_stale = at + MAX_APPLY_LAG <= now && applied < commit;
             let leader = world.leader.and_then(|at| world.hosts[at].node.as_ref());
@@ -240,22 +251,26 @@ impl World {
             };
             let leads = is_stale && world.leader == Some(faulty);
             leads_since = leads.then(|| leads_since.unwrap_or(now));
-            let wrong = match is_stale {
-                true if node.health().ready => Some("not-ready: it calls itself ready"),
-                true if was_stale && is_elected && leads && world.had_ready_rival => {
-                    Some("not-elected: it was elected instead of a ready voter")
-                }
-                true if leads_since.is_some_and(|since| now > since + MAX_STALE_LEADERSHIP) => {
-                    Some("hands-over: it still leads")
-                }
-                true if is_healthy() => Some("not-healthy: the leader calls it healthy"),
-                _ => None,
+
+            let wrong = if !is_stale {
+                None
+            } else if node.health().ready {
+                Some("not-ready: it calls itself ready")
+            } else if was_stale && is_elected && leads && world.had_ready_rival {
+                Some("not-elected: it was elected instead of a ready voter")
+            } else if leads_since.is_some_and(|since| now > since + MAX_STALE_LEADERSHIP) {
+                Some("hands-over: it still leads")
+            } else if is_healthy() {
+                Some("not-healthy: the leader calls it healthy")
+            } else {
+                None
             };
             if let Some(wrong) = wrong {
                 world.fail(format!(
                     "{wrong}, but n{faulty} has applied {applied}, and {commit} was committed {MAX_APPLY_LAG:?} ago"
                 ));
             }
+
             world.counts.add_if(is_stale && !was_stale, Event::FaultyNodeStale);
             was_stale = is_stale;
             now < until
@@ -273,7 +288,7 @@ impl World {
         others.any(|at| {
             status(at).is_some_and(|status| {
                 self.members.votes(status.id)
-                    && Some(status.last.index) >= last
+                    && last.is_none_or(|last| status.last.index >= last)
                     && self.hosts[at].node.as_ref().is_some_and(Node::can_serve)
             })
         })
@@ -331,14 +346,17 @@ impl World {
     /// Restarts a follower without the last entry whose acknowledgement has reached the leader.
     fn lose_acknowledged_entry(&mut self, faulty: usize) {
         let status = |at: usize| Some(self.hosts[at].node.as_ref()?.status());
-        let (Some(own), Some(leader)) = (status(faulty), self.leader.and_then(status)) else {
+        let Some(own) = status(faulty) else { return };
+        let Some(leader) = self.leader.and_then(status) else {
             return;
         };
+
         let member = leader.members.into_iter().find(|it| it.id == own.id);
         let matched = member.and_then(|it| Some(it.progress?.matched));
         let Some(lost) = matched.filter(|index| own.snapshot < *index) else {
             return;
         };
+
         self.crash(faulty);
         self.hosts[faulty].disk.lose_from(lost);
         self.hosts[faulty].has_lost_entries = true;
@@ -387,10 +405,12 @@ impl World {
             change: Some(change),
             ..Command::default()
         });
+
         self.propose(at, command, (message, TIMEOUT), move |world, result| {
             if let Err(error) = result {
                 return world.fail(format!("progress: a proposal on n{at} has failed: {error}"));
             }
+
             let ignored_calls = world
                 .history
                 .lock()
@@ -403,6 +423,7 @@ impl World {
                 let delay = world.random.between(0, due_in_ms + 1);
                 world.after(delay, Self::end_leader);
             }
+
             let limit_ms = due_in_ms + MAX_TIMER_DELAY_MS[usize::from(ends_leader)];
             world.after(limit_ms, move |world| {
                 let left = world.history.lock().timers.deadlines_at(world.commit);

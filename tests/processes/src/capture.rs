@@ -31,8 +31,8 @@ impl Capture {
             .create(true)
             .read(true)
             .append(true)
-            .open(path);
-        let file = file.with_context(|| format!("cannot write {}", path.display()))?;
+            .open(path)
+            .with_context(|| format!("cannot write {}", path.display()))?;
         Ok(Self { file, offset: 0 })
     }
 

@@ -99,11 +99,13 @@ impl Measurements {
     /// Adds a measurement that must not be worse than `limit`, and that should reach `target`. Higher values are better
     /// if the target is at or above the limit. NaN always fails.
     pub fn add_with_target(&mut self, name: &str, value: f64, unit: &str, limit: f64, target: f64) {
-        match target >= limit {
-            true => self.add_at_least(name, value, unit, limit),
-            false => self.add_at_most(name, value, unit, limit),
+        let higher_is_better = target >= limit;
+        if higher_is_better {
+            self.add_at_least(name, value, unit, limit);
+        } else {
+            self.add_at_most(name, value, unit, limit);
         }
-        self.append_target(value, target, target >= limit);
+        self.append_target(value, target, higher_is_better);
     }
 
     /// Adds a measurement that has no limit, but should reach `target`. Only NaN fails.
@@ -126,7 +128,7 @@ impl Measurements {
         } else {
             value > target
         };
-        if let Some(line) = self.report_text.strip_suffix("ok").filter(|_| is_off) {
+        if is_off && let Some(line) = self.report_text.strip_suffix("ok") {
             self.report_text = format!("{line}unmet");
         }
         // Writing to a string cannot fail.
@@ -136,8 +138,8 @@ impl Measurements {
     /// Adds a measurement that is only reported and has no limit.
     pub fn add_without_limit(&mut self, name: &str, value: impl Display, unit: &str) {
         // Round floats to three decimals. Integers are printed unchanged.
-        let value = format!("{value:.3}");
-        let value = value.strip_suffix(".000").unwrap_or(&value);
+        let rounded = format!("{value:.3}");
+        let value = rounded.strip_suffix(".000").unwrap_or(&rounded);
         let area = &self.name_prefix;
         let _ = writeln!(self.report_text, "FIGURE {area}.{name} {value} {unit}");
     }

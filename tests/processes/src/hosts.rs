@@ -37,6 +37,7 @@ impl Hosts {
     pub fn new(count: u8) -> Result<Self> {
         require_linux("a private network", "network namespaces")?;
         remove_stale_networks();
+
         let pid = std::process::id();
         // The subnet depends on the process id, so that concurrent runs use different addresses.
         let net = (200 + (pid >> 8 & 31) as u8, (pid & 255) as u8);
@@ -44,11 +45,13 @@ impl Hosts {
             host_count: count,
             subnet_octets: net,
         };
+
         let bridge = bridge_name();
         run_ip(&["link", "add", &bridge, "type", "bridge"])?;
         let own = format!("{}/24", hosts.address(0));
         run_ip(&["addr", "add", &own, "dev", &bridge])?;
         run_ip(&["link", "set", &bridge, "up"])?;
+
         for host in 1..=count {
             let name = namespace_name(host);
             let near = format!("{NETWORK_NAME_PREFIX}{pid}v{host}");
@@ -74,8 +77,8 @@ impl Hosts {
 
     /// Partitions a host from the others by dropping its packets.
     pub fn isolate(&self, host: u8, silence: DropDirection) -> Result<()> {
-        let others = (1..=self.host_count).filter(|other| *other != host);
-        let others: Vec<_> = others
+        let others: Vec<_> = (1..=self.host_count)
+            .filter(|other| *other != host)
             .map(|other| self.address(other).to_string())
             .collect();
         let others = others.join(", ");

@@ -278,11 +278,13 @@ mod tests {
             kill_process(rustix::process::getpid(), Signal::KILL).unwrap();
             thread::sleep(TIMEOUT);
         }
+
         let mut parent = command(std::env::current_exe().unwrap());
         parent.arg("die_with_a_killed_parent").env(IS_PARENT, "1");
         parent.stdout(Stdio::piped());
         let parent = Process::start("the parent", parent, None).unwrap();
         assert!(process_exists(parent.pid()));
+
         let mut output = parent.stdout().unwrap();
         let reader = thread::spawn(move || output.read_to_end(&mut Vec::new()));
         wait_until("the end of all children", || reader.is_finished());

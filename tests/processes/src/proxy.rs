@@ -93,7 +93,10 @@ impl ProxyState {
         else {
             return;
         };
-        let (Ok(client_copy), Ok(server_copy)) = (client.try_clone(), server.try_clone()) else {
+        let Ok(client_copy) = client.try_clone() else {
+            return;
+        };
+        let Ok(server_copy) = server.try_clone() else {
             return;
         };
         let state = Arc::clone(&self);
@@ -113,6 +116,7 @@ impl ProxyState {
         let mut buffer = vec![0; 64 << 10];
         let _ = from.set_nodelay(true);
         let _ = from.set_read_timeout(Some(POLL_INTERVAL));
+
         while !self.should_close(generation) {
             if self.is_blocked.load(Ordering::Relaxed) {
                 thread::sleep(POLL_INTERVAL);
@@ -138,6 +142,7 @@ impl ProxyState {
                 Err(_) => break,
             }
         }
+
         let _ = from.shutdown(Shutdown::Both);
         let _ = to.shutdown(Shutdown::Both);
     }
@@ -152,6 +157,7 @@ mod tests {
         let server = TcpListener::bind((Ipv4Addr::LOCALHOST, free_ports(1).unwrap()[0])).unwrap();
         let proxy = Proxy::new(server.local_addr().unwrap()).unwrap();
         let soon = Some(Duration::from_secs(60));
+
         let mut client = TcpStream::connect(proxy.address).unwrap();
         let (mut other, _) = server.accept().unwrap();
         client.write_all(b"one").unwrap();
@@ -159,15 +165,18 @@ mod tests {
         other.set_read_timeout(soon).unwrap();
         other.read_exact(&mut read).unwrap();
         assert_eq!(&read, b"one");
+
         proxy.block();
         client.write_all(b"two").unwrap();
         other
             .set_read_timeout(Some(Duration::from_millis(200)))
             .unwrap();
         assert!(other.read_exact(&mut read).is_err());
+
         other.set_read_timeout(soon).unwrap();
         proxy.restore();
         assert_eq!(other.read(&mut read).unwrap_or(0), 0);
+
         let mut client = TcpStream::connect(proxy.address).unwrap();
         let (mut other, _) = server.accept().unwrap();
         client.write_all(b"six").unwrap();

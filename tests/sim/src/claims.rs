@@ -25,6 +25,7 @@ pub(crate) fn check_message_is_durable(
         "claimed-before-durable",
         "node {node} reports term {term}, but {durable:?} is on its disk"
     );
+
     let vote = match message {
         DurableMessage::RequestVote(request) => {
             // The entry named in the vote request need not be the last one on disk, because more entries may have been
@@ -56,6 +57,7 @@ pub(crate) fn check_message_is_durable(
             None
         }
     };
+
     if let Some(candidate) = vote {
         let on_disk = durable.term > term || durable.voted_for == Some(candidate);
         ensure!(

@@ -85,19 +85,19 @@ impl World {
         let reads = self.random.permille(self.params.read_permille);
         let key = self.random.below(KEY_COUNT as u64);
         let delta = self.random.between(1, 9);
+
         let client = &mut self.clients[c];
         client.send_count = 0;
-        client.operation = Some(match reads {
-            true => Operation::Read,
-            false => {
-                client.sequence += 1;
-                Operation::Write(Command {
-                    session: client.session_id,
-                    sequence: client.sequence,
-                    key: key as u8,
-                    delta: delta as u32,
-                })
-            }
+        client.operation = Some(if reads {
+            Operation::Read
+        } else {
+            client.sequence += 1;
+            Operation::Write(Command {
+                session: client.session_id,
+                sequence: client.sequence,
+                key: key as u8,
+                delta: delta as u32,
+            })
         });
     }
 
@@ -109,6 +109,7 @@ impl World {
             (false, _) => (10, 15),
         };
         let patience = self.random.between(least, most) * TICK;
+
         let client_index = &mut self.clients[c];
         client_index.attempt_id += 1;
         client_index.send_count += 1;
@@ -121,6 +122,7 @@ impl World {
             };
             self.counts.add(event);
         }
+
         let client_index = c;
         self.queue.push(
             self.now + delay,
@@ -148,6 +150,7 @@ impl World {
         let Some(process) = &mut self.nodes[n].process else {
             return Ok(());
         };
+
         match client.operation {
             None => Ok(()),
             Some(Operation::Write(command)) => {
@@ -175,9 +178,10 @@ impl World {
     }
 
     fn random_padding_bytes(&mut self) -> usize {
-        match self.random.permille(self.params.padded_command_permille) {
-            true => 300,
-            false => 0,
+        if self.random.permille(self.params.padded_command_permille) {
+            300
+        } else {
+            0
         }
     }
 
@@ -188,14 +192,11 @@ impl World {
         for _ in 0..count {
             let padding = self.random_padding_bytes();
             let key = self.random.below(KEY_COUNT as u64) as u8;
-            let session = SESSION_COUNT as u8;
-            let sequence = 0;
-            let delta = 1;
             let command = Command {
-                session,
-                sequence,
+                session: SESSION_COUNT as u8,
+                sequence: 0,
                 key,
-                delta,
+                delta: 1,
             };
             commands.push(command.encode(padding));
         }
@@ -381,6 +382,7 @@ impl World {
             self.retry_soon(reading.client_index, reading.attempt_id, None);
             return Ok(());
         }
+
         ensure!(
             applied >= ready.read_index && applied >= reading.min_visible_index,
             "linearizable-reads",
@@ -390,6 +392,7 @@ impl World {
             ready.lease_expiry_tick,
             reading.min_visible_index
         );
+
         self.history.highest_observed_index = self.history.highest_observed_index.max(applied);
         self.count(match (ready.lease_expiry_tick, ready.is_on_leader) {
             (Some(_), _) => Event::ReadByLease,

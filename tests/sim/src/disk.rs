@@ -73,11 +73,11 @@ impl Disk {
         for persist in self.take_pending_writes(keep) {
             self.apply_write(&persist)?;
         }
-        self.torn_write = self
-            .pending_writes
-            .front()
-            .filter(|_| tear)
-            .map(|p| p.write);
+
+        self.torn_write = match self.pending_writes.front() {
+            Some(persist) if tear => Some(persist.write),
+            _ => None,
+        };
         self.pending_writes.clear();
         Ok(())
     }
@@ -128,9 +128,11 @@ impl Disk {
                     && (old.voted_for.is_none() || old.voted_for == new.voted_for);
             ensure!(kept, "vote-once", "{old:?} on disk becomes {new:?}");
         }
+
         if let Some(write) = &persist.snapshot {
             self.apply_snapshot_write(write)?;
         }
+
         if let Some(from) = persist.truncate_from {
             let start = self.log.start.index;
             ensure!(
@@ -140,6 +142,7 @@ impl Disk {
             );
             self.log.entries.truncate((from.0 - start.0 - 1) as usize);
         }
+
         for entry in persist.append.iter() {
             let last = self.last_log_id();
             let fits = entry.id.index == last.index.next() && entry.id.term >= last.term;
@@ -173,6 +176,7 @@ impl Disk {
             "the log starts after {log_start} and ends at {}",
             self.last_log_id()
         );
+
         let log = &mut self.log;
         if *replaces_log {
             log.entries.clear();

@@ -86,6 +86,7 @@ impl World {
             | Effect::Ignored { .. }
             | Effect::Halt(_) => {}
         }
+
         self.track_transfer(n, info);
         Ok(())
     }
@@ -123,12 +124,12 @@ impl World {
     fn deliver_committed(&mut self, n: usize, before: LogIndex, commit: &Commit) -> Check {
         let node = &mut self.nodes[n];
         let process = node.process.as_mut().unwrap();
-        let mut queued = process.tasks.iter().rev().map(|work| match work {
+        let queued = process.tasks.back().map(|work| match work {
             ApplyTask::Apply(entry) => entry.id.index,
             ApplyTask::Restore(meta) => meta.last.index,
         });
-        let queued = queued.next();
         let after = queued.unwrap_or(process.machine.applied_index).max(before);
+
         let in_memory = commit.through.0 - commit.entries.len() as u64;
         for index in (after.0 + 1..=in_memory).map(LogIndex) {
             let Some(entry) = node.disk.log.get(index) else {
@@ -143,6 +144,7 @@ impl World {
         for entry in commit.entries.iter().filter(|entry| entry.id.index > after) {
             process.tasks.push_back(ApplyTask::Apply(entry.clone()));
         }
+
         self.count_event_if(in_memory > after.0, Event::AppliedFromDisk);
         self.schedule_apply(n);
         Ok(())

@@ -40,6 +40,7 @@ impl World {
             Role::Leader => 3,
             _ => 1,
         };
+
         if self.random.per_100k(self.params.crash_rate * weight) {
             return self.crash(n);
         }
@@ -51,6 +52,7 @@ impl World {
                     .min(self.random.between(timeout, 20 * timeout));
             self.pause(n, until);
         }
+
         if self.random.per_100k(self.params.disk_stall_rate * weight) {
             self.count(Event::DiskStalled);
             self.nodes[n].disk_stalled_until =
@@ -61,6 +63,7 @@ impl World {
         if self.random.per_100k(self.params.wipe_rate) {
             return self.wipe_disk(n);
         }
+
         if self.random.per_100k(self.params.link_reset_rate) {
             self.reset_link(n);
         }
@@ -97,17 +100,21 @@ impl World {
         let joint = process.raft.configuration().is_joint();
         let leads = process.raft.role() == Role::Leader;
         let installs = process.pending_install.is_some();
+
         let pending = node.disk.pending_writes().len();
         let keep = self.random.below(pending as u64 + 1) as usize;
         let tear = keep < pending && self.random.permille(400);
         let loses = self.random.permille(self.params.machine_disk_loss_permille);
+
         let node = &mut self.nodes[n];
         node.process = None;
         node.paused_until = None;
         let deferred_events = std::mem::take(&mut node.deferred_events);
         node.disk_stalled_until = self.now;
         // Assume that an operator repairs the disk before the restart.
-        (node.will_fsync_fail, node.is_disk_full) = (false, false);
+        node.will_fsync_fail = false;
+        node.is_disk_full = false;
+
         node.disk.crash(keep, tear)?;
         let files = node.files.len();
         node.files.retain(|file| file.is_durable);
@@ -119,6 +126,7 @@ impl World {
         if lost {
             node.persisted_machine = Some(Machine::default());
         }
+
         // Snapshot transfers to this node fail, and their senders are notified.
         for what in deferred_events {
             if let SimEvent::SnapshotArrives(transfer) | SimEvent::SnapshotStored(transfer) = &what
@@ -127,6 +135,7 @@ impl World {
                 self.report_snapshot_result(transfer, false);
             }
         }
+
         self.record_durable_vote(n)?;
         self.count_event_if(joint, Event::CrashInJointConfiguration);
         self.count_event_if(leads, Event::LeaderCrashed);
@@ -218,10 +227,12 @@ impl World {
     }
 
     fn inject_partition(&mut self, ids: &[NodeId]) -> Check {
-        let kind = match self.params.provokes_stale_reads && self.random.permille(800) {
-            true => 4,
-            false => self.random.below(5),
+        let kind = if self.params.provokes_stale_reads && self.random.permille(800) {
+            4
+        } else {
+            self.random.below(5)
         };
+
         match kind {
             0 => {
                 self.count(Event::BridgePartition);

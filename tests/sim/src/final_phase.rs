@@ -57,6 +57,7 @@ impl World {
         if self.params.final_phase_faults == FinalPhaseFaults::MinorityDown {
             self.permanently_down = self.choose_minority();
         }
+
         for n in 0..self.nodes.len() {
             let named = self.history.may_be_member(self.nodes[n].id);
             if named && self.nodes[n].lifecycle == Lifecycle::Retired {
@@ -219,11 +220,13 @@ impl World {
             let of = |n: &usize| (raft(n).id(), raft(n).term(), raft(n).leader());
             world.running_members().iter().map(of).collect::<Vec<_>>()
         };
+
         let before = terms(self);
         let old_configuration = self.history.configuration_at(LogIndex::MAX).clone();
         self.trace_line(format_args!("=== RESTS: {before:?}"));
         self.run_until(self.now + 100 * u64::from(self.params.election_tick_range.0) * TICK)?;
         let after = terms(self);
+
         // A joining node replaces an unreachable voter only after a delay, and can then claim the leadership.
         let configuration = self.history.configuration_at(LogIndex::MAX);
         let is_preferred = before.iter().zip(&after).all(|((.., old), (.., new))| {
@@ -235,6 +238,7 @@ impl World {
             "no-idle-election",
             "terms and leaders changed from {before:?} to {after:?}"
         );
+
         let busy_clients: Vec<_> = self
             .clients
             .iter()
@@ -246,6 +250,7 @@ impl World {
             "{busy_clients:?} in {}",
             self.format_cluster()
         );
+
         for n in self.running_members() {
             let process = self.nodes[n].process.as_ref().unwrap();
             ensure!(

@@ -135,8 +135,11 @@ impl History {
     /// Returns the last committed configuration, and every configuration that may still be committed after it.
     pub(crate) fn possible_configurations(&self) -> impl Iterator<Item = &Configuration> {
         let last = &self.configurations[self.configurations.len() - 1];
-        let open = self.pending_configurations.iter();
-        let open = open.filter(|(id, _)| id.index > last.0).map(|(_, c)| c);
+        let open = self
+            .pending_configurations
+            .iter()
+            .filter(|(id, _)| id.index > last.0)
+            .map(|(_, configuration)| configuration);
         std::iter::once(&last.1).chain(open)
     }
 
@@ -158,12 +161,14 @@ impl History {
             );
             return Ok(());
         }
+
         let known = AppendedEntry {
             previous_id: before,
             entry_hash: hash,
             entry: entry.clone(),
         };
         self.appended_entries.insert(entry.id, known);
+
         if entry.kind == EntryKind::Configuration {
             let configuration = Configuration::decode(&entry.data).map_err(|error| Violation {
                 invariant: "configuration-in-effect",
@@ -215,6 +220,7 @@ impl History {
                 "nodes {other} and {node} lead term {term}"
             );
         }
+
         let granted = |id: NodeId| self.votes.get(&(id, term)) == Some(&node);
         let quorums = VoterSets::new(log.configuration());
         let voters: Vec<NodeId> = quorums.voters().ids().filter(|id| granted(*id)).collect();
@@ -224,6 +230,7 @@ impl History {
             "node {node} leads term {term} by the votes of {voters:?} among {}",
             log.configuration()
         );
+
         let base = self
             .committed_entries
             .partition_point(|committed| committed.commit_term < term) as u64;
@@ -235,6 +242,7 @@ impl History {
             "node {node} leads term {term} with a log that ends at {} and lacks committed entry {base}",
             log.last()
         );
+
         let ids = (base + 1..=log.last().index.0).map(|i| log.id_at(LogIndex(i)));
         let leader_log = LeaderLog {
             node,
@@ -316,10 +324,12 @@ impl History {
             "the leader of term {term} commits {last}, durable on {:?}, with {configurations:?}",
             have.ids().collect::<Vec<_>>()
         );
+
         let mut earlier = false;
         while self.commit_index() < through {
-            let id = self.entry_of_leader(term, self.commit_index().next());
-            let id = id.unwrap_or(LogId::ZERO);
+            let id = self
+                .entry_of_leader(term, self.commit_index().next())
+                .unwrap_or(LogId::ZERO);
             earlier |= id.term < term;
             self.append_committed_entry(id, term)?;
         }
@@ -349,6 +359,7 @@ impl History {
             "{id}, committed in term {committed_in}, follows {}, but {last} is committed there",
             known.previous_id
         );
+
         let entry_hash = known.entry_hash;
         let entry = known.entry.clone();
         self.apply_to_reference_machine(&entry, entry_hash)?;
@@ -399,6 +410,7 @@ impl History {
         let Some((_, new)) = at.map(|at| self.pending_configurations.swap_remove(at)) else {
             return Ok(());
         };
+
         let old = &self.configurations[self.configurations.len() - 1].1;
         // A configuration without voters has no quorums that could intersect.
         let intersects =
@@ -408,6 +420,7 @@ impl History {
             "quorums-meet",
             "entry {id} changes the configuration from {old} to {new}"
         );
+
         let before = old.highest_id();
         let after = new.highest_id();
         ensure!(
@@ -415,6 +428,7 @@ impl History {
             "ids-grow",
             "the highest id is {after} from entry {id} on, but was {before}"
         );
+
         self.pending_configurations
             .retain(|(other, _)| other.index > id.index);
         self.configurations.push((id.index, new));

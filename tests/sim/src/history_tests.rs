@@ -287,13 +287,16 @@ fn a_message_that_reports_unsynced_state_is_detected() {
             message,
         ))
     };
+
     assert_eq!(check(&disk, &vote), "claimed-before-durable");
+
     disk.hard_state = HardState {
         term: Term(2),
         voted_for: Some(NodeId(1)),
     };
     assert_eq!(check(&disk, &vote), "claimed-before-durable");
     assert_eq!(check(&disk, &append), "claimed-before-durable");
+
     disk.hard_state.voted_for = Some(NodeId(3));
     disk.log.entries.push_back(noop_entry(1, 1));
     assert_eq!(check(&disk, &vote), "nothing");

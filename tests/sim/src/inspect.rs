@@ -34,6 +34,7 @@ impl World {
             fail!("core-invariants", "node {id}: {violation}");
         }
         self.check_index_order(n, info)?;
+
         let wrote = effects
             .iter()
             .any(|effect| matches!(effect, Effect::Persist(_)));
@@ -46,6 +47,7 @@ impl World {
             "disk-is-awaited",
             "node {id} did not wait for its disk, which led to {effects:?}"
         );
+
         self.check_pre_vote(n, info, wrote)?;
         self.check_remembers_leader(n, info, effects)?;
         if self.nodes[n].is_leader() {
@@ -71,6 +73,7 @@ impl World {
             "never-back",
             "node {id} goes from {old:?} to {new:?}"
         );
+
         let last = process.raft.last().index;
         ensure!(
             new.log_start <= new.snapshot_index
@@ -172,6 +175,7 @@ impl World {
         {
             process.leader_contact_tick = process.ticks;
         }
+
         let Some(leader_contact) = info.leader.filter(|leader| same_term && *leader != id) else {
             return Ok(());
         };
@@ -189,6 +193,7 @@ impl World {
             "node {id} forgets its leader {leader_contact} after {silent} ticks, on {:?}",
             info.kind
         );
+
         let granted = |effect: &Effect| match effect {
             Effect::Send {
                 message: OpenMessage::PreVoteResponse(m),
@@ -217,6 +222,7 @@ impl World {
         let term = process.raft.term();
         let commit = process.raft.commit();
         self.history.check_changes(term, commit)?;
+
         for peer in &process.raft.status().peers {
             let most = match peer.state {
                 PeerState::Probe => 1,
@@ -236,6 +242,7 @@ impl World {
                 self.check_match(n, peer.id, peer.matched)?;
             }
         }
+
         if info.kind == InputKind::Tick {
             self.check_isolated_leader(n)?;
             self.check_stalled_leader_disk(n)?;

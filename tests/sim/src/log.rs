@@ -98,6 +98,7 @@ impl Log {
                 configurations.push((entry.id.index, configuration));
             }
         }
+
         let skipped = self.entries.len().saturating_sub(tail);
         Recovered {
             hard_state,

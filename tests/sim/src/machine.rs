@@ -75,6 +75,7 @@ impl Machine {
         if entry.kind != EntryKind::Command {
             return None;
         }
+
         let command = Command::decode(&entry.data)?;
         let session = self.sessions.get_mut(usize::from(command.session));
         if let Some(session) = &session
@@ -86,6 +87,7 @@ impl Machine {
                 is_duplicate: true,
             });
         }
+
         let counter = &mut self.counters[usize::from(command.key) % KEY_COUNT];
         *counter += u64::from(command.delta);
         let value = *counter;

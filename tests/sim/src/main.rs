@@ -47,6 +47,7 @@ fn main() -> Result<ExitCode> {
     if let Some(seed) = arguments.seed {
         return Ok(run_single_seed(seed));
     }
+
     let seed_count = match (arguments.quick, arguments.twice) {
         (_, Some(seeds)) => seeds,
         (true, None) => QUICK_SEEDS,
@@ -66,6 +67,7 @@ fn main() -> Result<ExitCode> {
         prints_progress: !arguments.silent,
     };
     let report = runner.run();
+
     let name = if runner.runs_seeds_twice {
         "sim-twice"
     } else {
@@ -79,14 +81,16 @@ fn main() -> Result<ExitCode> {
         let least = if arguments.quick { 1 } else { seed_count / 20 };
         figures.add_exactly("rare_events", report.counts.print(least), "count", 0);
     }
+
     print!("{}", figures.text());
     write_measurements(&format!("{name}.txt"), figures.text(), "target".as_ref())?;
     for (seed, violation) in &report.violations {
         println!("VIOLATION seed={seed} {violation}");
     }
-    Ok(match figures.overall_result() == Outcome::Ok {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(if figures.overall_result() == Outcome::Ok {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     })
 }
 

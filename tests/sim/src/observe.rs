@@ -33,6 +33,7 @@ impl World {
                 _ => {}
             }
         }
+
         self.observe_commit(n, info)?;
         let mut handed_out = info.before.delivered_index;
         for effect in effects {
@@ -62,6 +63,7 @@ impl World {
             "bounded-work",
             "node {id} answers one input with {count} effects"
         );
+
         for effect in effects {
             let Effect::Send {
                 to,
@@ -93,6 +95,7 @@ impl World {
         if role == before.role && term == before.term {
             return Ok(());
         }
+
         match role {
             Role::Leader => {
                 self.history.record_election(id, term, &process.shadow)?;
@@ -128,10 +131,12 @@ impl World {
         process
             .unconfirmed_writes
             .push_back((persist.write, process.ticks));
+
         let term = process.raft.term();
         let commit = process.raft.commit();
         let leads = self.history.is_leader_of(id, term)
             && (process.raft.role() == Role::Leader || info.before.role == Role::Leader);
+
         if let Some(write) = &persist.snapshot {
             ensure!(
                 !(leads && write.replaces_log),
@@ -148,6 +153,7 @@ impl World {
                 process.pending_install = Some(persist.write);
             }
         }
+
         if let Some(from) = persist.truncate_from {
             ensure!(
                 !leads,
@@ -170,6 +176,7 @@ impl World {
                 self.count(Event::ConfigurationRolledBack);
             }
         }
+
         let process = self.nodes[n].process.as_mut().unwrap();
         for entry in persist.append.iter() {
             let before = process.shadow.last();
@@ -234,6 +241,7 @@ impl World {
         if commit <= info.before.commit {
             return Ok(());
         }
+
         if self.history.is_leader_of(id, term) {
             let now = VoterSets::new(process.raft.configuration());
             let configurations = [info.voters_before.unwrap_or(now), now];
@@ -248,6 +256,7 @@ impl World {
             self.counts.add_if(earlier, Event::OldTermCommitted);
             return Ok(());
         }
+
         let committed = self.history.get(commit).map(|committed| committed.id);
         let own = process.shadow.id_at(commit);
         ensure!(
@@ -267,6 +276,7 @@ impl World {
             "handed-out",
             "node {id} delivers {through} after {after}"
         );
+
         let in_memory = commit.entries.len() as u64;
         ensure!(
             in_memory <= through.0 - after.0,
@@ -285,6 +295,7 @@ impl World {
                 self.history.get(LogIndex(index)).map(|c| c.id)
             );
         }
+
         // By log matching, checking both ends of the range covers the entries between them.
         for index in [LogIndex(after.0 + 1), through] {
             let committed = self.history.get(index).map(|c| c.id);

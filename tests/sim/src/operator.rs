@@ -17,10 +17,12 @@ impl World {
     pub(crate) fn send_operator_requests(&mut self) -> Check {
         let leaders = self.leaders();
         let random_node = self.random.below(self.nodes.len() as u64) as usize;
-        let n = match leaders.is_empty() || self.random.permille(50) {
-            true => random_node,
-            false => self.random.pick(&leaders),
+        let n = if leaders.is_empty() || self.random.permille(50) {
+            random_node
+        } else {
+            self.random.pick(&leaders)
         };
+
         if self.random.per_100k(self.params.member_change_rate) {
             self.request_membership_change(n)?;
         }
@@ -64,6 +66,7 @@ impl World {
         {
             return Ok(());
         }
+
         let leads = self.nodes[n].is_leader();
         if leads {
             self.start_added_nodes(&change)?;
@@ -73,6 +76,7 @@ impl World {
         if leads && removes_itself && configuration.votes(self.nodes[n].id) {
             self.count(Event::LeaderRemoved);
         }
+
         let joint = configuration.is_joint();
         let leaves = change == Change::LeaveJoint;
         self.step(n, Input::ChangeMembership(change), Origin::MembershipChange)?;
@@ -123,9 +127,11 @@ impl World {
         {
             return MemberChange::Remove(gone);
         }
-        let member = match members.is_empty() {
-            true => self.nodes[n].id,
-            false => self.random.pick(&members),
+
+        let member = if members.is_empty() {
+            self.nodes[n].id
+        } else {
+            self.random.pick(&members)
         };
         let few = configuration.voters.len() < 3;
         match self.random.below(16) {
@@ -145,11 +151,15 @@ impl World {
             node.lifecycle != Lifecycle::Wiped && !configuration.contains(node.id)
         };
         let known: Vec<NodeId> = self.nodes.iter().filter(outside).map(|n| n.id).collect();
-        let id = match known.is_empty() || self.random.permille(400) && self.may_add_node() {
-            false => self.random.pick(&known),
-            true if self.may_add_node() => NodeId(self.nodes.len() as u64 + 1),
-            true => return MemberChange::Join(self.nodes[0].id),
+        let wants_new_node = known.is_empty() || self.random.permille(400) && self.may_add_node();
+        let id = if !wants_new_node {
+            self.random.pick(&known)
+        } else if self.may_add_node() {
+            NodeId(self.nodes.len() as u64 + 1)
+        } else {
+            return MemberChange::Join(self.nodes[0].id);
         };
+
         match self.random.below(4) {
             0 => MemberChange::AddVoter(id),
             1 => MemberChange::AddLearner(id),

@@ -148,6 +148,7 @@ impl RunParams {
             FaultProfile::Reads,
             FaultProfile::LeaderTransfers,
         ]);
+
         let mut params = Self::generate_base_params(random, theme);
         match theme {
             FaultProfile::LowRates => params.reduce_faults(8),
@@ -164,7 +165,9 @@ impl RunParams {
                 // Delayed messages let TimeoutNow arrive after its transfer has timed out.
                 params.delayed_permille = random.pick(&[5, 200]);
                 params.partition_rate = random.pick(&[100, 1_500]);
-                (params.clients, params.read_permille, params.max_think_ticks) = (4, 500, 1);
+                params.clients = 4;
+                params.read_permille = 500;
+                params.max_think_ticks = 1;
                 params.member_change_rate = 400;
                 params.crash_rate = 100;
             }
@@ -182,6 +185,7 @@ impl RunParams {
         let spread = random.between(3, u64::from(shortest)) as u32;
         let drift =
             leases.then(|| random.pick(&[0, 0, 1, shortest / 4, shortest / 2, shortest / 2]));
+
         Self {
             profile,
             final_phase_faults: random.pick(&[
@@ -353,12 +357,17 @@ impl RunParams {
         // forever.
         self.election_tick_range.1 = self.election_tick_range.0 + 4;
         self.heartbeat_ticks = 1;
-        (self.loss_permille, self.delayed_permille) = (0, 0);
+        self.loss_permille = 0;
+        self.delayed_permille = 0;
         self.network_heal_rate = 8_000;
         self.partition_rate = 3_000;
+
         match random.below(3) {
             // Frequent crashes make followers restart and forget that they must not vote during the leader's lease.
-            0 => (self.link_cut_rate, self.crash_rate) = (6_000, 2_500),
+            0 => {
+                self.link_cut_rate = 6_000;
+                self.crash_rate = 2_500;
+            }
             // Membership changes let a different majority elect the next leader.
             1 => self.member_change_rate = 6_000,
             _ => {}

@@ -22,6 +22,7 @@ impl World {
         if self.nodes[n].is_up() || self.nodes[n].lifecycle != Lifecycle::Alive || held_down {
             return Ok(());
         }
+
         let tail = self.random.pick(&[0, 3, usize::MAX]);
         let node = &mut self.nodes[n];
         node.config.start += 1;
@@ -29,6 +30,7 @@ impl World {
         let torn = node.disk.drop_torn_record();
         let (machine, behind) = self.restore_machine(n)?;
         self.remove_orphaned_snapshots(n);
+
         let node = &mut self.nodes[n];
         let recovered = node.disk.recover(machine.applied_index, tail);
         let shadow = ShadowLog::from_disk(&node.disk, &node.config.initial);
@@ -44,6 +46,7 @@ impl World {
             node.highest_sent_term,
             raft.term()
         );
+
         node.process = Some(Process::new(raft, self.now, shadow, machine));
         let id = node.id;
         let start = node.config.start;
@@ -150,6 +153,7 @@ impl World {
         } else {
             Event::FollowerPaused
         });
+
         let deferred_events = std::mem::take(&mut self.nodes[n].deferred_events);
         for what in deferred_events {
             self.handle_event(what)?;
@@ -157,6 +161,7 @@ impl World {
         if !self.is_same_process(n, start) {
             return Ok(());
         }
+
         let clock = self.nodes[n].clock_ticks_at(self.now);
         let process = self.nodes[n].process.as_mut().unwrap();
         let ticks = clock - process.clock;
@@ -197,9 +202,11 @@ impl World {
         if is_up && refused && self.nodes[n].process.as_ref().is_some_and(leads) {
             self.count(Event::FalsePeerGone);
         }
-        let input = match refused || reachable && !is_up {
-            true => Input::PeerGone(peer),
-            false => Input::PeerUnreachable(peer),
+
+        let input = if refused || reachable && !is_up {
+            Input::PeerGone(peer)
+        } else {
+            Input::PeerUnreachable(peer)
         };
         self.step_without_origin(n, input)
     }
@@ -239,6 +246,7 @@ impl World {
             self.count(Event::FsyncFailed);
             return self.crash(n);
         }
+
         let count = 1 + self.random.below(node.disk.pending_writes().len() as u64) as usize;
         let Some(synced) = node.disk.sync(count)? else {
             return Ok(());
@@ -248,10 +256,12 @@ impl World {
             Event::OutdatedMessageDropped,
         );
         self.record_durable_vote(n)?;
+
         for (to, message) in synced.released_messages {
             let node = &mut self.nodes[n];
             check_message_is_durable(&mut self.history, node.id, &node.disk, to, &message)?;
             node.highest_sent_term = node.highest_sent_term.max(message.term());
+
             let from = node.id;
             let votes = node
                 .process
@@ -263,12 +273,14 @@ impl World {
             if !votes && matches!(&message, DurableMessage::VoteResponse(m) if m.granted) {
                 self.count(Event::VoteByUnawareLearner);
             }
+
             if self.prints_trace {
                 let words = crate::text::format_durable_message(&message);
                 self.trace_line(format_args!("n{from} releases ->{to} {words}"));
             }
             self.send_message(from, to, message.into());
         }
+
         self.nodes[n].remove_old_snapshots();
         let at = self.now + self.random.below(self.params.sync_duration_range.0 + 1);
         self.schedule(at, n, move |world| {

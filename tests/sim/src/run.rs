@@ -59,7 +59,8 @@ fn run_simulation(seed: u64, trace: bool) -> Outcome {
         let mut world = World::new(seed, trace)?;
         // Catch a panic here too, so that the outcome includes the event counts up to the panic.
         let result = catch_panic(|| world.run_to_end());
-        (outcome.step_count, outcome.digest) = (world.step_count, world.run_digest);
+        outcome.step_count = world.step_count;
+        outcome.digest = world.run_digest;
         outcome.counts = world.counts;
         result
     });

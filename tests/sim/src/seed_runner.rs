@@ -52,7 +52,10 @@ impl SeedRunner {
         let report = Mutex::new(Report::default());
         let next_seed = || {
             let is_stopped = self.stops_at_first_violation && !lock(&report).violations.is_empty();
-            lock(&seeds).next().filter(|_| !is_stopped)
+            if is_stopped {
+                return None;
+            }
+            lock(&seeds).next()
         };
         thread::scope(|scope| {
             for _ in 0..self.thread_count.max(1) {

@@ -69,10 +69,12 @@ impl World {
         if prints_trace {
             println!("theme {:?}, {:#?}", world.params.profile, world.params);
         }
+
         for _ in 0..world.params.node_count {
             let node = world.add_node(initial.clone());
             world.start_node(node)?;
         }
+
         for client_index in 0..world.clients.len() {
             let at = world.random.below(20 * TICK);
             world.queue.push(
@@ -92,13 +94,15 @@ impl World {
         let id = NodeId(self.nodes.len() as u64 + 1);
         let seed = self.random.next_u64();
         let (slowest, fastest) = self.params.clock_rate_range;
-        let rate = match self.params.provokes_stale_reads {
-            true => self.random.pick(&[slowest, fastest, fastest]),
-            false => self.random.between(slowest, fastest),
+        let rate = if self.params.provokes_stale_reads {
+            self.random.pick(&[slowest, fastest, fastest])
+        } else {
+            self.random.between(slowest, fastest)
         };
         let machine_disk = self.random.permille(self.params.machine_disk_permille);
         let mut config = self.params.config(id, initial, seed);
         config.start = 0;
+
         self.nodes.push(Node {
             id,
             config,
@@ -188,6 +192,7 @@ impl World {
         {
             return Ok(());
         }
+
         match what {
             SimEvent::Tick {
                 node, tick_number, ..

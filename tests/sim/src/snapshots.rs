@@ -28,11 +28,10 @@ impl World {
         if node.snapshot_file(&meta).is_some() {
             return Ok(());
         }
-        let is_durable = false;
         node.files.push(SnapshotFile {
             meta: meta.clone(),
             machine,
-            is_durable,
+            is_durable: false,
         });
         let at = self.now + self.random.between(100, 4 * TICK);
         self.schedule(at, n, move |world| world.on_snapshot_written(n, meta));
@@ -56,8 +55,10 @@ impl World {
         let Some(process) = &node.process else { return };
         let current =
             process.raft.snapshot() == Some(meta) || node.disk.snapshot.as_ref() == Some(meta);
-        let pending = node.disk.pending_writes().iter();
-        let named = pending
+        let named = node
+            .disk
+            .pending_writes()
+            .iter()
             .filter_map(|p| p.snapshot.as_ref())
             .any(|s| s.snapshot == *meta);
         if !current && !named {
@@ -81,6 +82,7 @@ impl World {
             "node {id} sends two snapshots to {to}"
         );
         process.snapshot_receivers.insert(to);
+
         let start = node.config.start;
         let file = node
             .snapshot_file(&message.snapshot)
@@ -92,6 +94,7 @@ impl World {
                 "node {id} must send snapshot {last}, but has no file for it"
             );
         };
+
         let receiver = to.0 as usize - 1;
         let transfer = Box::new(SnapshotTransfer {
             sender_index: n,

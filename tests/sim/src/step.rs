@@ -91,9 +91,10 @@ fn classify_input(input: &Input) -> InputKind {
                 is_leader_transfer: m.transfer,
             },
             Message::Open(OpenMessage::PreVoteResponse(PreVoteResponse { granted, .. })) => {
-                match granted {
-                    true => InputKind::PreVoteGranted,
-                    false => InputKind::PreVoteRefused,
+                if *granted {
+                    InputKind::PreVoteGranted
+                } else {
+                    InputKind::PreVoteRefused
                 }
             }
             Message::Open(OpenMessage::AppendEntries(m)) => InputKind::FromLeader(m.term),
@@ -120,9 +121,11 @@ impl World {
     /// Passes `input` to a running node's core, checks the invariants and carries out the effects.
     pub(crate) fn step(&mut self, n: usize, input: Input, origin: Origin) -> Check {
         let node = &mut self.nodes[n];
-        let (id, Some(process)) = (node.id, node.process.as_mut()) else {
+        let id = node.id;
+        let Some(process) = &mut node.process else {
             return Ok(());
         };
+
         self.step_count += 1;
         let leads = process.last_state.role == Role::Leader;
         let info = StepInfo {
@@ -142,6 +145,7 @@ impl World {
             voters_before: leads.then(|| VoterSets::new(process.raft.configuration())),
             origin,
         };
+
         self.run_digest = crate::digest::hash_input(self.run_digest, self.now, n, &input);
         if self.prints_trace {
             println!(
@@ -150,6 +154,7 @@ impl World {
                 crate::text::format_input(&input)
             );
         }
+
         let effects = process.raft.step(input);
         self.run_digest = crate::digest::hash_effects(self.run_digest, &effects);
         if self.prints_trace {
@@ -157,9 +162,11 @@ impl World {
                 println!("           |  {line}");
             }
         }
+
         self.record_step(n, &info, &effects)?;
         self.check_node(n, &info, &effects)?;
         self.count_step_events(n, &info, &effects);
+
         let process = self.nodes[n].process.as_mut().unwrap();
         process.last_state = CoreState::from_raft(&process.raft);
         self.execute_effects(n, &info, effects)
@@ -170,16 +177,19 @@ impl World {
         let dies = several
             && self.in_fault_phase
             && self.random.per_100k(self.params.mid_step_crashes_per_100k);
-        let last = match dies {
-            true => self.random.below(effects.len() as u64 - 1) as usize + 1,
-            false => effects.len(),
+        let last = if dies {
+            self.random.below(effects.len() as u64 - 1) as usize + 1
+        } else {
+            effects.len()
         };
+
         for effect in effects.into_iter().take(last) {
             self.execute_effect(n, info, effect)?;
             if !self.nodes[n].is_up() {
                 return Ok(());
             }
         }
+
         if dies && self.may_crash(n) {
             self.count(Event::CrashBetweenEffects);
             self.crash(n)?;
@@ -200,6 +210,7 @@ impl World {
             term: old_term,
             ..
         } = info.before;
+
         let of_own_term = info.message_term == Some(old_term);
         if info.message_term.is_some_and(|message| message < old_term) {
             self.counts.add(Event::OldTermMessage);
@@ -218,6 +229,7 @@ impl World {
             }
             _ => {}
         }
+
         let stands = matches!(role, Role::PreCandidate | Role::Candidate);
         let stood = matches!(old_role, Role::PreCandidate | Role::Candidate);
         let soon = leader_gone_tick.is_some_and(|at| ticks <= at + 4);
@@ -225,15 +237,16 @@ impl World {
             self.nodes[n].process.as_mut().unwrap().leader_exit_tick = None;
             self.count(Event::EarlyCampaign);
         }
+
         let taken = |effect: &Effect| matches!(effect, Effect::Persist(p) if p.snapshot.is_some());
         if matches!(
             info.kind,
             InputKind::SnapshotTaken | InputKind::SnapshotReceived
         ) {
-            match effects.iter().any(taken) {
-                false => self.count(Event::SnapshotDeclined),
-                true if info.kind == InputKind::SnapshotTaken => self.count(Event::SnapshotTaken),
-                true => {}
+            if !effects.iter().any(taken) {
+                self.count(Event::SnapshotDeclined);
+            } else if info.kind == InputKind::SnapshotTaken {
+                self.count(Event::SnapshotTaken);
             }
         }
     }

@@ -151,6 +151,7 @@ fn format_write(persist: &Persist) -> String {
     if !persist.append.is_empty() {
         parts.push(format!("append {}", format_entries(&persist.append)));
     }
+
     if parts.is_empty() {
         parts.push("nothing".into());
     }
@@ -161,8 +162,10 @@ fn format_write(persist: &Persist) -> String {
 pub(crate) fn format_effect(effect: &Effect) -> Vec<String> {
     vec![match effect {
         Effect::Persist(persist) => {
-            let withheld = persist.then.peek().iter();
-            let withheld = withheld
+            let withheld = persist
+                .then
+                .peek()
+                .iter()
                 .map(|(to, m)| format!("  withholds ->n{to} {}", format_durable_message(m)));
             return std::iter::once(format_write(persist))
                 .chain(withheld)

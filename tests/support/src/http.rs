@@ -58,8 +58,8 @@ pub fn head(line: &str, headers: &[&str], body_bytes: usize) -> String {
 
 /// Opens a connection whose reads and writes time out.
 pub fn connect(port: u16) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), TIMEOUT);
-    let stream = stream.with_context(|| format!("connect to port {port}"))?;
+    let stream = TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), TIMEOUT)
+        .with_context(|| format!("connect to port {port}"))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
     Ok(stream)

@@ -33,10 +33,12 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
     let args = ["--every-entries", "300", "--margin", "50"];
     let replicas = create_replicas(report, "nodes", &args)?;
     replicas.start_all()?;
+
     let reference = event_file_path(&replicas, REFERENCE_NODE);
     let killed = event_file_path(&replicas, KILLED_NODE);
     subscribe(&replicas, REFERENCE_NODE, reference.clone())?;
     subscribe(&replicas, KILLED_NODE, killed.clone())?;
+
     let mut workload = Workload::new(6, Duration::from_millis(1));
     workload.duplicate_session = Some(Arc::new(Session::open(&replicas.clients(), TIMEOUT)?));
     let (done, seen) = with_load(&replicas, &[1, 2], &workload, || -> Result<()> {
@@ -72,9 +74,14 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
         Ok(())
     });
     done?;
+
     replicas.wait_all_applied(TIMEOUT)?;
-    let acknowledged = seen.committed.iter().map(|one| one.index).max();
-    let acknowledged = acknowledged.context("no command was acknowledged")?;
+    let acknowledged = seen
+        .committed
+        .iter()
+        .map(|one| one.index)
+        .max()
+        .context("no command was acknowledged")?;
     let last = |events: &[Event]| events.iter().rev().find_map(event_index);
     replicas.wait_until("the subscribers to receive everything", || {
         let [untouched, killed] = [&reference, &killed].map(|file| sink::read_events(file).ok());
@@ -82,6 +89,7 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
         let killed = last(&killed?)?;
         (acknowledged <= untouched && untouched <= killed).then_some(())
     })?;
+
     let reference = sink::read_events(&reference)?;
     let delivered = sink::read_events(&killed)?;
     let expected = expected_commands(&reference, &seen)?;
@@ -89,6 +97,7 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
     for fault in found.error_messages.iter().take(10) {
         report.record_fault(fault);
     }
+
     report.print_progress(&format!(
         "{} commands, {} delivered in {} subscriptions, including {} snapshots",
         expected.len(),
@@ -96,6 +105,7 @@ pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Res
         found.subscription_count,
         found.snapshot_count
     ));
+
     let figures = &mut report.metrics;
     figures.add_exactly(
         "cursor_kills",
@@ -190,6 +200,7 @@ fn check_deliveries(expected: &[(u64, u64, String)], delivered: &[Event]) -> Del
     let mut covered = 0;
     let mut at: Option<usize> = None;
     let upto = |index: u64| expected.partition_point(|command| command.0 <= index);
+
     for event in delivered {
         match event {
             Event::Started => {
@@ -226,6 +237,7 @@ fn check_deliveries(expected: &[(u64, u64, String)], delivered: &[Event]) -> Del
                         .push(format!("{event:?} is a duplicate or was never committed"));
                     continue;
                 }
+
                 // Compute the position in `expected` at which this command should be. A new subscription may start at
                 // any command that was already delivered, or at the next one.
                 let next = at.unwrap_or(place.min(covered));
@@ -243,11 +255,13 @@ fn check_deliveries(expected: &[(u64, u64, String)], delivered: &[Event]) -> Del
                         found.subscription_count
                     ));
                 }
+
                 at = Some(place + 1);
                 covered = covered.max(place + 1);
             }
         }
     }
+
     if covered < expected.len() {
         found.gap_count += 1;
         found.error_messages.push(format!(

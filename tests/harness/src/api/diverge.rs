@@ -27,6 +27,7 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
     let mut detected = 0;
     let mut served = 0;
     let mut continued = 0;
+
     for round in 0..rounds {
         let replicas = create_replicas(report, &format!("{round}"), &["--log"])?;
         let leader = replicas.start_all()?;
@@ -35,6 +36,7 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
             _ => ("the leader", leader),
         };
         let others: Vec<_> = replicas.ids().filter(|id| *id != victim).collect();
+
         let workload = Workload::new(2, Duration::from_millis(2));
         let (after, _) = with_load(&replicas, &others, &workload, || -> Result<_> {
             thread::sleep(Duration::from_millis(500));
@@ -61,6 +63,7 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
                 continue;
             }
         };
+
         report.print_progress(&format!(
             "round {}: {of}, after {} ms: {}",
             round + 1,
@@ -69,10 +72,12 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
         ));
         detected += 1;
         slowest = slowest.max(after);
+
         if is_serving(&replicas, victim) {
             served += 1;
             report.record_fault(&format!("{of}, node {victim}, diverged but serves"));
         }
+
         let goes_on = replicas.wait_until("the others to continue", || {
             let proposed = |id: &u64| {
                 propose(
@@ -94,8 +99,10 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
             Ok(()) => report.record_fault("another node failed too"),
             Err(error) => report.record_fault(&format!("{error:#}")),
         }
+
         expect_return(&replicas, victim, others[0])?;
     }
+
     let figures = &mut report.metrics;
     figures.add_exactly("diverged_named", detected, "count", rounds);
     let slowest = slowest.as_millis() as u64;

@@ -88,6 +88,7 @@ fn run_clients(
     let opened: Vec<_> = (0..CLIENT_COUNT)
         .map(|_| Session::open(&replicas.clients(), TIMEOUT))
         .collect::<Result<_>>()?;
+
     let taken = AtomicU64::new(0);
     let allowed = AtomicU64::new(0);
     let attempts = AtomicU64::new(0);
@@ -95,6 +96,7 @@ fn run_clients(
     let taken = &taken;
     let allowed = &allowed;
     let attempts = &attempts;
+
     thread::scope(|scope| -> Result<()> {
         let mut workers = Vec::new();
         for session in &opened {
@@ -116,6 +118,7 @@ fn run_clients(
                 }));
             }
         }
+
         let mut fail_all = || -> Result<()> {
             let mut longest = Duration::ZERO;
             for fault in 0..faults {
@@ -134,11 +137,13 @@ fn run_clients(
             }
             Ok(())
         };
+
         let failed = fail_all();
         allowed.store(u64::MAX, Ordering::Relaxed);
         if failed.is_err() {
             taken.store(increments, Ordering::Relaxed);
         }
+
         let worked: Vec<_> = workers.into_iter().map(|worker| worker.join()).collect();
         failed?;
         for worker in worked {
@@ -146,6 +151,7 @@ fn run_clients(
         }
         Ok(())
     })?;
+
     let final_counter_value = read_counter(replicas)?;
     let retries = attempts.load(Ordering::Relaxed) - increments;
     Ok(IncrementTotals {

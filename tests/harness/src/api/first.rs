@@ -26,8 +26,10 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let root = root.canonicalize().context("the workspace")?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .canonicalize()
+        .context("the workspace")?;
     let readme = fs::read_to_string(root.join("README.md")).context("read README.md")?;
     let block = |fence, word| {
         find_code_block(&readme, fence, word).with_context(|| format!("the README lacks {word}"))
@@ -163,8 +165,11 @@ impl Node {
     fn wait_for_lines(&self, word: &str, count: usize) -> Result<Vec<String>> {
         let lines = wait_for(TIMEOUT, || {
             let text = self.output.text();
-            let lines = text.lines().filter(|line| line.contains(word));
-            let lines: Vec<_> = lines.map(str::to_owned).collect();
+            let lines: Vec<_> = text
+                .lines()
+                .filter(|line| line.contains(word))
+                .map(str::to_owned)
+                .collect();
             (lines.len() >= count).then_some(lines)
         });
         let printed = || format!("printed {:?}", self.output.text());

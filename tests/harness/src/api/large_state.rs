@@ -31,6 +31,7 @@ pub(crate) fn test_large_state(report: &mut Report) -> Result<()> {
     let leader = replicas.start_all()?;
     let offline = leader % 3 + 1;
     let witness = (leader + 1) % 3 + 1;
+
     let fill = Command::Fill { chunks, seed: 9 };
     propose(
         &replicas.client(leader),
@@ -40,6 +41,7 @@ pub(crate) fn test_large_state(report: &mut Report) -> Result<()> {
     )
     .context("fill")?;
     replicas.wait_all_applied(DISK_TIMEOUT)?;
+
     let hash = fetch_state_hash(&replicas, leader)?;
     let baseline_rss_kib = min_rss_kib(&replicas)?;
     report.print_progress(&format!(
@@ -51,17 +53,20 @@ pub(crate) fn test_large_state(report: &mut Report) -> Result<()> {
         hash,
         baseline_rss_kib,
     };
+
     let workload = Workload::new(2, Duration::from_millis(2));
     let (done, seen) = with_load(&replicas, &[leader, witness], &workload, || {
         measure_memory_peaks(report, &replicas, leader, offline, &state)
     });
     let peaks = done?;
+
     let gap = seen.longest_response_gap();
     report.print_progress(&format!(
         "{} concurrent proposals, at most {} ms between two responses",
         seen.committed.len(),
         gap.as_millis()
     ));
+
     let figures = &mut report.metrics;
     for (name, mib) in peaks {
         figures.add_at_most(name, mib, "MiB", MAX_EXTRA_MIB);

@@ -131,6 +131,7 @@ fn record_history(
 ) -> Result<Vec<Operation>> {
     let replicas = create_replicas(report, scenario.name, scenario.node_args)?;
     replicas.start_all()?;
+
     let shared = SharedState {
         replicas: &replicas,
         started_at: Instant::now(),
@@ -143,6 +144,7 @@ fn record_history(
     let sessions: Vec<_> = (0..CLIENT_COUNT)
         .map(|_| Session::open(&replicas.clients(), TIMEOUT))
         .collect::<Result<_>>()?;
+
     thread::scope(|scope| -> Result<()> {
         let shared = &shared;
         for (id, session) in (0..).zip(&sessions) {
@@ -155,6 +157,7 @@ fn record_history(
             };
             scope.spawn(move || client.run_until_stopped());
         }
+
         let failed = (0..scenario.fault_count).try_for_each(|id| {
             shared.wait_for_operations()?;
             // A stale read is most likely on a leader that is partitioned and has not noticed yet.
@@ -175,10 +178,12 @@ fn record_history(
             }
             Ok(())
         });
+
         let result = failed.and_then(|()| shared.wait_for_operations());
         shared.should_stop.store(true, Ordering::Relaxed);
         result
     })?;
+
     let history = shared.history.into_inner();
     Ok(history.unwrap_or_else(PoisonError::into_inner))
 }
@@ -227,14 +232,17 @@ impl Client<'_> {
             let epoch = self.shared.register_generation.load(Ordering::Relaxed);
             let key = epoch * REGISTER_COUNT + self.random.below(REGISTER_COUNT);
             if key != seen_key {
-                (seen_key, seen) = (key, INITIAL_VALUE);
+                seen_key = key;
+                seen = INITIAL_VALUE;
             }
+
             let new = self.shared.next_value.fetch_add(1, Ordering::Relaxed);
             let call = match self.random.below(4) {
                 0 | 1 => Call::Read,
                 2 => Call::Write(new),
                 _ => Call::Cas(seen, new),
             };
+
             let called = self.shared.elapsed_nanos();
             let answered = match call {
                 Call::Read => self.read(key),
@@ -249,6 +257,7 @@ impl Client<'_> {
                 CallOutcome::Unknown => None,
                 CallOutcome::Completed(answer) => Some((self.shared.elapsed_nanos(), answer)),
             };
+
             match (call, answer) {
                 (_, Some((_, Answer::Value(value)))) => seen = value,
                 (Call::Write(value), _)
@@ -257,6 +266,7 @@ impl Client<'_> {
                 }
                 _ => {}
             }
+
             let operation = Operation {
                 client_id: self.id,
                 key,

@@ -35,9 +35,13 @@ enum LeaderChange {
 pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Result<()> {
     use LeaderChange::{Sigkill, Sigterm, Transfer};
     let count = report.full_or_quick(200, 3);
-    let changes = [Transfer, Sigterm, Sigkill].into_iter().cycle();
-    let changes: Vec<_> = changes.take(count).collect();
+    let changes: Vec<_> = [Transfer, Sigterm, Sigkill]
+        .into_iter()
+        .cycle()
+        .take(count)
+        .collect();
     let demo_chat = programs::demo_chat_path()?;
+
     let mut reorderings = 0;
     let mut acks = 0;
     let mut in_flight = Vec::new();
@@ -48,6 +52,7 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
         let random = Random::new(random.next_u64());
         let mut load =
             LoadedCluster::start_with_limits(&mut cluster, random, u64::MAX, Some(SEND_LIMITS))?;
+
         for change in changes {
             load.wait_recovered()?;
             let (leader, statuses) = wait_for_commands_in_flight(load.cluster)?;
@@ -61,6 +66,7 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
             change_leader(&mut load, leader, successor, *change)
                 .with_context(|| format!("{change:?}"))?;
         }
+
         load.wait_recovered()?;
         let found = load.finish()?.finish();
         found.add_to_report(report);
@@ -70,6 +76,7 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
         reorderings += found.reorderings.len();
         acks += found.acks;
     }
+
     let mean_in_flight = in_flight.iter().sum::<usize>() / in_flight.len();
     let figures = &mut report.metrics;
     figures.add_without_limit("order_in_flight_mean", mean_in_flight, "count");

@@ -39,8 +39,10 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
     ];
     let leaders = [clusters[0].start_all()?, clusters[1].start_all()?];
     let drive = |which: usize| propose_for_time_slice(&clusters[which], leaders[which]);
+
     // Warm up, so that one-time allocations do not count.
     alternate_clusters(phase / 4, |which| drop(drive(which)));
+
     let mut with = LoadStats::default();
     let mut without = LoadStats::default();
     let mut most_kib = 0;
@@ -55,10 +57,12 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
         {
             break;
         }
+
         let replicas = &clusters[slow];
         let leader = leaders[slow];
         let link = replicas.client(leader);
         let pid = replicas.replica(leader).pid()?;
+
         let cursor = || "slow".to_owned();
         let file = replicas.folder.join("sink");
         let ask = Request::Subscribe {
@@ -68,6 +72,7 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
         };
         let before = memory::read_usage(pid)?.anonymous_kib;
         link.call(ask, TIMEOUT).context("subscribe")?;
+
         let mut held_back = Vec::new();
         let backlog_mib = |commands: &[u64]| (commands.len() * COMMAND_BYTES) as u64 >> 20;
         let started = Instant::now();
@@ -83,6 +88,7 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
                 }
             });
         }
+
         let after = memory::read_usage(pid)?.anonymous_kib;
         most_kib = most_kib.max(after.saturating_sub(before));
         withheld = withheld.max(backlog_mib(&held_back));
@@ -93,21 +99,25 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
             before >> 10,
             after >> 10
         ));
+
         link.call(Request::GoOn { cursor: cursor() }, TIMEOUT)
             .context("go on")?;
         let delivered = replicas.wait_until("the subscriber to catch up", || {
             let delivered = command_indexes(&sink::read_events(&file).ok()?);
             (delivered.last() >= held_back.iter().max()).then_some(delivered)
         })?;
+
         let is_missing = |index: &&u64| delivered.binary_search(index).is_err();
         lost += held_back.iter().filter(is_missing).count() as u64;
         lost += delivered
             .windows(2)
             .filter(|pair| pair[0] >= pair[1])
             .count() as u64;
+
         link.call(Request::Unsubscribe { cursor: cursor() }, TIMEOUT)
             .context("unsubscribe")?;
     }
+
     if lost > 0 {
         report.record_fault(&format!("{lost} commands were lost or out of order"));
     }
@@ -118,6 +128,7 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
         with.committed.len(),
         without.committed.len()
     ));
+
     let figures = &mut report.metrics;
     figures.add_at_least("slow_withheld", withheld, "MiB", min_backlog_mib(phase));
     figures.add_at_most("slow_memory", most_kib >> 10, "MiB", MAX_EXTRA_MIB);

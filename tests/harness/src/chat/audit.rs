@@ -103,14 +103,17 @@ impl DeliveryAudit {
                 found.add_violation("differences", what);
             }
         }
+
         let mut indexes: HashMap<(&str, &str), Vec<u64>> = HashMap::new();
         for Delivery { index, from, text } in &self.history {
             indexes.entry((from, text)).or_default().push(*index);
         }
+
         for (transcript, killed) in &self.transcripts {
             for fault in &transcript.output_errors {
                 found.add_violation("faults", fault.clone());
             }
+
             let mut previous = 0;
             for (text, outcome) in &transcript.sent_messages {
                 let at = indexes
@@ -128,6 +131,7 @@ impl DeliveryAudit {
                 }
             }
         }
+
         for ((from, text), at) in indexes {
             let what = format!("{text:?} from {from} appears at {at:?} but was never sent");
             found.add_violation("never_sent", what);

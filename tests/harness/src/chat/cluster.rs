@@ -176,6 +176,7 @@ impl Cluster {
                 Ok(answered) => statuses = answered,
                 Err(error) => return Some(Err(error)),
             }
+
             let leader = agreed_leader(&statuses);
             if leader.is_none() {
                 // Constant requests would take the processor from the election.
@@ -183,6 +184,7 @@ impl Cluster {
             }
             leader.map(Ok)
         });
+
         leader.unwrap_or_else(|| {
             let mut details = String::new();
             for (node, status) in self.running_nodes.values().zip(&statuses) {
@@ -212,7 +214,8 @@ impl Cluster {
         let converged = wait_for(timeout, || {
             let now = counts();
             if now != last {
-                (last, same_since) = (now, Instant::now());
+                last = now;
+                same_since = Instant::now();
             }
             let are_equal = last.iter().all(|count| *count == last[0]);
             (are_equal && same_since.elapsed() > Duration::from_millis(300)).then_some(())

@@ -113,6 +113,7 @@ impl<'a> KillTest<'a> {
             } else {
                 self.kill_and_restart()?
             };
+
             let restarted = Instant::now();
             let skip_recovery = round < rounds && self.cluster.random.below(6) == 0;
             let then = if skip_recovery {
@@ -122,6 +123,7 @@ impl<'a> KillTest<'a> {
                 slowest = slowest.max(restarted.elapsed());
                 format!("recovered in {} ms", restarted.elapsed().as_millis())
             };
+
             *done = round;
             println!(
                 "kill: round {round:>3} of {rounds}, {:>5.1} s: {description}, {then}; {} sent",
@@ -129,6 +131,7 @@ impl<'a> KillTest<'a> {
                 self.cluster.sent_count(),
             );
         }
+
         self.cluster
             .wait_for_acks(MIN_ACKS_PER_ROUND * rounds as usize)?;
         Ok((self.cluster.finish()?.finish(), slowest))

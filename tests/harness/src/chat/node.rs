@@ -104,6 +104,7 @@ impl Node {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         let mut log = File::options()
             .create(true)
             .append(true)
@@ -112,6 +113,7 @@ impl Node {
         let name = format!("node {} ({})", args.id, args.sender_name);
         let process = Process::start(&name, command, None)?;
         let _ = writeln!(log, "-- process {} starts", process.pid());
+
         let mut stdin = process.stdin()?;
         let (output, mut threads) =
             SharedOutput::spawn_readers(process.stdout()?, process.stderr()?, log);
@@ -124,6 +126,7 @@ impl Node {
                 }
             }
         }));
+
         Ok(Self {
             args,
             output,
@@ -278,8 +281,10 @@ impl Node {
 
     /// Waits until the process has exited and all its output is read.
     pub fn wait_exit(&self, timeout: Duration) -> Result<ExitStatus> {
-        let ended = self.process.wait(timeout);
-        let ended = ended.map_err(|error| anyhow!("{error}\n{}", self.log_tail(15)))?;
+        let ended = self
+            .process
+            .wait(timeout)
+            .map_err(|error| anyhow!("{error}\n{}", self.log_tail(15)))?;
         self.join_io_threads();
         Ok(ended)
     }

@@ -58,9 +58,9 @@ fn test_order(report: &mut Report, messages: u64) -> Result<()> {
         if report.is_quick {
             cluster.use_patient_flags();
         }
-        let found =
-            run_scenario(&mut cluster, messages, victims).inspect_err(|_| cluster.write_statuses());
-        let found = found?;
+        let found = run_scenario(&mut cluster, messages, victims)
+            .inspect_err(|_| cluster.write_statuses())?;
+
         // Without a kill, every message must be acknowledged. A kill may lose the messages in flight, but most messages
         // must still be acknowledged, or checking their delivery would prove little.
         let wanted = match victims {
@@ -71,10 +71,12 @@ fn test_order(report: &mut Report, messages: u64) -> Result<()> {
             let acks = found.acks;
             report.record_fault(&format!("{title}: {acks} acks, expected {wanted}"));
         }
+
         found.add_to_report(report);
         sent += found.sent;
         acks += found.acks;
     }
+
     let figures = &mut report.metrics;
     figures.add_at_least("messages", sent, "count", 3 * messages);
     figures.add_at_least("acks", acks, "count", messages + 2 * (messages * 4 / 5));
@@ -88,9 +90,11 @@ fn run_scenario(cluster: &mut Cluster, messages: u64, victims: Targets) -> Resul
         Targets::Leader => vec![leader],
         Targets::All => cluster.ids(),
     };
+
     let each = messages.div_ceil(3);
     let send_limits = Some(send_limits(messages));
     let mut load = LoadedCluster::start_with_limits(cluster, Random::new(0), each, send_limits)?;
+
     if !killed.is_empty() {
         let is_time = || (load.sent_count() >= messages * 2 / 5).then_some(());
         let sent = wait_for(send_timeout(messages), is_time);
@@ -103,6 +107,7 @@ fn run_scenario(cluster: &mut Cluster, messages: u64, victims: Targets) -> Resul
             load.restart(*id)?;
         }
     }
+
     load.wait_all_sent(send_timeout(messages))?;
     let mut audit = load.finish()?;
     check_replay(cluster, &mut audit)?;

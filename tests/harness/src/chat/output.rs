@@ -316,6 +316,7 @@ mod tests {
             reader.join().unwrap();
         }
         std::fs::remove_file(log).unwrap();
+
         let printed = output.lock();
         let hello = Delivery {
             index: 7,

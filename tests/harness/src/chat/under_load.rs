@@ -90,6 +90,7 @@ impl<'a> LoadedCluster<'a> {
             max_in_flight: 1 + self.random.below(300) as usize,
             max_per_second: [50, 200, 1000][self.random.below(3) as usize],
         });
+
         let started = Instant::now();
         let mut sent = 0_usize;
         self.sender_threads
@@ -107,6 +108,7 @@ impl<'a> LoadedCluster<'a> {
                 if node.output.lock().is_closed() {
                     return false;
                 }
+
                 let batch = due.min(window_end.unwrap_or(0)).saturating_sub(sent);
                 for _ in 0..batch {
                     let number = last_number.fetch_add(1, Ordering::Relaxed) + 1;

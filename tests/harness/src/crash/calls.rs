@@ -35,9 +35,10 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     }
     // Opening RocksDB is slower and takes many more file system calls, so with RocksDB only some of the calls are
     // interrupted.
-    let (max_calls, max_start_calls) = match store.has_segments() {
-        true => (report.round_count(1000, 12), report.full_or_quick(1000, 1)),
-        false => (report.round_count(100, 4), 1),
+    let (max_calls, max_start_calls) = if store.has_segments() {
+        (report.round_count(1000, 12), report.full_or_quick(1000, 1))
+    } else {
+        (report.round_count(100, 4), 1)
     };
     let mount_point = report.dir().join("mnt");
     fs::create_dir_all(&mount_point)?;

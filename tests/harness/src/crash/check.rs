@@ -60,11 +60,13 @@ fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
         identity,
         ..
     } = opened;
+
     if let Some(last) = state.snapshot
         && let Some(wrong) = verify_snapshot(&*store.snapshots(), last, &recovered)?
     {
         return Ok(OpenResult::Wrong(wrong));
     }
+
     let reader = store.reader();
     let mut next = recovered.log_start.index.next();
     let mut read = StoreContents {
@@ -86,6 +88,7 @@ fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
                     "entry {index} of term {term} is not what was written"
                 )));
             }
+
             if found.kind == EntryKind::Configuration {
                 configurations.push((found.id.index, found.data));
             }
@@ -98,19 +101,22 @@ fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
             "the store reports {state:?}, but {read:?} was read"
         )));
     }
+
     // The store may omit configurations that the snapshot covers.
     let covered = LogIndex(state.snapshot.map_or(0, |(_, index)| index));
-    let reported = recovered
+    let reported: Vec<_> = recovered
         .configurations
         .iter()
-        .filter(|(at, _)| *at > covered);
-    let reported: Vec<_> = reported.map(|(at, of)| (*at, of.encode())).collect();
+        .filter(|(at, _)| *at > covered)
+        .map(|(at, of)| (*at, of.encode()))
+        .collect();
     configurations.retain(|(at, _)| *at > covered);
     if reported != configurations {
         return Ok(OpenResult::Wrong(
             "the reported configurations differ from those in the log".to_owned(),
         ));
     }
+
     let tail_end = recovered.tail.last().map(|entry| entry.id);
     let is_tail = recovered
         .tail
@@ -121,6 +127,7 @@ fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
             "the tail is not the log's end".to_owned(),
         ));
     }
+
     store.close()?;
     Ok(OpenResult::Opened {
         starts: identity.starts,
@@ -163,7 +170,7 @@ pub fn run_and_parse_json<T: DeserializeOwned>(command: Command) -> Result<Resul
     if !status.success() || errors.contains("panicked") {
         return Ok(Err(format!("{status}: {}", errors.trim())));
     }
-    let answer = serde_json::from_str(&ended.stdout);
-    let answer = answer.with_context(|| format!("a check's answer: {:?}", ended.stdout));
-    answer.map(Ok)
+    let answer = serde_json::from_str(&ended.stdout)
+        .with_context(|| format!("a check's answer: {:?}", ended.stdout))?;
+    Ok(Ok(answer))
 }

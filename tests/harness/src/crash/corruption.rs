@@ -31,6 +31,7 @@ pub fn simulate_torn_write(
 ) -> Result<Option<String>> {
     let before = fs::read(file).with_context(|| format!("read {}", file.display()))?;
     let mut bytes = before.clone();
+
     let at = range.start + random.below((range.end - range.start) as u64) as usize;
     match kind {
         0 => bytes.truncate(at),
@@ -56,6 +57,7 @@ pub fn simulate_torn_write(
     if bytes == before {
         return Ok(None);
     }
+
     replace_file(file, &bytes)?;
     Ok(Some(format!(
         "{} at byte {at} of {} (record starts at {})",
@@ -72,14 +74,18 @@ pub fn damage_file(file: &Path, random: &mut Random) -> Result<Option<String>> {
         fs::remove_file(file).with_context(|| format!("remove {}", file.display()))?;
         return Ok(Some("removed".to_owned()));
     }
+
     let mut bytes = before.clone();
     let length = bytes.len();
     // Choose an offset in the used part of the file, because most of a segment can be preallocated zeros.
-    let used = bytes.iter().rposition(|byte| *byte != 0);
-    let used = used.map_or(length, |last| length.min(last + 100));
+    let used = bytes
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(length, |last| length.min(last + 100));
     let at = random_offset(used, random);
     let size_max = [8, 512, 8192][random.below(3) as usize];
     let size = (1 + random.below(size_max) as usize).min(length - at);
+
     let how = match random.below(5) {
         0 | 1 => {
             let bit = random.below(8);
@@ -106,6 +112,7 @@ pub fn damage_file(file: &Path, random: &mut Random) -> Result<Option<String>> {
     if bytes == before {
         return Ok(None);
     }
+
     replace_file(file, &bytes)?;
     Ok(Some(format!("{how} (of {length})")))
 }

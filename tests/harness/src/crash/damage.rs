@@ -79,6 +79,7 @@ pub(crate) fn test_file_damage(
         };
         stopped.push(prepare(report, &mut random, store, name, runs)?);
     }
+
     let mut whole = 0;
     let mut refused = 0;
     for round in 1..=rounds {
@@ -89,6 +90,7 @@ pub(crate) fn test_file_damage(
         } else {
             at as usize % (stopped.len() - 1)
         };
+
         match damage_random_file(report, &mut random, &stopped[which])? {
             Finding::Intact { .. } => whole += 1,
             Finding::Refused(_) => refused += 1,
@@ -103,6 +105,7 @@ pub(crate) fn test_file_damage(
     report
         .metrics
         .add_exactly("damages_judged_right", whole + refused, "count", rounds);
+
     if store.has_segments() {
         damage_each_byte(report, &mut random, store.with_segment_bytes(2048))?;
     }
@@ -121,6 +124,7 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
         fs::remove_dir_all(&stopped.dir)?;
         stopped = prepare(report, random, store, "a small log", &[&run])?;
     }
+
     let segments = store.log_files(&stopped.dir)?;
     let dir = report.dir().join("damaged");
     let mut tried = 0;
@@ -145,6 +149,7 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
                 fs::remove_file(&file)?;
                 ("removed".to_owned(), " is missing")
             };
+
             // Open the store in this process, because starting a process for each damaged byte would take too long.
             let verdict = match check_damaged_folder(&stopped, &file, &dir, || {
                 Ok(open_and_read(store, &dir, 1))
@@ -165,6 +170,7 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
             ));
         }
     }
+
     let figures = &mut report.metrics;
     figures.add_at_least("small_log_segments", segments.len(), "count", 3);
     figures.add_exactly("small_log_damages", right, "count", tried);
@@ -182,6 +188,7 @@ fn check_damaged_folder(
     let before = file_checksums(dir)?;
     // Damage inside a snapshot is detected only after the folder has been opened.
     let has_started = file.starts_with(dir.join("snapshots"));
+
     Ok(match evaluate(open()?, &stopped.expected_contents, dir) {
         Finding::Refused(why)
             if why.contains("Corruption") && offline::verify(dir)?.problems.is_empty() =>
@@ -194,6 +201,7 @@ fn check_damaged_folder(
                 let why = format!("the repair lacks {}", missing.join(", and "));
                 return Ok(Finding::Faulty(Fault::WronglyRefused, why));
             }
+
             match evaluate(
                 inspect(stopped.store, &copy, 1)?,
                 &stopped.expected_contents,
@@ -223,6 +231,7 @@ fn prepare(
     for run in runs {
         expected_contents = Writer::complete(store, &dir, expected_contents, random, run)?;
     }
+
     let files = list_files(&dir)?;
     let bytes: u64 = files
         .iter()
@@ -237,6 +246,7 @@ fn prepare(
         expected_contents.acked.last_index(),
         expected_contents.acked.snapshot
     ));
+
     Ok(StoppedNode {
         description: name,
         store,

@@ -423,6 +423,7 @@ impl Disk {
                 random.below(open as u64 + 1) as usize
             }
         };
+
         let journal = std::mem::take(&mut self.journal);
         let mut folders = std::mem::take(&mut self.durable_folders);
         let durable = self.durable_record_count + kept;
@@ -443,6 +444,7 @@ impl Disk {
             if !survives {
                 continue;
             }
+
             match change {
                 JournalRecord::Create(parent, name, number) => {
                     if self.folder(number).is_ok() {
@@ -460,6 +462,7 @@ impl Disk {
                 JournalRecord::Resize => {}
             }
         }
+
         let mut dirty = 0;
         let mut lost = 0;
         let mut reached = vec![ROOT_INODE];
@@ -470,7 +473,8 @@ impl Disk {
                 continue;
             };
             inode.link_count = 1;
-            (inode.journal_len_at_change, inode.journal_len_at_sync) = (0, 0);
+            inode.journal_len_at_change = 0;
+            inode.journal_len_at_sync = 0;
             match &mut inode.content {
                 InodeContent::Folder(folder) => {
                     *folder = folders.get(&number).cloned().unwrap_or_default();
@@ -483,15 +487,15 @@ impl Disk {
             }
             inodes.insert(number, inode);
         }
+
         folders.retain(|number, _| inodes.contains_key(number));
         self.inodes = inodes;
         self.durable_folders = folders;
-        (
-            self.durable_record_count,
-            self.power_off_at_call,
-            self.is_powered_off,
-            self.ignores_syncs,
-        ) = (0, None, false, false);
+        self.durable_record_count = 0;
+        self.power_off_at_call = None;
+        self.is_powered_off = false;
+        self.ignores_syncs = false;
+
         format!(
             "{loss:?}: {kept} of {open} name and size changes kept, {lost} of {dirty} dirty pages lost or torn"
         )

@@ -66,11 +66,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         report.record_skip(&format!("needs {missing}"));
         return Ok(());
     }
+
     // A `--quick` run fails only a few of the system calls, beginning with those that the node makes at startup.
     let each = report.round_count(MAX_FAILING_CALL_NUMBER, 5);
     let mut failed = 0;
     let mut stalled = 0;
     let mut slowest_exit_ms = 0;
+
     let kinds = if store.has_segments() {
         SEGMENT_FAULTS
     } else {
@@ -82,6 +84,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             store.with_segment_bytes(if kind.syscall == "fsync" { 1024 } else { 8192 });
         let name = format!("{}-{:?}", kind.syscall, kind.target_files);
         let mut node = Node::new(report, small_store, &name)?;
+
         let mut starts = 0;
         for nth in 1..=each {
             let call_number = if each == MAX_FAILING_CALL_NUMBER {
@@ -112,6 +115,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             kind.syscall
         ));
     }
+
     let mut extra = 0;
     for call_number in 1..=if report.is_quick {
         2
@@ -133,6 +137,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         }
     }
     report.print_progress(&format!("fsync: {extra} calls failed"));
+
     // A stall takes ten seconds, and both stores share the code that waits for a sync, so `--quick` stalls only
     // RocksDB.
     let stalls = report.full_or_quick(5, u64::from(!store.has_segments()));
@@ -147,10 +152,12 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             },
         )?);
     }
+
     if store.has_segments() {
         Node::new(report, store.with_segment_bytes(64 << 10), "spares")?
             .test_failing_spare_writes(report)?;
     }
+
     report
         .metrics
         .add_at_most("exit_worst_ms", slowest_exit_ms, "ms", MAX_EXIT_MS);
@@ -235,6 +242,7 @@ impl Node {
         let mut traced = self.start(injection)?;
         traced.wait_until(TIMEOUT, |_| false);
         let ended = traced.stop()?;
+
         let what = format!(
             "{} {} {}",
             injection.syscall, injection.strace_fault, injection.call_number
@@ -246,21 +254,28 @@ impl Node {
             report.record_fault_of_kind("other_faults", &message, Some(&self.dir));
             return Ok(None);
         };
+
         let what = format!("{what}: {}", injected.trace_line);
         let late = ended.exited_at_micros.saturating_sub(injected.start_us);
         let message = format!("{what}: still running after {late} µs");
         right &= self.check(report, ended.status.is_some(), "ended_late", &message);
+
         // Only one command is in flight. It may be acknowledged after the failed call only if it was already durable,
         // which is impossible if the failed call was part of writing that command. The first command is an exception,
         // because the node writes its cluster metadata at the same time.
         let is_first = !ended.acks.iter().any(|(_, at)| *at < injected.start_us);
         let in_flight = usize::from(!injected.is_entry_write() || is_first);
-        let after = ended.acks.iter().filter(|(_, at)| *at > injected.start_us);
-        let after: Vec<_> = after.skip(in_flight).collect();
+        let after: Vec<_> = ended
+            .acks
+            .iter()
+            .filter(|(_, at)| *at > injected.start_us)
+            .skip(in_flight)
+            .collect();
         let count = after.len();
         let first = &after[..after.len().min(3)];
         let message = format!("{what}: {count} acknowledged, the first ones {first:?}");
         right &= self.check(report, count == 0, "acks_after_failure", &message);
+
         // A node's first `fsync` is on the parent of its data folder, so the error message may name the parent.
         let above = self.dir.parent().unwrap_or(&self.dir);
         let by_name = ended.stderr.contains(&*above.to_string_lossy())
@@ -279,7 +294,11 @@ impl Node {
             by_name && (aborted || matches!(code, Some(EXIT_FAILED | EXIT_NOT_STARTED)));
         let message = format!("{what}: {:?}: {:?}", ended.status, ended.stderr);
         right &= self.check(report, is_reported, "nameless_refusals", &message);
-        let code = code.or(aborted.then_some(EXIT_FAILED)).filter(|_| right);
+
+        if !right {
+            return Ok(None);
+        }
+        let code = code.or(aborted.then_some(EXIT_FAILED));
         let delay_ms = late.div_ceil(1000);
         Ok(code.map(|code| Exit { code, delay_ms }))
     }
@@ -296,8 +315,10 @@ impl Node {
         traced.wait_until(2 * TIMEOUT, has_resumed);
         let resumed = has_resumed(&mut traced);
         let ended = traced.stop()?;
+
         let what = format!("a stall at fdatasync {}", injection.call_number);
         let mut right = self.check_acks(report, &ended, &what)?;
+
         let injected = ended.injected_call.as_ref();
         let from = injected.map_or(0, |injected| injected.start_us);
         let in_flight = usize::from(injected.is_some_and(|call| !call.is_entry_write()));
@@ -306,12 +327,15 @@ impl Node {
         let during = ended
             .acks
             .iter()
-            .filter(|(_, at)| (from..from + length - 100_000).contains(at));
-        let during = during.count().saturating_sub(in_flight);
+            .filter(|(_, at)| (from..from + length - 100_000).contains(at))
+            .count()
+            .saturating_sub(in_flight);
         let message = format!("{what}: {during} acks during it");
         right &= self.check(report, during == 0, "acks_after_failure", &message);
+
         let message = format!("{what}: did not resume: {injected:?} {}", ended.stderr);
         right &= self.check(report, resumed, "other_faults", &message);
+
         report.print_progress(&format!(
             "{what}: {} acknowledged, none during the stall",
             ended.acks.len()

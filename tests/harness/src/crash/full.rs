@@ -59,6 +59,7 @@ fn test_one_full_disk(
     // When RocksDB opens, it copies its log files into table files, which doubles the space it needs.
     let spare = 8 * MIB + size;
     let disk = mount_tmpfs(&mount_point, size + spare)?;
+
     let filler = mount_point.join("ballast");
     // Even rounds free space by deleting a file, odd rounds by growing the disk.
     let by_file = round.is_multiple_of(2);
@@ -67,14 +68,17 @@ fn test_one_full_disk(
     } else {
         disk.resize(size)?;
     }
+
     let dir = mount_point.join("node");
     let what = format!("round {round}, {} MiB", size / MIB);
     let store = store.with_random_segment_size(random);
     // Take no snapshots, so that no segment is freed. The store preallocates with zeros only while frames are small.
-    let arguments = match store.has_segments() {
-        true if size < 16 * MIB => &["--snapshot-every=0"][..],
-        true => &["--snapshot-every=0", "--full"],
-        false => &["--full"],
+    let arguments: &[&str] = if !store.has_segments() {
+        &["--full"]
+    } else if size < 16 * MIB {
+        &["--snapshot-every=0"]
+    } else {
+        &["--snapshot-every=0", "--full"]
     };
     let writer = Writer::start(
         store,
@@ -84,6 +88,7 @@ fn test_one_full_disk(
         arguments,
     )?;
     let ended = writer.wait_for_exit(TIMEOUT)?;
+
     let mut expected = ended.expected;
     let mut right = check_no_mismatch(report, &mut expected, &what);
     let by_name = ended.stderr.contains("No space left")
@@ -94,6 +99,7 @@ fn test_one_full_disk(
         report.record_fault_of_kind("nameless_refusals", &message, None);
         right = false;
     }
+
     disk.set_free_bytes(0)?;
     let verify = store.run_raftctl(&["log", "verify"], &[&dir])?;
     if !verify.status.success() {
@@ -101,6 +107,7 @@ fn test_one_full_disk(
         report.record_fault_of_kind("wrong_refusals", &message, None);
         right = false;
     }
+
     // On a full disk, the folder may open, or be refused with an error that names the folder and the lack of space.
     let found = inspect(store, &dir, 1)?;
     let opened = matches!(found, OpenResult::Opened { .. });
@@ -108,11 +115,13 @@ fn test_one_full_disk(
         if why.contains("No space left") && why.contains(&*dir.to_string_lossy()));
     let while_full = format!("{what}, while full");
     right &= lacks_space || check_open(report, found, &mut expected, &dir, &while_full);
+
     if store.has_segments() {
         disk.set_free_bytes(MIB)?;
         let what = format!("{what}, with 1 MiB free");
         right &= check_open(report, inspect(store, &dir, 1)?, &mut expected, &dir, &what);
     }
+
     if by_file {
         fs::remove_file(&filler)?;
     } else {
@@ -122,6 +131,7 @@ fn test_one_full_disk(
     if !check_open(report, inspect(store, &dir, 1)?, &mut expected, &dir, &what) {
         return Ok((false, opened));
     }
+
     let before = expected.acks;
     let ended = Writer::start(store, &dir, expected, random.next_u64(), &["--steps=30"])?
         .wait_for_exit(TIMEOUT)?;

@@ -24,6 +24,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
     let mut within_writes = 0;
     let mut expected = Expected::default();
     let mut dir = report.dir();
+
     for round in 1..=rounds {
         if round % RUNS_PER_FOLDER == 1 {
             dir = report.dir().join(format!("{round}"));
@@ -32,6 +33,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
         store = store.with_random_segment_size(&mut random);
         let before = expected.acks;
         let mut writer = Writer::start(store, &dir, expected.clone(), random.next_u64(), &[])?;
+
         // Some kills are timed to hit while the folder is being opened, which takes tens of milliseconds. The others
         // first wait for an acknowledgement, because opening takes much longer on a busy machine.
         let mut within_ms = 80;
@@ -43,6 +45,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
         }
         thread::sleep(Duration::from_micros(random.below(within_ms * 1000)));
         writer.kill();
+
         let ended = writer.wait_for_exit(TIMEOUT)?;
         expected = ended.expected;
         let what = format!("round {round}");
@@ -52,6 +55,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
         }
         within_writes += u64::from(expected.pending.is_some());
         acks += expected.acks - before;
+
         check_no_mismatch(report, &mut expected, &what);
         if check_open(report, inspect(store, &dir, 1)?, &mut expected, &dir, &what) {
             opened += 1;
@@ -59,6 +63,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
             dir = report.dir().join(format!("{round}-next"));
             expected = Expected::default();
         }
+
         if round % 10 == 0 || round == rounds {
             report.print_progress(&format!(
                 "{round} of {rounds}: {within_writes} during a write, {opened} opened; {acks} steps acknowledged, the log ends at {}",
@@ -66,6 +71,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
             ));
         }
     }
+
     report
         .metrics
         .add_exactly("opened_after_kill", opened, "count", rounds);

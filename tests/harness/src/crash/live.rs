@@ -23,6 +23,7 @@ pub(crate) fn test_live_backups(
     let rounds = report.round_count(200, if store.has_segments() { 10 } else { 2 });
     let dir = report.dir().join("node");
     let copy = report.dir().join("backup");
+
     let mut right = 0;
     for first in (0..rounds).step_by(ROUNDS_PER_WRITER as usize) {
         create_empty_folder(&dir)?;
@@ -32,6 +33,7 @@ pub(crate) fn test_live_backups(
             Writer::start(store, &dir, Expected::default(), random.next_u64(), &every)?;
         let started = wait_for(TIMEOUT, || (writer.expected().acks > 0).then_some(()));
         started.context("the writer acknowledges nothing")?;
+
         for round in first + 1..=rounds.min(first + ROUNDS_PER_WRITER) {
             let verify = store.run_raftctl(&["log", "verify"], &[&dir])?;
             create_empty_folder(&copy)?;
@@ -39,6 +41,7 @@ pub(crate) fn test_live_backups(
             let backup = store.run_raftctl(&["backup"], &[&dir, &copy])?;
             let mut states = writer.read_announced_states();
             states.extend(before.pending.into_iter().chain([before.acked]));
+
             if let Some(failed) = [verify, backup].iter().find(|run| !run.status.success()) {
                 let message = format!("round {round}: {failed:?}");
                 report.record_fault_of_kind("wrong_refusals", &message, None);
@@ -52,6 +55,7 @@ pub(crate) fn test_live_backups(
                 }
             }
         }
+
         writer.kill();
         let ended = writer.wait_for_exit(TIMEOUT)?;
         if ended.status.code().is_some() {
@@ -63,6 +67,7 @@ pub(crate) fn test_live_backups(
             ended.expected.acks
         ));
     }
+
     let figures = &mut report.metrics;
     figures.add_exactly("live_backups", right, "count", rounds);
     Ok(())

@@ -175,6 +175,7 @@ pub(crate) fn run_crash_tests(
             for kind in FAULT_KINDS {
                 report.add_fault_count(kind, 0);
             }
+
             let _sweeper = mounts::start_unmounter(&report.dir())?;
             report.run_scenarios(&parts, |part, report, random| match part {
                 CrashScenario::Opening => opening::run(report, random, store),

@@ -113,7 +113,8 @@ impl StoreContents {
                 append,
             } => {
                 if let Some((term, vote)) = hard_state {
-                    (state.term, state.vote) = (term, vote);
+                    state.term = term;
+                    state.vote = vote;
                 }
                 if let Some(from) = cut {
                     state.truncate_from(from);
@@ -186,13 +187,19 @@ impl StoreContents {
             ..
         } = opened;
         let HardState { term, voted_for } = recovered.hard_state;
-        let ends = recovered.terms.iter().skip(1).map(|id| id.index.0 - 1);
-        let ends = ends.chain([recovered.last.index.0]);
+
+        let ends = recovered
+            .terms
+            .iter()
+            .skip(1)
+            .map(|id| id.index.0 - 1)
+            .chain([recovered.last.index.0]);
         let runs = recovered.terms.iter().zip(ends).map(|(id, last)| TermRun {
             term: id.term.0,
             first: id.index.0,
             last,
         });
+
         let id = |id: LogId| (id.term.0, id.index.0);
         let cursors = cursors.iter().map(|(name, at)| (name.clone(), at.0));
         Self {
@@ -287,12 +294,15 @@ mod tests {
             cut,
             append,
         };
-        let state = StoreContents::default().after_applying(&write(Some((1, Some(1))), None, 5));
-        let state = state.after_applying(&write(Some((3, None)), Some(4), 2));
+
+        let state = StoreContents::default()
+            .after_applying(&write(Some((1, Some(1))), None, 5))
+            .after_applying(&write(Some((3, None)), Some(4), 2));
         let run = |term, first, last| TermRun { term, first, last };
         assert_eq!(state.runs, [run(1, 1, 3), run(3, 4, 5)]);
         assert_eq!((state.term, state.vote, state.last_index()), (3, None, 5));
         assert_eq!((state.term_at(3), state.term_at(6)), (Some(1), None));
+
         let record = Step::Record {
             members: Some(7),
             cluster: None,

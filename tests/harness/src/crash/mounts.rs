@@ -78,8 +78,9 @@ pub fn unmount_all_below(folder: &Path) {
     let Ok(mounts) = fs::read_to_string("/proc/self/mountinfo") else {
         return;
     };
-    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-    let mut points: Vec<_> = points
+    let mut points: Vec<_> = mounts
+        .lines()
+        .filter_map(|line| line.split(' ').nth(4))
         .map(PathBuf::from)
         .filter(|mount_point| mount_point.starts_with(folder))
         .collect();

@@ -45,6 +45,7 @@ pub fn run_node(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         std::process::exit(0);
     });
+
     let system = actix::System::new();
     let code = system.block_on(async {
         let config = Config::new(NodeId(1))
@@ -58,6 +59,7 @@ pub fn run_node(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
             Some(_) => config.custom_store(move |node| store.open(&dir, node)),
             None => config.data_dir(dir).store(store.kind),
         };
+
         let raft = match RaftActor::spawn(config) {
             Ok(raft) => raft,
             Err(error) => {
@@ -65,6 +67,7 @@ pub fn run_node(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
                 return EXIT_NOT_STARTED;
             }
         };
+
         actix::spawn(propose_continuously(raft.clone(), first));
         match raft.send(WaitForEnd).await {
             Ok(Ok(())) => 0,
@@ -78,6 +81,7 @@ pub fn run_node(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
             }
         }
     });
+
     // Leak the actix system, because dropping it would wait for threads that are blocked in a stalled system call.
     std::mem::forget(system);
     code
@@ -140,6 +144,7 @@ pub fn read_stored_commands(store: Store, dir: &Path) -> Result<Vec<Command>, St
         .map_err(|error| error.to_string())?;
     let reader = opened.store.reader();
     let last = opened.recovered.last.index;
+
     let mut found = Vec::new();
     let mut next = LogIndex(1);
     while next <= last {
@@ -154,8 +159,11 @@ pub fn read_stored_commands(store: Store, dir: &Path) -> Result<Vec<Command>, St
             else {
                 continue; // An entry that manages the node's own session.
             };
-            let n = data.first_chunk().map(|n| u64::from_be_bytes(*n));
-            let n = n.filter(|n| generate_command(*n) == data[..]);
+
+            let n = data
+                .first_chunk()
+                .map(|n| u64::from_be_bytes(*n))
+                .filter(|n| generate_command(*n) == data[..]);
             found.push(Command {
                 n: n.ok_or(format!(
                     "entry {} is not a proposed command",

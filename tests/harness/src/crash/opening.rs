@@ -83,6 +83,7 @@ fn test_many_segments(report: &mut Report, random: &mut Random, store: Store) ->
         ..store.with_segment_bytes(4096)
     };
     let dir = report.dir().join("many");
+
     let steps = format!("--steps={}", wanted * 3 / 2);
     let arguments = [&steps, "--full", "--batch=24", "--snapshot-every=0"];
     let mut expected = Writer::complete(store, &dir, Expected::default(), random, &arguments)?;
@@ -92,11 +93,13 @@ fn test_many_segments(report: &mut Report, random: &mut Random, store: Store) ->
         }
         expected = Writer::complete(store, &dir, expected, random, &arguments)?;
     }
+
     let found = inspect(store, &dir, 1)?;
     check_open(report, found, &mut expected, &dir, "128 open files");
     let verify = store.run_raftctl(&["log", "verify"], &[&dir])?;
     let what = format!("128 open files: {verify:?}");
     check_condition(report, verify.status.success(), &what);
+
     let segments = store.log_files(&dir).map_or(0, |segments| segments.len());
     report
         .metrics

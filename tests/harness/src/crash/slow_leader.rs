@@ -26,14 +26,18 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         report.record_skip(&format!("needs {missing}"));
         return Ok(());
     }
+
     let args = format!("--store {} {FREQUENT_SNAPSHOTS}", store.kind);
     let folder = report.dir().join("nodes");
-    let args = Vec::from_iter(args.split(' '));
+    let args: Vec<_> = args.split(' ').collect();
     let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
-    let nodes = replicas.ids().map(|id| replicas.replica(id));
-    let nodes: Result<Vec<_>> = nodes.map(MountedReplica::mount).collect();
-    let mut nodes = nodes?;
+    let mut nodes = replicas
+        .ids()
+        .map(|id| replicas.replica(id))
+        .map(MountedReplica::mount)
+        .collect::<Result<Vec<_>>>()?;
     replicas.start_all()?;
+
     let stats = with_exactly_once_load(&replicas, &mut random, |timeline, random| {
         for round in 1..=rounds {
             let (node, commit) = cut_power_of_slow_leader(&replicas, &mut nodes)?;
@@ -48,6 +52,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     for node in &nodes {
         node.slot.kill()?;
     }
+
     let figures = &mut report.metrics;
     figures.add_without_limit("slow_leader_commands", stats.proposed_count, "count");
     figures.add_exactly("slow_leader_lost", stats.lost_count, "count", 0);

@@ -142,11 +142,15 @@ impl Store {
     pub fn last_record(self, dir: &Path) -> Result<LastRecord> {
         let file = self.log_files(dir)?.pop().context("no log file")?;
         let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
-        let number = file.file_stem().and_then(OsStr::to_str);
-        let number: u64 = number.context("a file's number")?.parse()?;
-        let range = match self.has_segments() {
-            true => frames::last_frame_range(&bytes, number),
-            false => wal::last_record_range(&bytes, number as u32),
+        let number: u64 = file
+            .file_stem()
+            .and_then(OsStr::to_str)
+            .context("a file's number")?
+            .parse()?;
+        let range = if self.has_segments() {
+            frames::last_frame_range(&bytes, number)
+        } else {
+            wal::last_record_range(&bytes, number as u32)
         };
         let range = range.with_context(|| format!("no record in {}", file.display()))?;
         Ok(LastRecord {
@@ -160,11 +164,10 @@ impl Store {
     /// that it was synced.
     #[must_use]
     pub fn torn_record_error_text(self) -> &'static str {
-        match self.has_segments() {
-            true => {
-                ".segment: this segment of the log is damaged: there is no complete record at byte"
-            }
-            false => "has lost synced data",
+        if self.has_segments() {
+            ".segment: this segment of the log is damaged: there is no complete record at byte"
+        } else {
+            "has lost synced data"
         }
     }
 }

@@ -136,6 +136,7 @@ impl TracedNode {
     ) -> Result<Self> {
         let trace_file = dir.with_extension("strace");
         let output = Capture::in_memory()?;
+
         let files = injection.target_files;
         let later = if files == TargetFiles::SpareSegments {
             "+"
@@ -152,11 +153,13 @@ impl TracedNode {
             &how,
             &files.paths(store, dir),
         );
+
         let mut command = store.command(&strace, "node", dir)?;
         command
             .args(["--port", &port.to_string(), "--first", &first.to_string()])
             .stdin(Stdio::piped())
             .stdout(output.stdio()?);
+
         let _ = fs::remove_file(&trace_file);
         let process = Process::start("a node", command, Some(Capture::in_memory()?))?;
         Ok(Self {

@@ -65,6 +65,7 @@ pub(crate) fn test_torn_writes(
                 refused += u64::from(is_marked_durable);
             }
         }
+
         fs::remove_dir_all(&killed.dir)?;
         report.print_progress(&format!(
             "{round} of {rounds}: {refused} refused, {} opened, the last record had {} bytes{}",
@@ -77,6 +78,7 @@ pub(crate) fn test_torn_writes(
             }
         ));
     }
+
     report
         .metrics
         .add_exactly("tears_judged_right", right, "count", rounds);
@@ -89,6 +91,7 @@ fn test_lost_sectors(report: &mut Report, random: &mut Random, store: Store) -> 
         prepare_sector_test_folder(report, random, store, report.full_or_quick(2600, 700))?;
     let range = &killed.last_record.range;
     let sectors = range.start / SECTOR_BYTES..range.end.div_ceil(SECTOR_BYTES);
+
     let mut tried = 0;
     let mut right = 0;
     for lost in 1..1_u32 << sectors.len() {
@@ -117,10 +120,12 @@ fn test_lost_sectors(report: &mut Report, random: &mut Random, store: Store) -> 
                     "sectors {lost:b} of {range:?} lost, reused: {is_reused}"
                 ))
             };
+
             tried += 1;
             right += u64::from(check_torn(report, &killed, is_marked_durable, damage_log)?);
         }
     }
+
     report
         .metrics
         .add_exactly("sector_subsets", right, "count", tried);
@@ -171,9 +176,10 @@ fn prepare(
     // Some writers run until they reuse an old log file.
     if round % (5 * TORN_WRITES_PER_FOLDER) == TORN_WRITES_PER_FOLDER {
         store = store.with_segment_bytes(256 << 10);
-        arguments = match store.has_segments() {
-            true => vec!["--steps=203", "--snapshot-every=50"],
-            false => vec!["--steps=2200", "--full"],
+        arguments = if store.has_segments() {
+            vec!["--steps=203", "--snapshot-every=50"]
+        } else {
+            vec!["--steps=2200", "--full"]
         };
     }
     run_and_kill_writer(store, dir, expected, random, &arguments)
@@ -212,12 +218,14 @@ fn check_torn(
     copy_folder_linking_tables(&killed.dir, &dir)?;
     let name = killed.last_record.file.file_name().context("a name")?;
     let how = damage_log(&dir.join("db").join(name))?;
+
     let mut expected = killed.expected.clone();
     if !is_marked_durable {
         fs::copy(&killed.old_mark_file, dir.join("mark"))?;
         expected.pending = Some(expected.acked.clone());
         expected.acked = killed.expected.previous_acked.clone();
     }
+
     let what = format!(
         "{how}, the mark {} it",
         if is_marked_durable {
@@ -244,6 +252,7 @@ fn check_torn(
         }
         Finding::Faulty(..) => record_if_faulty(report, &verdict, &what, &dir),
     };
+
     if dir.exists() {
         fs::remove_dir_all(&dir)?;
     }

@@ -96,15 +96,18 @@ impl<'r> PowerLossTest<'r> {
                 };
                 self.expected_per_node = vec![Expected::default(); count];
             }
+
             let mounted = MountedDisk::mount(Arc::clone(&self.disk), &mount_point)?;
             let calls = self.write_until_power_loss(&mount_point, &mounted)?;
             mounted.unmount()?;
             let loss = DataLoss::KINDS[self.random.below(5) as usize];
             let lost = lock(&self.disk).apply_power_loss(loss, &mut self.random);
+
             let mounted = MountedDisk::mount(Arc::clone(&self.disk), &mount_point)?;
             is_intact = self.check_all_folders(&mount_point, round, &lost)?;
             mounted.unmount()?;
             opened += u64::from(is_intact);
+
             let ends: Vec<_> = self
                 .expected_per_node
                 .iter()
@@ -116,6 +119,7 @@ impl<'r> PowerLossTest<'r> {
                 if is_intact { "opened" } else { "FAILED THE CHECK" },
             ));
         }
+
         reused += lock(&self.disk).reused_log_count();
         self.report
             .print_progress(&format!("{reused} log files were written over old ones"));
@@ -143,16 +147,20 @@ impl<'r> PowerLossTest<'r> {
                 disk.ignore_syncs();
             }
         }
+
         let mut writers = Vec::new();
         for (node, expected) in (1..).zip(&self.expected_per_node) {
             let seed = self.random.next_u64();
             let own = format!("--node={node}");
             let mut arguments = vec![own.as_str()];
-            arguments.extend(self.uses_full_batches.then_some("--full"));
+            if self.uses_full_batches {
+                arguments.push("--full");
+            }
             let dir = mount_point.join(node.to_string());
             let writer = Writer::start(self.store, &dir, expected.clone(), seed, &arguments)?;
             writers.push(writer);
         }
+
         let started = Instant::now();
         while !mounted.lock_disk().is_powered_off() {
             if started.elapsed() > MAX_TIME_TO_POWER_LOSS {
@@ -160,6 +168,7 @@ impl<'r> PowerLossTest<'r> {
             }
             thread::sleep(Duration::from_millis(1));
         }
+
         // Give a faulty store time to acknowledge a write that has just failed.
         thread::sleep(Duration::from_millis(20));
         writers.iter().for_each(Writer::kill);

@@ -109,6 +109,7 @@ fn find_data_loss(
     if state == acked || pending.as_ref() == Some(state) {
         return None;
     }
+
     let votes = |state: &StoreContents| (state.term, state.vote);
     let voted = pending.as_ref().map(votes);
     if votes(state) != votes(acked) && Some(votes(state)) != voted {
@@ -119,6 +120,7 @@ fn find_data_loss(
         );
         return Some((Fault::LostVote, why));
     }
+
     let in_progress = pending.as_ref().map(|state| &state.runs);
     let fault = if state.runs != acked.runs && Some(&state.runs) != in_progress {
         Fault::LostAckedEntry

@@ -22,6 +22,7 @@ pub(super) fn last_record_range(bytes: &[u8], number: u32) -> Option<Range<usize
             at += left;
             continue;
         }
+
         let Some((kind, end)) = parse_fragment(bytes, at, number) else {
             // RocksDB also pads the end of a block if the 11-byte header of a recyclable file does not fit there.
             if left < RECYCLABLE_HEADER_BYTES {
@@ -30,6 +31,7 @@ pub(super) fn last_record_range(bytes: &[u8], number: u32) -> Option<Range<usize
             }
             return last;
         };
+
         match kind {
             1 | 5 => last = Some(at..end),
             2 | 6 => begun = Some(at),

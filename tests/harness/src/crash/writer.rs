@@ -117,10 +117,13 @@ impl<'w> StoreWriter<'w> {
             left = left.map(|left| left - 1);
             self.step_count += 1;
             let step = self.choose_next_step(left == Some(0));
-            if let (Some(0), Some(aside)) = (left, &self.options.mark_aside) {
+            if left == Some(0)
+                && let Some(aside) = &self.options.mark_aside
+            {
                 let mark = self.options.dir.join("mark");
                 fs::copy(&mark, aside).with_context(|| format!("copy {}", mark.display()))?;
             }
+
             print_line(&format!("about {}", serde_json::to_string(&step)?))?;
             let state = self.contents.after_applying(&step);
             if let Err(error) = self.execute(&step) {
@@ -128,6 +131,7 @@ impl<'w> StoreWriter<'w> {
             }
             print_line("ack")?;
             self.contents = state;
+
             // The storage actor of a real node also makes this periodic call to the store between its writes.
             if self.last_settle_call_at.elapsed() > Duration::from_millis(500) {
                 self.last_settle_call_at = Instant::now();
@@ -136,6 +140,7 @@ impl<'w> StoreWriter<'w> {
                 }
             }
         }
+
         if self.options.killed {
             kill_process(getpid(), Signal::KILL)?;
         }
@@ -154,9 +159,13 @@ impl<'w> StoreWriter<'w> {
             cut,
             append,
         };
+
         // Entries that a snapshot covers are committed, so they are never truncated.
         let covered = self.contents.snapshot.map_or(0, |(_, index)| index);
-        if let Some(bytes) = self.options.overwrite.filter(|_| is_last && last > covered) {
+        if let Some(bytes) = self.options.overwrite
+            && is_last
+            && last > covered
+        {
             // An entry's size is derived from its term, so search for the term that brings the batch closest to
             // `bytes`.
             let count = bytes / 300;
@@ -165,16 +174,19 @@ impl<'w> StoreWriter<'w> {
                     (0..2 * count).map(|nth| generate_entry(term + nth / count, last + nth));
                 entries.map(|entry| entry.data.len() as u64).sum::<u64>()
             };
-            let term = (term + 1..term + 100).min_by_key(|term| size(*term).abs_diff(bytes));
-            let term = term.unwrap_or_default();
+            let term = (term + 1..term + 100)
+                .min_by_key(|term| size(*term).abs_diff(bytes))
+                .unwrap_or_default();
             let cut = write(Some((term, None)), Some(last), count);
             return Step::Writes(vec![cut, write(Some((term + 1, Some(2))), None, count)]);
         }
+
         let every = self.options.snapshot_every;
         if every.is_some_and(|every| self.step_count.is_multiple_of(every)) && last > covered {
             let last = (self.contents.term_at(last).unwrap_or(term), last);
             return Step::Compact { last, start: last };
         }
+
         let kept_aside = is_last && self.options.mark_aside.is_some();
         // If the durability mark file is copied before the last step, that step must write a single log record. A
         // snapshot writes several, so none may be taken then.
@@ -184,6 +196,7 @@ impl<'w> StoreWriter<'w> {
         {
             return step;
         }
+
         let dice = self.random.below(100);
         let append = if self.options.full {
             self.options.batch
@@ -223,6 +236,7 @@ impl<'w> StoreWriter<'w> {
         let start = state.start.1;
         let last = state.last_index();
         let covered = state.snapshot.map_or(0, |(_, index)| index).max(start);
+
         let dice = self.random.below(200);
         let is_first = state.members.is_none();
         match dice {
@@ -266,17 +280,15 @@ impl<'w> StoreWriter<'w> {
                 members,
                 cluster,
                 cursor,
-            } => {
-                let cursors = cursor.iter();
-                self.store.record(&MetadataUpdate {
-                    node: None,
-                    known: members.map(model::generate_members),
-                    cluster: cluster.map(|id| raft_core::ClusterId(id.into())),
-                    cursors: cursors
-                        .map(|(name, at)| (name.clone(), at.map(LogIndex)))
-                        .collect(),
-                })
-            }
+            } => self.store.record(&MetadataUpdate {
+                node: None,
+                known: members.map(model::generate_members),
+                cluster: cluster.map(|id| raft_core::ClusterId(id.into())),
+                cursors: cursor
+                    .iter()
+                    .map(|(name, at)| (name.clone(), at.map(LogIndex)))
+                    .collect(),
+            }),
             Step::Compact { last, start } => self.write_snapshot(*last, *start, false),
             Step::Install { last } => self.write_snapshot(*last, *last, true),
             Step::Write { .. } => self.write_batch(std::slice::from_ref(step)),

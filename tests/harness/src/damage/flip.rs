@@ -112,9 +112,10 @@ fn find_entries(bytes: &[u8], mut at: usize) -> Option<(u64, Range<usize>)> {
 
 /// Returns the start, the end or all of the newest snapshot or checkpoint.
 pub(super) fn snapshot_region(data_dir: &Path, random: &mut Random) -> Result<Region> {
-    let mut files = list_files(&data_dir.join("snapshots"))?.into_iter();
-    let file = files.rfind(|file| file.extension() == Some("snap".as_ref()));
-    let file = file.context("there is no snapshot")?;
+    let file = list_files(&data_dir.join("snapshots"))?
+        .into_iter()
+        .rfind(|file| file.extension() == Some("snap".as_ref()))
+        .context("there is no snapshot")?;
     let length = fs::metadata(&file)?.len() as usize;
     let bytes = match random.below(4) {
         0 => 0..length.min(SNAPSHOT_END_BYTES),

@@ -65,7 +65,7 @@ enum Round {
 }
 
 pub(super) fn run(report: &mut Report, mut random: Random, setup: &Setup) -> Result<()> {
-    let args = Vec::from_iter(ARGS.split(' ').chain(setup.args.split(' ')));
+    let args: Vec<_> = ARGS.split(' ').chain(setup.args.split(' ')).collect();
     let replicas = Replicas::new(&report.dir().join("nodes"), &args)?;
     replicas.start_first_node()?;
     for _ in 0..2 {
@@ -90,8 +90,11 @@ pub(super) fn run(report: &mut Report, mut random: Random, setup: &Setup) -> Res
             flips += 1;
             timeline.start_phase(&format!("round {number} ({round:?})"));
             let in_log = setup.damages_log && number % 3 != 0;
-            let empty = (round == Round::Replace).then(|| replace_follower(&replicas));
-            let empty = empty.transpose()?;
+            let empty = if round == Round::Replace {
+                Some(replace_follower(&replicas)?)
+            } else {
+                None
+            };
             let flip = Flip::inject(&replicas, round, in_log, random)?;
             report.print_progress(&format!("{number}, {round:?}: {}", flip.description));
             if let Some(empty) = empty {
@@ -173,6 +176,7 @@ impl Flip {
             Round::Flip | Round::Restart => replicas.replica(random.between(1, 3)),
         };
         let [found_before] = read_metrics(&slot, ["raft_damage_found_total"])?;
+
         // An attempt fails if the node deletes the file meanwhile.
         let (region, place) =
             replicas.wait_until(&format!("a file of {slot} to damage"), || {
@@ -189,6 +193,7 @@ impl Flip {
                 let place = region.flip_bit(random).ok()?;
                 Some((region, place))
             })?;
+
         let last_index = slot.status()?.last_index;
         let role = if slot.number == leader.number {
             "leader"

@@ -20,6 +20,7 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     let args = ["--log", "--store", "segments"];
     let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
     replicas.start_all()?;
+
     let slots = replicas.running();
     let rounds = report.full_or_quick(5, 1);
     let wait_for_entries = || {
@@ -29,6 +30,7 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         }
         anyhow::Ok(index - ENTRIES_PER_ROUND)
     };
+
     let stats = with_exactly_once_load(&replicas, &mut random, |timeline, random| {
         for _ in 0..rounds {
             let start = wait_for_entries()?;
@@ -39,13 +41,18 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
                 let index = start + quarter * ENTRIES_PER_ROUND / 4 + random.below(20);
                 report.print_progress(&damage_entry(slot, index, random)?);
             }
+
             let copy = |slot: &Slot| slot.data_dir.with_extension("repaired");
             for slot in &slots {
-                let others = slots.iter().filter(|other| other.number != slot.number);
-                let others: Vec<_> = others.map(|other| other.data_dir.clone()).collect();
+                let others: Vec<_> = slots
+                    .iter()
+                    .filter(|other| other.number != slot.number)
+                    .map(|other| other.data_dir.clone())
+                    .collect();
                 let repaired = offline::repair(&slot.data_dir, &copy(slot), &others)?;
                 ensure!(repaired.missing.is_empty(), "{slot}: {repaired:?}");
             }
+
             for slot in &slots {
                 slot.delete_data_dir()?;
                 fs::rename(copy(slot), &slot.data_dir)?;
@@ -55,6 +62,7 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         }
         wait_for_entries().map(drop)
     })?;
+
     let figures = &mut report.metrics;
     figures.add_without_limit("repair_folders", 3 * rounds, "count");
     figures.add_without_limit("repair_commands", stats.proposed_count, "count");
@@ -65,9 +73,10 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
 
 /// Flips a bit in the stored entries that include the entry at `index`, and describes the flip.
 fn damage_entry(slot: &Slot, index: u64, random: &mut Random) -> Result<String> {
-    let frames = flip::needed_frames(&slot.data_dir, 0)?.into_iter();
-    let mut runs = frames.filter_map(|frame| Some((frame.entries?, frame.region.file)));
-    let run = runs.rfind(|((first, _), _)| *first <= index);
+    let run = flip::needed_frames(&slot.data_dir, 0)?
+        .into_iter()
+        .filter_map(|frame| Some((frame.entries?, frame.region.file)))
+        .rfind(|((first, _), _)| *first <= index);
     let ((first, bytes), file) = run.with_context(|| format!("{slot} has no entry {index}"))?;
     let place = flip::Region { file, bytes }.flip_bit(random)?;
     Ok(format!("{slot}, entry {first}, {place}"))

@@ -47,15 +47,14 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
         report.record_skip("needs the program sqlite3");
         return Ok(());
     }
+
     let all = [Edit::Follower, Edit::Leader, Edit::CopiedLeader];
     for (size, edits) in [
         (3, &all[..]),
         (5, report.full_or_quick(&all[..], &all[2..])),
     ] {
-        let replicas = Replicas::new(
-            &report.dir().join(format!("{size}-nodes")),
-            &Vec::from_iter(ARGS.split(' ')),
-        )?;
+        let args: Vec<_> = ARGS.split(' ').collect();
+        let replicas = Replicas::new(&report.dir().join(format!("{size}-nodes")), &args)?;
         let first = replicas.start_first_node()?;
         for _ in 1..size {
             replicas.wait_running(&*replicas.join(&[])?)?;
@@ -64,6 +63,7 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
             replicas.wait_voter(&slot)?;
         }
         replicas.retry_request(&first, &Request::Migrate(vec![ACCOUNTS.to_owned()]))?;
+
         let stats = with_exactly_once_load(&replicas, &mut random, |_, random| {
             wait_compacted(&replicas, 1)?;
             repeat_raftctl(&replicas, "compare", 0, "are equal")?;
@@ -74,6 +74,7 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
             }
             Ok(())
         })?;
+
         report.print_progress(&format!("{size} nodes: {stats}"));
         let figures = &mut report.metrics;
         figures.add_exactly(&format!("edited_{size}_lost"), stats.lost_count, "count", 0);
@@ -97,6 +98,7 @@ fn edit_and_find(
         &leader
     });
     sqlite3(&database_file(&victim)?, EDIT)?;
+
     if edit == Edit::CopiedLeader {
         follower.kill()?;
         follower.delete_data_dir()?;
@@ -108,10 +110,13 @@ fn edit_and_find(
         end_difference(report, replicas, &untouched[0], &follower)?;
         return Ok(vec![leader, follower]);
     }
+
     let found: Comparison =
         serde_json::from_str(&raftctl(replicas, "compare --json", 3, "minority_differs")?)?;
-    let minority = found.members.iter().filter(|it| it.is_in_minority);
-    let minority: Vec<_> = minority
+    let minority: Vec<_> = found
+        .members
+        .iter()
+        .filter(|it| it.is_in_minority)
         .map(|it| format!("{} {:?}", it.id, it.parts.keys()))
         .collect();
     ensure!(
@@ -119,6 +124,7 @@ fn edit_and_find(
         "{victim} was edited, but: {found:?}"
     );
     report.print_progress(&found.summary);
+
     let right = replicas
         .running()
         .into_iter()
@@ -181,6 +187,7 @@ fn check_outcome(replicas: &Replicas, edited: &[Arc<Slot>]) -> Result<()> {
         .try_for_each(|slot| wait_rebuilt(replicas, slot))?;
     repeat_raftctl(replicas, "status", 0, "are equal")?;
     tables::expect_on_all(replicas, BALANCE, "100")?;
+
     for slot in replicas.running() {
         let files = states_set_aside(&slot);
         let was_edited = edited.iter().any(|it| it.number == slot.number);

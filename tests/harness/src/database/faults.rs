@@ -76,13 +76,15 @@ pub(super) fn run(
     }
     let mut args = vec!["--database", database.name()];
     args.extend(ARGS.split(' '));
-    args.extend(ignore_sync.then_some("--ignore-sync"));
+    if ignore_sync {
+        args.push("--ignore-sync");
+    }
     let folder = report.dir().join("nodes");
     let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
     let nodes = replicas
         .ids()
-        .map(|id| MountedReplica::mount(replicas.replica(id)));
-    let nodes = nodes.collect::<Result<Vec<_>>>()?;
+        .map(|id| MountedReplica::mount(replicas.replica(id)))
+        .collect::<Result<Vec<_>>>()?;
     replicas.start_all()?;
     let session = Session::open(&replicas.clients(), WAIT_TIMEOUT)?;
     // While the first sequence number is reserved, the cluster must keep all responses of the session.
@@ -229,6 +231,7 @@ impl FaultTest<'_> {
         random: &mut Random,
     ) -> Result<()> {
         self.record_proposal(Command::Add(1))?;
+
         let one = random.below(3) as usize;
         let victims = match target {
             Target::AllNodes => 0..3,
@@ -242,11 +245,13 @@ impl FaultTest<'_> {
             }
         };
         inject(fault, &self.nodes[victims.clone()], random)?;
+
         let restores = || count_in_log(&self.nodes[one].slot, RESTORED);
         let in_restore = restores_before.is_some_and(|before| before == restores());
         let count = &mut self.counts[fault as usize];
         count.all += 1;
         count.in_restore += u64::from(in_restore);
+
         let mut what = format!("{fault:?} {}, {target:?}", count.all);
         for node in &mut self.nodes[victims.clone()] {
             what += &format!("; {}", node.slot);
@@ -259,6 +264,7 @@ impl FaultTest<'_> {
             self.replicas.start(&node.slot, &[])?;
         }
         report.print_progress(&what);
+
         let newest = &self.recorded[self.recorded.len() - 1..];
         let Reply::Applied { index, .. } = newest[0].1 else {
             bail!("a proposal was answered with {:?}", newest[0].1);
@@ -266,8 +272,9 @@ impl FaultTest<'_> {
         for node in &self.nodes {
             wait_applied(self.replicas, &node.slot, index)?;
         }
-        let mut victims = self.nodes[victims].iter();
-        victims.try_for_each(|node| self.expect_first_responses(&node.slot, newest))
+        self.nodes[victims]
+            .iter()
+            .try_for_each(|node| self.expect_first_responses(&node.slot, newest))
     }
 
     /// Injects one fault into one node or all nodes, in the middle of a new migration or around its commit.
@@ -288,6 +295,7 @@ impl FaultTest<'_> {
         } else {
             one..one + 1
         };
+
         let caller = migrations.begin_next(&self.nodes[one].slot)?;
         if is_first || random.below(2) == 0 {
             for node in &self.nodes[victims.clone()] {
@@ -300,9 +308,11 @@ impl FaultTest<'_> {
             thread::sleep(migrations::PAUSE);
             inject(fault, &self.nodes[victims.clone()], random)?;
         }
+
         let in_migration = migrations.is_paused(&self.nodes[one].slot);
         count.all += 1;
         count.in_migration += u64::from(in_migration);
+
         let moment = if in_migration {
             "during"
         } else {
@@ -317,6 +327,7 @@ impl FaultTest<'_> {
             self.replicas.start(&node.slot, &[])?;
         }
         report.print_progress(&what);
+
         caller
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -359,11 +370,11 @@ impl FaultTest<'_> {
         comparisons::trust(self.replicas, &self.replicas.replica(victim.number % 3 + 1))?;
         comparisons::wait_rebuilt(self.replicas, &victim)?;
         comparisons::wait_for_next(self.replicas, EQUAL)?;
-        let files = Vec::from_iter(
-            self.nodes
-                .iter()
-                .flat_map(|it| comparisons::states_set_aside(&it.slot)),
-        );
+        let files: Vec<_> = self
+            .nodes
+            .iter()
+            .flat_map(|node| comparisons::states_set_aside(&node.slot))
+            .collect();
         ensure!(
             files.len() == 1,
             "only {victim} differed, but {files:?} were set aside"

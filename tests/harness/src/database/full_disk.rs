@@ -29,7 +29,8 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     let args = ["--database", "sqlite", "--store", "segments"];
     let replicas =
         Replicas::with_three_nodes(&report.dir().join("nodes"), &args, Network::Loopback)?;
-    let (victim, other) = (replicas.replica(1), replicas.replica(2));
+    let victim = replicas.replica(1);
+    let other = replicas.replica(2);
     fs::create_dir(&victim.data_dir)?;
     let disk = mounts::mount_tmpfs(&victim.data_dir, DISK_BYTES)?;
     replicas.start_all()?;

@@ -61,6 +61,7 @@ pub(crate) fn run_database_tests(
 ) -> Result<bool> {
     let parts = part.map_or(Scenario::value_variants().to_vec(), |part| vec![part]);
     let databases = database.map_or(Database::value_variants().to_vec(), |one| vec![one]);
+
     let mut passed = true;
     for database in databases {
         let mut parts = parts.clone();
@@ -73,6 +74,7 @@ pub(crate) fn run_database_tests(
             println!("SKIPPED: this part does not exist for {}", database.name());
             continue;
         }
+
         let name = format!("database_{}", database.name());
         passed &= report::run(&name, options, |report| {
             let _sweeper = mounts::start_unmounter(&report.dir())?;
@@ -85,6 +87,7 @@ pub(crate) fn run_database_tests(
                 };
                 parts.retain(|part| *part != omitted);
             }
+
             report.run_scenarios(&parts, |part, report, random| match part {
                 Scenario::Faults => faults::run(report, random, database, ignore_sync),
                 Scenario::Emptied | Scenario::Late => transfer::run(report, database, *part),

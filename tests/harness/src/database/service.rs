@@ -40,7 +40,8 @@ impl Orders {
 
     fn start(&self, node: usize, flags: &[&str]) -> Result<Process> {
         let address = |port| format!("127.0.0.1:{port}");
-        let list = Vec::from_iter(self.ports.iter().map(|it| address(it[0]))).join(",");
+        let addresses: Vec<_> = self.ports.iter().map(|&[at, _]| address(at)).collect();
+        let list = addresses.join(",");
         let [at, http] = self.ports[node].map(address);
         let mut orders = program("orders")?;
         orders.args([
@@ -59,14 +60,15 @@ impl Orders {
 
     /// Returns the standard output of raftctl, or all its output as the error.
     fn raftctl(&self, args: &[&str]) -> Result<String> {
-        let urls = self
+        let urls: Vec<_> = self
             .ports
             .iter()
-            .map(|it| format!("http://127.0.0.1:{}", it[1]));
+            .map(|[_, http]| format!("http://127.0.0.1:{http}"))
+            .collect();
         let mut raftctl = program("raftctl")?;
         raftctl
             .current_dir(&self.dir)
-            .args(["--node", &Vec::from_iter(urls).join(",")])
+            .args(["--node", &urls.join(",")])
             .args(args);
         let ended = processes::run("raftctl", raftctl, 2 * TIMEOUT)?;
         ensure!(ended.status.success(), "{}{}", ended.stdout, ended.stderr);
@@ -181,6 +183,7 @@ pub(super) fn run_killed_leader(report: &mut Report) -> Result<()> {
         .map(|node| orders.start(node, &[]))
         .collect::<Result<Vec<_>>>()?;
     orders.wait_for_table()?;
+
     let status: Value =
         serde_json::from_str(&orders.wait_for_output(&["status", "--json"], "leader")?)?;
     let members = status["members"].as_array().context("no members")?;
@@ -197,6 +200,7 @@ pub(super) fn run_killed_leader(report: &mut Report) -> Result<()> {
     // raftctl uses the first node that is ready.
     let mut orders = orders;
     orders.ports.swap(0, leader);
+
     let write = |n: usize| {
         let slow =
             "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 200000)";
@@ -212,13 +216,15 @@ pub(super) fn run_killed_leader(report: &mut Report) -> Result<()> {
         )
     };
     let outcomes: Vec<_> = thread::scope(|scope| {
-        let writers = [0, 1, 2, 3]
-            .map(|first| scope.spawn(move || Vec::from_iter((first..24).step_by(4).map(write))));
+        let writers = [0, 1, 2, 3].map(|first| {
+            scope.spawn(move || (first..24).step_by(4).map(write).collect::<Vec<_>>())
+        });
         writers
             .into_iter()
             .flat_map(|it| it.join().unwrap_or_default())
             .collect()
     });
+
     let rows = orders.wait_for_output(
         &[
             "sql",
@@ -227,7 +233,7 @@ pub(super) fn run_killed_leader(report: &mut Report) -> Result<()> {
         ],
         "\"n\"",
     )?;
-    let rows = Vec::from_iter(rows.lines().filter_map(|it| it.parse::<usize>().ok()));
+    let rows: Vec<usize> = rows.lines().filter_map(|line| line.parse().ok()).collect();
     ensure!(
         outcomes.len() == 24 && BTreeSet::from_iter(&rows).len() == rows.len(),
         "a write was repeated: {rows:?}"
@@ -243,6 +249,7 @@ pub(super) fn run_killed_leader(report: &mut Report) -> Result<()> {
             "write {n} ended with {outcome:?}, but the rows are {rows:?}"
         );
     }
+
     let failed = outcomes
         .iter()
         .filter(|(_, outcome)| outcome.is_err())

@@ -22,13 +22,17 @@ pub(super) fn compare_and_stop(
     replicas.wait_all_applied(WAIT_TIMEOUT)?;
     let slots = replicas.running();
     ensure!(slots.len() == 3, "only {} nodes are running", slots.len());
+
     let hash = |slot: &Slot| slot.link.call_u64(Request::BulkHash, WAIT_TIMEOUT);
-    let hashes = slots.iter().map(|slot| hash(slot));
-    let hashes = hashes.collect::<Result<Vec<_>, _>>()?;
+    let hashes = slots
+        .iter()
+        .map(|slot| hash(slot))
+        .collect::<Result<Vec<_>, _>>()?;
     ensure!(
         hashes.iter().all(|hash| *hash == hashes[0]),
         "the nodes have different rows, with the hashes {hashes:?}"
     );
+
     slots.iter().try_for_each(|slot| slot.kill())?;
     if database != Database::Sqlite {
         return Ok(());
@@ -37,8 +41,11 @@ pub(super) fn compare_and_stop(
         report.record_skip("comparing the files needs the program sqlite3");
         return Ok(());
     }
-    let dumps = slots.iter().map(|slot| summarize_with_sqlite3(slot));
-    let dumps = dumps.collect::<Result<Vec<_>>>()?;
+
+    let dumps = slots
+        .iter()
+        .map(|slot| summarize_with_sqlite3(slot))
+        .collect::<Result<Vec<_>>>()?;
     let (rows, _) = dumps[0];
     ensure!(
         rows > 0 && dumps.iter().all(|dump| *dump == dumps[0]),
@@ -87,9 +94,11 @@ fn summarize_with_sqlite3(slot: &Slot) -> Result<(usize, u64)> {
 /// Returns the path of a node's current SQLite database.
 pub(crate) fn database_file(slot: &Slot) -> Result<PathBuf> {
     let state = slot.data_dir.join("state");
-    let numbers = fs::read_dir(&state)?.flatten();
-    let numbers = numbers.filter_map(|folder| folder.file_name().to_str()?.parse::<u64>().ok());
-    let newest = numbers.max().context("the node has no database")?;
+    let newest = fs::read_dir(&state)?
+        .flatten()
+        .filter_map(|folder| folder.file_name().to_str()?.parse::<u64>().ok())
+        .max()
+        .context("the node has no database")?;
     Ok(state.join(newest.to_string()).join("db"))
 }
 

@@ -81,9 +81,11 @@ pub(super) fn run(report: &mut Report, database: Database, scenario: Scenario) -
         "caught up; clients committed {committed} commands"
     ));
 
-    let broken = leader.link.metrics()?;
-    let broken = broken.get("raft_snapshots_total{event=\"not_sent\"}");
-    let broken = broken.copied().unwrap_or(0);
+    let metrics = leader.link.metrics()?;
+    let broken = metrics
+        .get("raft_snapshots_total{event=\"not_sent\"}")
+        .copied()
+        .unwrap_or(0);
     let snapshots = count_in_log(&leader, TOOK_FULL_SNAPSHOT);
     let elections = leader.status()?.term - before.term;
     let figures = &mut report.metrics;

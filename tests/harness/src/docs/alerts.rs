@@ -15,8 +15,10 @@ fn has_entry(text: &str, name: &str) -> bool {
 #[test]
 fn every_health_warning_has_an_entry_and_an_urgent_one_has_exactly_one_alert() {
     for (kind, urgency) in HealthWarning::KINDS {
-        let row = PAGE.lines().find(|line| has_entry(line, kind));
-        let row = row.unwrap_or_else(|| panic!("add {kind} to docs/alerts.md"));
+        let row = PAGE
+            .lines()
+            .find(|line| has_entry(line, kind))
+            .unwrap_or_else(|| panic!("add {kind} to docs/alerts.md"));
         assert_eq!(row.split(" | ").nth(2), Some(urgency.as_str()), "{kind}");
         let selector = format!(
             "raft_health_warning{{urgency=\"{}\", kind!~\"",
@@ -36,7 +38,7 @@ fn every_health_warning_has_an_entry_and_an_urgent_one_has_exactly_one_alert() {
 
 #[test]
 fn every_alert_points_to_its_entry() {
-    let rules = Vec::from_iter(RULES.split("- alert: ").skip(1));
+    let rules: Vec<_> = RULES.split("- alert: ").skip(1).collect();
     assert!(rules.len() >= 24);
     for rule in rules {
         let name = rule.lines().next().unwrap();

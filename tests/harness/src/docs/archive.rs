@@ -13,9 +13,11 @@ const STORES_DOC: &str = include_str!("../../../../docs/stores.md");
 /// Returns the first code block of docs/stores.md that is in `language` and contains `word`.
 fn find_code_block<'a>(language: &str, word: &str) -> &'a str {
     let opening = format!("```{language}\n");
-    let bodies = STORES_DOC.split(opening.as_str()).skip(1);
-    let mut bodies = bodies.filter_map(|rest| rest.split("```").next());
-    let body = bodies.find(|body| body.contains(word));
+    let body = STORES_DOC
+        .split(opening.as_str())
+        .skip(1)
+        .filter_map(|rest| rest.split("```").next())
+        .find(|body| body.contains(word));
     body.unwrap_or_else(|| panic!("the page has no {language} with {word}"))
 }
 

@@ -58,6 +58,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             open_terminals: BTreeMap::new(),
         })
     };
+
     let mut done = 0;
     let mut targets = BTreeSet::new();
     for name in list_documents(&repository.root, only)? {
@@ -75,6 +76,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
         if document.steps.is_empty() {
             continue;
         }
+
         let mut shells = shells(&name)?;
         shells.has_project = document.has_project();
         let before = done;
@@ -104,6 +106,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             }
         }
     }
+
     if only.is_empty() && !report.is_quick {
         let mut shells = shells("make")?;
         for target in targets.difference(&repository.tested_make_targets()) {
@@ -116,6 +119,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             }
         }
     }
+
     let floor = if only.is_empty() { MIN_COMMANDS } else { 0 };
     report
         .metrics
@@ -161,6 +165,7 @@ fn list_documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
     if !only.is_empty() {
         return Ok(only.to_vec());
     }
+
     let mut names = vec!["README.md".to_owned()];
     let in_folder = |folder: &str| -> Result<Vec<String>> {
         let mut names = Vec::new();
@@ -172,6 +177,7 @@ fn list_documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
         Ok(names)
     };
     let is_document = |name: &String| name.ends_with(".md");
+
     names.extend(
         in_folder("docs")?
             .iter()
@@ -250,6 +256,7 @@ impl DocumentShells<'_> {
         let all = |texts: &[String]| -> Vec<String> {
             texts.iter().map(|text| ports.replace_ports(text)).collect()
         };
+
         let terminal = self.terminal(step.terminal_number)?;
         match &step.action {
             TerminalAction::RunScript {

@@ -130,6 +130,7 @@ impl Document {
                     body.push_str(text);
                     body.push('\n');
                 }
+
                 if markers.is_output {
                     document.set_expected_output(line, body)?;
                     markers = BlockDirectives::default();
@@ -142,6 +143,7 @@ impl Document {
                         target,
                     });
                 }
+
                 let action = std::mem::take(&mut markers)
                     .into_action(language, body)
                     .with_context(|| format!("line {line}"))?;
@@ -175,6 +177,7 @@ impl Document {
                 }
             }
         }
+
         markers.ensure_empty()?;
         Ok(document)
     }
@@ -237,12 +240,14 @@ impl BlockDirectives {
             file,
             below,
         } = self;
+
         let terminal_number = terminal_number.unwrap_or(1);
         if let Some(path) = file {
             let text = body;
             let action = TerminalAction::WriteFile { path, below, text };
             return Ok(Some((terminal_number, action)));
         }
+
         let word = language.split(',').next().unwrap_or_default();
         if word == "sh" {
             ensure!(!typed, "`typed` needs a `text` code block");
@@ -266,6 +271,7 @@ impl BlockDirectives {
                 },
             )));
         }
+
         ensure!(
             SKIPPED_LANGUAGES.contains(&word),
             "language {word:?} is neither sh, which is run, nor one of {SKIPPED_LANGUAGES:?}"
@@ -285,6 +291,7 @@ impl BlockDirectives {
                 },
             )));
         }
+
         ensure!(line.is_none(), "a comment before a block that is not run");
         Ok(None)
     }
@@ -366,6 +373,7 @@ mod tests {
             <!-- terminal 2 -->\n<!-- typed -->\n<!-- until: two -->\n\n```text\n/members\n```\n<!-- ctrl-\\ in terminal 2 -->\n\
             ```rust,no_run\n```\n```text\n```\n<!-- exit: 3 -->\n```sh\nc\n```\n";
         let steps = Document::parse(text).unwrap().steps;
+
         let step = |line_number, terminal_number, action| DocumentStep {
             line_number,
             terminal_number,
@@ -384,6 +392,7 @@ mod tests {
             expected_texts: Vec::new(),
             repeat_until_text: Some("two".into()),
         };
+
         assert_eq!(
             steps,
             [

@@ -10,14 +10,18 @@ const CLUSTER_ID_DIGITS: usize = 8;
 pub(super) fn contains_lines(printed: &str, expected: &str) -> bool {
     let printed = normalize(printed);
     let expected = normalize(expected);
+
     let mut rest = printed.as_slice();
-    let parts = expected.split(|line| line == "…");
-    parts.filter(|part| !part.is_empty()).all(|part| {
-        let found = rest.windows(part.len()).position(|lines| lines == part);
-        found
-            .inspect(|at| rest = &rest[at + part.len()..])
-            .is_some()
-    })
+    for part in expected.split(|line| line == "…") {
+        if part.is_empty() {
+            continue;
+        }
+        let Some(at) = rest.windows(part.len()).position(|lines| lines == part) else {
+            return false;
+        };
+        rest = &rest[at + part.len()..];
+    }
+    true
 }
 
 /// Returns the lines of `text` without spaces, and with `#` for each value that varies.
@@ -29,8 +33,7 @@ fn normalize(text: &str) -> Vec<String> {
         let varies = is_id || word.starts_with(|c: char| c.is_ascii_digit());
         [if varies { "#" } else { word }, separator.trim()].concat()
     };
-    let lines = text.lines();
-    lines
+    text.lines()
         .map(|line| line.split_inclusive(is_separator).map(mask).collect())
         .collect()
 }

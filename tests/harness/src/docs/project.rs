@@ -30,10 +30,8 @@ pub(super) fn write_file(file: &Path, below: Option<&str>, text: &str) -> Result
             if str::contains(line, below) { text } else { "" },
         ]
     };
-    Ok(fs::write(
-        file,
-        String::from_iter(old.lines().flat_map(extend)),
-    )?)
+    let new: String = old.lines().flat_map(extend).collect();
+    Ok(fs::write(file, new)?)
 }
 
 /// Returns the command to run for `cargo ARGUMENTS`, or `None` if nothing is left to do.
@@ -44,6 +42,7 @@ pub(super) fn translate_cargo_command(
     let target = repository.cargo_target_dir().join("manual");
     let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
     let lock = fs::read_to_string(repository.root.join("Cargo.lock"))?;
+
     let mut cargo = Command::new("cargo");
     cargo
         .env("CARGO_TARGET_DIR", &target)
@@ -69,6 +68,7 @@ pub(super) fn translate_cargo_command(
         }
         other => cargo.args(other),
     };
+
     // Otherwise, cargo could find the repository's manifest in a parent folder.
     fs::metadata("Cargo.toml").context("this folder has no project")?;
     // Each cargo command removes the packages that the project does not use yet from this file.

@@ -163,6 +163,7 @@ impl Repository {
             eprintln!("docs: another check runs make {target}");
             return Ok(None);
         }
+
         // Drop `-C FOLDER`, because the repository is not at the path that the document assumes.
         let folder = arguments.iter().position(|word| word == "-C");
         let arguments = match folder {
@@ -173,6 +174,7 @@ impl Repository {
             .concat(),
             None => arguments.to_vec(),
         };
+
         let mut command = Command::new("make");
         command
             .arg("-C")
@@ -193,6 +195,7 @@ impl Repository {
             [add, ..] if add == "add" => return Ok(None),
             _ => {}
         }
+
         let own = arguments.iter().position(|word| word == "--");
         let (own, handed_on) = match own {
             Some(place) => (&arguments[..place], &arguments[place + 1..]),
@@ -202,11 +205,13 @@ impl Repository {
             let place = own.iter().position(|word| word == option)?;
             own.get(place + 1)
         };
+
         let package = value_of("-p").context("missing -p PACKAGE")?;
         ensure!(
             self.root.join(package).join("Cargo.toml").is_file(),
             "{package} is not a workspace package"
         );
+
         match own.first().map(String::as_str) {
             Some("build") => Ok(None),
             Some("run") => {

@@ -86,6 +86,7 @@ impl Terminal {
             .process_group(0)
             .spawn()
             .context("cannot start bash")?;
+
         let mut watcher = Command::new("bash");
         watcher
             .args(["-c", "read -r _; kill -KILL -- \"-$1\"", "watcher"])
@@ -93,6 +94,7 @@ impl Terminal {
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         let watcher = Some(CleanupProcess::start(watcher)?);
+
         let input = shell.stdin.take();
         let mut stream = shell.stdout.take().context("its output is a pipe")?;
         let output = Arc::new(Mutex::new(CapturedOutput::default()));
@@ -107,6 +109,7 @@ impl Terminal {
                 kept.discarded_bytes += over;
             }
         });
+
         let mut terminal = Self {
             shell,
             process_group_guard: watcher,
@@ -162,11 +165,12 @@ impl Terminal {
             self.wait_for_exit_code(&code, EXIT_TIMEOUT)?;
             thread::sleep(REPEAT_PAUSE);
             let printed = self.lock_output().text_from(from);
-            let missing = match printed.contains(text) {
-                true if contains_lines(&printed, expected) => return Ok(()),
-                true => expected,
-                false => text,
-            };
+            let has_text = printed.contains(text);
+            if has_text && contains_lines(&printed, expected) {
+                return Ok(());
+            }
+
+            let missing = if has_text { expected } else { text };
             ensure!(
                 Instant::now() < deadline,
                 "{missing:?} did not appear within {OUTPUT_TIMEOUT:?}"

@@ -99,6 +99,7 @@ impl Case {
             leader_id,
             snapshot_index: status.snapshot,
         };
+
         let nodes = impostor.target_ids();
         let mut open: Option<TcpStream> = None;
         for number in 0..times as usize {
@@ -134,6 +135,7 @@ impl Case {
                     continue;
                 }
             };
+
             send(&mut stream, &bytes);
             read_to_eof(&mut stream)?;
         }

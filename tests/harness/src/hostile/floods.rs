@@ -41,6 +41,7 @@ pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> 
     let times = 100;
     let nodes = replicas.ids().count();
     assert!(times / nodes <= MAX_SLOW_CONNECTIONS_PER_NODE);
+
     let mut open = Vec::new();
     for number in 0..times {
         let node = 1 + (number % nodes) as u64;
@@ -48,6 +49,7 @@ pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> 
         stream.set_nonblocking(true)?;
         open.push((stream, Instant::now()));
     }
+
     let hello = encode(0, kind::HELLO, 4_000, &[0xc0; 60]);
     let mut close_times = Vec::new();
     let mut next = Instant::now();
@@ -61,6 +63,7 @@ pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> 
             }
             written += 1;
         }
+
         open.retain_mut(|(stream, since)| {
             let mut bytes = [0; 4096];
             let is_open = loop {
@@ -77,11 +80,13 @@ pub(crate) fn test_slow_handshakes(report: &mut Report, replicas: &Replicas) -> 
         });
         thread::sleep(Duration::from_millis(1));
     }
+
     let worst = close_times.iter().max().copied().unwrap_or(Duration::MAX);
     let worst = u64::try_from(worst.as_millis()).unwrap_or(u64::MAX);
     report
         .metrics
         .add_at_most("hostile_slow_cut", worst, "ms", 5_000);
+
     let times = times as u64;
     let named = wait_for_metric(replicas, &counter, before + times)? - before;
     report
@@ -171,6 +176,7 @@ impl ConnectionFlood<'_> {
             let load = BackgroundLoad::start(replicas, &[follower.number], &workload);
             load.wait_for_commits(replicas, COMMITS_DURING_FLOOD)
         };
+
         let attempts = AtomicUsize::new(0);
         thread::scope(|scope| {
             let check = scope.spawn(|| {
@@ -183,6 +189,7 @@ impl ConnectionFlood<'_> {
                 replicas.wait_status(&follower, "to connect", |status| status.connected == 2)?;
                 commit()
             });
+
             self.open_connections(replicas, |count| {
                 attempts.store(count, Ordering::Relaxed);
                 check.is_finished()
@@ -193,6 +200,7 @@ impl ConnectionFlood<'_> {
                 .context("the check panicked")?
                 .context("during a flood")
         })?;
+
         report.print_progress(&format!(
             "commits continued, and a restarted peer connected, during {} attempts",
             attempts.into_inner()

@@ -208,13 +208,24 @@ impl Handshake {
     /// Parses the body of a handshake frame. Fails if it has no cluster id.
     pub fn decode(body: &[u8]) -> Result<Self> {
         let fields: HandshakeFields = rmp_serde::from_slice(body).context("an introduction")?;
-        let (min, max, cluster, from, to, incarnation, start_count, run_id, known, ..) = fields;
-        let term = fields.9;
-        let last_term = fields.10;
-        let last_index = fields.11;
-        let members = fields.12;
-        let address = fields.13;
-        let extra = fields.14;
+        let (
+            min,
+            max,
+            cluster,
+            from,
+            to,
+            incarnation,
+            start_count,
+            run_id,
+            known,
+            term,
+            last_term,
+            last_index,
+            members,
+            address,
+            extra,
+        ) = fields;
+
         Ok(Self {
             version_range: (min, max),
             cluster_id: cluster.context("no cluster id")?.into_vec(),

@@ -27,11 +27,13 @@ pub(crate) fn test_hung_peer(report: &mut Report, impostor: &Impostor<'_>) -> Re
     let pid = replicas.replica(leader).pid()?;
     let length = Duration::from_secs(report.full_or_quick(300, 20));
     let nodes = [leader];
+
     // First measure the leader's memory under the same load without the hung peer. This baseline run also lets the
     // memory use stabilize.
     let warm_up = length.min(Duration::from_secs(20)) / 2;
     let (before, quiet) = with_load(replicas, &nodes, &WORKLOAD, || peak_kib(pid, warm_up));
     let before = before?;
+
     let stop = AtomicBool::new(false);
     let (hung, (during, loud)) = thread::scope(|scope| {
         let hangs = scope.spawn(|| act_as_hung_peer(impostor, leader, &stop));
@@ -41,6 +43,7 @@ pub(crate) fn test_hung_peer(report: &mut Report, impostor: &Impostor<'_>) -> Re
     });
     let times = hung.ok().context("the hung peer's thread panicked")??;
     let during = during?;
+
     report.print_progress(&format!(
         "the leader dialled the peer that reads nothing {times} times"
     ));
@@ -51,6 +54,7 @@ pub(crate) fn test_hung_peer(report: &mut Report, impostor: &Impostor<'_>) -> Re
         before >> 10,
         during >> 10,
     ));
+
     let more = during.saturating_sub(before).div_ceil(1 << 10);
     report.metrics.add_at_most(
         "hostile_hung_memory",
@@ -78,6 +82,7 @@ fn act_as_hung_peer(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> 
     let listener = TcpListener::bind(impostor.replicas.replica(IMPERSONATED_ID).address)
         .context("its address")?;
     listener.set_nonblocking(true)?;
+
     // Keep all connections open, so that only the leader ever closes one.
     let mut open: Vec<TcpStream> = Vec::new();
     let mut outgoing = None;
@@ -89,11 +94,13 @@ fn act_as_hung_peer(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> 
             dialled += u64::from(from == leader);
             open.push(stream);
         }
+
         let status = impostor.replicas.replica(leader).status()?;
         let stream = match &mut outgoing {
             Some(stream) => stream,
             None => outgoing.insert(impostor.connect_and_handshake(leader, kind::HELLO)?),
         };
+
         // Send a heartbeat response and an acknowledgement, so that the leader considers this peer alive and up to
         // date.
         let response = Body::array(2)

@@ -36,8 +36,10 @@ pub(crate) fn sum_metric(replicas: &Replicas, name: &str) -> Result<u64> {
         .ids()
         .filter(|id| replicas.replica(*id).pid().is_ok())
     {
-        let metrics = replicas.client(id).metrics();
-        let metrics = metrics.with_context(|| format!("the metrics of node {id}"))?;
+        let metrics = replicas
+            .client(id)
+            .metrics()
+            .with_context(|| format!("the metrics of node {id}"))?;
         sum += metrics.get(name).copied().unwrap_or(0);
     }
     Ok(sum)
@@ -66,6 +68,7 @@ impl<'r> Impostor<'r> {
         let listener =
             TcpListener::bind(replicas.replica(IMPERSONATED_ID).address).context("its address")?;
         listener.set_nonblocking(true)?;
+
         let mut received = BTreeMap::new();
         let until = Instant::now() + TIMEOUT;
         while received.len() < 2 {
@@ -82,6 +85,7 @@ impl<'r> Impostor<'r> {
                 Err(_) => bail!("no node dialled node {IMPERSONATED_ID}"),
             }
         }
+
         Ok(Self {
             replicas,
             received_handshakes: received,

@@ -312,8 +312,7 @@ fn send_false_data_loss_report(
 fn offer(term: u64, last: (u64, u64), bytes: u64, voters: u64) -> Vec<u8> {
     let body = Body::array(7)
         .uints(&[term, last.0, last.1])
-        .push_bytes(&encode_configuration(voters));
-    let body = body
+        .push_bytes(&encode_configuration(voters))
         .push_bytes(&term.to_be_bytes().repeat(2))
         .uints(&[bytes, 1 << 10]);
     body.to_frame(kind::SNAPSHOT_OFFER)

@@ -109,10 +109,13 @@ impl CertAuthority {
         for id in 1..=3 {
             let credentials = self.issue_node_cert(id, CertValidity::Current)?;
             fs::write(folder.join(format!("node-{id}.pem")), credentials.cert)?;
-            let mut key = OpenOptions::new();
-            let key = key.create_new(true).write(true).mode(0o600);
             let path = folder.join(format!("node-{id}.key"));
-            key.open(path)?.write_all(credentials.key.as_bytes())?;
+            let mut key = OpenOptions::new()
+                .create_new(true)
+                .write(true)
+                .mode(0o600)
+                .open(path)?;
+            key.write_all(credentials.key.as_bytes())?;
         }
         Ok(())
     }

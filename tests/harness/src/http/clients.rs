@@ -125,6 +125,7 @@ pub(crate) fn run_client(args: ClientArgs) -> Result<bool> {
     // A kill can interrupt a write.
     let saved = &saved[..saved.rfind('\n').map_or(0, |end| end + 1)];
     journal.set_len(saved.len() as u64)?;
+
     let role = args.role;
     let mut ports = args.ports.clone();
     let mut client = Client {
@@ -137,6 +138,7 @@ pub(crate) fn run_client(args: ClientArgs) -> Result<bool> {
     for line in saved.lines() {
         client.apply(serde_json::from_str(line)?);
     }
+
     let first = std::process::id() as usize % ports.len();
     ports.rotate_left(first);
     loop {
@@ -229,6 +231,7 @@ impl Client {
                 send(port, "POST /v1/commands", &[], &command)?
             }
         };
+
         let (status, answer) = read_answer(response)?;
         if status == 200 {
             let index = answer["index"].as_u64().context(Fatal)?;
@@ -299,6 +302,7 @@ impl Client {
                 }
             }
         }
+
         let session = match &self.session {
             Some(saved) => {
                 let mut state: SessionState = serde_json::from_str(saved)?;
@@ -309,6 +313,7 @@ impl Client {
             }
             None => client.open_session().await?,
         };
+
         loop {
             let sequence = session
                 .state()

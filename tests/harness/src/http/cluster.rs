@@ -133,6 +133,7 @@ impl Cluster {
             .zip(&addresses)
             .map(|(id, at)| format!("{id}={at}"))
             .collect();
+
         let mut nodes = Vec::new();
         for (id, (&port, address)) in (1..).zip(ports.iter().zip(&addresses)) {
             let (path, arguments) = match program {
@@ -149,6 +150,7 @@ impl Cluster {
                     format!("--at={address} --cluster={}", addresses.join(",")),
                 ),
             };
+
             let mut command_line = vec![path.display().to_string()];
             command_line.extend(
                 arguments
@@ -158,6 +160,7 @@ impl Cluster {
             );
             command_line.push(format!("--http=127.0.0.1:{port}"));
             command_line.push(format!("--data={}/node{id}", folder.display()));
+
             nodes.push(Node {
                 port,
                 address: address.clone(),
@@ -203,6 +206,7 @@ impl Cluster {
         let port = self.nodes[self.leader()?].port;
         let session = eventually("a session", || call(port, "POST /v1/sessions", ""))?;
         let session = session["session"].as_str().context("no session")?;
+
         let numbered: Vec<_> = (1..).zip(texts).collect();
         let largest = texts.iter().map(String::len).max().unwrap_or(0);
         let mut indexes = Vec::new();
@@ -213,6 +217,7 @@ impl Cluster {
             };
             let commands: Vec<_> = batch.iter().map(command).collect();
             let body = json!({"done_below": batch[0].0, "commands": commands}).to_string();
+
             indexes.extend(eventually("a batch to commit", || {
                 let answer = call(port, "POST /v1/batches", &body)?;
                 let results = answer["results"].as_array().into_iter().flatten();

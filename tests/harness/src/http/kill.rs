@@ -99,6 +99,7 @@ impl Client {
                 process.error_with_log("has exited")
             );
         }
+
         for line in self.journal.take_new_lines() {
             match serde_json::from_str(&line)? {
                 Record::Acknowledged { sequence, index } => {
@@ -123,10 +124,8 @@ impl Client {
 
 /// Waits until these clients together have written or read `count` more commands.
 fn wait_for_progress(clients: &mut [Client], count: usize) -> Result<()> {
-    let what = format!(
-        "progress of {:?}",
-        Vec::from_iter(clients.iter().map(|client| client.role))
-    );
+    let roles: Vec<_> = clients.iter().map(|client| client.role).collect();
+    let what = format!("progress of {roles:?}");
     let mut progress = || {
         clients
             .iter_mut()
@@ -143,6 +142,7 @@ fn wait_for_progress(clients: &mut [Client], count: usize) -> Result<()> {
 pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) -> Result<()> {
     python::check_client(report)?;
     run_with_compaction(report, &mut random)?;
+
     let rounds = report.round_count(1000, 24);
     let clusters = rounds.div_ceil(MAX_ROUNDS_PER_CLUSTER).max(2);
     let mut done = 0;
@@ -152,6 +152,7 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
         let folder = report.dir().join(format!("cluster{number}"));
         let mut cluster =
             Cluster::new(program, &folder, 3, &["--snapshot-every-entries=0"])?.start()?;
+
         let writer = if without_ids {
             Role::WriterWithoutIds
         } else {
@@ -171,12 +172,14 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
             .map(|role| Client::new(role, &folder))
             .into_iter()
             .collect::<Result<Vec<_>>>()?;
+
         clients
             .iter_mut()
             .try_for_each(|client| client.restart(&cluster))?;
         clients
             .chunks_mut(1)
             .try_for_each(|client| wait_for_progress(client, 1))?;
+
         while done < rounds * number / clusters {
             let with_client = random.below(4) > 0 && done + 1 < rounds * number / clusters;
             done += 1 + u64::from(with_client);
@@ -186,6 +189,7 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
         clients
             .chunks_mut(1)
             .try_for_each(|client| wait_for_progress(client, 1))?;
+
         let is_correct = audit(report, &cluster, &mut clients)?;
         acks += clients
             .iter()
@@ -198,11 +202,13 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
         report.print_progress(&format!(
             "{done} of {rounds} rounds, {acks} commands acknowledged"
         ));
+
         drop((cluster, clients));
         if is_correct {
             std::fs::remove_dir_all(folder)?;
         }
     }
+
     let figures = &mut report.metrics;
     figures.add_at_least(
         "kill_acks",
@@ -244,7 +250,8 @@ fn run_with_compaction(report: &mut Report, random: &mut Random) -> Result<()> {
         reader[0].restart(&cluster)?;
     }
     wait_for_progress(&mut reader, 1)?;
-    let ([mut writer], [mut reader]) = (writer, reader);
+    let [mut writer] = writer;
+    let [mut reader] = reader;
     writer.kill()?;
     writer.progress()?;
     let last = cluster.commit(&["end".to_owned()])?[0];

@@ -36,7 +36,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
             2 << 10
         })
     };
-    let indexes = cluster.commit(&Vec::from_iter((0..readers + 500).map(text)))?;
+    let indexes = cluster.commit(&(0..readers + 500).map(text).collect::<Vec<_>>())?;
     stall_readers_and_requests(report, &cluster, &indexes[..readers])
         .context("stalled connections")?;
     shut_down_with_streams(report, &mut cluster).context("a shutdown with open streams")?;
@@ -211,8 +211,9 @@ fn shut_down_with_streams(report: &mut Report, cluster: &mut Cluster) -> Result<
 }
 
 fn exceed_open_files(report: &mut Report) -> Result<()> {
-    let cluster = Cluster::new(Program::Kv, &report.dir().join("kv"), 1, &[])?;
-    let cluster = cluster.wrapped_in(["prlimit", "--nofile=1024"]).start()?;
+    let cluster = Cluster::new(Program::Kv, &report.dir().join("kv"), 1, &[])?
+        .wrapped_in(["prlimit", "--nofile=1024"])
+        .start()?;
     let node = &cluster.nodes[0];
     cluster.commit(&["before".to_owned()])?;
     let files = open_files(node)?;
@@ -312,10 +313,11 @@ fn query_large_value(report: &mut Report, name: &str, line: &str, body: &str) ->
         Ok(usize::from(is_complete))
     };
     let answered = thread::scope(|scope| {
-        let readers = streams
+        let readers: Vec<_> = streams
             .into_iter()
-            .map(|stream| scope.spawn(move || is_answered(stream)));
-        Vec::from_iter(readers)
+            .map(|stream| scope.spawn(move || is_answered(stream)))
+            .collect();
+        readers
             .into_iter()
             .map(|reader| reader.join().ok().context("a reader panicked")?)
             .sum::<Result<usize>>()

@@ -83,7 +83,10 @@ pub(super) fn run(report: &mut Report, tools: &Path) -> Result<()> {
         });
         checks
     };
-    let mut groups = Vec::from_iter(installed(&IDLE_CHECKS).into_iter().map(|check| vec![check]));
+    let mut groups: Vec<_> = installed(&IDLE_CHECKS)
+        .into_iter()
+        .map(|check| vec![check])
+        .collect();
     groups.push(installed(&OTHER_CHECKS));
 
     let folder = report.dir();
@@ -97,10 +100,11 @@ pub(super) fn run(report: &mut Report, tools: &Path) -> Result<()> {
         result.err().map(|error| format!("{name}: {error:#}"))
     };
     thread::scope(|scope| {
-        let threads = groups
+        let threads: Vec<_> = groups
             .iter()
-            .map(|group| scope.spawn(|| Vec::from_iter(group.iter().filter_map(fault_of))));
-        for thread in Vec::from_iter(threads) {
+            .map(|group| scope.spawn(|| group.iter().filter_map(fault_of).collect::<Vec<_>>()))
+            .collect();
+        for thread in threads {
             for fault in thread.join().ok().context("a check panicked")? {
                 report.record_fault(&fault);
             }
@@ -176,7 +180,7 @@ fn propose(port: u16) -> Result<()> {
 
 /// Returns the local addresses of the established connections to a port.
 fn clients_of(port: u16) -> Result<BTreeSet<String>> {
-    let client = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+    let client = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [_, local, remote, "01", ..] if remote.ends_with(&format!(":{port:04X}")) => {
             Some(local.to_owned())
         }
@@ -201,6 +205,7 @@ fn reuse_connection_of_nginx(setup: &Setup) -> Result<()> {
         }}"
     );
     let _nginx = start_nginx(&setup.folder, &setup.tools.join("nginx"), &config, port)?;
+
     // The kernel's list can miss a connection while others open or close.
     let propose_and_list = || {
         propose(port)?;
@@ -210,6 +215,7 @@ fn reuse_connection_of_nginx(setup: &Setup) -> Result<()> {
             Ok(clients)
         })
     };
+
     let first = propose_and_list()?;
     thread::sleep(setup.idle);
     ensure!(
@@ -252,13 +258,16 @@ fn connect_with_tls_1_2(setup: &Setup) -> Result<()> {
         "cert node --ca . --id 1 --host 127.0.0.1 --out .",
     ] {
         let raftctl = command(programs::programs_dir()?.join("raftctl"));
-        setup.run(raftctl, &Vec::from_iter(line.split(' ')))?;
+        let args: Vec<_> = line.split(' ').collect();
+        setup.run(raftctl, &args)?;
     }
+
     let folder = setup.folder.display();
     let mut cluster = setup.node(&[
         &format!("--http-cert={folder}/node-1.pem"),
         &format!("--http-key={folder}/node-1.key"),
     ])?;
+
     let ports = free_ports(2)?;
     let node = cluster.nodes[0].port;
     let server = |port, version| {
@@ -273,6 +282,7 @@ fn connect_with_tls_1_2(setup: &Setup) -> Result<()> {
     };
     let config = server(ports[0], "TLSv1.3") + &server(ports[1], "TLSv1.2");
     let nginx = start_nginx(&setup.folder, &setup.tools.join("nginx"), &config, ports[0])?;
+
     cluster.nodes[0].start()?;
     eventually("the node, with TLS 1.3", || get(ports[0], "/readyz"))?;
     propose(ports[1]).with_context(|| nginx.error_with_log("fails with TLS 1.2"))
@@ -284,11 +294,12 @@ fn call_from_other_origins(setup: &Setup) -> Result<()> {
     let tokens = setup.folder.join("tokens");
     let origin = free_ports(1)?[0];
     fs::write(&tokens, format!("read,write {writer}\nread {reader}\n"))?;
-    let cluster = setup.node(&[
-        &format!("--http-tokens={}", tokens.display()),
-        &format!("--http-origin={}", url(origin)),
-    ])?;
-    let cluster = cluster.start()?;
+    let cluster = setup
+        .node(&[
+            &format!("--http-tokens={}", tokens.display()),
+            &format!("--http-origin={}", url(origin)),
+        ])?
+        .start()?;
     fs::write(
         setup.folder.join("page.mjs"),
         include_str!("other_origin.mjs"),

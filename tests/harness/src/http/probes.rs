@@ -79,18 +79,21 @@ fn restart_one_by_one(report: &mut Report, cluster: &mut Cluster) -> Result<()> 
         thread::sleep(Duration::from_millis(5));
         true
     });
+
     for number in 0..report.full_or_quick(30, 3) {
         let node = &mut cluster.nodes[number % 3];
         node.stop()?;
         node.start()?;
         node.wait_for("/readyz")?;
     }
+
     let before = lock(&commits).len();
     eventually("a commit after the restarts", || {
         ensure!(lock(&commits).len() > before, "there is none");
         Ok(())
     })?;
     drop(writer);
+
     let mut commits = lock(&commits);
     commits.push(Instant::now());
     let longest = commits.windows(2).map(|pair| pair[1] - pair[0]).max();
@@ -106,6 +109,7 @@ fn restart_one_by_one(report: &mut Report, cluster: &mut Cluster) -> Result<()> 
 fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
     let behind = (cluster.leader()? + 1) % 3;
     cluster.nodes[behind].kill()?;
+
     let values = vec!["x".repeat(512 << 10); 32];
     let last = cluster.commit(&values)?[values.len() - 1];
     for other in [(behind + 1) % 3, (behind + 2) % 3] {
@@ -116,6 +120,7 @@ fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
             Ok(())
         })?;
     }
+
     let node = &mut cluster.nodes[behind];
     node.start()?;
     node.wait_for("/readyz")?;
@@ -154,9 +159,11 @@ fn interrupt_backup(folder: &Path, node: &mut Node) -> Result<()> {
     curl.arg(format!("http://127.0.0.1:{}/v1/node/backup", node.port));
     let curl = Process::logging_to(&folder.join("curl.log"), "curl", curl)?;
     eventually("the download to begin", || Ok(fs::metadata(&path)?))?;
+
     curl.signal(Signal::STOP);
     node.kill()?;
     curl.signal(Signal::CONT);
+
     // These exit codes mean that the body was incomplete, or that the connection was reset.
     let code = curl.wait(TIMEOUT)?.code();
     ensure!(
@@ -171,6 +178,7 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
     let cluster = Cluster::new(Program::Chat, &report.dir().join("frozen"), 3, &[])?.start()?;
     let leader = cluster.leader()?;
     let asked = &cluster.nodes[(leader + 1) % 3];
+
     let mut slowest_report = Duration::ZERO;
     let mut slowest_raftctl = Duration::ZERO;
     let mut wait_for_members = |what, is_expected: &dyn Fn(usize, &Value) -> bool| {
@@ -189,6 +197,7 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
     wait_for_members("values from all nodes", &|_, member| {
         member["age_ms"].is_u64()
     })?;
+
     let frozen = [leader, (leader + 2) % 3];
     for frozen in [&frozen[..1], &frozen] {
         cluster.nodes[frozen[frozen.len() - 1]]
@@ -197,11 +206,12 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
         wait_for_members(
             "the frozen nodes to be unreachable, with old values",
             &|place, member| {
-                let is_missing =
-                    member["state"] == "unreachable" && member["age_ms"].as_u64() >= Some(1000);
+                let is_missing = member["state"] == "unreachable"
+                    && member["age_ms"].as_u64().is_some_and(|age| age >= 1000);
                 is_missing == frozen.contains(&place)
             },
         )?;
+
         let started = Instant::now();
         let output = processes::run("raftctl", raftctl(asked, &["status"])?, TIMEOUT)?;
         slowest_raftctl = slowest_raftctl.max(started.elapsed());
@@ -219,6 +229,7 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
     }
     add_duration(report, "frozen_report", slowest_report, 1000);
     add_duration(report, "frozen_raftctl_status", slowest_raftctl, 1000);
+
     eventually("the last node not to be ready", || {
         ensure!(status(asked, "/readyz")? == 503 && status(asked, "/leader")? == 503);
         Ok(())
@@ -264,9 +275,11 @@ fn start_slowly(report: &mut Report, tokens_flag: &str) -> Result<()> {
 
 /// Requests every route with tokens in right and wrong places, and searches everything that the programs print.
 fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
-    let cluster = Cluster::new(Program::Kv, &report.dir().join("traced"), 1, &[tokens_flag])?;
-    let cluster = cluster.wrapped_in(["env", "RUST_LOG=trace"]).start()?;
+    let cluster = Cluster::new(Program::Kv, &report.dir().join("traced"), 1, &[tokens_flag])?
+        .wrapped_in(["env", "RUST_LOG=trace"])
+        .start()?;
     let node = &cluster.nodes[0];
+
     let mut printed = String::new();
     let description: Value = serde_json::from_str(&get(node.port, "/v1/openapi.json")?)?;
     let [right, wrong] = [TOKEN, WRONG_TOKEN].map(|token| format!("Authorization: Bearer {token}"));
@@ -293,6 +306,7 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
             }
         }
     }
+
     // Only the route of the log accepts a token in its URL, and that token must have only the permission to read.
     for (path, status) in [("/v1/log", 200), ("/v1/node", 401)] {
         let line = format!("GET {path}?access_token={READ_TOKEN}");
@@ -303,6 +317,7 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
     printed += &send(node.port, "GET /metrics", &[&right], "")?
         .successful()?
         .text()?;
+
     for (token, argument, succeeds) in [
         (TOKEN, "status", true),
         (WRONG_TOKEN, "status", false),
@@ -317,9 +332,11 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
         );
         printed += &format!("{output:?}\n");
     }
+
     let mut help = command(&node.command_line[0]);
     help.args(&node.command_line[1..]).arg("--help");
     printed += &processes::run("kv", help, TIMEOUT)?.stdout;
+
     let log = node.process()?.read_log();
     ensure!(
         log.contains("TRACE") || log.contains("DEBUG"),

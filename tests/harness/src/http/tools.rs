@@ -21,6 +21,7 @@ type Check = fn(&mut Report, &mut Cluster, &Path) -> Result<()>;
 pub(super) fn run(report: &mut Report) -> Result<()> {
     let tools = tools_folder().context("neither RAFT_ACTOR_CACHE nor HOME is set")?;
     ordinary::run(report, &tools)?;
+
     let mut cluster = Cluster::new(
         Program::Kv,
         &report.dir().join("kv"),
@@ -28,6 +29,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
         stable_leader_flags(report),
     )?
     .start()?;
+
     // schemathesis comes last, because it can remove members.
     for (name, path, check) in [
         ("nginx", "nginx", stream_through_nginx as Check),
@@ -239,7 +241,9 @@ fn resume_with_eventsource(
     let mut expected = Vec::new();
     for is_killed in [true, false] {
         // These characters would end an event, or give it another id, if the node did not escape them.
-        let texts = Vec::from_iter((0..20).map(|number| format!("{number}\n\nid: 9\r\0")));
+        let texts: Vec<_> = (0..20)
+            .map(|number| format!("{number}\n\nid: 9\r\0"))
+            .collect();
         expected.extend(cluster.commit(&texts)?.into_iter().zip(texts.clone()));
         if is_killed {
             cluster.nodes[0].kill()?
@@ -284,6 +288,7 @@ fn compare_with_schemathesis(
         report.dir().join("hooks.py"),
         include_str!("schemathesis_hooks.py"),
     )?;
+
     let node = &cluster.nodes[0];
     node.wait_for("/readyz")?;
     // New commands end the requests that wait for the log.
@@ -295,11 +300,13 @@ fn compare_with_schemathesis(
         let _ = call(port, "POST /v1/commands", &tick);
         true
     });
+
     let examples = report.full_or_quick("50", "5");
     let mut cases = 0;
     for filter in ["--exclude-path-regex", "--include-path-regex"] {
         node.wait_for("/readyz")
             .context("the cluster is unusable before all routes were tested")?;
+
         let mut run = command(schemathesis);
         run.args([
             "run",
@@ -322,6 +329,7 @@ fn compare_with_schemathesis(
         run.env("MEMBER_ADDRESS", &node.address)
             .env("NO_PROXY", "127.0.0.1")
             .current_dir(report.dir());
+
         let output = processes::run("schemathesis", run, Duration::from_secs(900))?;
         if !output.status.success() {
             report.record_fault_of_kind(
@@ -333,6 +341,7 @@ fn compare_with_schemathesis(
         let count = |line: &str| line.trim().split_once(" generated")?.0.parse::<u64>().ok();
         cases += output.stdout.lines().find_map(count).unwrap_or(0);
     }
+
     report.add_fault_count("schemathesis_failures", 0);
     report
         .metrics

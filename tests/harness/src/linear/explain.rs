@@ -40,6 +40,7 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd) -> Violat
         max_comparisons: MAX_COMPARISONS,
         ..Limits::default()
     };
+
     let culprit = operations[dead_end.operation_index];
     let end = culprit.answer.map_or(u64::MAX, |(at, _)| at);
     let mut minimal_history: Vec<_> = operations.to_vec();
@@ -49,6 +50,7 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd) -> Violat
         operation.answer = None;
     }
     minimal_history.sort_by_key(|operation| operation.called);
+
     let mut rounds = 0;
     loop {
         let before = minimal_history.len();
@@ -59,6 +61,7 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd) -> Violat
             break;
         }
     }
+
     Violation {
         key,
         impossible_operation: culprit,
@@ -124,6 +127,7 @@ impl fmt::Display for Violation {
             minimal_history,
             history_len: of,
         } = self;
+
         let some: Vec<_> = possible_values.iter().take(8).map(u64::to_string).collect();
         writeln!(
             f,
@@ -136,6 +140,7 @@ impl fmt::Display for Violation {
                 ""
             },
         )?;
+
         writeln!(
             f,
             "of its {of} operations, these {} have no valid order (microseconds since the first call):",

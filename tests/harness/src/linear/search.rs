@@ -290,6 +290,7 @@ fn extend_until_applied(
             Ok(())
         }
     };
+
     for configuration in now {
         consider(*configuration, &mut pending)?;
     }
@@ -298,6 +299,7 @@ fn extend_until_applied(
             consider(to, &mut pending)?;
         }
     }
+
     if ready.state_count > 0 {
         return Ok(Ok(ready.to_vec()));
     }

@@ -187,6 +187,7 @@ fn generate_history(
         let effect = called + random.below(8);
         let answered = effect + random.below(8);
         free_at[client_id as usize] = answered + 1;
+
         // Short histories repeat values, which makes them harder to check.
         let values = if operations > 100 { u64::MAX } else { 4 };
         let value = (n + 1) % values;
@@ -198,14 +199,17 @@ fn generate_history(
         plan.push((effect, random.next_u64(), client_id, call, called, answered));
     }
     plan.sort_unstable_by_key(|(effect, tie, ..)| (*effect, *tie));
+
     let mut register = INITIAL_VALUE;
     let mut history = Vec::new();
     for (_, _, client_id, mut call, called, answered) in plan {
         let is_lost = random.below(lost_one_in) == 0;
         let takes_effect = !is_lost || random.below(2) == 0;
-        if let (Call::Cas(from, _), true) = (&mut call, random.below(2) == 0) {
+        let expects_current = random.below(2) == 0;
+        if expects_current && let Call::Cas(from, _) = &mut call {
             *from = register;
         }
+
         let answer = match call {
             Call::Read => Answer::Value(register),
             Call::Write(value) => {
@@ -222,6 +226,7 @@ fn generate_history(
                 Answer::Swapped(swapped)
             }
         };
+
         let answer = (!is_lost).then_some((answered, answer));
         history.push(Operation {
             client_id,
@@ -268,7 +273,10 @@ fn is_linearizable_by_brute_force(rest: &[Operation], value: u64) -> bool {
         let operation = &rest[position];
         // An operation that was called after another's response cannot come before it.
         let may_be_next = first_answer.is_none_or(|answer| operation.called <= answer);
-        let Some(value) = step_register(value, operation).filter(|_| may_be_next) else {
+        if !may_be_next {
+            return false;
+        }
+        let Some(value) = step_register(value, operation) else {
             return false;
         };
         let mut rest = rest.to_vec();
@@ -297,6 +305,7 @@ fn step_register(value: u64, operation: &Operation) -> Option<u64> {
 fn the_checker_agrees_with_brute_force() {
     let count = std::env::var("HISTORIES").map_or(4000, |n| n.parse().unwrap());
     let seed = std::env::var("SEED").map_or(7, |n| n.parse().unwrap());
+
     let mut impossible = 0;
     for number in 0..count {
         let mut random = Random::new(seed ^ (number << 20));
@@ -304,9 +313,11 @@ fn the_checker_agrees_with_brute_force() {
         let clients = 2 + random.below(3);
         let mut history = generate_history(&mut random, operations, clients, 5);
         let is_mutated = number % 3 != 0;
-        for _ in 0..if is_mutated { 1 + random.below(3) } else { 0 } {
+        let mutations = if is_mutated { 1 + random.below(3) } else { 0 };
+        for _ in 0..mutations {
             mutate(&mut history, &mut random);
         }
+
         let verdict = check(&history, Limits::default());
         let ours = matches!(verdict, Outcome::Linearizable);
         let every_order = is_linearizable_by_brute_force(&history, INITIAL_VALUE);
@@ -314,6 +325,7 @@ fn the_checker_agrees_with_brute_force() {
             ours == every_order && (ours || is_mutated),
             "history {number}, seed {seed}: ours {ours}, every order {every_order}: {history:#?}"
         );
+
         if let Outcome::Violated(violation) = verdict {
             impossible += 1;
             // The other checker must reject the minimized history too.
@@ -324,5 +336,6 @@ fn the_checker_agrees_with_brute_force() {
             );
         }
     }
+
     assert!(impossible > count / 10, "only {impossible} violations");
 }

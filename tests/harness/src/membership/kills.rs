@@ -35,6 +35,7 @@ pub(crate) fn test_kills_at_each_step(report: &mut Report) -> Result<()> {
     let steps = report.full_or_quick(&Step::ALL[..], &QUICK_KILL_STEPS);
     let members = new_cluster(report, "kills")?;
     let first = members.start_first_node()?;
+
     let mut orphan_members = 0;
     let mut random = Random::new(report.seed ^ 1 << 40);
     let stats = with_exactly_once_load(&members, &mut random, |timeline, _| {
@@ -47,6 +48,7 @@ pub(crate) fn test_kills_at_each_step(report: &mut Report) -> Result<()> {
             highest_id: 3,
             orphan_member_count: &mut orphan_members,
         };
+
         for step in steps {
             timeline.start_phase(&step.name());
             cluster.test_kill_at(*step).with_context(|| step.name())?;
@@ -63,6 +65,7 @@ pub(crate) fn test_kills_at_each_step(report: &mut Report) -> Result<()> {
         }
         Ok(())
     })?;
+
     report.print_progress(&format!("{} steps, {stats}", steps.len()));
     let figures = &mut report.metrics;
     figures.add_exactly("phantoms", orphan_members as u64, "count", 0);
@@ -109,11 +112,13 @@ impl KillTest<'_> {
                 let slots = [self.replicas.join(&[])?, self.replicas.join(&[])?];
                 self.wait_killed(&leader)?;
                 self.replicas.start_and_wait(&leader)?;
+
                 for slot in &slots {
                     let id = self.replicas.wait_voter(slot)?;
                     self.highest_id = self.highest_id.max(id);
                 }
                 self.expect_members(&slots.each_ref())?;
+
                 self.current_members.extend(slots);
                 self.remove_newest_member()?;
                 self.remove_newest_member()
@@ -248,6 +253,7 @@ impl KillTest<'_> {
             }
             None => slot.kill()?,
         }
+
         // A node that has left must refuse to start from its folder.
         self.replicas.start(slot, &[])?;
         slot.expect_exit(EXIT_REMOVED, "")

@@ -27,8 +27,8 @@ pub(crate) fn test_life_cycles(report: &mut Report, runs: u64) -> Result<()> {
         let seed = report.seed + run;
         let members = new_cluster(report, &format!("life{seed}"))?;
         let started = Instant::now();
-        let stats = run_life_cycle(&members, report.is_quick, Random::new(seed));
-        let stats = stats.with_context(|| format!("the run with seed {seed}"))?;
+        let stats = run_life_cycle(&members, report.is_quick, Random::new(seed))
+            .with_context(|| format!("the run with seed {seed}"))?;
         let seconds = started.elapsed().as_secs_f64();
         report.print_progress(&format!("seed {seed}, {seconds:.0} s: {stats}"));
         lost += stats.lost_count;
@@ -55,12 +55,14 @@ fn run_life_cycle(
             current_members: vec![(first, 1)],
             highest_id: 1,
         };
+
         life.join_voters(2)?;
         if quick {
             life.make_leader_leave()?;
             life.make_member_leave(0)?;
             return life.expect_full_tolerance();
         }
+
         life.join_voters(2)?;
         // Use each kind of replacement at least once, in random order.
         let mut kinds: Vec<_> = ReplacementKind::ALL.into();
@@ -72,6 +74,7 @@ fn run_life_cycle(
             // Let the clients make progress between two changes.
             thread::sleep(Duration::from_millis(random.below(500)));
         }
+
         life.remove_leader()?;
         life.make_leader_leave()?;
         life.restart_all()?;
@@ -161,6 +164,7 @@ impl LifeCycleTest<'_> {
         let (old, id) = self.current_members[0].clone();
         self.timeline.start_phase(&format!("node {id} {kind:?}"));
         let old_id = id.to_string();
+
         match kind {
             ReplacementKind::OldNodeLeaves | ReplacementKind::OldNodeRemoved => {
                 // The new node stays a learner until the old voter is gone.
@@ -187,6 +191,7 @@ impl LifeCycleTest<'_> {
                 self.record_voter(old)?;
             }
         }
+
         self.expect_all_voters()
     }
 

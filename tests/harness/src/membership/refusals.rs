@@ -26,11 +26,13 @@ pub(crate) fn test_refusals(report: &mut Report) -> Result<()> {
         founder,
         followers,
     };
+
     let check = |what: &str, done: Result<()>| -> Result<()> {
         done.with_context(|| what.to_owned())?;
         report.print_progress(&format!("refused: {what}"));
         Ok(())
     };
+
     check("an unreachable joining node", ours.unreachable_joiner())?;
     check(
         "a replacement for a node that is running",
@@ -139,6 +141,7 @@ impl TestCluster<'_> {
         slot.kill()?;
         self.replicas
             .remove_member(&*self.replicas.find_follower()?, id)?;
+
         self.expect_unaffected(|| {
             self.replicas.start(&slot, &[])?;
             kill_when_removed(self.replicas, &slot)
@@ -148,6 +151,7 @@ impl TestCluster<'_> {
             self.replicas.start_with_args(&slot, &["--join", &to])?;
             slot.expect_exit(EXIT_REMOVED, "was removed")
         })?;
+
         // A node with a new, empty folder must not be able to reuse the id of the removed node.
         slot.delete_data_dir()?;
         let mut peers = format!("{id}={}", slot.address);
@@ -226,6 +230,7 @@ impl TestCluster<'_> {
         let [one, two] = &self.followers;
         let id = |slot: &Slot| self.replicas.wait_running(slot);
         let before = (id(one)?, id(two)?);
+
         let aside = one.data_dir.with_extension("aside");
         one.kill()?;
         two.kill()?;
@@ -236,19 +241,22 @@ impl TestCluster<'_> {
         ] {
             fs::rename(from, to).context("swap two folders")?;
         }
+
         self.replicas.start(one, &[])?;
         self.replicas.start(two, &[])?;
         ensure!(
             (id(two)?, id(one)?) == before,
             "the ids did not move with the folders"
         );
+
         let ids = BTreeSet::from([id(&self.founder)?, before.0, before.1]);
         self.replicas
             .wait_until("healthy nodes after the swap", || {
                 let all = self.replicas.membership().ok()?;
                 let at = |slot: &Slot, id| {
-                    let mut them = all.members.iter();
-                    them.any(|m| m.id == id && m.address == slot.address.to_string() && m.healthy)
+                    all.members
+                        .iter()
+                        .any(|m| m.id == id && m.address == slot.address.to_string() && m.healthy)
                 };
                 (all.ids() == ids && at(two, before.0) && at(one, before.1)).then_some(())
             })

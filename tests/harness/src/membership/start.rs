@@ -45,8 +45,10 @@ pub(crate) fn test_start_command(report: &mut Report, mut random: Random) -> Res
             LoadedCluster::start_with_limits(&mut cluster, random, u64::MAX, Some(SEND_LIMITS))?;
         let mut before = wait_three_voters(&load)?;
         let mut used_ids: BTreeSet<_> = before.iter().map(|status| status.id).collect();
+
         // The last cluster loses its folders. Nine deletions combine each node with each state of its peers.
-        for deletion in (0..deletions).filter(|_| round == starts) {
+        let deletions = if round == starts { deletions } else { 0 };
+        for deletion in 0..deletions {
             let position = deletion % 3;
             let peers =
                 [Peers::Running, Peers::Killed, Peers::Paused][(position + deletion / 3) % 3];
@@ -54,10 +56,15 @@ pub(crate) fn test_start_command(report: &mut Report, mut random: Random) -> Res
             report.print_progress(&what);
             let outage = Duration::from_secs(report.full_or_quick(12, 2));
             restart_empty(&mut load, position as u64 + 1, peers, outage).context(what.clone())?;
+
             let after = wait_three_voters(&load).context(what)?;
-            let has_expected_id = |at: usize| match at == position {
-                true => used_ids.insert(after[at].id),
-                false => after[at].id == before[at].id,
+            let is_new_id = used_ids.insert(after[position].id);
+            let has_expected_id = |at: usize| {
+                if at == position {
+                    is_new_id
+                } else {
+                    after[at].id == before[at].id
+                }
             };
             ensure!(
                 after[0].cluster == before[0].cluster && (0..3).all(has_expected_id),
@@ -65,10 +72,12 @@ pub(crate) fn test_start_command(report: &mut Report, mut random: Random) -> Res
             );
             before = after;
         }
+
         let found = load.finish()?.finish();
         found.add_to_report(report);
         acks += found.acks;
     }
+
     let figures = &mut report.metrics;
     figures.add_at_least("start_acks", acks, "count", 3 * starts);
     Ok(())
@@ -78,8 +87,10 @@ pub(crate) fn test_start_command(report: &mut Report, mut random: Random) -> Res
 fn start_simultaneously(folder: &Path) -> Result<Cluster> {
     let ports = free_ports(3)?;
     let mut cluster = Cluster::new(&programs::demo_chat_path()?, folder, &ports)?;
-    let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}"));
-    let addresses: Vec<_> = addresses.collect();
+    let addresses: Vec<_> = ports
+        .iter()
+        .map(|port| format!("127.0.0.1:{port}"))
+        .collect();
     for (number, address) in (1..).zip(&addresses) {
         let args = cluster.node_args_mut(number)?;
         args.peers = addresses.join(",");
@@ -102,6 +113,7 @@ fn restart_empty(
 ) -> Result<()> {
     load.kill(&[number])?;
     fs::remove_dir_all(&load.cluster.node_args_mut(number)?.data_folder)?;
+
     let others = load.cluster.running_nodes();
     for other in &others {
         match peers {
@@ -110,6 +122,7 @@ fn restart_empty(
             Peers::Paused => other.signal(Signal::STOP),
         }
     }
+
     load.restart(number)?;
     let node = load.cluster.node(number)?;
     let delivery = node
@@ -119,6 +132,7 @@ fn restart_empty(
         delivery.is_none(),
         "an empty node committed {delivery:?} on its own"
     );
+
     for other in &others {
         match peers {
             Peers::Killed => load.restart(other.args.id)?,

@@ -73,6 +73,7 @@ impl Link {
         let number = self.next_request_number.fetch_add(1, Ordering::Relaxed);
         let line = serde_json::to_string(&RequestLine { number, ask })
             .map_err(|_| RequestError::Disconnected)?;
+
         let (answer, answered) = sync_channel(1);
         let pending_replies = {
             let mut open = lock(&self.connection);
@@ -82,12 +83,14 @@ impl Link {
             {
                 *open = Some(connect(self.address).ok_or(RequestError::Disconnected)?);
             }
+
             let connection = open.as_mut().ok_or(RequestError::Disconnected)?;
             lock(&connection.pending_replies).insert(number, answer);
             // The reader may have ended just before the insertion, and would then never report the end.
             if connection.is_closed.load(Ordering::Relaxed) {
                 return Err(RequestError::Disconnected);
             }
+
             let written = connection.stream.write_all((line + "\n").as_bytes());
             if written.is_err() {
                 *open = None;
@@ -95,6 +98,7 @@ impl Link {
             }
             Arc::clone(&connection.pending_replies)
         };
+
         let answered = answered.recv_timeout(timeout);
         lock(&pending_replies).remove(&number);
         match answered {
@@ -144,6 +148,7 @@ fn connect(address: SocketAddr) -> Option<Connection> {
     // Set a write timeout, so that a paused replica does not block its clients.
     let _ = stream.set_write_timeout(Some(Duration::from_millis(500)));
     let _ = stream.set_nodelay(true);
+
     let reader = BufReader::new(stream.try_clone().ok()?);
     let pending_replies = PendingReplies::default();
     let is_closed = Arc::new(AtomicBool::new(false));
@@ -162,6 +167,7 @@ fn connect(address: SocketAddr) -> Option<Connection> {
         closed.store(true, Ordering::Relaxed);
         lock(&answers).clear();
     });
+
     Some(Connection {
         stream,
         pending_replies,

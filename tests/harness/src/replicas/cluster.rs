@@ -61,12 +61,15 @@ impl Replicas {
     pub fn with_three_nodes(folder: &Path, args: &[&str], network: Network<'_>) -> Result<Self> {
         let mut replicas = Self::new(folder, args)?;
         replicas.initial_node_count = 3;
+
         let hosts = match network {
             Network::Hosts(hosts) => Some(hosts),
             _ => None,
         };
-        let slots = (1..=3).map(|id| Slot::new(folder, id, hosts));
-        let mut slots = slots.collect::<Result<Vec<_>>>()?;
+        let mut slots = (1..=3)
+            .map(|id| Slot::new(folder, id, hosts))
+            .collect::<Result<Vec<_>>>()?;
+
         let addresses: Vec<_> = slots.iter().map(|slot| slot.address).collect();
         for (id, slot) in (1..).zip(&mut slots) {
             let mut peers = Vec::new();
@@ -86,6 +89,7 @@ impl Replicas {
                     _ => format!("{to}={address}"),
                 });
             }
+
             let listen = slot.address.to_string();
             let peers = peers.join(",");
             let line = [
@@ -98,6 +102,7 @@ impl Replicas {
             ];
             slot.cluster_args = line.map(str::to_owned).into();
         }
+
         replicas.replica_slots = RwLock::new(slots.into_iter().map(Arc::new).collect());
         Ok(replicas)
     }
@@ -157,9 +162,10 @@ impl Replicas {
     /// Starts the replica in `slot` with `cluster_args` instead of its own cluster arguments.
     pub fn start_with_args(&self, slot: &Slot, cluster_args: &[&str]) -> Result<()> {
         let address = slot.address.to_string();
-        let at = match cluster_args.contains(&"--peers") {
-            true => &[][..],
-            false => &["--at", &address],
+        let at: &[&str] = if cluster_args.contains(&"--peers") {
+            &[]
+        } else {
+            &["--at", &address]
         };
         let args: Vec<_> = self.common_args.iter().map(String::as_str).collect();
         slot.start(&[cluster_args, at, &args].concat())
@@ -221,8 +227,10 @@ impl Replicas {
     /// The replicas whose process is running, ordered by number.
     #[must_use]
     pub fn running(&self) -> Vec<Arc<Slot>> {
-        let slots = self.all_replicas().into_iter();
-        slots.filter(|slot| slot.is_running()).collect()
+        self.all_replicas()
+            .into_iter()
+            .filter(|slot| slot.is_running())
+            .collect()
     }
 
     /// The leader, if a majority of the nodes agree on one. The node `except` is not queried.
@@ -232,8 +240,10 @@ impl Replicas {
         running.retain(|slot| Some(slot.number) != except);
         let statuses: Vec<_> = running.iter().map(|at| at.link.status().ok()).collect();
         let known = statuses.iter().flatten();
-        let leader = known.clone().filter(|status| status.is_leader);
-        let leader = leader.max_by_key(|status| status.term)?;
+        let leader = known
+            .clone()
+            .filter(|status| status.is_leader)
+            .max_by_key(|status| status.term)?;
         let same =
             |status: &&Status| (status.term, status.leader) == (leader.term, Some(leader.id));
         // Require a majority, because a deposed leader may still report itself as the leader. Nodes that are still
@@ -255,9 +265,10 @@ impl Replicas {
     /// Waits for a leader, and returns another running node.
     pub fn find_follower(&self) -> Result<Arc<Slot>> {
         let leader = self.wait_leader()?;
-        let mut others = self.running().into_iter();
-        let other = others.find(|at| at.number != leader.number);
-        other.context("only the leader is running")
+        self.running()
+            .into_iter()
+            .find(|at| at.number != leader.number)
+            .context("only the leader is running")
     }
 
     /// Waits until the node in `slot` is in the phase `Running`, and returns its id.
@@ -313,10 +324,11 @@ impl Replicas {
 
     /// Asks the node in slot `via` to remove member `id` from the cluster.
     pub fn remove_member(&self, via: &Slot, id: u64) -> Result<()> {
-        let remove = vec![id];
-        let forced = false;
-        self.retry_request(via, &Request::Change { remove, forced })
-            .map(drop)
+        let request = Request::Change {
+            remove: vec![id],
+            forced: false,
+        };
+        self.retry_request(via, &request).map(drop)
     }
 
     /// Repeats a request to the node in `slot` until it succeeds, for up to [`WAIT_TIMEOUT`].
@@ -332,8 +344,11 @@ impl Replicas {
     /// Waits until all running nodes have applied the highest commit index among them, and returns that index.
     pub fn wait_all_applied(&self, timeout: Duration) -> Result<u64> {
         self.wait_within(timeout, "equal applied indexes", || {
-            let statuses = self.running().into_iter().map(|at| at.link.status().ok());
-            let statuses = statuses.collect::<Option<Vec<_>>>()?;
+            let statuses = self
+                .running()
+                .into_iter()
+                .map(|at| at.link.status().ok())
+                .collect::<Option<Vec<_>>>()?;
             let most = statuses.iter().map(|status| status.commit).max()?;
             let led = statuses.iter().any(|status| status.is_leader);
             (led && statuses.iter().all(|status| status.applied == most)).then_some(most)

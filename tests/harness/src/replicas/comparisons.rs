@@ -34,10 +34,11 @@ pub(crate) fn count(replicas: &Replicas, verdict: &str) -> u64 {
         .ids()
         .map(|id| replicas.replica(id).read_log())
         .collect();
-    let indexes = logs
+    let indexes: BTreeSet<_> = logs
         .lines()
-        .filter_map(|line| Some(line.split_once(verdict)?.1));
-    BTreeSet::from_iter(indexes).len() as u64
+        .filter_map(|line| Some(line.split_once(verdict)?.1))
+        .collect();
+    indexes.len() as u64
 }
 
 /// Waits for one more comparison with `verdict`.
@@ -50,15 +51,15 @@ pub(crate) fn wait_for_next(replicas: &Replicas, verdict: &str) -> Result<()> {
 
 /// Returns the complete files with states that the node has set aside.
 pub(crate) fn states_set_aside(slot: &Slot) -> Vec<PathBuf> {
-    let files = slot
-        .data_dir
+    slot.data_dir
         .join(SET_ASIDE)
         .read_dir()
         .into_iter()
         .flatten()
-        .flatten();
-    let files = files.filter(|file| file.file_name().to_string_lossy().starts_with("entry-"));
-    files.map(|file| file.path()).collect()
+        .flatten()
+        .filter(|file| file.file_name().to_string_lossy().starts_with("entry-"))
+        .map(|file| file.path())
+        .collect()
 }
 
 /// Lets the nodes that differ from the node in `slot` take over its state.

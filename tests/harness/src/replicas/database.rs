@@ -115,6 +115,7 @@ async fn answer_read(
         Database::Sqlite => read_sqlite(raft, arguments, consistency, sqlite_rows).await,
         Database::Rocksdb => read_rocks(raft, arguments, consistency).await,
     };
+
     Some(rows.map(|rows| match request {
         Request::Counter { .. } => Reply::Value(decode_counter(rows.get(COUNTER_KEY))),
         Request::Marks { below } => {
@@ -178,6 +179,7 @@ fn apply<E>(
     if PLANTS_ROW.swap(false, Ordering::Relaxed) {
         put("planted", b"only on this node")?;
     }
+
     match *command {
         Command::Add(amount) => {
             let sum = decode_counter(get(COUNTER_KEY)?.as_ref()).wrapping_add(amount);
@@ -233,7 +235,8 @@ impl raft_sqlite::Application for Items {
         // With a small cache, a command of 1 MiB writes to the disk before its commit.
         db.pragma_update(None, "cache_size", -256)?;
         db.create_scalar_function("pause", 2, FunctionFlags::SQLITE_UTF8, |call| {
-            let (name, ms): (String, u32) = (call.get(0)?, call.get(1)?);
+            let name: String = call.get(0)?;
+            let ms: u32 = call.get(1)?;
             eprintln!("replica: {name} pauses");
             thread::sleep(Duration::from_millis(ms.into()));
             eprintln!("replica: {name} continues");
@@ -270,9 +273,10 @@ async fn read_rocks(
     arguments: &ReplicaArgs,
     consistency: Consistency,
 ) -> Result<Rows> {
-    let view: View = match arguments.ignore_sync {
-        true => read_wrapped(raft, consistency, Rocks::<Items>::view).await?,
-        false => Rocks::<Items>::read(&Raft::from_addr(raft.clone()).await?, consistency).await?,
+    let view: View = if arguments.ignore_sync {
+        read_wrapped(raft, consistency, Rocks::<Items>::view).await?
+    } else {
+        Rocks::<Items>::read(&Raft::from_addr(raft.clone()).await?, consistency).await?
     };
     let row = |(key, value)| Ok((String::from_utf8(key)?, value));
     view.range(""..).map(|it| row(it?)).collect()

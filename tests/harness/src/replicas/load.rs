@@ -78,11 +78,11 @@ impl LoadStats {
     /// Returns the latency at the quantile `permille`, such as 990 for p99. Failed proposals count as infinitely slow.
     #[must_use]
     pub fn latency_quantile(&self, permille: usize) -> Duration {
-        let took = self
+        let mut took: Vec<_> = self
             .committed
             .iter()
-            .map(|one| one.answered_at - one.sent_at);
-        let mut took: Vec<_> = took.collect();
+            .map(|one| one.answered_at - one.sent_at)
+            .collect();
         took.sort_unstable();
         took.resize(took.len() + self.failed_count as usize, Duration::MAX);
         percentile(&took, permille)

@@ -178,6 +178,7 @@ impl StateMachine for Machine {
                 Response::Done
             }
         };
+
         if self.corrupt_next_response.swap(false, Ordering::Relaxed) {
             return Ok(match response {
                 Response::Done => Response::Swapped(false),
@@ -329,6 +330,7 @@ mod tests {
         for number in [1, 1, 3] {
             assert_eq!(apply(Command::Mark(number)), Response::Done);
         }
+
         let captured = StateMachine::snapshot(&machine);
         let hash = machine.bulk_hash();
         // A command applied after the capture must not appear in the snapshot.
@@ -339,6 +341,7 @@ mod tests {
             summarize_snapshot(&mut written.as_slice()).unwrap(),
             (3, hash, 3)
         );
+
         let mut other = Machine::default();
         StateMachine::restore(&mut other, &mut written.as_slice()).unwrap();
         assert_eq!((other.register_value(1), other.counter()), (9, 3));

@@ -55,7 +55,8 @@ impl Timeline {
 
     /// Returns the longest gap between two responses for each phase. A gap belongs to the phase in which it began.
     fn longest_gap_per_phase(&self) -> Vec<(String, Duration)> {
-        let (phases, outages) = (lock(&self.phase_starts), lock(&self.outage_times));
+        let phases = lock(&self.phase_starts);
+        let outages = lock(&self.outage_times);
         let mut gaps: Vec<_> = phases
             .iter()
             .map(|(_, what)| (what.clone(), Duration::ZERO))
@@ -103,7 +104,12 @@ impl std::fmt::Display for ExactlyOnceStats {
         let lost = self.lost_count;
         let twice = self.twice;
         let describe = |(phase, gap): &(_, Duration)| format!("{phase} {} ms", gap.as_millis());
-        let gaps = Vec::from_iter(self.longest_gap_per_phase.iter().map(describe)).join(", ");
+        let gaps = self
+            .longest_gap_per_phase
+            .iter()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join(", ");
         write!(
             f,
             "{marks} marks, {lost} lost, {twice} duplicated; longest wait for a response: {gaps}"
@@ -120,11 +126,11 @@ pub fn with_exactly_once_load(
     let timeline = Timeline::default();
     timeline.start_phase("start");
     let leader = replicas.wait_leader()?;
-    let opened =
-        (0..CLIENT_COUNT).map(|_| Session::open(std::slice::from_ref(&leader.link), WAIT_TIMEOUT));
-    let sessions = opened
+    let sessions = (0..CLIENT_COUNT)
+        .map(|_| Session::open(std::slice::from_ref(&leader.link), WAIT_TIMEOUT))
         .collect::<Result<Vec<_>, _>>()
         .context("open a session")?;
+
     thread::scope(|scope| {
         let mut clients = Vec::new();
         for session in &sessions {
@@ -132,13 +138,16 @@ pub fn with_exactly_once_load(
             let random = Random::new(random.next_u64());
             clients.push(scope.spawn(move || run_client(replicas, timeline, session, random)));
         }
+
         // The clients must stop even if `work` panics, or the scope would never end.
         let result = catch_unwind(AssertUnwindSafe(|| work(&timeline, random)));
         timeline.should_stop.store(true, Ordering::Relaxed);
-        let results = [result].into_iter();
-        let mut results = results.chain(clients.into_iter().map(|client| client.join()));
-        results.try_for_each(|result| result.unwrap_or_else(|panic| resume_unwind(panic)))
+        [result]
+            .into_iter()
+            .chain(clients.into_iter().map(|client| client.join()))
+            .try_for_each(|result| result.unwrap_or_else(|panic| resume_unwind(panic)))
     })?;
+
     let proposed_count = timeline.next_number.load(Ordering::Relaxed);
     replicas.wait_all_applied(WAIT_TIMEOUT)?;
     let mut lost_count = 0;
@@ -162,6 +171,7 @@ pub fn with_exactly_once_load(
         );
         first.get_or_insert(found);
     }
+
     Ok(ExactlyOnceStats {
         proposed_count,
         lost_count,
@@ -198,6 +208,7 @@ fn run_client(
                     }
                 }
             };
+
             if let RequestError::Refused(refused) = &error {
                 ensure!(!refused.for_good, "mark refused for good: {}", refused.why);
             }
@@ -207,6 +218,7 @@ fn run_client(
             );
             thread::sleep(Duration::from_millis(5));
         }
+
         lock(&timeline.response_times).push(Instant::now());
         thread::sleep(PROPOSAL_PAUSE);
     }

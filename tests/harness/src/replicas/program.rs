@@ -206,6 +206,7 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         (None, None, Some(address)) => Config::at(address),
         _ => bail!("use --id and --peers, or --at with --lead or --join"),
     };
+
     let snapshots = SnapshotPolicy {
         every_entries: arguments.every_entries,
         every_bytes: 0,
@@ -224,6 +225,7 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         .snapshots(snapshots)
         .early_campaign(!arguments.no_early_campaign)
         .lease_reads(arguments.lease_drift_ms.map(Duration::from_millis));
+
     if let Some(node) = arguments.replace {
         config = config.replacing(NodeId(node));
     }
@@ -251,6 +253,7 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
     if let Some(address) = &arguments.advertise {
         config = config.advertise(address);
     }
+
     Ok(match &arguments.tls {
         Some(folder) => {
             let id = arguments.id.context("TLS requires --id")?;
@@ -302,6 +305,7 @@ async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
     if let Some(step) = &arguments.die_at {
         set_kill_step(step)?;
     }
+
     let corrupt_next_response = Arc::new(AtomicBool::new(false));
     let machine = Machine::new(Arc::clone(&corrupt_next_response));
     let raft = match arguments.database {
@@ -311,6 +315,7 @@ async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
         #[cfg(not(feature = "rocksdb"))]
         Some(_) => bail!("--database needs the feature rocksdb"),
     };
+
     #[cfg(feature = "rocksdb")]
     if arguments.http {
         let server = raft_http::serve("127.0.0.1:0", &raft, raft_http::Api::new()).await?;
@@ -318,6 +323,7 @@ async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
         let line = format!("{SERVES_HTTP}{}\n", server.url());
         eprint!("{line}");
     }
+
     let replica = Rc::new(Replica {
         raft: raft.clone(),
         #[cfg(feature = "rocksdb")]
@@ -325,9 +331,11 @@ async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
         corrupt_next_response,
         subscriptions: RefCell::default(),
     });
-    let listener = TcpListener::bind(arguments.control).await;
-    let listener = listener.with_context(|| format!("listen at {}", arguments.control))?;
+    let listener = TcpListener::bind(arguments.control)
+        .await
+        .with_context(|| format!("listen at {}", arguments.control))?;
     eprintln!("replica: serves at {}", arguments.control);
+
     let (end, mut ended) = mpsc::channel(1);
     let failed = async {
         match raft.send(WaitForEnd).await {
@@ -353,6 +361,7 @@ async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
             }
         }
     };
+
     tokio::select! {
         () = failed => {}
         () = accepted => {}
@@ -365,6 +374,7 @@ async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Se
     // Send small replies without delay.
     let _ = stream.set_nodelay(true);
     let (from, mut to) = stream.into_split();
+
     let (replies, mut queue) = mpsc::channel::<String>(MAX_IN_FLIGHT);
     actix::spawn(async move {
         while let Some(line) = queue.recv().await {
@@ -374,6 +384,7 @@ async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Se
             }
         }
     });
+
     let permits = Arc::new(tokio::sync::Semaphore::new(MAX_IN_FLIGHT));
     let mut lines = BufReader::new(from).lines();
     while let Ok(Some(line)) = lines.next_line().await {
@@ -384,6 +395,7 @@ async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Se
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
+
         let replica = Rc::clone(&replica);
         let replies = replies.clone();
         let end = end.clone();
@@ -411,6 +423,7 @@ impl Replica {
         if let Some(reply) = super::database::answer(&self.raft, &self.arguments, &ask).await {
             return reply.map_err(refusal);
         }
+
         match ask {
             Request::OpenSession => {
                 let session = self.raft.send(OpenSession::new()).await??;
@@ -448,8 +461,11 @@ impl Replica {
                 None => Err(refusal("no such subscription")),
             },
             Request::Unsubscribe { cursor } => {
-                let subscription = self.subscriptions.borrow_mut().remove(&cursor);
-                let subscription = subscription.ok_or_else(|| refusal("no such subscription"))?;
+                let subscription = self
+                    .subscriptions
+                    .borrow_mut()
+                    .remove(&cursor)
+                    .ok_or_else(|| refusal("no such subscription"))?;
                 // Stop abruptly, so that the subscriber may be interrupted in the middle of a batch.
                 subscription.arbiter.stop();
                 subscription.subscription_handle.cancel();
@@ -521,8 +537,9 @@ impl Replica {
     }
 
     async fn propose(&self, command: &Command, name: ProposalKey, timeout_ms: u64) -> ReplyResult {
-        let propose = Propose::of(command).map_err(refusal)?;
-        let propose = propose.timeout(Duration::from_millis(timeout_ms));
+        let propose = Propose::of(command)
+            .map_err(refusal)?
+            .timeout(Duration::from_millis(timeout_ms));
         let propose = match name {
             ProposalKey::Node => propose,
             ProposalKey::Nothing => propose.without_session(),
@@ -544,9 +561,10 @@ impl Replica {
     }
 
     async fn handle_read(&self, read: Read<Machine, u64>, stale: bool) -> ReplyResult {
-        let consistency = match stale {
-            true => Consistency::Stale,
-            false => Consistency::Linearizable,
+        let consistency = if stale {
+            Consistency::Stale
+        } else {
+            Consistency::Linearizable
         };
         match self.raft.send(read.consistency(consistency)).await? {
             Ok(read) => Ok(Reply::Value(read.value)),
@@ -663,9 +681,10 @@ fn parse_metrics(text: &str) -> BTreeMap<String, u64> {
         let mut labels: Vec<_> = labels.split(',').collect();
         labels.retain(|label| !label.starts_with("node="));
         labels.sort_unstable();
-        let key = match labels.is_empty() {
-            true => name.to_owned(),
-            false => format!("{name}{{{}}}", labels.join(",")),
+        let key = if labels.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{name}{{{}}}", labels.join(","))
         };
         Some((key, value.parse::<f64>().ok()? as u64))
     };

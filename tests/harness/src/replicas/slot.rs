@@ -134,9 +134,8 @@ impl Slot {
 
     /// Sends a signal to the replica's process.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let process = self.lock_process();
-        let process = process.as_ref();
-        process
+        self.lock_process()
+            .as_ref()
             .with_context(|| format!("{self} is not running"))?
             .signal(signal);
         Ok(())
@@ -176,7 +175,9 @@ impl Slot {
     pub fn poll_exit(&self) -> Option<ExitStatus> {
         let mut process = self.lock_process();
         let status = process.as_ref()?.exit_status();
-        process.take_if(|_| status.is_some());
+        if status.is_some() {
+            *process = None;
+        }
         status
     }
 

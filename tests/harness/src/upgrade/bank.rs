@@ -48,6 +48,7 @@ pub(super) fn test_bank_upgrade(settings: &Setup, report: &mut Report) -> Result
     };
     create_empty_folder(&cluster.folder)?;
     cluster.restart_all(Version::Released)?;
+
     thread::scope(|scope| {
         let load = scope.spawn(|| {
             let result = cluster.run_load();
@@ -60,6 +61,7 @@ pub(super) fn test_bank_upgrade(settings: &Setup, report: &mut Report) -> Result
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             .and(upgraded)
     })?;
+
     cluster.check_totals()?;
     cluster.restart_all(Version::Current)?;
     cluster.check_totals()?;
@@ -69,6 +71,7 @@ pub(super) fn test_bank_upgrade(settings: &Setup, report: &mut Report) -> Result
             "bank: a node has logged the false alarm {alarm:?}"
         );
     }
+
     let customers = cluster.customers.load(Relaxed);
     report.print_progress(&format!(
         "bank: {0} commands applied and {0} refused, none lost",
@@ -96,8 +99,9 @@ impl Cluster<'_> {
         self.start_with_snapshot(0, Version::Current)?;
         // The sender of that snapshot does not compact its log for minutes. So that node must be the receiver of the
         // next snapshot.
-        let sender = (1..3).find(|n| self.count_in_log(*n, TOOK_FULL_SNAPSHOT) > 0);
-        let sender = sender.context("no released node has taken a snapshot")?;
+        let sender = (1..3)
+            .find(|n| self.count_in_log(*n, TOOK_FULL_SNAPSHOT) > 0)
+            .context("no released node has taken a snapshot")?;
         let third = 3 - sender;
         drop(self.take(third)?);
         self.add(third, self.spawn(third, Version::Current)?)?;
@@ -207,6 +211,7 @@ impl Cluster<'_> {
             .env("NO_COLOR", "1")
             .stdin(Stdio::piped())
             .stdout(output.stdio()?);
+
         let process =
             Process::logging_to(&self.log_file(n), &format!("the {version} bank {id}"), bank)?;
         let input = process.stdin()?;

@@ -43,6 +43,7 @@ fn run_rolling_upgrade(settings: &Setup, cluster: &mut Cluster) -> Result<AuditR
         cluster.node_args_mut(*id)?.extra_args = args;
     }
     cluster.start_all()?;
+
     let mut rolling = RollingUpgrade {
         settings,
         versions: ids.iter().map(|id| (*id, Version::Released)).collect(),
@@ -54,14 +55,17 @@ fn run_rolling_upgrade(settings: &Setup, cluster: &mut Cluster) -> Result<AuditR
     for to in &targets[..settings.full_or_quick(3, 2)] {
         rolling.change_all_versions(*to)?;
     }
+
     // Without acknowledged messages, the audit would prove nothing.
     rolling.load.wait_for_acks(1000)?;
     let mut audit = rolling.load.finish()?;
+
     for id in ids {
         // Start without `--automatic-upgrade off`, so that the cluster switches to the new version.
         let args = tls_args(&cluster.folder, id);
         let spec = cluster.node_args_mut(id)?;
-        (spec.program_path, spec.extra_args) = (settings.demo_chat_path(Version::Current), args);
+        spec.program_path = settings.demo_chat_path(Version::Current);
+        spec.extra_args = args;
     }
     check_replay(cluster, &mut audit)?;
     Ok(audit.finish())
@@ -141,7 +145,8 @@ impl RollingUpgrade<'_> {
             args.extend(["--automatic-upgrade", "off"].map(str::to_owned));
         }
         let spec = self.load.cluster.node_args_mut(id)?;
-        (spec.program_path, spec.extra_args) = (self.settings.demo_chat_path(to), args);
+        spec.program_path = self.settings.demo_chat_path(to);
+        spec.extra_args = args;
         self.versions.insert(id, to);
         self.load.restart(id)?;
         self.load.wait_recovered()?;

@@ -39,6 +39,7 @@ fn expect_old_version_refuses(run: &Setup, dir: &Path) -> Result<()> {
     if run.release.has_segments() {
         return Ok(());
     }
+
     let before = file_checksums(dir)?;
     let chat = run.demo_chat_path(Version::Released);
     let raftctl = run.released_programs_dir.join("raftctl");
@@ -55,6 +56,7 @@ fn expect_old_version_refuses(run: &Setup, dir: &Path) -> Result<()> {
         let mut released = command(program);
         released.args(line.split(' ')).arg(dir);
         let ended = processes::run("a released program", released, WAIT_TIMEOUT)?;
+
         let names_format = (ended.stdout.clone() + &ended.stderr).contains("format version 3");
         let what = format!("{} {line} {}", program.display(), dir.display());
         ensure!(!ended.status.success() && names_format, "{what}: {ended:?}");

@@ -46,6 +46,7 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
     let link = &slot.link;
     run.start(&members, &slot, Version::Released)?;
     let session = Session::open(&members.clients(), WAIT_TIMEOUT)?;
+
     // Half of these `Mark` commands end up in the snapshot, and half in the log after it.
     let marks = run.full_or_quick(200, 40);
     // The proposals keep their sequence numbers reserved, so the node must keep every response.
@@ -61,9 +62,11 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
         }
     }
     let state = read_state_summary(&slot, marks)?;
-    let sequence = match run.release.has_segments() {
-        false => FOLDER_OPEN_SEQUENCE.to_vec(),
-        true => SEQUENCE_WITH_BOTH_STORES.to_vec(),
+
+    let sequence = if run.release.has_segments() {
+        SEQUENCE_WITH_BOTH_STORES.to_vec()
+    } else {
+        FOLDER_OPEN_SEQUENCE.to_vec()
     };
     for (version, store, is_switched) in sequence {
         if is_switched && run.release.needs_switch() {
@@ -76,6 +79,7 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
             }
             run.start(&members, &slot, version)?;
         }
+
         for proposal in &recorded {
             let retried = proposal.retry_and_compare(&slot);
             retried.with_context(|| format!("the {version} version"))?;
@@ -86,6 +90,7 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
             "the {version} version has {now:?}, expected {state:?}"
         );
     }
+
     if !run.release.knows_switches() {
         expect_released_cannot_join(run, &members)?;
     }

@@ -19,12 +19,14 @@ pub(super) fn test_rollback_before_switch(run: &Setup) -> Result<()> {
     let members = Replicas::new(&run.dir.join("left-behind"), &[])?;
     let mut slots = start_three_voters(run, &members, Version::Current)?;
     let before = members.wait_all_applied(WAIT_TIMEOUT)?;
+
     let behind = members.find_follower()?;
     behind.signal(Signal::STOP)?;
     slots.retain(|slot| slot.number != behind.number);
     switch(run, &members, &slots)?;
     behind.kill()?;
     run.start(&members, &behind, Version::Released)?;
+
     for kill in 0..KILL_COUNT {
         let other = &slots[kill % slots.len()];
         other.kill()?;
@@ -33,6 +35,7 @@ pub(super) fn test_rollback_before_switch(run: &Setup) -> Result<()> {
         let name = session.reserve();
         propose(&other.link, &Command::Add(1), name.to_id(), WAIT_TIMEOUT)?;
     }
+
     let applied = behind.status()?.applied;
     ensure!(
         applied <= before,

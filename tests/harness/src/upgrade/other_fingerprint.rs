@@ -20,12 +20,14 @@ pub(super) fn test_upgrade(run: &Setup) -> Result<()> {
     let unused = Request::Migrate(vec!["CREATE TABLE unused (writes)".to_owned()]);
     members.retry_request(&slots[0], &unused)?;
     members.wait_all_applied(WAIT_TIMEOUT)?;
+
     let compare = Request::Compare { trusted: None };
     for (upgraded, slot) in (1..).zip(&slots) {
         slot.kill()?;
         // A table is a part of the fingerprint, as a field of a state in memory is.
         sqlite3(&database_file(slot)?, "DROP TABLE unused")?;
         run.start(&members, slot, Version::Current)?;
+
         for _ in 0..3 {
             members.retry_request(slot, &compare)?;
         }
@@ -33,6 +35,7 @@ pub(super) fn test_upgrade(run: &Setup) -> Result<()> {
         members.wait_until(&format!("raft_replicas_differ to be {differs}"), || {
             (*slot.link.metrics().ok()?.get("raft_replicas_differ")? == differs).then_some(())
         })?;
+
         for slot in &slots {
             members.retry_request(slot, &Request::Counter { stale: false })?;
             ensure!(
@@ -43,6 +46,7 @@ pub(super) fn test_upgrade(run: &Setup) -> Result<()> {
             );
         }
     }
+
     println!("upgrade: a different fingerprint took no node out of service");
     Ok(())
 }

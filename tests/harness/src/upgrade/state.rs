@@ -52,6 +52,7 @@ pub(super) fn test_state_machine_upgrade(
     let members = Replicas::new(&settings.dir.join(name), &args)?;
     let slots = start_three_voters(settings, &members, Version::Released)?;
     let session = Session::open(&members.clients(), WAIT_TIMEOUT)?;
+
     let mut random = Random::new(settings.seed);
     let mut joined = 0;
     let stats = with_exactly_once_load(&members, &mut random, |timeline, random| {
@@ -67,6 +68,7 @@ pub(super) fn test_state_machine_upgrade(
             has_fingerprints: database.is_some(),
         };
         state.make_first_proposals(&session)?;
+
         let targets = [Version::Current, Version::Released, Version::Current];
         for to in &targets[..settings.full_or_quick(3, 2)] {
             joined += state.change_all_versions(*to, random)?;
@@ -77,6 +79,7 @@ pub(super) fn test_state_machine_upgrade(
         timeline.wait_for_responses(&members, 500)
     })?;
     comparisons::expect_no_alarm(&members)?;
+
     report.print_progress(&format!("{name}: {joined} joined and left, {stats}"));
     let figures = &mut report.metrics;
     figures.add_exactly(&format!("{name}_lost"), stats.lost_count, "count", 0);
@@ -97,8 +100,9 @@ pub(super) fn start_three_voters(
     members: &Replicas,
     version: Version,
 ) -> Result<Vec<Arc<Slot>>> {
-    let slots = (0..3).map(|_| add_node(run, members, version));
-    let slots = slots.collect::<Result<Vec<_>>>()?;
+    let slots = (0..3)
+        .map(|_| add_node(run, members, version))
+        .collect::<Result<Vec<_>>>()?;
     for slot in &slots {
         members.wait_voter(slot)?;
     }
@@ -108,9 +112,10 @@ pub(super) fn start_three_voters(
 /// Starts one more node. The first node creates the cluster, and later ones join it.
 fn add_node(run: &Setup, members: &Replicas, version: Version) -> Result<Arc<Slot>> {
     let addresses = members.running_addresses();
-    let slot = match addresses.is_empty() {
-        true => members.add(&["--lead"])?,
-        false => members.add(&["--join", &addresses])?,
+    let slot = if addresses.is_empty() {
+        members.add(&["--lead"])?
+    } else {
+        members.add(&["--join", &addresses])?
     };
     run.start(members, &slot, version)?;
     Ok(slot)
@@ -193,6 +198,7 @@ impl<'a> RollingUpgrade<'a> {
                 .find(|at| self.nodes[*at].0.number != leader.number);
             let at = next.or_else(|| left.next()).context("a node")?;
             self.change_node_version(at, to, changed == 0, random)?;
+
             let is_mixed = changed + 1 < self.nodes.len();
             if self.has_fingerprints && to == Version::Current {
                 // Only a current leader starts comparisons so often.
@@ -206,6 +212,7 @@ impl<'a> RollingUpgrade<'a> {
                     },
                 )?;
             }
+
             // With `--quick`, only one node joins during an upgrade and one during a rollback.
             if is_mixed && (!self.settings.is_quick || changed == 0) {
                 for version in [to, to.opposite_version()] {
@@ -252,6 +259,7 @@ impl<'a> RollingUpgrade<'a> {
             slot.expect_exit(0, "")?;
         }
         self.nodes[at].1 = to;
+
         if by_snapshot {
             // `last_index` is an upper bound on the stopped node's last log index, because each client has at most one
             // uncommitted entry.
@@ -262,6 +270,7 @@ impl<'a> RollingUpgrade<'a> {
                     (*metrics.get("raft_log_start_index")? > last_index).then_some(())
                 })?;
         }
+
         self.settings
             .start_with(self.replicas, &slot, to, &COMPARISON_ARGS)?;
         self.wait_caught_up(&slot)?;
@@ -275,6 +284,7 @@ impl<'a> RollingUpgrade<'a> {
             let tail = slot.log_tail();
             ensure!(received > 0, "{slot} received no snapshot: {tail}");
         }
+
         self.retry_first_proposals(&slot)
     }
 

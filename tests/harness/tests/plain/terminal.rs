@@ -30,6 +30,7 @@ impl ChatTerminal {
             demo_chat_path().display(),
             data.display()
         );
+
         let output = Capture::in_memory().unwrap();
         let mut command = command("script");
         command
@@ -44,6 +45,7 @@ impl ChatTerminal {
             .env("TERM", "xterm-256color")
             .stdin(Stdio::piped())
             .stdout(output.stdio().unwrap());
+
         let terminal = Process::start("a terminal", command, None).unwrap();
         let terminal_stdin = terminal.stdin().unwrap();
         Self {

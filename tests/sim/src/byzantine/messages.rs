@@ -18,6 +18,7 @@ use crate::log::Log;
 pub(super) fn message(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Option<Message> {
     use DurableMessage as D;
     use OpenMessage as O;
+
     let what = choices.below(14)?;
     let term = choices.term_near(raft.term())?;
     Some(match what {
@@ -57,9 +58,10 @@ pub(super) fn message(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Op
         10 => O::ReadIndexResponse(ReadIndexResponse {
             term,
             batch: generate_read_batch(choices)?,
-            index: match choices.next_bool()? {
-                true => Some(choices.index_near(raft.commit())?),
-                false => None,
+            index: if choices.next_bool()? {
+                Some(choices.index_near(raft.commit())?)
+            } else {
+                None
             },
         })
         .into(),
@@ -75,14 +77,15 @@ pub(super) fn message(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Op
         })
         .into(),
         _ => {
-            let outcome = match choices.next_bool()? {
-                true => AppendOutcome::Accepted {
+            let outcome = if choices.next_bool()? {
+                AppendOutcome::Accepted {
                     matched: choices.index_near(raft.last().index)?,
-                },
-                false => AppendOutcome::Rejected {
+                }
+            } else {
+                AppendOutcome::Rejected {
                     prev: choices.index_near(raft.last().index)?,
                     hint: generate_log_id(raft, log, choices)?,
-                },
+                }
             };
             D::AppendResponse(AppendResponse { term, outcome }).into()
         }
@@ -122,6 +125,7 @@ fn generate_append_entries(
 ) -> Option<AppendEntries> {
     let prev = generate_log_id(raft, log, choices)?;
     let commit = choices.index_near(raft.commit())?;
+
     let mut before = prev;
     let mut entries = Vec::new();
     for _ in 0..choices.below(12)? {
@@ -149,15 +153,16 @@ fn generate_append_entries(
                 Bytes::from(vec![what; usize::from(what)]),
             ),
         };
+
         let entry = Entry::new(term, index, kind, data);
         before = entry.id;
         entries.push(entry);
     }
-    let entries = entries.into();
+
     Some(AppendEntries {
         term,
         prev,
-        entries,
+        entries: entries.into(),
         commit,
     })
 }
@@ -176,6 +181,7 @@ pub(super) fn generate_configuration(choices: &mut FuzzInput<'_>) -> Option<Conf
     if shape < 64 {
         return Some(any);
     }
+
     let members = |choices: &mut FuzzInput<'_>| {
         let bits = choices.next_byte()?;
         Some(

@@ -61,6 +61,7 @@ impl Node {
         config.tail_bytes_max = if shape & 4 != 0 { 200 } else { 1 << 20 };
         config.lease_drift_ticks = (shape & 8 != 0).then_some(1);
         config.seed = u64::from(choices.next_byte()?);
+
         let disk = generate_disk(choices)?;
         let applied = match &disk.snapshot {
             Some(snapshot) => snapshot.last.index,
@@ -68,6 +69,7 @@ impl Node {
         };
         let tail = if shape & 16 != 0 { 2 } else { usize::MAX };
         let raft = Raft::new(config.clone(), disk.recovered_state(applied, tail));
+
         Some(Self {
             config,
             raft: raft.expect("the recovered state is a valid log"),
@@ -127,9 +129,10 @@ impl Node {
                 self.step(Input::ChangeMembership(change));
             }
             22 => {
-                let to = match choices.next_bool()? {
-                    true => Some(choices.next_peer_id()?),
-                    false => None,
+                let to = if choices.next_bool()? {
+                    Some(choices.next_peer_id()?)
+                } else {
+                    None
                 };
                 self.step(Input::TransferLeadership { to });
             }
@@ -176,15 +179,20 @@ impl Node {
         self.step(Input::Campaign);
         self.sync_writes(usize::MAX);
         let term = Term(self.raft.term().0.checked_add(1)?);
-        let granted = true;
         for from in [2, 3].map(NodeId) {
-            let answer = PreVoteResponse { term, granted };
+            let answer = PreVoteResponse {
+                term,
+                granted: true,
+            };
             self.receive_from(from, OpenMessage::PreVoteResponse(answer).into());
         }
         self.sync_writes(usize::MAX);
         let term = self.raft.term();
         for from in [2, 3].map(NodeId) {
-            let vote = VoteResponse { term, granted };
+            let vote = VoteResponse {
+                term,
+                granted: true,
+            };
             self.receive_from(from, raft_core::DurableMessage::VoteResponse(vote).into());
         }
         self.sync_writes(usize::MAX);
@@ -234,11 +242,13 @@ impl Node {
         for persist in self.pending_writes.drain(..done) {
             self.disk.write(&persist);
         }
+
         self.pending_writes.clear();
         self.pending_log_reads.clear();
         self.snapshot_receivers.clear();
         self.pending_read_ids.clear();
         self.written = self.disk.clone();
+
         let covered = |s: &SnapshotMeta| s.last.index;
         let covered = self.disk.snapshot.as_ref().map_or(LogIndex::ZERO, covered);
         // A state machine with its own disk keeps its applied index.
@@ -246,6 +256,7 @@ impl Node {
             0 => covered,
             _ => covered.max(self.delivered_index),
         };
+
         self.config.start += 1;
         let recovered = self
             .disk
@@ -388,19 +399,21 @@ fn generate_disk(choices: &mut FuzzInput<'_>) -> Option<DiskState> {
         let entry = Entry::new(term, disk.log.last().index.next(), kind, data);
         disk.log.entries.push_back(entry);
     }
+
     disk.hard_state.term = Term(term.0 + u64::from(choices.below(2)?));
     if disk.hard_state.term > Term(0) {
         let vote = choices.below(4)?;
         disk.hard_state.voted_for = (vote > 0).then_some(NodeId(vote.into()));
     }
+
     let covered = u64::from(choices.below(10)?);
     let compaction_margin = u64::from(choices.below(4)?);
-    if let Some(last) = disk.log.id_at(LogIndex(covered)).filter(|_| covered > 0) {
-        let configuration = Configuration::of([1, 2, 3].map(NodeId));
-        let configuration = configuration.into();
+    if covered > 0
+        && let Some(last) = disk.log.id_at(LogIndex(covered))
+    {
         disk.snapshot = Some(SnapshotMeta {
             last,
-            configuration,
+            configuration: Configuration::of([1, 2, 3].map(NodeId)).into(),
         });
         while disk.log.start.index.0 + compaction_margin < covered {
             disk.log.start = disk.log.entries.pop_front()?.id;

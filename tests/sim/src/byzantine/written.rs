@@ -27,6 +27,7 @@ impl DiskState {
                 "a vote is taken back"
             );
         }
+
         if let Some(write) = &persist.snapshot {
             if write.replaces_log {
                 self.log.entries.clear();
@@ -44,6 +45,7 @@ impl DiskState {
             );
             self.snapshot = Some(write.snapshot.clone());
         }
+
         if let Some(from) = persist.truncate_from {
             let covered = self
                 .snapshot
@@ -52,6 +54,7 @@ impl DiskState {
             assert!(from > covered, "a snapshot's end is cut off");
             while self.log.last().index >= from && self.log.entries.pop_back().is_some() {}
         }
+
         for entry in persist.append.iter() {
             let last = self.log.last();
             assert!(entry.id.index == last.index.next() && entry.id.term >= last.term);

@@ -108,6 +108,7 @@ impl File {
             truncate(&mut pages, *given);
             size = *given;
         }
+
         let dirty = std::mem::take(&mut self.dirty_pages);
         let whole = match loss {
             DataLoss::Nothing => dirty.len(),
@@ -116,6 +117,7 @@ impl File {
         };
         // The share of surviving pages or sectors varies from 10% to 90%.
         let of_ten = 1 + random.below(9);
+
         let mut lost = 0;
         for (nth, number) in dirty.into_iter().enumerate() {
             let Some(written) = self.pages.get(&number) else {
@@ -130,6 +132,7 @@ impl File {
                 _ => 0,
             };
             lost += usize::from(sectors != u8::MAX);
+
             let mut reaches = 0;
             for sector in (0..PAGE_BYTES / SECTOR_BYTES).filter(|sector| sectors >> sector & 1 == 1)
             {
@@ -144,6 +147,7 @@ impl File {
                 size = size.max(end.min(self.size));
             }
         }
+
         // The new size may have reached the disk without the data.
         let grown = match loss {
             DataLoss::All => false,
@@ -154,6 +158,7 @@ impl File {
             size = size.max(self.size);
         }
         truncate(&mut pages, size);
+
         *self = Self {
             pages: pages.clone(),
             size,
@@ -169,7 +174,9 @@ impl File {
 fn truncate(pages: &mut BTreeMap<u64, Page>, size: u64) {
     let (last, at) = page_and_offset(size);
     pages.split_off(&(last + u64::from(at > 0)));
-    if let Some(page) = pages.get_mut(&last).filter(|_| at > 0) {
+    if at > 0
+        && let Some(page) = pages.get_mut(&last)
+    {
         Arc::make_mut(page)[at..].fill(0);
     }
 }

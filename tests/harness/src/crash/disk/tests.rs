@@ -99,7 +99,11 @@ fn name_changes_become_durable_in_order() {
             .expect("renamed");
         disk.remove(ROOT_INODE, "first", false).expect("removed");
         disk.apply_power_loss(loss, random);
-        let names = BTreeMap::from_iter(disk.list_folder(ROOT_INODE).expect("listed"));
+        let names: BTreeMap<_, _> = disk
+            .list_folder(ROOT_INODE)
+            .expect("listed")
+            .into_iter()
+            .collect();
         let renamed = names.contains_key("third");
         assert!(renamed || names.contains_key("second"), "{names:?}");
         assert!(names.get("first") == Some(&first) || renamed, "{names:?}");

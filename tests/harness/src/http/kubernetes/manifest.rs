@@ -89,16 +89,20 @@ impl Manifest {
                 .iter()
                 .filter(move |it| it["kind"].as_str() == Some(kind))
         };
+
         let set = of_kind("StatefulSet")
             .next()
             .context("there is no StatefulSet")?;
-        let (spec, pod) = (&set["spec"], &set["spec"]["template"]["spec"]);
+        let spec = &set["spec"];
+        let pod = &spec["template"]["spec"];
         let container = &pod["containers"][0];
+
         let is_headless = |it: &&Yaml| it["spec"]["clusterIP"].as_str() == Some("None");
         let service = of_kind("Service")
             .filter(is_headless)
-            .find(|it| it["metadata"]["name"] == spec["serviceName"]);
-        let service = service.context("`serviceName` names no headless service")?;
+            .find(|service| service["metadata"]["name"] == spec["serviceName"])
+            .context("`serviceName` names no headless service")?;
+
         // A hook that only delays SIGTERM is skipped: a pod that stops at once is the harder case.
         let hooks = &container["lifecycle"];
         let only_sleeps = hooks["preStop"]["exec"]["command"][0].as_str() == Some("sleep")
@@ -110,6 +114,7 @@ impl Manifest {
                 "the test does not implement `{key}`"
             );
         }
+
         let mount = |mount| Ok((text(mount, "name")?, text(mount, "mountPath")?));
         let secrets = items(&pod["volumes"]).filter(|volume| volume["secret"].is_hash());
         Ok(Self {
@@ -144,6 +149,7 @@ impl Manifest {
             };
             environment.iter().fold(word.to_owned(), replace)
         };
+
         let mut environment = Vec::new();
         for variable in items(&self.container["env"]) {
             let source = &variable["valueFrom"];
@@ -158,13 +164,14 @@ impl Manifest {
             };
             environment.push((text(variable, "name")?, value));
         }
+
         ensure!(
             self.container["command"][0].as_str().is_some(),
             "the container has no `command`"
         );
-        let words = items(&self.container["command"]).chain(items(&self.container["args"]));
-        let words = words.map(|word| Some(expand(word.as_str()?, &environment)));
-        let words = words
+        let words = items(&self.container["command"])
+            .chain(items(&self.container["args"]))
+            .map(|word| Some(expand(word.as_str()?, &environment)))
             .collect::<Option<_>>()
             .context("an argument is not a string")?;
         Ok(Invocation { words, environment })

@@ -53,6 +53,7 @@ fn run_scenarios(set: &mut StatefulSet, report: &mut Report) -> Result<()> {
     let writes = Arc::new(Mutex::new(Writes::default()));
     let writers = start_writers(set, &writes);
     let mut members = wait_for_three_voters(set).context("the first start")?;
+
     let mut restart_pause = Duration::ZERO;
     let mut loss_pause = Duration::ZERO;
     // CoreDNS is often set to cache names for 30 s. With 2 s, a name changes while the leader checks a joining node.
@@ -62,6 +63,7 @@ fn run_scenarios(set: &mut StatefulSet, report: &mut Report) -> Result<()> {
             "names change after {seconds} s: a rolling restart"
         ));
         restart_pause = restart_pause.max(longest_pause(set, &writes, restart_one_by_one)?);
+
         report.print_progress("the leader's pod stays away, and then all pods restart");
         stop_leader_then_all(set, report)?;
         let after = wait_for_three_voters(set)?;
@@ -69,6 +71,7 @@ fn run_scenarios(set: &mut StatefulSet, report: &mut Report) -> Result<()> {
             after == members,
             "restarts changed {members:?} to {after:?}"
         );
+
         for loses_leader in [false, true] {
             let lost = if loses_leader { leader(set)? } else { 0 };
             report.print_progress(&format!("pod {lost} loses its volume"));
@@ -77,16 +80,19 @@ fn run_scenarios(set: &mut StatefulSet, report: &mut Report) -> Result<()> {
             })?);
         }
     }
+
     set.run_until("ten writes", |_| {
         ensure!(lock(&writes).count >= 10, "fewer were acknowledged");
         Ok(())
     })?;
     drop(writers);
+
     let writes = lock(&writes);
     let lost = find_lost_writes(set, &writes)?;
     for fault in set.faults.iter().chain(&writes.faults).chain(&lost) {
         report.record_fault(fault);
     }
+
     report
         .metrics
         .add_without_limit("acknowledged_writes", writes.count, "count");
@@ -112,6 +118,7 @@ fn stop_leader_then_all(set: &mut StatefulSet, report: &mut Report) -> Result<()
     let line = format!("GET {}", probe.path);
     // The short form does not wait for the failure threshold, so the other pods must also pass a probe at the end.
     let end = Instant::now() + probe.period * report.full_or_quick(probe.failure_threshold + 2, 1);
+
     set.can_schedule = false;
     set.delete(leader);
     set.run_until("two pods to be ready without the third", |set| {
@@ -128,12 +135,11 @@ fn stop_leader_then_all(set: &mut StatefulSet, report: &mut Report) -> Result<()
         set.unready_count == unready_before,
         "a pod became unready while pod {leader} was away"
     );
+
     (0..PODS).for_each(|ordinal| set.delete(ordinal));
     set.run_until("all pods to end", |set| {
-        (0..PODS)
-            .all(|ordinal| !set.exists(ordinal))
-            .then_some(())
-            .context("one runs")
+        ensure!((0..PODS).all(|ordinal| !set.exists(ordinal)), "one runs");
+        Ok(())
     })?;
     set.can_schedule = true;
     Ok(())
@@ -214,6 +220,7 @@ fn wait_for_three_voters(set: &mut StatefulSet) -> Result<Members> {
                 "{}",
                 report["reason"]
             );
+
             let entry = |it: &Value| Some((it["address"].as_str()?.to_owned(), it["id"].clone()));
             let ids = members
                 .iter()
@@ -225,6 +232,7 @@ fn wait_for_three_voters(set: &mut StatefulSet) -> Result<Members> {
                 ids,
             });
         }
+
         ensure!(
             views.iter().all(|view| *view == views[0]),
             "the pods disagree: {views:?}"
@@ -256,6 +264,7 @@ fn start_writers(set: &StatefulSet, writes: &Arc<Mutex<Writes>>) -> WorkerThread
             let Some(endpoint) = lock(&endpoints)[ordinal] else {
                 return true;
             };
+
             let key = format!("{ordinal}-{errors}");
             let last = lock(&writes).values.get(&key).copied();
             let value = last.unwrap_or(0) + 1;
@@ -267,6 +276,7 @@ fn start_writers(set: &StatefulSet, writes: &Arc<Mutex<Writes>>) -> WorkerThread
                 errors += 1;
                 return true;
             };
+
             let mut writes = lock(&writes);
             if answer["response"] != json!(last.map(|last| last.to_string())) {
                 writes.faults.push(format!(
@@ -292,9 +302,8 @@ fn longest_pause(
     work(set)?;
     let before = lock(writes).count;
     set.run_until("a commit", |_| {
-        (lock(writes).count > before)
-            .then_some(())
-            .context("there is none")
+        ensure!(lock(writes).count > before, "there is none");
+        Ok(())
     })?;
     Ok(lock(writes)
         .times

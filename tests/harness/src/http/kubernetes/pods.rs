@@ -171,8 +171,10 @@ impl<'a> StatefulSet<'a> {
 
     /// Returns the HTTP address of a pod that is ready.
     pub(super) fn endpoint(&self, ordinal: usize) -> Result<SocketAddr> {
-        let pod = self.pods[ordinal].as_ref().filter(|pod| pod.is_ready);
-        let pod = pod.with_context(|| format!("pod {ordinal} is not ready"))?;
+        let pod = self.pods[ordinal]
+            .as_ref()
+            .filter(|pod| pod.is_ready)
+            .with_context(|| format!("pod {ordinal} is not ready"))?;
         Ok((pod.ip, self.manifest.readiness.port).into())
     }
 
@@ -218,6 +220,7 @@ impl<'a> StatefulSet<'a> {
         self.created_count += 1;
         let ip = self.hosts.address(10 + self.created_count);
         self.hosts.set_address(host, Some(ip))?;
+
         let mut invocation = self.manifest.invocation(ordinal, &ip.to_string())?;
         for (volume, mount_path) in &self.manifest.mounts {
             let folder = self.folder.join(&name).join(volume);
@@ -233,6 +236,7 @@ impl<'a> StatefulSet<'a> {
                 }
             }
         }
+
         let program = invocation.words[0].rsplit('/').next().unwrap_or_default();
         let mut command = command("ip");
         command
@@ -247,6 +251,7 @@ impl<'a> StatefulSet<'a> {
             .envs(invocation.environment)
             .stdin(Stdio::null())
             .stdout(Stdio::null());
+
         Ok(Pod {
             ip,
             process: Process::logging_to(&self.folder.join(format!("{name}.log")), &name, command)?,
@@ -261,6 +266,7 @@ impl<'a> StatefulSet<'a> {
         let Some(pod) = &mut self.pods[ordinal] else {
             return Ok(());
         };
+
         match (pod.process.exit_status(), pod.kill_at) {
             (Some(status), None) => bail!(
                 pod.process
@@ -286,7 +292,8 @@ impl<'a> StatefulSet<'a> {
             }
             // A probe can come at any time, and the earliest success is the worst case for a rolling restart.
             (None, None) => {
-                (pod.is_ready, pod.readiness.failures) = (pod.readiness.succeeds(pod.ip), 0)
+                pod.is_ready = pod.readiness.succeeds(pod.ip);
+                pod.readiness.failures = 0;
             }
         }
         Ok(())
@@ -295,6 +302,7 @@ impl<'a> StatefulSet<'a> {
     fn publish_names(&mut self) -> Result<()> {
         /// One write of a constant size replaces the file, so that no lookup finds it empty.
         const FILE_BYTES: usize = 2048;
+
         let mut names = "127.0.0.1 localhost\n".to_owned();
         for (ordinal, pod) in self.pods.iter().enumerate() {
             if let Some(pod) = pod
@@ -317,6 +325,7 @@ impl<'a> StatefulSet<'a> {
             names.len() < FILE_BYTES,
             "the names of the pods are too long"
         );
+
         self.pending_names.push_back((Instant::now(), names));
         let due = self
             .pending_names
