@@ -3,6 +3,14 @@
 //! A clock is *wrong* if a majority of all voters have recent clocks that agree with each other and differ from it. The
 //! [warning](crate::group::time_of_day) needs less: it also appears if it is unknown which clock is right.
 //!
+//! A leader hands over when its clock has differed by [`MAX_CLOCK_ERROR_MS`] for [`MIN_DIFFERENCE_TIME`]. The successor must
+//! be healthy and able to take snapshots. A peer's priority stops counting at a difference that is [`MEASURING_ERROR_MS`]
+//! smaller.
+//!
+//! A node remembers that its clock is wrong until the remaining clocks agree with it, or until it restarts. Elections
+//! prefer the other voters, but the node can win one, for example with the longest log. It then hands over again, after a
+//! pause that grows from [`FIRST_PAUSE`] to [`MAX_PAUSE`].
+//!
 //! Invariants:
 //! - A clock stays wrong while the missing voters could complete that majority. So the failure of a successor does not
 //!   leave the leadership with the node that has handed over.
