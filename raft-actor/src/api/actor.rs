@@ -31,9 +31,11 @@ use crate::node::{Node, QueueRead};
 use crate::shared::reads::ReadJob;
 use crate::shared::warnings::LimitedWarning;
 use crate::{
-    AllowUpgrade, GetHealth, GetHealthWarnings, GetMissingLeader, GetStatus, GetVersions, Invite,
-    MembershipError, NodeFailure, NodeStatus, Phase, Read, ReadIndex, Resolve, SnapshotError,
-    TakeSnapshot, VersionStatus, Watch,
+    AdvertiseUrl, AllowUpgrade, ChangeMembership, Compare, CompareError, GetHealth,
+    GetHealthWarnings, GetMembers, GetMissingLeader, GetReport, GetStatus, GetVersions, Invite,
+    LabelError, MembershipError, NodeEnded, NodeFailure, NodeStatus, Phase, Read, ReadIndex,
+    Resolve, SetLabel, SnapshotError, TakeSnapshot, TransferLeadership, VersionStatus, Watch,
+    WatchLabels,
 };
 
 /// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
@@ -158,6 +160,13 @@ pub(crate) use forward;
 forward! {
     TakeSnapshot => node, Err(SnapshotError::NodeEnded);
     Invite => node, Err(MembershipError::NodeEnded);
+    ChangeMembership => node, Err(MembershipError::NodeEnded);
+    TransferLeadership => node, Err(MembershipError::NodeEnded);
+    GetMembers => node, Err(MembershipError::NodeEnded);
+    SetLabel => node, Err(LabelError::NodeEnded);
+    GetReport => node, Err(NodeEnded);
+    AdvertiseUrl => node, ();
+    Compare => node, Err(CompareError::NodeEnded);
     // If the node's actor has died, all versions in the response are 0.
     GetVersions => node, VersionStatus::default();
 }
@@ -237,6 +246,14 @@ impl Handler<Watch> for RaftActor {
 
     fn handle(&mut self, _: Watch, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.published_state.subscribe())
+    }
+}
+
+impl Handler<WatchLabels> for RaftActor {
+    type Result = MessageResult<WatchLabels>;
+
+    fn handle(&mut self, _: WatchLabels, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.published_state.labels.subscribe())
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use crate::group::event_loop::event::Event;
 use crate::message::reply::Reply;
 use crate::node::Node;
-use crate::{Consistency, LogIndex, Raft, RaftActor, ReadError, ReadIndex, SnapshotError};
+use crate::{Consistency, LogIndex, RaftActor, ReadError, ReadIndex, SnapshotError};
 
 /// If the state machine is blocked for this long, a stale backup does not wait for a new snapshot.
 const BLOCKED_MACHINE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -121,28 +121,5 @@ impl Handler<OpenBackup> for RaftActor {
                 (error, _) => BackupError::Folder(Box::new(error)),
             })
         })
-    }
-}
-
-impl Raft {
-    /// Opens a backup of this node's data folder; see [`OpenBackup`].
-    ///
-    /// ```no_run
-    /// # async fn example(raft: raft_actor::Raft) -> anyhow::Result<()> {
-    /// let backup = raft.open_backup(raft_actor::Consistency::Linearizable).await?;
-    /// let file = std::fs::File::create_new("monday.backup")?;
-    /// backup.write_to(&file)?; // This blocks.
-    /// file.sync_all()?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// [`BackupError`]. You can always repeat the request.
-    pub async fn open_backup(&self, consistency: Consistency) -> Result<BackupStream, BackupError> {
-        self.addr()
-            .send(OpenBackup::new(consistency))
-            .await
-            .unwrap_or(Err(ReadError::NodeEnded.into()))
     }
 }

@@ -17,7 +17,7 @@ use crate::group::membership::tolerance::compute_tolerance;
 use crate::message::change::DEFAULT_TIMEOUT;
 use crate::{
     ChangeMembership, FailureTolerance, GetMembers, GetStatus, Invite, MemberStatus,
-    MembershipError, Raft, RaftActor, UnhealthyReason,
+    MembershipError, RaftActor, UnhealthyReason,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -276,18 +276,5 @@ impl Handler<BeginDryRun> for RaftActor {
                 waited: since.elapsed(),
             })
         })
-    }
-}
-
-impl Raft {
-    /// Returns a copy of the members and their health, on which you can try changes; see [`DryRun`].
-    ///
-    /// # Errors
-    /// [`MembershipError::NoLeader`] or [`MembershipError::TimedOut`]; see [`BeginDryRun`].
-    pub async fn dry_run(&self) -> Result<DryRun, MembershipError> {
-        self.addr()
-            .send(BeginDryRun)
-            .await
-            .unwrap_or(Err(MembershipError::NodeEnded))
     }
 }

@@ -3,15 +3,11 @@
 pub(crate) mod actor;
 pub(crate) mod backup;
 pub(crate) mod blocking;
-mod compare;
 mod direct_read;
 pub(crate) mod dry_run;
 pub(crate) mod handle;
-pub(crate) mod labels;
-pub(crate) mod membership;
 pub(crate) mod metrics;
 mod proposals;
-pub(crate) mod report;
 pub(crate) mod start;
 mod stop;
 pub(crate) mod subscriptions;

@@ -13,6 +13,7 @@ use crate::node::spawn::{PreparedNode, prepare_as_configured, prepare_with_id};
 use crate::shared::warnings::LimitedWarning;
 use crate::{BytesStateMachine, Config, RaftActor, StartError};
 
+/// # Start a node
 impl RaftActor {
     /// Starts a node without a state machine, in the way that the configuration selects: from a list of addresses
     /// ([`Config::cluster`]), with [`lead`](Self::lead) or [`join`](Self::join) if the setting `cluster_start` of
@@ -49,7 +50,11 @@ impl RaftActor {
     ) -> Result<Addr<Self>, StartError> {
         Self::run(prepare_as_configured(config, Some(Box::new(machine))).await?)
     }
+}
 
+/// # Other ways to start
+/// The usual way is [`start`](Self::start) or [`start_with`](Self::start_with), with [`Config::cluster`].
+impl RaftActor {
     /// Starts a node without a state machine. Its subscribers receive the committed commands.
     ///
     /// Call it within an actix system. It opens the data folder, which blocks for about half a second for each million

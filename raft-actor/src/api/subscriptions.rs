@@ -13,22 +13,9 @@ use super::actor::forward;
 use crate::message::catch_up::CatchUp;
 use crate::message::reply::CancellableWait;
 use crate::{
-    AppliedLog, CatchUpError, ForgetCursor, GetAppliedLog, NodeEnded, Raft, RaftActor, ReadError,
-    ReadIndex, Subscribe, SubscribeError, SubscriptionEnd,
+    CatchUpError, ForgetCursor, GetAppliedLog, NodeEnded, RaftActor, ReadError, ReadIndex,
+    Subscribe, SubscribeError, SubscriptionEnd,
 };
-
-impl Raft {
-    /// Returns a reader for the entries that this node has applied.
-    ///
-    /// # Errors
-    /// [`NodeEnded`] after a shutdown.
-    pub async fn applied_log(&self) -> Result<AppliedLog, NodeEnded> {
-        self.addr()
-            .send(GetAppliedLog)
-            .await
-            .unwrap_or(Err(NodeEnded))
-    }
-}
 
 forward! {
     GetAppliedLog => delivery, Err(NodeEnded);

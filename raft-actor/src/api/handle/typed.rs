@@ -5,12 +5,12 @@ use std::marker::PhantomData;
 
 use raft_core::{LogIndex, Term};
 
-use super::{CommandError, Event, Events, Raft};
+use super::{CommandError, Event, Events, Raft, Updates};
 use crate::machine::codec;
 use crate::message::Position;
 use crate::{
     CodecError, Delivered, Propose, ReadError, ReadValue, SnapshotReader, StateMachine,
-    SubscribeError, SubscriptionEnd,
+    SubscribeError, SubscriptionEnd, Update,
 };
 
 /// A [`Raft`] handle whose methods use the types of the state machine `M`. [`Raft::of`] returns it.
@@ -58,25 +58,13 @@ pub struct TypedRaft<M> {
     machine: PhantomData<fn(M) -> M>,
 }
 
-impl Raft {
-    /// Returns a handle to the same node whose methods take and return the types of the state machine `M`.
-    ///
-    /// If the node's state machine is not `M`, this method still succeeds, but [`apply`](TypedRaft::apply) and the read
-    /// methods of the handle return an error.
-    #[must_use]
-    pub fn of<M: StateMachine>(&self) -> TypedRaft<M> {
-        TypedRaft {
-            raft: self.clone(),
+/// # Apply, read and follow the log
+impl<M: StateMachine> TypedRaft<M> {
+    pub(super) fn new(raft: Raft) -> Self {
+        Self {
+            raft,
             machine: PhantomData,
         }
-    }
-}
-
-impl<M: StateMachine> TypedRaft<M> {
-    /// Returns the underlying handle, for all other requests.
-    #[must_use]
-    pub fn raft(&self) -> &Raft {
-        &self.raft
     }
 
     /// Proposes a command and returns the response; see [`Raft::apply`].
@@ -85,16 +73,6 @@ impl<M: StateMachine> TypedRaft<M> {
     /// The same errors as [`Raft::apply`].
     pub async fn apply(&self, command: &M::Command) -> Result<M::Response, CommandError> {
         self.raft.apply::<M>(command).await
-    }
-
-    /// Creates the proposal that [`apply`](Self::apply) would send, for example for a batch. Unlike [`Propose::of`],
-    /// this checks that the command's [options](StateMachine#fields-that-can-be-cleared) are decoded unchanged, and
-    /// chooses the encoding that is faster to decode.
-    ///
-    /// # Errors
-    /// [`CodecError::Encode`] if the command cannot be encoded, or would be decoded as a different command.
-    pub fn proposal(command: &M::Command) -> Result<Propose, CodecError> {
-        codec::proposal(command)
     }
 
     /// Reads the state machine. The state includes every command that any node had acknowledged before the call; see
@@ -109,6 +87,17 @@ impl<M: StateMachine> TypedRaft<M> {
         self.raft.read(read).await
     }
 
+    /// Reads this node's current state, which may be out of date; see [`Raft::read_stale`].
+    ///
+    /// # Errors
+    /// The same errors as [`Raft::read_stale`].
+    pub async fn read_stale<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&M) -> R + Send + 'static,
+    ) -> Result<ReadValue<R>, ReadError> {
+        self.raft.read_stale(read).await
+    }
+
     /// Like [`read`](Self::read), but `read` also receives the current log time in milliseconds; see
     /// [`Raft::read_with_time`].
     ///
@@ -121,15 +110,32 @@ impl<M: StateMachine> TypedRaft<M> {
         self.raft.read_with_time(read).await
     }
 
-    /// Reads this node's current state, which may be out of date; see [`Raft::read_stale`].
+    /// Subscribes to [`Updates`] and decodes their commands; see [`Raft::updates`].
     ///
     /// # Errors
-    /// The same errors as [`Raft::read_stale`].
-    pub async fn read_stale<R: Send + 'static>(
-        &self,
-        read: impl FnOnce(&M) -> R + Send + 'static,
-    ) -> Result<ReadValue<R>, ReadError> {
-        self.raft.read_stale(read).await
+    /// The same errors as [`Raft::subscribe`].
+    pub async fn updates(&self, from: Position) -> Result<Updates<M::Command>, SubscribeError> {
+        Updates::subscribe(self.raft(), from, Update::decode).await
+    }
+
+    /// Returns the underlying handle, for all other requests.
+    #[must_use]
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+}
+
+/// # Alternatives
+/// The usual ways are [`apply`](Self::apply) and [`updates`](Self::updates).
+impl<M: StateMachine> TypedRaft<M> {
+    /// Creates the proposal that [`apply`](Self::apply) would send, for example for a batch. Unlike [`Propose::of`],
+    /// this checks that the command's [options](StateMachine#fields-that-can-be-cleared) are decoded unchanged, and
+    /// chooses the encoding that is faster to decode.
+    ///
+    /// # Errors
+    /// [`CodecError::Encode`] if the command cannot be encoded, or would be decoded as a different command.
+    pub fn proposal(command: &M::Command) -> Result<Propose, CodecError> {
+        codec::proposal(command)
     }
 
     /// Subscribes to committed commands and decodes them; see [`Raft::subscribe`].

@@ -11,18 +11,18 @@ use bytes::Bytes;
 use futures_util::Stream;
 use raft_core::LogIndex;
 
+use super::Raft;
 use super::events::BatchReceiver;
-use super::{Raft, TypedRaft};
 use crate::machine::disk::prefix;
 use crate::message::Position;
 use crate::{
-    CatchUpError, CodecError, CommandOutcome, EntryContext, StateMachine, Subscribe,
-    SubscribeError, Subscription, SubscriptionEnd, Update,
+    CatchUpError, CodecError, CommandOutcome, EntryContext, Subscribe, SubscribeError,
+    Subscription, SubscriptionEnd, Update,
 };
 
 /// A subscription to everything that happens to the replicated state, in log order: commands with their outcomes,
-/// timers, version switches and snapshots. [`Raft::updates`] and [`TypedRaft::updates`] return it. `C` is the type of
-/// the commands.
+/// timers, version switches and snapshots. [`Raft::updates`] and [`TypedRaft::updates`](crate::TypedRaft::updates)
+/// return it. `C` is the type of the commands.
 ///
 /// Receive updates with [`recv`](Self::recv), or use this value as a [`Stream`], which ends after its first error.
 /// Batches and cursors work as for [`Events`](crate::Events). Dropping this value ends the subscription. The node keeps
@@ -81,29 +81,8 @@ pub enum RecvAppliedError {
     },
 }
 
-impl Raft {
-    /// Subscribes to [`Updates`], starting at `from`. Unlike [`subscribe`](Self::subscribe), it also reports whether a
-    /// command was refused, the log time, timers and version switches.
-    ///
-    /// # Errors
-    /// The same errors as [`subscribe`](Self::subscribe).
-    pub async fn updates(&self, from: Position) -> Result<Updates, SubscribeError> {
-        Updates::subscribe(self, from, |update| update).await
-    }
-}
-
-impl<M: StateMachine> TypedRaft<M> {
-    /// Subscribes to [`Updates`] and decodes their commands; see [`Raft::updates`].
-    ///
-    /// # Errors
-    /// The same errors as [`Raft::subscribe`].
-    pub async fn updates(&self, from: Position) -> Result<Updates<M::Command>, SubscribeError> {
-        Updates::subscribe(self.raft(), from, Update::decode).await
-    }
-}
-
 impl<C> Updates<C> {
-    async fn subscribe(
+    pub(super) async fn subscribe(
         raft: &Raft,
         from: Position,
         decode: fn(Update) -> Update<C>,

@@ -1,17 +1,19 @@
-//! Methods that add and replace nodes, for use on a member.
+//! The methods of [`Raft`] with which a member adds a node that waits for an invitation.
 
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 
-use super::Raft;
-use crate::{ChangeMembership, Invite, MemberRole, MembershipError};
+use crate::{ChangeMembership, Invite, MemberRole, MembershipError, Raft};
 
 /// The maximum time to wait for a new leader to determine which nodes are healthy.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the list of members is polled while a replacement is in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// # Other ways to add a node
+/// Usually, a new node [joins by itself](#members-and-the-leader). Use these methods if the new node does not know the
+/// address of any member, or if a member should decide when the node joins.
 impl Raft {
     /// Adds a new node to the cluster and returns its id. First call [`join`](Self::join) without addresses on the new
     /// node, so that it waits at `address` (`host:port`). You can call `add` on any member; see [`Invite`].

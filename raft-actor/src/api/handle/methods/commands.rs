@@ -1,0 +1,179 @@
+//! The methods of [`Raft`] that propose commands and read the state.
+
+use std::time::Duration;
+
+use actix::Addr;
+
+use crate::machine::codec;
+use crate::message::IdSource;
+use crate::{
+    CommandError, Committed, Consistency, ProposalId, Propose, ProposeBatch, ProposeError, Raft,
+    RaftActor, Read, ReadError, ReadValue, StateMachine, TypedRaft, UnknownCause,
+};
+
+/// # Propose and read
+impl Raft {
+    /// Returns a handle to the same node whose methods take and return the types of the state machine `M`.
+    ///
+    /// If the node's state machine is not `M`, this method still succeeds, but [`apply`](TypedRaft::apply) and the read
+    /// methods of the handle return an error.
+    #[must_use]
+    pub fn of<M: StateMachine>(&self) -> TypedRaft<M> {
+        TypedRaft::new(self.clone())
+    }
+
+    /// Proposes a command of the state machine `M` and returns the response. To avoid naming `M` at each call, use
+    /// [`of`](Self::of).
+    ///
+    /// ```
+    /// # use std::io;
+    /// # use raft_actor::{ApplyError, EntryContext, SnapshotWriter, Config, MemoryDisk, NodeId, Raft, StateMachine, write_snapshot, read_snapshot};
+    /// #[derive(Default)]
+    /// struct Sum(u64);
+    ///
+    /// impl StateMachine for Sum {
+    ///     type Command = u64;
+    ///     type Response = u64;
+    ///     // ...
+    /// #   fn apply(&mut self, _: EntryContext, command: u64) -> Result<u64, ApplyError> {
+    /// #       self.0 += command;
+    /// #       Ok(self.0)
+    /// #   }
+    /// #   fn snapshot(&self) -> SnapshotWriter {
+    /// #       write_snapshot(self.0)
+    /// #   }
+    /// #   fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+    /// #       self.0 = read_snapshot(from)?;
+    /// #       Ok(())
+    /// #   }
+    /// }
+    ///
+    /// # futures_executor::block_on(async {
+    /// # let peers = [(NodeId(1), "127.0.0.1:7001")];
+    /// # let config = Config::new(NodeId(1)).peers(peers).listen("127.0.0.1:0").memory(MemoryDisk::new());
+    /// let raft = Raft::start_with(config, Sum::default()).await?;
+    /// assert_eq!(raft.apply::<Sum>(&40).await?, 40);
+    /// assert_eq!(raft.apply::<Sum>(&2).await?, 42);
+    /// assert_eq!(raft.read(|sum: &Sum| sum.0).await?.value, 42);
+    /// # anyhow::Ok(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// [`CommandError::Propose`] if the proposal fails. [`CommandError::Codec`] if the command or the response cannot
+    /// be converted, or the state machine of the node is not `M`.
+    pub async fn apply<M: StateMachine>(
+        &self,
+        command: &M::Command,
+    ) -> Result<M::Response, CommandError> {
+        self.machine_kind.check_accepts::<M>()?;
+        let committed = self.propose(codec::proposal(command)?).await?;
+        Ok(committed.response_as()?)
+    }
+
+    /// Proposes a command and waits until it is committed, and the leader or this node has applied it. You can call
+    /// this on any node. `command` is a sequence of bytes, or a [`Propose`] with a timeout or an id.
+    ///
+    /// # Errors
+    /// [`ProposeError`]. Its method [`is_certainly_not_applied`](ProposeError::is_certainly_not_applied) says whether
+    /// the command certainly has no effect.
+    pub async fn propose(&self, command: impl Into<Propose>) -> Result<Committed, ProposeError> {
+        let propose = command.into();
+        let id = match propose.id_source {
+            IdSource::Client { id, .. } => Some(id),
+            IdSource::OwnSession | IdSource::NoId => None,
+        };
+        self.send_proposal(id, |node| node.send(propose)).await?
+    }
+
+    /// Proposes several commands at once, which is faster than one after another; see [`ProposeBatch`]. Returns one
+    /// outcome for each command, in the same order.
+    pub async fn propose_batch<P: Into<Propose>>(
+        &self,
+        commands: impl IntoIterator<Item = P>,
+    ) -> Vec<Result<Committed, ProposeError>> {
+        let proposals: Vec<Propose> = commands.into_iter().map(Into::into).collect();
+        let count = proposals.len();
+        self.send_proposal(None, |node| node.send(ProposeBatch(proposals)))
+            .await
+            .unwrap_or_else(|error| vec![Err(error); count])
+    }
+
+    /// Calls `read` with this node's state machine, whose type is `S`. The state includes every command that any node
+    /// had acknowledged before the call (a linearizable read); see [`Read`].
+    ///
+    /// # Errors
+    /// [`ReadError`]. A read changes nothing, so you can always repeat it.
+    pub async fn read<S: 'static, R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S) -> R + Send + 'static,
+    ) -> Result<ReadValue<R>, ReadError> {
+        self.read_with_time(|machine, _| read(machine)).await
+    }
+
+    /// Calls `read` with this node's state machine as it is now, without asking the leader. The state may be out of
+    /// date; see [`Consistency::Stale`].
+    ///
+    /// # Errors
+    /// [`ReadError`], for example [`ReadError::NoSuchMachine`] if the node has no state machine of type `S`.
+    pub async fn read_stale<S: 'static, R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S) -> R + Send + 'static,
+    ) -> Result<ReadValue<R>, ReadError> {
+        self.send_read(Read::new(read).consistency(Consistency::Stale))
+            .await
+    }
+
+    /// Like [`read`](Self::read), but `read` also receives the current log time in milliseconds; see
+    /// [`Read::with_time`].
+    ///
+    /// # Errors
+    /// Those of [`read`](Self::read).
+    pub async fn read_with_time<S: 'static, R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S, u64) -> R + Send + 'static,
+    ) -> Result<ReadValue<R>, ReadError> {
+        self.send_read(Read::with_time(read)).await
+    }
+
+    /// Returns the node's [`Config::propose_timeout`].
+    #[must_use]
+    pub fn propose_timeout(&self) -> Duration {
+        self.shared.propose_timeout
+    }
+
+    /// Returns the node's [`Config::max_command_bytes`].
+    #[must_use]
+    pub fn max_command_bytes(&self) -> usize {
+        self.shared.max_command_bytes
+    }
+
+    /// Sends a request that changes the log. If the node has already ended, the request certainly has no effect. If the
+    /// node ends before it responds, the outcome is unknown.
+    pub(super) async fn send_proposal<T, F>(
+        &self,
+        id: Option<ProposalId>,
+        send: impl FnOnce(&Addr<RaftActor>) -> F,
+    ) -> Result<T, ProposeError>
+    where
+        F: Future<Output = Result<T, actix::MailboxError>>,
+    {
+        if !self.addr().connected() {
+            return Err(ProposeError::ShuttingDown);
+        }
+
+        send(self.addr()).await.map_err(|_| ProposeError::Unknown {
+            cause: UnknownCause::NodeEnded,
+            id,
+        })
+    }
+
+    /// The future is declared as `Send`, because the compiler cannot infer that if `R` contains a `Box<dyn Error>`.
+    fn send_read<S: 'static, R: Send + 'static>(
+        &self,
+        read: Read<S, R>,
+    ) -> impl Future<Output = Result<ReadValue<R>, ReadError>> + Send + use<S, R> {
+        let sent = self.addr().send(read);
+        async { sent.await.unwrap_or(Err(ReadError::NodeEnded)) }
+    }
+}

@@ -1,0 +1,123 @@
+//! The methods of [`Raft`] for backups, snapshots, comparisons of the replicas and upgrades.
+
+use raft_core::{LogId, NodeId};
+
+use crate::{
+    AllowUpgrade, BackupError, BackupStream, Compare, CompareError, Comparison, Consistency,
+    GetVersions, NodeEnded, OpenBackup, Raft, ReadError, ReleaseUpgrade, SnapshotError,
+    TakeSnapshot, VersionStatus,
+};
+
+/// # Maintenance
+impl Raft {
+    /// Opens a backup of this node's data folder; see [`OpenBackup`].
+    ///
+    /// ```no_run
+    /// # async fn example(raft: raft_actor::Raft) -> anyhow::Result<()> {
+    /// let backup = raft.open_backup(raft_actor::Consistency::Linearizable).await?;
+    /// let file = std::fs::File::create_new("monday.backup")?;
+    /// backup.write_to(&file)?; // This blocks.
+    /// file.sync_all()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`BackupError`]. You can always repeat the request.
+    pub async fn open_backup(&self, consistency: Consistency) -> Result<BackupStream, BackupError> {
+        self.addr()
+            .send(OpenBackup::new(consistency))
+            .await
+            .unwrap_or(Err(ReadError::NodeEnded.into()))
+    }
+
+    /// Takes a snapshot now and returns the last log entry that it covers; see [`TakeSnapshot`].
+    ///
+    /// # Errors
+    /// [`SnapshotError`]. The log then keeps its entries.
+    pub async fn take_snapshot(&self) -> Result<LogId, SnapshotError> {
+        self.addr()
+            .send(TakeSnapshot)
+            .await
+            .unwrap_or(Err(SnapshotError::NodeEnded))
+    }
+
+    /// Compares the [fingerprints](crate::StateMachine::fingerprint) of all replicas at one log entry. The cluster also
+    /// does this [once a day](crate::Config::compare_every), and after a node has received a snapshot.
+    ///
+    /// Each node reads its whole state at the [rate of snapshots](crate::Config::max_snapshot_bytes_per_second), and
+    /// this call waits for that. Commands continue meanwhile. A difference causes a
+    /// [warning](crate::HealthWarning::ReplicasDiffer), and changes no state.
+    ///
+    /// # Errors
+    /// [`CompareError`]. You can always repeat the call.
+    pub async fn compare(&self) -> Result<Comparison, CompareError> {
+        self.addr()
+            .send(Compare::default())
+            .await
+            .unwrap_or(Err(CompareError::NodeEnded))
+    }
+
+    /// Compares the replicas, and declares that the voter `node` has the correct state. That can be a node in the
+    /// minority, or one that is [outvoted](crate::HealthWarning::Outvoted), which then serves again.
+    ///
+    /// All running members that differ from `node`, or whose databases are damaged, stop serving at once. They set their
+    /// states aside, and receive the correct state in a snapshot. They keep voting meanwhile. A member that cannot restore
+    /// the snapshot keeps its state, and logs why. The call returns the comparison, and does not wait for the rebuilds.
+    ///
+    /// A member with a database is also rebuilt if it waits at a command that was removed from the program, and has the
+    /// same variants and versions as `node`. A rebuild drops the member's log, so its subscribers cannot receive the earlier
+    /// commands.
+    ///
+    /// # Errors
+    /// [`CompareError`]. You can always repeat the call.
+    pub async fn trust(&self, node: NodeId) -> Result<Comparison, CompareError> {
+        self.addr()
+            .send(Compare::trusting(node))
+            .await
+            .unwrap_or(Err(CompareError::NodeEnded))
+    }
+
+    /// Returns the versions of the state machine and of the library that the cluster uses, and which members prevent a
+    /// switch to newer ones; see [`GetVersions`].
+    ///
+    /// ```
+    /// # use raft_actor::{Config, MemoryDisk, Raft};
+    /// # futures_executor::block_on(async {
+    /// # let raft = Raft::lead(Config::at("127.0.0.1:7001").listen("127.0.0.1:0").memory(MemoryDisk::new())).await?;
+    /// let versions = raft.versions().await?;
+    /// if versions.machine >= 2 {
+    ///     // Commands of version 2 may be proposed.
+    /// }
+    /// # raft.shutdown().await?;
+    /// # anyhow::Ok(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn versions(&self) -> Result<VersionStatus, NodeEnded> {
+        self.addr().send(GetVersions).await.map_err(|_| NodeEnded)
+    }
+
+    /// Allows this node to switch the cluster to newer versions while it is the leader. This is needed only if
+    /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off; see [`AllowUpgrade`].
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn allow_upgrade(&self) -> Result<(), NodeEnded> {
+        self.addr().send(AllowUpgrade).await.map_err(|_| NodeEnded)
+    }
+
+    /// Ends [`Config::hold_upgrade`](crate::Config::hold_upgrade), and returns whether it was in force. With
+    /// [`automatic_upgrade`](crate::Config::automatic_upgrade) off, the switch still needs its permission.
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn release_upgrade(&self) -> Result<bool, NodeEnded> {
+        self.addr()
+            .send(ReleaseUpgrade)
+            .await
+            .map_err(|_| NodeEnded)
+    }
+}

@@ -1,0 +1,143 @@
+//! The methods of [`Raft`] that report on the cluster and on this node.
+
+use tokio::sync::watch;
+
+use crate::metrics::Registry;
+use crate::{
+    ClusterReport, GetHealth, GetHealthWarnings, GetMissingLeader, GetReport, GetStatus, Health,
+    HealthWarning, MissingLeader, NodeEnded, NodeStatus, NodeView, Raft, Watch,
+};
+
+/// # Monitoring
+impl Raft {
+    /// Returns a report of the whole cluster: each member's health, lag and versions, and the recent history.
+    ///
+    /// The node asks its peers at most about once a second, or sooner after an election or another event in the
+    /// history. It waits at most 400 ms for them, and then uses their last answers. It needs no leader.
+    ///
+    /// ```
+    /// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
+    /// # futures_executor::block_on(async {
+    /// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/report:1")]).memory(MemoryDisk::new());
+    /// # let raft = Raft::start(config).await?;
+    /// let report = raft.report().await?;
+    /// println!("{} more voters can fail", report.tolerance.now);
+    /// for member in &report.members {
+    ///     if let Some(why) = &member.unhealthy {
+    ///         println!("node {}: {why}", member.id);
+    ///     }
+    /// }
+    /// # anyhow::Ok(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// [`NodeEnded`] if the node was shut down.
+    pub async fn report(&self) -> Result<ClusterReport, NodeEnded> {
+        self.addr()
+            .send(GetReport::cluster())
+            .await
+            .unwrap_or(Err(NodeEnded))
+    }
+
+    /// Returns a [report](Self::report) without asking the peers. Their details are missing, or those of earlier
+    /// reports.
+    ///
+    /// # Errors
+    /// [`NodeEnded`] if the node was shut down.
+    pub async fn local_report(&self) -> Result<ClusterReport, NodeEnded> {
+        self.addr()
+            .send(GetReport::local())
+            .await
+            .unwrap_or(Err(NodeEnded))
+    }
+
+    /// Returns whether this node can serve requests, and whether its process should be restarted; see [`GetHealth`].
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn health(&self) -> Result<Health, NodeEnded> {
+        self.addr().send(GetHealth).await.map_err(|_| NodeEnded)
+    }
+
+    /// Returns problems that do not stop the node but need an operator's attention; see [`GetHealthWarnings`].
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, NodeEnded> {
+        self.addr()
+            .send(GetHealthWarnings)
+            .await
+            .map_err(|_| NodeEnded)
+    }
+
+    /// Returns the [metrics](crate::metrics) of this node in the [text format] of Prometheus.
+    ///
+    /// Serve the text from an HTTP endpoint of your application, with the content type `text/plain; version=0.0.4`, or
+    /// append it to your other metrics. No exporter is needed.
+    ///
+    /// ```
+    /// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
+    /// # futures_executor::block_on(async {
+    /// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/metrics:1")]).memory(MemoryDisk::new());
+    /// let raft = Raft::start(config).await?;
+    /// raft.propose("hello").await?;
+    ///
+    /// let mut page = "# TYPE my_requests_total counter\nmy_requests_total 1\n".to_owned();
+    /// page += &raft.metrics();
+    /// assert!(page.contains("raft_proposals_total{node=\"1\",outcome=\"committed\"} 1\n"));
+    /// # anyhow::Ok(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// Each node returns only its own metrics. If several nodes run in your application, give each its own endpoint,
+    /// because the format allows each metric to be declared only once.
+    ///
+    /// This method does not wait for the node, and works even if the node is busy, has failed or was shut down.
+    ///
+    /// [text format]: https://prometheus.io/docs/instrumenting/exposition_formats/
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        self.shared
+            .metrics
+            .as_ref()
+            .map(Registry::render)
+            .unwrap_or_default()
+    }
+
+    /// Returns the status of this node and what it knows about the cluster. This also works after the node has failed.
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn status(&self) -> Result<NodeStatus, NodeEnded> {
+        self.addr().send(GetStatus).await.map_err(|_| NodeEnded)
+    }
+
+    /// Returns a receiver that always holds this node's current view of the leader, the members and the connections.
+    /// You can also use it to wait for changes; see [`Watch`].
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn watch(&self) -> Result<watch::Receiver<NodeView>, NodeEnded> {
+        self.addr().send(Watch).await.map_err(|_| NodeEnded)
+    }
+
+    /// Returns why this node does not know a leader and what to do about it, or `None` if it knows one; see
+    /// [`GetMissingLeader`]. Show the text to the user together with errors such as
+    /// [`ProposeError::NoLeader`](crate::ProposeError::NoLeader).
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn missing_leader(&self) -> Result<Option<MissingLeader>, NodeEnded> {
+        self.addr()
+            .send(GetMissingLeader)
+            .await
+            .map_err(|_| NodeEnded)
+    }
+
+    /// Counts the content of `source` among this node's warnings, until its owner drops it.
+    #[doc(hidden)]
+    pub fn add_warning_source(&self, source: &crate::shared::memory::WarningSource) {
+        self.shared.memory.add_warning_source(source);
+    }
+}
