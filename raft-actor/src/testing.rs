@@ -43,7 +43,7 @@ type StartNode =
 /// A cluster that runs in a single process, and whose nodes a test can kill, restart and disconnect. It works with any
 /// executor.
 ///
-/// The nodes connect at [addresses inside the process](Config::peers), so tests need no free ports and can run in
+/// The nodes connect at [addresses inside the process](Config::at), so tests need no free ports and can run in
 /// parallel. The data folders are in a new temporary folder. Dropping this value stops the nodes that it has started,
 /// and deletes the folder.
 ///
