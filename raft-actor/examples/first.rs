@@ -1,7 +1,7 @@
 //! Runs one node of a three-node cluster. The command-line argument is the node's number: 1, 2 or 3. The node listens
 //! on that number plus 7000, or plus an optional second argument.
 
-use raft_actor::{Config, Event, Phase, Position, Raft};
+use raft_actor::{Config, Phase, Position, Raft, Update};
 
 fn main() {
     if let Err(error) = raft_actor::block_on(run_node()) {
@@ -32,11 +32,11 @@ async fn run_node() -> Result<(), Box<dyn std::error::Error>> {
     let committed = raft.propose(format!("hello from {number}")).await?;
     println!("committed at {}", committed.index);
 
-    let mut events = raft.subscribe(Position::Start).await?;
+    let mut updates = raft.updates(Position::Start).await?;
     loop {
-        if let Event::Delivered(event) = events.recv().await? {
-            let text = String::from_utf8_lossy(&event.command);
-            println!("{} {text}", event.index);
+        if let Update::Command { at, command, .. } = updates.recv().await? {
+            let text = String::from_utf8_lossy(&command);
+            println!("{} {text}", at.index);
         }
     }
 }

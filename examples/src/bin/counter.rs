@@ -72,6 +72,7 @@ fn main() -> Result<()> {
 #[tokio::main(flavor = "current_thread")]
 async fn run_node(id: NodeId, first_port: u16, folder: &Path) -> Result<()> {
     let mut requests = examples::stdin_lines();
+    // The parent refers to the nodes by their ids, so it chooses them. Most programs use `Config::at` instead.
     let config = Config::new(id)
         .peers(examples::peers(first_port))
         .data_dir(folder.join("node"))
@@ -108,7 +109,7 @@ async fn run_node(id: NodeId, first_port: u16, folder: &Path) -> Result<()> {
         println!("increments: {}", sequence - 1);
     }
     while requests.recv().await.is_some() {
-        let read = raft.read(|counter: &Counter| counter.0).await?;
+        let read = raft.of::<Counter>().read(|counter| counter.0).await?;
         println!("counter: {}", read.value);
     }
 

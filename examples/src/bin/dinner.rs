@@ -54,7 +54,7 @@ async fn start(cluster: &TestCluster) -> Result<Vec<(NodeId, Raft)>> {
 }
 
 async fn propose((id, node): &(NodeId, Raft), restaurant: &str) -> Result<String> {
-    let result = node.apply::<Dinner>(&restaurant.to_owned()).await?;
+    let result = node.of::<Dinner>().apply(&restaurant.to_owned()).await?;
     println!("node {id} proposed {restaurant}, result: {result}");
     Ok(result)
 }
@@ -95,7 +95,7 @@ async fn main() -> Result<()> {
     let nodes = start(&cluster).await?;
 
     for (id, node) in &nodes {
-        let read = node.read(|dinner: &Dinner| dinner.0.clone()).await?;
+        let read = node.of::<Dinner>().read(|dinner| dinner.0.clone()).await?;
         let restaurant = read.value.context("the result was lost")?;
         println!("node {id} reads: {restaurant}");
         results.push(restaurant);

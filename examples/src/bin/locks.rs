@@ -134,12 +134,13 @@ async fn run(raft: &Raft, line: &str) -> Result<String> {
         _ => bail!(COMMANDS),
     };
 
-    let token = raft.apply::<Locks>(&(name.to_owned(), action)).await?;
+    let token = raft.of::<Locks>().apply(&(name.to_owned(), action)).await?;
     Ok(format!("{done} {name} with token {token}"))
 }
 
 async fn show(raft: &Raft, name: String) -> Result<String> {
-    let read = raft.read_with_time(move |locks: &Locks, now_ms| match locks.leases.get(&name) {
+    let raft = raft.of::<Locks>();
+    let read = raft.read_with_time(move |locks, now_ms| match locks.leases.get(&name) {
         Some(Lease { token, end_ms }) => {
             let left = end_ms.saturating_sub(now_ms);
             format!("{name} is held with token {token} for another {left} ms")
@@ -256,7 +257,7 @@ mod tests {
 
     async fn acquire(raft: &Raft, seconds: u32) -> Result<u64> {
         let command = ("door".to_owned(), Action::Acquire { seconds });
-        Ok(raft.apply::<Locks>(&command).await?)
+        Ok(raft.of::<Locks>().apply(&command).await?)
     }
 
     #[tokio::test]

@@ -96,7 +96,10 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// }
 ///
 /// # fn main() -> Result<(), raft_actor::ConfigArgsError> {
-/// let args = Args::parse_from(["program", "--id=1", "--peers=1=127.0.0.1:7001", "--data=data/1"]);
+/// let args = Args::parse_from([
+///     "program", "--at=127.0.0.1:7001", "--data=data/1",
+///     "--cluster-start=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003",
+/// ]);
 /// let config = args.node.config()?; // For `Raft::start`.
 /// # let _ = (config, args.verbose);
 /// # Ok(())
@@ -104,15 +107,11 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// ```
 ///
 /// ```toml
-/// # raft.toml, for `program --config raft.toml --id 1`
+/// # raft.toml, for `program --config raft.toml --at 10.0.0.1:7001`
+/// cluster_start = ["10.0.0.1:7001", "10.0.0.2:7001", "10.0.0.3:7001"]
 /// data = "/var/lib/program/raft"
 /// session_timeout = "10min"
 /// snapshot_every_bytes = "64MiB"
-///
-/// [peers]
-/// 1 = "10.0.0.1:7001"
-/// 2 = "10.0.0.2:7001"
-/// 3 = "10.0.0.3:7001"
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct ConfigArgs {
@@ -147,6 +146,7 @@ pub struct ConfigArgs {
 /// let args = Args::parse_from([
 ///     "program", "--listen=0.0.0.0:80",
 ///     "--raft-at=127.0.0.1:7001", "--raft-listen=127.0.0.1:7002", "--raft-data=data/1",
+///     "--raft-cluster-start=127.0.0.1:7001",
 /// ]);
 /// let config = args.node.config()?;
 /// # let _ = (config, args.listen);

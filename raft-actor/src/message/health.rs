@@ -126,11 +126,11 @@ impl Health {
 ///
 /// ```
 /// # use actix::prelude::*;
-/// # use raft_actor::{Config, GetHealthWarnings, MemoryDisk, NodeId, RaftActor};
+/// # use raft_actor::{Config, GetHealthWarnings, MemoryDisk, RaftActor};
 /// # #[actix::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]).listen("127.0.0.1:0").memory(MemoryDisk::new());
-/// let raft = RaftActor::spawn(config)?;
+/// # let config = Config::at("memory/health:1").cluster(["memory/health:1"]).memory(MemoryDisk::new());
+/// let raft = RaftActor::start(config).await?;
 /// for warning in raft.send(GetHealthWarnings).await? {
 ///     eprintln!("warning: {warning}");
 /// }

@@ -43,11 +43,11 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 /// can start in any order.
 ///
 /// ```
-/// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
+/// # use raft_actor::{Config, MemoryDisk, Raft};
 /// use futures_util::{StreamExt, TryStreamExt, stream};
 ///
 /// # futures_executor::block_on(async {
-/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/order:1")]).memory(MemoryDisk::new());
+/// # let config = Config::at("memory/order:1").cluster(["memory/order:1"]).memory(MemoryDisk::new());
 /// # let raft = Raft::start(config).await?;
 /// let proposals = stream::iter(0..1000).map(|n| raft.propose(format!("command {n}")));
 /// let committed: Vec<_> = proposals.buffered(100).try_collect().await?;

@@ -52,11 +52,11 @@ impl NodeView {
 ///
 /// ```
 /// # use actix::prelude::*;
-/// # use raft_actor::{Config, MemoryDisk, NodeId, RaftActor, Watch};
+/// # use raft_actor::{Config, MemoryDisk, RaftActor, Watch};
 /// # #[actix::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]).listen("127.0.0.1:0").memory(MemoryDisk::new());
-/// let raft = RaftActor::spawn(config)?;
+/// # let config = Config::at("memory/watch:1").cluster(["memory/watch:1"]).memory(MemoryDisk::new());
+/// let raft = RaftActor::start(config).await?;
 /// let mut node = raft.send(Watch).await?;
 /// let view = node.wait_for(|view| view.leader.is_some()).await?.clone();
 /// println!("node {} leads term {}", view.leader.unwrap_or_default(), view.term);

@@ -22,7 +22,8 @@
 //!
 //! # async fn example(config: Config) -> Result<(), Box<dyn std::error::Error>> {
 //! let raft = Raft::start_with(config, OnDisk::<Rocks<Names>>::new()).await?;
-//! raft.apply::<OnDisk<Rocks<Names>>>(&"ann".into()).await?;
+//! let names = raft.of::<OnDisk<Rocks<Names>>>();
+//! names.apply(&"ann".into()).await?;
 //! let view = Rocks::<Names>::read(&raft, Consistency::Linearizable).await?;
 //! assert!(view.get("ann")?.is_some());
 //! # Ok(())
