@@ -31,8 +31,7 @@
 //!
 //! [`Config`] describes a node, and [`RaftActor`] runs it. Any node accepts [`Propose`] and the other [`messages`]. A
 //! command is committed when a majority of the voters has it on disk, and subscribers then receive it as [`Delivered`].
-//! Every node can also apply it to its own [state machine](SimpleStateMachine), which can be
-//! [in a database](DiskStateMachine), such as RocksDB in the module `rocks`.
+//! Every node can also apply it to its own [state machine](#choosing-a-state-machine).
 //!
 //! The handle [`Raft`] offers the same requests as async methods, which work with any executor:
 //!
@@ -44,7 +43,7 @@
 //! | follow the log | [`TypedRaft::updates`]; [`subscriptions`] |
 //! | retry after a crash of the client | [`Raft::open_session`]; [`sessions`] |
 //! | run a task on the leader, or find its address | [`Raft::while_leader`], [`Raft::watch_labels`] |
-//! | add and remove nodes | [`Config::join`], [`Raft::remove`]; [`members`] |
+//! | add and remove nodes | [`Config::cluster`], [`Raft::remove`]; [`members`] |
 //! | monitor the cluster | [`Raft::report`]; [`monitoring`], [`metrics`] |
 //! | check that the replicas are equal | [`Raft::compare`]; [`comparison`] |
 //! | test your state machine | [`testing::check`], [`testing::TestCluster`] |
@@ -55,11 +54,25 @@
 //! new cluster waits for its nodes, that timeout does not run. A node that cannot continue safely stops, answers all
 //! waiting callers, and reports a [`NodeFailure`].
 //!
+//! # Choosing a state machine
+//! With a state machine, a command has a response, every node answers reads, and snapshots keep the log short. If your
+//! state fits into memory, begin with [`SimpleStateMachine`].
+//!
+//! | your state | use | you write |
+//! |---|---|---|
+//! | none, or your subscribers keep it | no state machine: [`RaftActor::start`] or [`Raft::start`] | a subscriber |
+//! | a Rust value that can be cloned and serialized | [`SimpleStateMachine`] | `apply` |
+//! | a Rust value that is too large to clone, or whose format changes | [`StateMachine`] | `apply`, `snapshot` and `restore` |
+//! | a Rust value, with your own encoding of commands | [`BytesStateMachine`] | the same methods, for bytes |
+//! | tables in SQLite | `Db` in the crate `raft-actor-sqlite` | SQL, and optionally commands in Rust |
+//! | keys and values in RocksDB | the module `rocks` | `apply` |
+//! | data in another transactional database | [`DiskStateMachine`] | `apply`, transactions and snapshots |
+//!
 //! # Features
-//! - `rocksdb` (on by default): adds RocksDB as a [store](Config::store), and makes it the default for new data
-//!   folders. It needs a C++20 compiler and libclang. Without it, data folders use segments, a log that is written in
-//!   Rust. Cargo allows only one version of the crate `rocksdb` in an application, so this crate re-exports the version
-//!   that it uses.
+//! - `rocksdb` (on by default): adds the module `rocks`, and makes RocksDB the default [store](Config::store) for new
+//!   data folders. It needs a C++20 compiler and libclang. Without it, data folders use segments, a log that is written
+//!   in Rust. Cargo allows only one version of the crate `rocksdb` in an application, so this crate re-exports the
+//!   version that it uses.
 //! - `metrics-0-25` (on by default): also reports [`metrics`] to a recorder for version 0.25 of the crate `metrics`.
 //!   Version 0.24 is always supported.
 //! - `cli`: adds `ConfigArgs`, which reads the configuration from flags, environment variables and a file, and the
@@ -130,7 +143,7 @@ pub use machine::{
 pub use message::Position;
 pub use message::report::ClusterReport;
 pub use message::update::Update;
-pub use message::{Committed, Delivered, Propose, ReadValue, Subscribe};
+pub use message::{Committed, Delivered, Propose, ReadValue, Shutdown, Subscribe};
 pub use raft_core::{LogId, LogIndex, NodeId, Term};
 #[doc(hidden)]
 pub use raft_net::LogRateLimiter;
@@ -212,11 +225,11 @@ pub mod members {
 ///
 /// | task | handle | message |
 /// |---|---|---|
-/// | start a node | [`Raft::start`], [`start_with`](Raft::start_with), [`lead`](Raft::lead), [`join`](Raft::join) | [`RaftActor::start`], [`start_with`](RaftActor::start_with), [`spawn`](RaftActor::spawn), [`lead`](RaftActor::lead), [`join`](RaftActor::join) |
-/// | propose commands | [`propose`](Raft::propose), [`apply`](Raft::apply), [`propose_batch`](Raft::propose_batch) | [`Propose`], [`ProposeBatch`] |
+/// | start a node | [`Raft::start`], [`start_with`](Raft::start_with) | [`RaftActor::start`], [`start_with`](RaftActor::start_with) |
+/// | propose commands | [`propose`](Raft::propose), [`apply`](TypedRaft::apply), [`propose_batch`](Raft::propose_batch) | [`Propose`], [`ProposeBatch`] |
 /// | retry safely after a crash of the client | [`open_session`](Raft::open_session), [`Session`] | [`OpenSession`], [`Propose::with_id`], [`Resolve`], [`Cancel`], [`CloseSession`] |
 /// | read the state | [`read`](Raft::read), [`read_stale`](Raft::read_stale), [`read_with_time`](Raft::read_with_time), [`read_index`](Raft::read_index) | [`Read`], [`ReadIndex`] |
-/// | receive committed commands | [`subscribe`](Raft::subscribe), [`channels`](Raft::channels), [`forget_cursor`](Raft::forget_cursor) | [`Subscribe`], [`ForgetCursor`] |
+/// | receive committed commands | [`updates`](Raft::updates), [`forget_cursor`](Raft::forget_cursor) | [`Subscribe`], [`ForgetCursor`] |
 /// | see refusals and timers, catch up | [`updates`](Raft::updates), [`Updates::catch_up`] | [`Subscribe::updates`], [`Subscription::caught_up`] |
 /// | run a task on the leader | [`while_leader`](Raft::while_leader) | [`WatchLeadership`] |
 /// | use the types of a state machine | [`Raft::of`], [`TypedRaft`] | [`Propose::of`], [`Delivered::command_as`] |
