@@ -153,6 +153,8 @@ pub use raft_storage::offline::SqliteLeftover;
 pub use raft_storage::platform::free_bytes;
 /// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of `rocksdb` in a binary, so
 /// use this re-export if your application also stores data in RocksDB.
+///
+/// Needs the feature `rocksdb`.
 #[cfg(feature = "rocksdb")]
 pub use raft_storage::rocksdb;
 #[doc(hidden)]

@@ -1,4 +1,5 @@
 //! What a supervisor such as systemd expects from a program: a settings file, signals and exit codes.
+//! Needs the feature `cli`.
 //!
 //! `raft_http::Service` does all of this in one call. Use these parts if your program owns its runtime, or has no HTTP
 //! server:
@@ -53,6 +54,8 @@ pub use crate::tools::times::Before;
 use crate::{ConfigArgsError, NodeFailure, StartError};
 
 /// The signals with which an operator or a supervisor stops a program, or makes it reload its files.
+///
+/// Needs the feature `cli`.
 pub struct Signals {
     shutdown: Shared<BoxFuture<'static, ()>>,
     reload: ReloadSignal,
@@ -96,6 +99,8 @@ impl fmt::Debug for Signals {
 }
 
 /// Returns the exit code for a program that ends with `error`. It also looks at the sources of the error.
+///
+/// Needs the feature `cli`.
 ///
 /// | code | meaning |
 /// |---|---|

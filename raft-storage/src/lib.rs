@@ -46,6 +46,8 @@ mod store_state;
 pub mod suite;
 
 /// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of it in a program.
+///
+/// Needs the feature `rocksdb`.
 #[cfg(feature = "rocksdb")]
 pub use ::rocksdb;
 #[doc(hidden)]

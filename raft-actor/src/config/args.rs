@@ -57,6 +57,8 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// The configuration of a node from the command line, the environment and a file. Add it to the `clap` arguments of
 /// your application.
 ///
+/// Needs the feature `cli`.
+///
 /// Each setting has one name in three forms: the flag `--session-timeout`, the environment variable
 /// `RAFT_SESSION_TIMEOUT`, and the key `session_timeout` in a TOML file. `--config` or `RAFT_CONFIG` sets the path of
 /// the file. A flag takes precedence over a variable, a variable over the file, and the file over the default. An empty
@@ -64,7 +66,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 ///
 /// `--help` lists all settings. An unknown key in the file is an error. To allow your own flags in the file too, use
 /// [`service::parse_args`](crate::service::parse_args). In the file, a list can be an array. `peers` can also be a
-/// table, as in the example below. That table must come after all other settings.
+/// table, `[peers]`, with lines such as `1 = "10.0.0.1:7001"`. That table must come after all other settings.
 ///
 /// A path that begins with `~/` is relative to the home folder.
 ///
@@ -125,6 +127,8 @@ pub struct ConfigArgs {
 }
 
 /// [`ConfigArgs`] whose flags begin with `--raft-`, for an application that has flags with the same names.
+///
+/// Needs the feature `cli`.
 ///
 /// The environment variables (`RAFT_LISTEN`) and the keys of the file (`listen`) are the same as those of
 /// [`ConfigArgs`]. `--raft-config` or `RAFT_CONFIG` sets the path of the file.

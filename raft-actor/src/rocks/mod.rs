@@ -1,4 +1,5 @@
 //! RocksDB as the state machine: an ordered map of bytes that can be much larger than memory.
+//! Needs the feature `rocksdb`.
 //!
 //! Implement [`Application`], and start each node with `OnDisk::<Rocks<YourApplication>>::new()`.
 //!
@@ -58,6 +59,8 @@ use crate::{
 
 /// The commands of an application. Its methods must be deterministic.
 ///
+/// Needs the feature `rocksdb`.
+///
 /// If RocksDB fails in one of these methods, the node stops or reports damage, whatever the method does with the error.
 pub trait Application: 'static {
     /// The commands that clients propose.
@@ -116,6 +119,8 @@ pub trait Application: 'static {
 }
 
 /// The resources that the database of one node may use.
+///
+/// Needs the feature `rocksdb`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
@@ -165,6 +170,8 @@ impl Options {
 }
 
 /// The state machine of the application `A`. Start a node with `OnDisk::<Rocks<A>>::new()`.
+///
+/// Needs the feature `rocksdb`.
 ///
 /// [`Config::first_state`](crate::Config::first_state) takes the folder of an existing RocksDB database that no program
 /// is using. That database must have only the default column family, the default comparator and no merge operator.

@@ -22,6 +22,8 @@ type Write = Option<Vec<u8>>;
 type Snapshot<'a> = SnapshotWithThreadMode<'a, Db>;
 
 /// The changes of a command. Its reads see these changes, and those of all earlier commands.
+///
+/// Needs the feature `rocksdb`.
 pub struct Transaction<'a> {
     database: &'a Database,
     sync: bool,
@@ -137,6 +139,8 @@ self_cell::self_cell!(
 
 /// The state of the database at one moment. It does not change while the node applies further commands.
 ///
+/// Needs the feature `rocksdb`.
+///
 /// Its methods can wait for the disk, so run long queries with `spawn_blocking`. A view keeps the database open: drop it
 /// before you restart the node in the same process. If the node replaces its database with a snapshot, the methods of
 /// an older view can fail. Take a new view then.
@@ -184,6 +188,8 @@ enum Source<'a> {
 }
 
 /// An iterator over keys and their values, in the order of the keys' bytes. `rev` reverses it. It ends after an error.
+///
+/// Needs the feature `rocksdb`.
 pub struct Range<'a> {
     source: Source<'a>,
     /// The keys that are left begin at `start`, and end before `end`.

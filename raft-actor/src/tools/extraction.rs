@@ -26,6 +26,8 @@ const MAX_SHOWN_DEPTH: usize = 64;
 /// Writes the state from just before a command or a time to a file, without starting a node. `raft_http::Service` offers
 /// this as `--extract`.
 ///
+/// Needs the feature `cli`.
+///
 /// The file has the state machine's [snapshot](crate::StateMachine::snapshot). For raft-actor-sqlite, that is an
 /// ordinary database. The disk of the file needs room for a temporary copy of the sources and of the state.
 ///
@@ -48,6 +50,8 @@ pub struct Extraction {
 }
 
 /// What an [`Extraction`] has written. Its text also names the first command that was left out.
+///
+/// Needs the feature `cli`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Extracted {
@@ -57,6 +61,8 @@ pub struct Extracted {
 }
 
 /// Why an [`Extraction`] has failed. It leaves no file behind.
+///
+/// Needs the feature `cli`.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot extract the state: {0}")]
 #[non_exhaustive]

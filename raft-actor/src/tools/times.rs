@@ -15,6 +15,8 @@ use crate::{Fatal, LogEntryData, LogTimes};
 
 /// The first entry that is left out of an earlier state. It can be parsed from an index, or from a time with its zone,
 /// such as `2026-12-28 14:05 +01:00`.
+///
+/// Needs the feature `cli`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Before {

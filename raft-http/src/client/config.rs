@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// The settings of a [`Client`](super::Client).
 ///
+/// Needs the feature `client`.
+///
 /// ```
 /// use raft_http::{Client, ClientConfig};
 ///
@@ -48,8 +50,9 @@ impl ClientConfig {
         self
     }
 
-    /// Trusts the servers whose certificates come from a CA in the PEM file `ca`. `https` needs this setting, and the
-    /// feature `tls`.
+    /// Trusts the servers whose certificates come from a CA in the PEM file `ca`. `https` needs this setting.
+    ///
+    /// Needs the feature `tls`.
     #[must_use]
     pub fn ca(mut self, ca: impl Into<PathBuf>) -> Self {
         self.ca = Some(ca.into());
@@ -57,6 +60,8 @@ impl ClientConfig {
     }
 
     /// Identifies the client with a certificate chain and its key, both PEM files. This needs a [CA](Self::ca).
+    ///
+    /// Needs the feature `tls`.
     #[must_use]
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.certificate = Some((certificate.into(), key.into()));

@@ -8,6 +8,8 @@ use crate::wire::{Code, Effect, MAX_BODY_BYTES, Problem};
 
 /// Why a call of a [`Client`](super::Client) failed, and whether it had an [effect](Self::effect).
 ///
+/// Needs the feature `client`.
+///
 /// The text names the server and the cause. It can contain text from other users, but never the token.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]

@@ -81,6 +81,8 @@ fn events_request(path: &str) -> Request {
 }
 
 /// A response whose body is still arriving; see [`Client::download`].
+///
+/// Needs the feature `client`.
 #[derive(Debug)]
 pub struct Download {
     attempts: Attempts,
@@ -110,6 +112,8 @@ impl Download {
 }
 
 /// One server-sent event.
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ServerEvent {
@@ -120,6 +124,8 @@ pub struct ServerEvent {
 }
 
 /// The server-sent events of one connection; see [`Client::stream`].
+///
+/// Needs the feature `client`.
 #[derive(Debug)]
 pub struct EventStream {
     body: Download,
@@ -224,6 +230,8 @@ impl EventStream {
 }
 
 /// An item of [`Client::events`].
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum LogEvent {

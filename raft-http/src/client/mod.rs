@@ -33,12 +33,16 @@ use endpoint::Endpoint;
 pub use error::ClientError;
 pub use events::{Download, EventStream, LogEvent, ServerEvent};
 /// The method of [`Client::call`].
+///
+/// Needs the feature `client`.
 pub use http::Method;
 pub use session::{ClientSession, Command, SessionState};
 
 use crate::wire::{Answer, Effect, Json};
 
 /// Uses a cluster from a program that is not a node. It needs a tokio runtime.
+///
+/// Needs the feature `client`.
 ///
 /// A call goes to one node. If that node fails, is frozen or has no leader, the client repeats the call on the others
 /// until the [timeout](ClientConfig::timeout). A command is still applied only once. Clones share their connections

@@ -25,6 +25,8 @@ const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A command for [`Client::propose`]. Create it from a typed command with [`of`](Self::of), or convert it from
 /// JSON, or from bytes, which the cluster stores as they are.
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug)]
 pub struct Command(BatchCommand);
 
@@ -71,6 +73,8 @@ impl From<Vec<u8>> for Command {
 }
 
 /// What a client saves to [resume](Client::resume_session) a session after a crash.
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SessionState {
@@ -487,6 +491,8 @@ impl Client {
 }
 
 /// A session in which a command is applied once even if the client crashes. Clones refer to the same session.
+///
+/// Needs the feature `client`.
 ///
 /// ```no_run
 /// # async fn example(client: raft_http::Client, command: serde_json::Value) -> Result<(), raft_http::ClientError> {

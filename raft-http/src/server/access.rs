@@ -21,6 +21,8 @@ use super::tokens::{self, Token, TokenFile};
 use crate::wire::{Code, Problem};
 
 /// What a client may do. No permission includes another one.
+///
+/// Needs the feature `server`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[non_exhaustive]
@@ -45,6 +47,8 @@ impl fmt::Display for Right {
 }
 
 /// Which clients a server accepts.
+///
+/// Needs the feature `server`.
 ///
 /// By default, programs on the same host have all permissions, and others have none. As soon as there is a token or a
 /// [client CA](crate::HttpConfig::client_ca), every client needs credentials. The health checks, the OpenAPI

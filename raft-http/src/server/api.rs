@@ -18,6 +18,8 @@ use crate::wire::{Applied, Base64, Code, Json, Problem};
 /// Converts between JSON and the bytes of commands and responses. Implement it if your program has an encoding of its
 /// own, and pass it to [`Api::with_codec`].
 ///
+/// Needs the feature `server`.
+///
 /// A panic affects no other command of a batch. A panic in `encode` results in the status 500. A panic in
 /// `decode_response` counts as `None`.
 pub trait Codec: Send + Sync + 'static {
@@ -98,6 +100,8 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
 }
 
 /// The commands and queries of your application.
+///
+/// Needs the feature `server`.
 ///
 /// A request with the content type `application/octet-stream` is always proposed as it is. This type decides what
 /// happens to JSON.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use super::{Access, HttpConfig, Right, ServeError};
 
 /// The flag `--http` and those that protect the server. Add them to your own with `#[command(flatten)]`.
+///
+/// Needs the feature `cli`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(about = None, long_about = None, next_help_heading = "HTTP")]
 pub struct HttpArgs {

@@ -9,6 +9,8 @@ use super::{Access, Right};
 
 /// The settings of a [`Server`](crate::Server). An address converts to the default settings.
 ///
+/// Needs the feature `server`.
+///
 /// A server that other hosts can reach needs TLS and either tokens or a client CA, unless you declare the network
 /// [trusted](Access::insecure).
 ///
@@ -145,6 +147,8 @@ impl From<SocketAddr> for HttpConfig {
 }
 
 /// Why a server did not start.
+///
+/// Needs the feature `server`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {

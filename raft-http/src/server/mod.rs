@@ -57,6 +57,8 @@ pub use api::{Api, Codec};
 #[cfg(feature = "cli")]
 pub use args::HttpArgs;
 /// The version of axum that [`router`] and [`Api::routes`] use.
+///
+/// Needs the feature `server`.
 pub use axum;
 pub use config::{HttpConfig, ServeError};
 pub use node::NodeHandle;
@@ -68,6 +70,8 @@ pub use service::Service;
 pub use {service_flags::ServiceFlags, stderr::StderrQueue};
 
 /// Serves `node` at an address, or with an [`HttpConfig`]. This is [`Server::bind`] followed by [`Server::attach`].
+///
+/// Needs the feature `server`.
 ///
 /// # Errors
 /// The same errors as those two methods.
@@ -83,6 +87,8 @@ pub async fn serve(
 
 /// Returns the routes of `node`, for an existing axum application. They also work below a prefix. They include the
 /// dashboard at `/`: if you merge them with a `/` of your own, use [`Api::without_dashboard`].
+///
+/// Needs the feature `server`.
 ///
 /// ```no_run
 /// # async fn example(raft: raft_actor::Raft, token: &str) -> Result<(), raft_http::ServeError> {
@@ -113,6 +119,8 @@ pub async fn router(
 }
 
 /// An HTTP server with threads of its own, so it works with any executor.
+///
+/// Needs the feature `server`.
 ///
 /// Once a node is attached, the server runs until that node is shut down or has left its cluster, even if you drop this
 /// value. It keeps the node running meanwhile. It continues to answer for a node that has failed.

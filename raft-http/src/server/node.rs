@@ -23,6 +23,8 @@ const CLUSTER_DIGITS: usize = 8;
 
 /// A node, as the argument of [`serve`](crate::serve). It is converted from a `Raft`, a `TypedRaft` or an
 /// `Addr<RaftActor>`, or a reference to one.
+///
+/// Needs the feature `server`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum NodeHandle {

@@ -58,6 +58,8 @@ struct NoFlags;
 
 /// Runs a node and its HTTP server as systemd, Compose and Kubernetes expect.
 ///
+/// Needs the feature `cli`.
+///
 /// It reads the settings from flags, variables and the file that `--config` names, and logs to the standard error.
 /// SIGHUP reloads the tokens. SIGTERM and ctrl-c stop the node after a handover. The API is [strict](Api::strict).
 /// With `--extract`, the program only [writes an earlier state](Extraction) to a file.

@@ -6,6 +6,8 @@ use super::{FILE_SETTING, SETTINGS, flag_name, variable_name};
 use crate::ConfigError;
 
 /// Where the value of a setting comes from. Its `Display` output names the source, as in `--session-timeout`.
+///
+/// Needs the feature `cli`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingSource {
     /// A command-line flag. The string is its name without the leading dashes.
@@ -28,6 +30,8 @@ pub enum SettingSource {
 }
 
 /// Why [`ConfigArgs`](super::ConfigArgs) cannot return a configuration.
+///
+/// Needs the feature `cli`.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigArgsError {
     /// A value cannot be parsed, or a setting is given under both its old and its new name.

@@ -26,6 +26,8 @@ pub(super) const FILE_VALUES_ID: &str = "raft.file";
 /// `RAFT_CONFIG` names. `A` must contain [`ConfigArgs`] or [`PrefixedConfigArgs`](super::PrefixedConfigArgs), outside
 /// its subcommands.
 ///
+/// Needs the feature `cli`.
+///
 /// The flag `--some-flag` has the key `some_flag`. A list can be an array, and a flag without a value is `true` or
 /// `false`. The command line overrides the file. If a flag has the name of one of the node's settings, the key belongs
 /// to the node.
@@ -37,6 +39,8 @@ pub fn parse_args<A: clap::Parser>() -> Result<A, ConfigArgsError> {
 }
 
 /// Like [`parse_args`], for the given words. The first word is the name of the program.
+///
+/// Needs the feature `cli`.
 ///
 /// # Errors
 /// The same errors as [`parse_args`].

@@ -54,6 +54,8 @@ pub fn open_folder(
 
 /// Calls [`open_folder`] with [`StoreKind::RocksDb`].
 ///
+/// Needs the feature `rocksdb`.
+///
 /// # Errors
 /// The same errors as [`open_folder`].
 #[cfg(feature = "rocksdb")]
