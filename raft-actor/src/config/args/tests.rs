@@ -230,7 +230,14 @@ fn the_manual_lists_all_settings() {
     let table = manual
         .lines()
         .skip_while(|line| !line.starts_with("| setting | default |"));
-    let mut rows = table.skip(2).take_while(|line| line.starts_with('|'));
+    // A row can end with the method of `Config`, which the help does not name.
+    let mut rows = table
+        .skip(2)
+        .take_while(|line| line.starts_with('|'))
+        .map(|line| match line.split_once(" Method: ") {
+            Some((start, _)) => format!("{start} |"),
+            None => line.to_owned(),
+        });
     let ranges = Config::without_id().ranges();
     for Setting {
         name,
@@ -244,7 +251,7 @@ fn the_manual_lists_all_settings() {
             None => String::new(),
         };
         let row = format!("| {name} | {default} | {range} | {help}. |");
-        assert_eq!(rows.next(), Some(&*row), "update docs/settings.md");
+        assert_eq!(rows.next(), Some(row), "update docs/settings.md");
     }
     assert_eq!(rows.next(), None, "this setting does not exist");
 }
