@@ -174,7 +174,7 @@ pub(crate) fn run_bench(
 pub(crate) fn find_bench(path: &Path) -> Result<PathBuf> {
     path.canonicalize().with_context(|| {
         format!(
-            "{} does not exist: build it with make peers or make programs",
+            "{} does not exist: build it with cargo build --release --package bench",
             path.display()
         )
     })
