@@ -102,7 +102,7 @@ fn three_example_processes_deliver_the_same_commands() {
 }
 
 #[test]
-fn the_reference_begins_with_the_example_of_the_readme() {
+fn the_reference_and_the_crates_readme_begin_with_the_example_of_the_readme() {
     let read =
         |path| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
     let first_block = |text: String| {
@@ -116,4 +116,5 @@ fn the_reference_begins_with_the_example_of_the_readme() {
     let example = first_block(read("../README.md"));
     assert!(example.contains(&"struct Printer;".to_owned()));
     assert_eq!(first_block(read("src/lib.rs")), example);
+    assert_eq!(first_block(read("README.md")), example);
 }
