@@ -1,4 +1,4 @@
-//! Undoes mistakes with `raftctl-undo`, as `docs/backups.md` shows, and compares every value with its type.
+//! Undoes mistakes with `raftctl-undo`, as `docs/undo.md` shows, and compares every value with its type.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::sql::Node;
 
-const MANUAL: &str = include_str!("../../docs/backups.md");
+const MANUAL: &str = include_str!("../../docs/undo.md");
 const SCHEMA: &str = r#"
     CREATE TABLE orders (id INTEGER PRIMARY KEY AUTOINCREMENT, item TEXT, twice AS (id * 2) STORED, "unit price" REAL,
         photo BLOB, next REFERENCES orders);

@@ -131,7 +131,7 @@ fn parse(root: &Path, text: &str) -> Result<Document> {
     const PRACTICE: &str = "<!-- practice cluster -->";
     let mut document = Document::parse(&text.replace(PRACTICE, ""))?;
     if text.contains(PRACTICE) {
-        let mut practice = Document::parse(&fs::read_to_string(root.join("docs/backups.md"))?)?;
+        let mut practice = Document::parse(&fs::read_to_string(root.join("docs/practice.md"))?)?;
         document.steps.splice(..0, practice.steps.drain(..1));
     }
     Ok(document)

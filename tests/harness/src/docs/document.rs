@@ -16,7 +16,7 @@
 //! | `<!-- below: TEXT -->` | with `file`: insert the block after the line that contains this text |
 //!
 //! `<!-- ctrl-c in terminal 2 -->` and `<!-- ctrl-\ in terminal 2 -->` need no code block. Nor does
-//! `<!-- practice cluster -->`, with which a document first runs the first block of `docs/backups.md`.
+//! `<!-- practice cluster -->`, with which a document first runs the first block of `docs/practice.md`.
 //!
 //! Invariant: nothing is skipped silently. An unknown comment, a comment with no block after it, and a block without a
 //! language are errors, each reported with its line number.
