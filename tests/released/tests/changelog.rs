@@ -1,10 +1,10 @@
-//! The table at the top of the changelog agrees with the list of releases.
+//! The table at the top of `docs/upgrade-early.md` agrees with the list of releases.
 
 use harness::releases::Release;
 
 #[test]
-fn the_changelog_says_for_each_release_whether_you_can_roll_back() {
-    let changelog = include_str!("../../../CHANGELOG.md");
+fn the_table_says_for_each_release_whether_you_can_roll_back() {
+    let page = include_str!("../../../docs/upgrade-early.md");
     for release in Release::all() {
         let answer = match release.needs_switch() {
             true => "Only before",
@@ -14,6 +14,6 @@ fn the_changelog_says_for_each_release_whether_you_can_roll_back() {
             "\n| {} | {} | **{answer}",
             release.name, release.library_version
         );
-        assert!(changelog.contains(&row), "CHANGELOG.md lacks the row {row}");
+        assert!(page.contains(&row), "upgrade-early.md lacks the row {row}");
     }
 }
