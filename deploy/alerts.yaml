@@ -156,7 +156,7 @@ groups:
           sum by (job) (rate(raft_proposals_total{outcome=~"busy|no_leader|failed|unknown"}[5m]))
             / sum by (job) (rate(raft_proposals_total[5m])) > 0.01
         for: 10m # longer than one election stays in the rate
-        labels: { severity: warning }
+        labels: { severity: critical }
         annotations:
           summary: More than 1% of the proposals to {{ $labels.job }} fail. The label `outcome` says why.
           runbook: docs/alerts.md#speed-and-clients
@@ -221,7 +221,7 @@ groups:
           sum by (job, node) (rate(raft_http_requests_total{route!~"/livez|/readyz|/leader|/metrics", status=~"5.."}[5m]))
             / sum by (job, node) (rate(raft_http_requests_total{route!~"/livez|/readyz|/leader|/metrics"}[5m])) > 0.05
         for: 10m # longer than one election stays in the rate
-        labels: { severity: warning }
+        labels: { severity: critical }
         annotations:
           summary: More than 5% of the HTTP requests to node {{ $labels.node }} fail. The labels `route` and `status` say which.
           runbook: docs/alerts.md#speed-and-clients

@@ -188,7 +188,7 @@ tests:
       - alertname: RaftProposalsFail
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { job: kv, severity: warning }
+          - exp_labels: { job: kv, severity: critical }
             exp_annotations:
               summary: More than 1% of the proposals to kv fail. The label `outcome` says why.
               runbook: docs/alerts.md#speed-and-clients
@@ -395,7 +395,7 @@ tests:
       - alertname: RaftHttpErrors
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { job: kv, node: "1", severity: warning }
+          - exp_labels: { job: kv, node: "1", severity: critical }
             exp_annotations:
               summary: More than 5% of the HTTP requests to node 1 fail. The labels `route` and `status` say which.
               runbook: docs/alerts.md#speed-and-clients

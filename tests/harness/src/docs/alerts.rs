@@ -1,5 +1,5 @@
-//! Checks that `docs/alerts.md` has an entry for every health warning and every alert, and that no urgent warning lacks
-//! an alert.
+//! Checks that `docs/alerts.md` has an entry for every health warning and every alert, that no urgent warning lacks
+//! an alert, and that the severity of each alert matches its urgency.
 
 use raft_actor::{HealthWarning, WarningUrgency};
 
@@ -49,5 +49,22 @@ fn every_alert_points_to_its_entry() {
             heading.to_lowercase().replace(' ', "-")
         );
         assert!(rule.contains(&link), "{name} needs `{link}`");
+    }
+}
+
+#[test]
+fn an_alert_is_critical_exactly_if_its_urgency_is_now() {
+    for rule in RULES.split("- alert: ").skip(1) {
+        let name = rule.lines().next().unwrap();
+        for row in PAGE.lines().filter(|line| has_entry(line, name)) {
+            let severity = match row.split(" | ").nth(2) {
+                Some("now") => "critical",
+                Some("today" | "wait") => "warning",
+                other => panic!("{name} has the unknown urgency {other:?}"),
+            };
+
+            let label = format!("labels: {{ severity: {severity} }}");
+            assert!(rule.contains(&label), "{name} needs `{label}`");
+        }
     }
 }
