@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::ArbiterHandle;
 use raft_core::NodeId;
 use raft_net::{TlsFiles, TlsName};
 use raft_storage::{MemoryDisk, OpenError, OpenedStore};
