@@ -1,7 +1,7 @@
 //! The table of all metrics.
 //!
-//! To add a metric, append a row and update its field where the event happens. The manual must name every metric, and
-//! has a row for each metric that the alerts or the Grafana dashboard use. The test below compares those rows.
+//! To add a metric, append a row and update its field where the event happens. The manual lists the same metrics, and
+//! the test below prints the line that you need to add to the manual.
 //!
 //! A row has the form `"name": kind, unit, [labels] => owner.field, "meaning";`. The owner is the struct that gets the
 //! field: `node` ([`NodeSeries`]), `peer` ([`PeerSeries`]) or `delivery` ([`DeliveryMetrics`]). A row has no field if
@@ -230,32 +230,22 @@ mod tests {
 
     #[test]
     fn the_manual_lists_all_metrics() {
-        let manual = include_str!("../../fixtures/settings.md");
-        let (_, section) = manual.split_once("## Metrics").unwrap();
-
-        let mut listed: Vec<_> = section
-            .split('`')
-            .filter(|code| code.starts_with("raft_") && !code.contains("::"))
-            .collect();
-        listed.sort_unstable();
-        let mut names: Vec<_> = ALL.iter().map(|metric| metric.name).collect();
-        names.sort_unstable();
-        assert_eq!(listed, names, "update docs/settings.md");
+        // Remove the backticks before comparing, because the manual may format any word as code.
+        let manual = include_str!("../../fixtures/settings.md").replace('`', "");
+        let table = manual
+            .lines()
+            .skip_while(|line| !line.starts_with("| metric | kind |"));
+        let mut rows = table.skip(2).take_while(|line| line.starts_with('|'));
 
         for metric in ALL {
-            let start = format!("| `{}` |", metric.name);
-            let Some(row) = section.lines().find(|line| line.starts_with(&start)) else {
-                continue;
-            };
-
             let kind = format!("{:?}", metric.kind).to_lowercase();
             let labels = metric.labels.join(", ");
-            let expected = format!(
+            let row = format!(
                 "| {} | {kind} | {labels} | {} |",
                 metric.name, metric.meaning
             );
-            // The manual may format any word as code.
-            assert_eq!(row.replace('`', ""), expected, "update docs/settings.md");
+            assert_eq!(rows.next(), Some(&*row), "update docs/settings.md");
         }
+        assert_eq!(rows.next(), None, "this metric does not exist");
     }
 }
