@@ -165,7 +165,7 @@ class Cluster:
 
     def run_restore_steps(self):
         """Runs the steps of the manual. It imitates the commands of the supervisors, and fails on unknown ones."""
-        section = (DEPLOY.parent / "docs/deploy.md").read_text().split(f"\n## {self.recipe}\n")[1]
+        section = (DEPLOY.parent / "docs/deploy.md").read_text().split(f"\n### Restore with {self.recipe}\n")[1]
         steps = next(block for block in section.split("```") if "raftctl restore" in block)
         hosts, first = self.hosts, self.hosts[0]
         for line in steps.replace("\\\n", "").splitlines()[1:]:

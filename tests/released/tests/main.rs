@@ -8,7 +8,7 @@
 //! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`
 //! - [`folders`] opens data folders that the released programs wrote; `tests/released/record` made them
 //! - [`databases`] does the same for folders with a database and a checkpoint
-//! - [`changelog`] compares the changelog's table with the list of releases
+//! - [`rollback_table`] compares the table in `docs/upgrade-early.md` with the list of releases
 //!
 //! Do not adapt these tests when the library changes: they represent user applications, which do not change.
 
@@ -19,12 +19,12 @@
 
 mod api;
 mod archives;
-mod changelog;
 mod commands;
 mod databases;
 mod folders;
 mod pages;
 mod programs;
+mod rollback_table;
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _};
