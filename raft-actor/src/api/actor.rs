@@ -41,9 +41,40 @@ use crate::{
 /// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
 pub(super) const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The actor of a node. Start it with [`spawn`](Self::spawn), [`lead`](Self::lead) or [`join`](Self::join), and send it
-/// the messages of this crate. Applications without actix use [`Raft`](crate::Raft) instead, which has methods for
-/// these requests.
+/// The actor of a node. Start it with [`start`](Self::start), or with [`start_with`](Self::start_with) if you have a
+/// state machine, and send it messages.
+///
+/// This example starts one of three nodes. The [crate's first example](crate) also receives the commands.
+///
+/// ```
+/// use raft_actor::{Config, Propose, RaftActor, Shutdown};
+///
+/// # #[actix::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// let nodes = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
+/// # let nodes = ["memory/actor:1"];
+/// let config = Config::at(nodes[0]).cluster(nodes).data_dir("data/1");
+/// # let config = config.memory(raft_actor::MemoryDisk::new());
+/// let raft = RaftActor::start(config).await?;
+///
+/// raft.send(Propose::new("hello")).await??;
+/// raft.send(Shutdown).await??;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// | task | message |
+/// |---|---|
+/// | propose a command | [`Propose`](crate::Propose) |
+/// | receive the committed commands as [`Delivered`](crate::Delivered) | [`Subscribe`](crate::Subscribe) |
+/// | read the state machine | [`Read`] |
+/// | run a task on the leader | [`WatchLeadership`](crate::WatchLeadership) |
+/// | change the members | [`ChangeMembership`], [`Leave`](crate::Leave) |
+/// | monitor the cluster | [`GetReport`], [`GetHealth`] |
+/// | stop the node | [`Shutdown`](crate::Shutdown) |
+///
+/// The module [`messages`](crate::messages) lists further requests. Applications without actix use
+/// [`Raft`](crate::Raft) instead, which has methods for these requests.
 pub struct RaftActor {
     pub(crate) node: Addr<Node>,
     pub(crate) node_end: NodeEnd,

@@ -38,35 +38,62 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A handle to a node. Its async methods work with any executor.
 ///
-/// The node runs on threads of its own. If your application uses actix, you can send messages to [`RaftActor`](crate::RaftActor) instead.
+/// This example starts one of three nodes, changes and reads the replicated state, and follows the log:
 ///
 /// ```
-/// use raft_actor::{Config, Event, MemoryDisk, NodeId, Position, Raft};
+/// use raft_actor::{ApplyError, Config, EntryContext, Position, Raft, SimpleStateMachine};
+///
+/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// struct Users(std::collections::BTreeSet<String>);
+///
+/// impl SimpleStateMachine for Users {
+///     type Command = String;
+///     type Response = bool;
+///
+///     fn apply(&mut self, _: EntryContext, name: String) -> Result<bool, ApplyError> {
+///         Ok(self.0.insert(name))
+///     }
+/// }
 ///
 /// # futures_executor::block_on(async {
-/// // A cluster of one, for a test. See the README for one of three.
-/// let config = Config::new(NodeId(1))
-///     .peers([(NodeId(1), "127.0.0.1:7001")])
-///     .listen("127.0.0.1:0")
-///     .memory(MemoryDisk::new());
-/// let raft = Raft::start(config).await?;
+/// let nodes = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
+/// # let nodes = ["memory/users:1"];
+/// let config = Config::at(nodes[0]).cluster(nodes).data_dir("data/1");
+/// # let config = config.memory(raft_actor::MemoryDisk::new());
+/// let raft = Raft::start_with(config, Users::default()).await?;
 ///
-/// let mut events = raft.subscribe(Position::Start).await?;
-/// let committed = raft.propose("hello").await?;
-/// let Event::Delivered(delivered) = events.recv().await? else {
-///     unreachable!("nothing is compacted yet")
-/// };
-/// assert_eq!((delivered.index, &delivered.command[..]), (committed.index, &b"hello"[..]));
+/// let users = raft.of::<Users>();
+/// users.apply(&"ann".into()).await?;
+/// assert!(users.read(|users| users.0.contains("ann")).await?.value);
+///
+/// let mut updates = users.updates(Position::Start).await?;
+/// let (_, name) = updates.recv_applied().await?;
+/// assert_eq!(name, "ann");
 ///
 /// raft.shutdown().await?;
 /// # anyhow::Ok(())
 /// # }).unwrap();
 /// ```
 ///
-/// Clones refer to the same node. The node keeps running as long as there is a clone, or a [`Session`], [`Events`] or
-/// [`CommandSender`] that was made from one. When the last of them is dropped, the node shuts down in the background.
-/// This usually takes milliseconds, and at most 30 s. Before you exit the application or reuse the data folder, call
-/// [`shutdown`](Self::shutdown). Exiting without this call is like a crash: no committed command is lost.
+/// | section | main methods |
+/// |---|---|
+/// | [Start and stop](#start-and-stop) | [`start_with`](Self::start_with), [`start`](Self::start), [`shutdown`](Self::shutdown) |
+/// | [Propose and read](#propose-and-read) | [`of`](Self::of), [`apply`](Self::apply), [`propose`](Self::propose), [`read`](Self::read) |
+/// | [Follow the log](#follow-the-log) | [`updates`](Self::updates) |
+/// | [Retry safely](#retry-safely) | [`cancel`](Self::cancel), [`open_session`](Self::open_session) |
+/// | [Members and the leader](#members-and-the-leader) | [`remove`](Self::remove), [`leave`](Self::leave), [`while_leader`](Self::while_leader) |
+/// | [Monitoring](#monitoring) | [`report`](Self::report), [`health`](Self::health), [`metrics`](Self::metrics) |
+/// | [Maintenance](#maintenance) | [`open_backup`](Self::open_backup), [`compare`](Self::compare), [`versions`](Self::versions) |
+///
+/// Most programs do not need the other ways to [start](#other-ways-to-start), to
+/// [follow the log](#other-ways-to-follow-the-log) or to [add a node](#other-ways-to-add-a-node). If your application
+/// uses actix, you can send messages to [`RaftActor`](crate::RaftActor) instead of calling these methods.
+///
+/// The node runs on threads of its own, and clones of the handle refer to the same node. The node keeps running as long
+/// as there is a clone, or a value that was made from one, such as a [`TypedRaft`], [`Updates`] or a [`Session`]. When
+/// the last of them is dropped, the node shuts down in the background. This usually takes milliseconds, and at most 30
+/// s. Before you exit the application or reuse the data folder, call [`shutdown`](Self::shutdown). Exiting without this
+/// call is like a crash: no committed command is lost.
 #[derive(Clone)]
 pub struct Raft {
     system: Arc<NodeSystem>,

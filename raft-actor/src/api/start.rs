@@ -15,35 +15,38 @@ use crate::{BytesStateMachine, Config, RaftActor, StartError};
 
 /// # Start a node
 impl RaftActor {
-    /// Starts a node without a state machine, in the way that the configuration selects: from a list of addresses
-    /// ([`Config::cluster`]), with [`lead`](Self::lead) or [`join`](Self::join) if the setting `cluster_start` of
-    /// `ConfigArgs` says so, and otherwise as [`spawn`](Self::spawn) does.
+    /// Starts a node without a state machine. Its subscribers receive the committed commands.
     ///
-    /// With a list of addresses, this returns when the node is a member. It waits without a timeout, and logs for
-    /// which nodes. To interrupt it, drop the future. You can repeat it with the same configuration.
+    /// Call it within an actix system. It opens the data folder, which blocks for about half a second for each million
+    /// log entries, and starts the actors of the node on threads of their own.
     ///
-    /// ```
-    /// # use raft_actor::{Config, MemoryDisk, Propose, RaftActor};
-    /// # #[actix::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let config = Config::at("memory/alone:1").cluster(["memory/alone:1"]);
-    /// let raft = RaftActor::start(config.memory(MemoryDisk::new())).await?;
-    /// raft.send(Propose::new("one")).await??;
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// With [`Config::cluster`], this returns when the node is a member. It waits without a timeout, and logs for which
+    /// nodes. To interrupt it, drop the future. You can repeat it with the same configuration.
+    ///
+    /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::Leave), until `System::stop`
+    /// is called, or until it fails. Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd)
+    /// waits until it has stopped, and returns the reason.
+    ///
+    /// If the configuration has [`Config::lead`] or [`Config::join`] in place of `cluster`, this function acts as
+    /// [`lead`](Self::lead) or [`join`](Self::join). With none of the three, it acts as [`spawn`](Self::spawn).
     ///
     /// # Errors
-    /// Those of [`spawn`](Self::spawn), [`lead`](Self::lead) and [`join`](Self::join).
-    /// [`JoinError::Malformed`](crate::JoinError::Malformed) reports an invalid list of addresses.
+    /// [`StartError`] describes the problem with the configuration, the data folder or the address, or why the node
+    /// cannot create or join the cluster. [`JoinError::Malformed`](crate::JoinError::Malformed) reports an invalid list
+    /// of addresses.
     pub async fn start(config: Config) -> Result<Addr<Self>, StartError> {
         Self::run(prepare_as_configured(config, None).await?)
     }
 
-    /// Starts a node with a state machine; see [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
+    /// Starts a node with a state machine. Apart from that, it does the same as [`start`](Self::start).
+    ///
+    /// Pass a state machine in its initial state: the node restores the state from the last snapshot and the log,
+    /// unless the state machine [stores it itself](BytesStateMachine::is_persistent). All nodes of a cluster must use
+    /// the same state machine.
     ///
     /// # Errors
-    /// Those of [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
+    /// Those of [`start`](Self::start), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
+    /// restored.
     pub async fn start_with(
         config: Config,
         machine: impl BytesStateMachine,
@@ -55,15 +58,11 @@ impl RaftActor {
 /// # Other ways to start
 /// The usual way is [`start`](Self::start) or [`start_with`](Self::start_with), with [`Config::cluster`].
 impl RaftActor {
-    /// Starts a node without a state machine. Its subscribers receive the committed commands.
+    /// Starts a node without a state machine, and does not wait for other nodes.
     ///
-    /// Call it within an actix system. It opens the data folder, which blocks for about half a second for each million
-    /// log entries, and starts the actors of the node on threads of their own. A new cluster with a list of peers
-    /// starts when all of its nodes are running. After that, a majority is enough.
-    ///
-    /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::Leave), until `System::stop`
-    /// is called, or until it fails. Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd)
-    /// waits until it has stopped, and returns the reason.
+    /// Use it instead of [`start`](Self::start) in code that runs in an actix system but is not async. The node needs
+    /// [`Config::peers`], or a data folder that already belongs to a member. A new cluster with a list of peers starts
+    /// when all of its nodes are running. After that, a majority is enough.
     ///
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder or the address. This function
@@ -73,11 +72,9 @@ impl RaftActor {
         Self::run(prepare_with_id(config, None)?)
     }
 
-    /// Starts a node with a state machine. Apart from that, it does the same as [`spawn`](Self::spawn).
+    /// Starts a node with a state machine, and does not wait for other nodes.
     ///
-    /// Pass a state machine in its initial state: the node restores the state from the last snapshot and the log,
-    /// unless the state machine [stores it itself](BytesStateMachine::is_persistent). All nodes of a cluster must use
-    /// the same state machine.
+    /// Use it instead of [`start_with`](Self::start_with) in code that is not async; see [`spawn`](Self::spawn).
     ///
     /// # Errors
     /// Those of [`spawn`](Self::spawn), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
@@ -91,7 +88,10 @@ impl RaftActor {
 
     /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Other
     /// nodes then [`join`](Self::join). The node runs until [`Shutdown`](crate::Shutdown), as after
-    /// [`spawn`](Self::spawn).
+    /// [`start`](Self::start).
+    ///
+    /// Use it for the first node if you do not know all addresses in advance. It does the same as
+    /// [`start`](Self::start) with [`Config::lead`].
     ///
     /// **With an empty data folder, call this only once for each cluster, and by hand.** Each such call creates a new
     /// cluster, and an accidental second cluster splits your data. In scripts, use [`Config::cluster`] or call
@@ -108,8 +108,10 @@ impl RaftActor {
         Self::run(prepare_first_node(config, None).await?)
     }
 
-    /// Creates a cluster with a state machine, or continues with the cluster in the data folder; see
-    /// [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
+    /// Creates a cluster with a state machine, or continues with the cluster in the data folder.
+    ///
+    /// Use it in the same case as [`lead`](Self::lead). It does the same as [`start_with`](Self::start_with) with
+    /// [`Config::lead`].
     ///
     /// # Errors
     /// Those of [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
@@ -122,7 +124,10 @@ impl RaftActor {
 
     /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
     /// One reachable member is enough. A host name can resolve to several members. The node runs until
-    /// [`Shutdown`](crate::Shutdown), as after [`spawn`](Self::spawn).
+    /// [`Shutdown`](crate::Shutdown), as after [`start`](Self::start).
+    ///
+    /// Use it for the later nodes if you do not know all addresses in advance. It does the same as
+    /// [`start`](Self::start) with [`Config::join`].
     ///
     /// The leader assigns a new id to the node. This returns when the membership is committed and recorded on the
     /// node's disk. The node then receives the log as a learner; see
@@ -144,8 +149,10 @@ impl RaftActor {
         Self::run(join_cluster(config, None, addresses).await?)
     }
 
-    /// Joins a cluster with a state machine, or continues with the cluster in the data folder; see [`join`](Self::join)
-    /// and [`spawn_with`](Self::spawn_with).
+    /// Joins a cluster with a state machine, or continues with the cluster in the data folder.
+    ///
+    /// Use it in the same case as [`join`](Self::join). It does the same as [`start_with`](Self::start_with) with
+    /// [`Config::join`].
     ///
     /// # Errors
     /// Those of [`join`](Self::join) and [`spawn_with`](Self::spawn_with).

@@ -47,7 +47,8 @@ pub enum Event {
     },
 }
 
-/// A subscription to committed commands, in log order. [`Raft::subscribe`] returns it.
+/// A subscription to committed commands, in log order. [`Raft::subscribe`] returns it. Most programs use
+/// [`Updates`](crate::Updates) instead.
 ///
 /// Receive events with [`recv`](Self::recv), or use this value as a [`Stream`] of `Result<Event, SubscriptionEnd>`,
 /// which ends after its first error.

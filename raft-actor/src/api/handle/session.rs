@@ -38,10 +38,9 @@ const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// applied now.
 ///
 /// ```
-/// # use raft_actor::{Config, MemoryDisk, NodeId, OpenSession, Raft};
+/// # use raft_actor::{Config, MemoryDisk, OpenSession, Raft};
 /// # futures_executor::block_on(async {
-/// # let peers = [(NodeId(1), "127.0.0.1:7001")];
-/// # let config = Config::new(NodeId(1)).peers(peers).listen("127.0.0.1:0").memory(MemoryDisk::new());
+/// # let config = Config::at("memory/session:1").cluster(["memory/session:1"]).memory(MemoryDisk::new());
 /// # let raft = Raft::start(config).await?;
 /// let session = raft.open_session(OpenSession::new()).await?;
 /// let sequence = session.reserve();
@@ -273,27 +272,19 @@ impl Session {
     /// [`propose_as`](Self::propose_as).
     ///
     /// ```
-    /// # use std::io;
-    /// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, NodeId, OpenSession, Raft, SnapshotWriter, StateMachine, read_snapshot, write_snapshot};
-    /// # #[derive(Default)]
+    /// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, OpenSession, Raft, SimpleStateMachine};
+    /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     /// # struct Sum(u64);
-    /// # impl StateMachine for Sum {
+    /// # impl SimpleStateMachine for Sum {
     /// #   type Command = u64;
     /// #   type Response = u64;
     /// #   fn apply(&mut self, _: EntryContext, command: u64) -> Result<u64, ApplyError> {
     /// #       self.0 += command;
     /// #       Ok(self.0)
     /// #   }
-    /// #   fn snapshot(&self) -> SnapshotWriter {
-    /// #       write_snapshot(self.0)
-    /// #   }
-    /// #   fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-    /// #       self.0 = read_snapshot(from)?;
-    /// #       Ok(())
-    /// #   }
     /// # }
     /// # futures_executor::block_on(async {
-    /// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/apply-as:1")]).memory(MemoryDisk::new());
+    /// # let config = Config::at("memory/apply-as:1").cluster(["memory/apply-as:1"]).memory(MemoryDisk::new());
     /// # let raft = Raft::start_with(config, Sum::default()).await?;
     /// let session = raft.open_session(OpenSession::new()).await?;
     /// let sequence = session.reserve();

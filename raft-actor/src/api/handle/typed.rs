@@ -16,14 +16,13 @@ use crate::{
 /// A [`Raft`] handle whose methods use the types of the state machine `M`. [`Raft::of`] returns it.
 ///
 /// ```
-/// # use std::io;
-/// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, NodeId, SnapshotWriter, StateMachine, read_snapshot, write_snapshot};
+/// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, SimpleStateMachine};
 /// use raft_actor::{Position, Raft};
 ///
-/// #[derive(Default)]
+/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 /// struct Queue(Vec<String>);
 ///
-/// impl StateMachine for Queue {
+/// impl SimpleStateMachine for Queue {
 ///     type Command = String;
 ///     type Response = usize;
 ///     // ...
@@ -31,17 +30,10 @@ use crate::{
 /// #       self.0.push(task);
 /// #       Ok(self.0.len())
 /// #   }
-/// #   fn snapshot(&self) -> SnapshotWriter {
-/// #       write_snapshot(self.0.clone())
-/// #   }
-/// #   fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-/// #       self.0 = read_snapshot(from)?;
-/// #       Ok(())
-/// #   }
 /// }
 ///
 /// # futures_executor::block_on(async {
-/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/typed:1")]).memory(MemoryDisk::new());
+/// # let config = Config::at("memory/typed:1").cluster(["memory/typed:1"]).memory(MemoryDisk::new());
 /// let raft = Raft::start_with(config, Queue::default()).await?;
 /// let queue = raft.of::<Queue>();
 /// assert_eq!(queue.apply(&"sweep".to_owned()).await?, 1);
@@ -113,7 +105,7 @@ impl<M: StateMachine> TypedRaft<M> {
     /// Subscribes to [`Updates`] and decodes their commands; see [`Raft::updates`].
     ///
     /// # Errors
-    /// The same errors as [`Raft::subscribe`].
+    /// The same errors as [`Raft::updates`].
     pub async fn updates(&self, from: Position) -> Result<Updates<M::Command>, SubscribeError> {
         Updates::subscribe(self.raft(), from, Update::decode).await
     }
@@ -141,7 +133,7 @@ impl<M: StateMachine> TypedRaft<M> {
     /// Subscribes to committed commands and decodes them; see [`Raft::subscribe`].
     ///
     /// # Errors
-    /// The same errors as [`Raft::subscribe`].
+    /// The same errors as [`Raft::updates`].
     #[deprecated(note = "use `updates`: this also delivers refused commands, without saying so")]
     pub async fn subscribe(&self, from: Position) -> Result<TypedEvents<M>, SubscribeError> {
         let events = self.raft.subscribe(from).await?;

@@ -29,7 +29,7 @@ use crate::{
 /// running as long as this value exists.
 ///
 /// ```
-/// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, NodeId, SimpleStateMachine};
+/// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, SimpleStateMachine};
 /// use raft_actor::{CommandOutcome, Position, Raft, Update};
 ///
 /// /// Refuses a name that is taken.
@@ -44,7 +44,7 @@ use crate::{
 /// # }
 ///
 /// # futures_executor::block_on(async {
-/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/updates:1")]).memory(MemoryDisk::new());
+/// # let config = Config::at("memory/updates:1").cluster(["memory/updates:1"]).memory(MemoryDisk::new());
 /// let names = Raft::start_with(config, Names::default()).await?.of::<Names>();
 /// let mut updates = names.updates(Position::Start).await?;
 /// names.apply(&"ada".to_owned()).await?;

@@ -16,6 +16,9 @@ impl Raft {
     /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Read the
     /// warning at [`RaftActor::lead`] before you use this.
     ///
+    /// Use it for the first node if you do not know all addresses in advance. It does the same as
+    /// [`start`](Self::start) with [`Config::lead`].
+    ///
     /// ```
     /// # use raft_actor::{Config, MemoryDisk, Raft};
     /// # futures_executor::block_on(async {
@@ -37,8 +40,10 @@ impl Raft {
         .await
     }
 
-    /// Creates a cluster with a state machine, or continues with the cluster in the data folder; see
-    /// [`lead`](Self::lead).
+    /// Creates a cluster with a state machine, or continues with the cluster in the data folder.
+    ///
+    /// Use it in the same case as [`lead`](Self::lead). It does the same as [`start_with`](Self::start_with) with
+    /// [`Config::lead`].
     ///
     /// # Errors
     /// The same errors as [`RaftActor::lead_with`].
@@ -56,6 +61,9 @@ impl Raft {
     /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder;
     /// see [`RaftActor::join`]. One reachable member is enough.
     ///
+    /// Use it for the later nodes if you do not know all addresses in advance. It does the same as
+    /// [`start`](Self::start) with [`Config::join`].
+    ///
     /// If the future is dropped before it returns, the join is interrupted. You can repeat it with the same
     /// configuration.
     ///
@@ -72,8 +80,10 @@ impl Raft {
         .await
     }
 
-    /// Joins a cluster with a state machine, or continues with the cluster in the data folder; see
-    /// [`join`](Self::join).
+    /// Joins a cluster with a state machine, or continues with the cluster in the data folder.
+    ///
+    /// Use it in the same case as [`join`](Self::join). It does the same as [`start_with`](Self::start_with) with
+    /// [`Config::join`].
     ///
     /// # Errors
     /// The same errors as [`RaftActor::join_with`].
@@ -96,9 +106,12 @@ impl Raft {
 impl Raft {
     /// Subscribes to committed commands, starting at `from`.
     ///
+    /// Use it for a plain log, if you want each command as a [`Delivered`](crate::Delivered), as an actor receives it.
+    /// With a state machine, use [`updates`](Self::updates), because this method includes the refused commands without
+    /// marking them.
+    ///
     /// # Errors
-    /// [`SubscribeError::IndexZero`], [`SubscribeError::CursorInUse`] or [`SubscribeError::Cursor`] if the position is
-    /// invalid, and [`SubscribeError::NodeEnded`].
+    /// The same errors as [`updates`](Self::updates).
     pub async fn subscribe(&self, from: Position) -> Result<Events, SubscribeError> {
         Events::subscribe(self, from).await
     }
@@ -106,11 +119,14 @@ impl Raft {
     /// Returns a sender and a receiver for broadcasts. Every node receives the commands that are sent on any node, in
     /// the same order. The receiver starts at `from`.
     ///
+    /// Use it for a plain log, if the sender should not wait until each command is committed. Otherwise, use
+    /// [`propose`](Self::propose) and [`updates`](Self::updates). The receiver includes the commands that a state
+    /// machine has refused, without marking them.
+    ///
     /// ```
-    /// # use raft_actor::{Config, MemoryDisk, NodeId, Position, Raft};
+    /// # use raft_actor::{Config, MemoryDisk, Position, Raft};
     /// # futures_executor::block_on(async {
-    /// # let peers = [(NodeId(1), "127.0.0.1:7001")];
-    /// # let config = Config::new(NodeId(1)).peers(peers).listen("127.0.0.1:0").memory(MemoryDisk::new());
+    /// # let config = Config::at("memory/channels:1").cluster(["memory/channels:1"]).memory(MemoryDisk::new());
     /// # let raft = Raft::start(config).await?;
     /// let (sender, mut receiver) = raft.channels(Position::Start).await?;
     /// sender.send("hello").await?;
@@ -120,7 +136,7 @@ impl Raft {
     /// ```
     ///
     /// # Errors
-    /// The same errors as [`subscribe`](Self::subscribe).
+    /// The same errors as [`updates`](Self::updates).
     pub async fn channels(
         &self,
         from: Position,
@@ -129,6 +145,9 @@ impl Raft {
     }
 
     /// Returns a reader for the entries that this node has applied.
+    ///
+    /// Use it instead of [`updates`](Self::updates) to serve many clients that can stall. It reads nothing ahead, so
+    /// you decide how much memory is used.
     ///
     /// # Errors
     /// [`NodeEnded`] after a shutdown.
@@ -141,6 +160,9 @@ impl Raft {
 
     /// Returns the log index that a linearizable read must reflect. Use it if a subscriber maintains its own state: you
     /// can read that state once the subscriber has handled all events up to this index; see [`ReadIndex`].
+    ///
+    /// With [`updates`](Self::updates), call [`Updates::catch_up`](crate::Updates::catch_up) instead, which also waits
+    /// for these events. To read a state machine, use [`read`](Self::read).
     ///
     /// # Errors
     /// [`ReadError`]. You can always repeat the request.

@@ -26,12 +26,11 @@ impl Raft {
     /// [`of`](Self::of).
     ///
     /// ```
-    /// # use std::io;
-    /// # use raft_actor::{ApplyError, EntryContext, SnapshotWriter, Config, MemoryDisk, NodeId, Raft, StateMachine, write_snapshot, read_snapshot};
-    /// #[derive(Default)]
+    /// # use raft_actor::{ApplyError, EntryContext, Config, MemoryDisk, Raft, SimpleStateMachine};
+    /// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     /// struct Sum(u64);
     ///
-    /// impl StateMachine for Sum {
+    /// impl SimpleStateMachine for Sum {
     ///     type Command = u64;
     ///     type Response = u64;
     ///     // ...
@@ -39,18 +38,10 @@ impl Raft {
     /// #       self.0 += command;
     /// #       Ok(self.0)
     /// #   }
-    /// #   fn snapshot(&self) -> SnapshotWriter {
-    /// #       write_snapshot(self.0)
-    /// #   }
-    /// #   fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-    /// #       self.0 = read_snapshot(from)?;
-    /// #       Ok(())
-    /// #   }
     /// }
     ///
     /// # futures_executor::block_on(async {
-    /// # let peers = [(NodeId(1), "127.0.0.1:7001")];
-    /// # let config = Config::new(NodeId(1)).peers(peers).listen("127.0.0.1:0").memory(MemoryDisk::new());
+    /// # let config = Config::at("memory/apply:1").cluster(["memory/apply:1"]).memory(MemoryDisk::new());
     /// let raft = Raft::start_with(config, Sum::default()).await?;
     /// assert_eq!(raft.apply::<Sum>(&40).await?, 40);
     /// assert_eq!(raft.apply::<Sum>(&2).await?, 42);
@@ -136,13 +127,13 @@ impl Raft {
         self.send_read(Read::with_time(read)).await
     }
 
-    /// Returns the node's [`Config::propose_timeout`].
+    /// Returns the node's [`Config::propose_timeout`](crate::Config::propose_timeout).
     #[must_use]
     pub fn propose_timeout(&self) -> Duration {
         self.shared.propose_timeout
     }
 
-    /// Returns the node's [`Config::max_command_bytes`].
+    /// Returns the node's [`Config::max_command_bytes`](crate::Config::max_command_bytes).
     #[must_use]
     pub fn max_command_bytes(&self) -> usize {
         self.shared.max_command_bytes

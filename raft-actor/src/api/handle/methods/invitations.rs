@@ -15,8 +15,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Usually, a new node [joins by itself](#members-and-the-leader). Use these methods if the new node does not know the
 /// address of any member, or if a member should decide when the node joins.
 impl Raft {
-    /// Adds a new node to the cluster and returns its id. First call [`join`](Self::join) without addresses on the new
-    /// node, so that it waits at `address` (`host:port`). You can call `add` on any member; see [`Invite`].
+    /// Adds a new node to the cluster and returns its id. First start the new node with an empty list in
+    /// [`Config::join`](crate::Config::join), so that it waits at `address` (`host:port`). You can call `add` on any
+    /// member; see [`Invite`].
+    ///
+    /// A node that starts with [`Config::cluster`](crate::Config::cluster) joins by itself, and does not need this
+    /// call.
     ///
     /// The new node starts as a learner; see [when it becomes a voter](crate::ChangeMembership::promote).
     ///
@@ -30,6 +34,8 @@ impl Raft {
 
     /// Adds the node that waits at `address` as a permanent learner. It receives the log but does not vote; see
     /// [`add`](Self::add).
+    ///
+    /// For a node that joins by itself, set [`Config::learner`](crate::Config::learner) instead.
     ///
     /// # Errors
     /// The same errors as [`add`](Self::add).
@@ -50,6 +56,9 @@ impl Raft {
 
     /// Replaces the member `old` with the node that waits at `address`, and returns the id of the new node; see
     /// [`add`](Self::add).
+    ///
+    /// Use it to replace a member that may still be running. The usual way to replace a lost member is to start a node
+    /// with an empty data folder; see [`Config::replacing`](crate::Config::replacing).
     ///
     /// If `old` has not answered the leader for two election timeouts, a single change removes it and adds the new
     /// node; see [`Invite::replacing`]. Otherwise, the new node first joins and receives the log. Then a single change

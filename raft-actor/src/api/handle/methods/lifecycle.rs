@@ -10,11 +10,19 @@ use crate::{BytesStateMachine, Config, NodeFailure, Raft, RaftActor, StartError}
 
 /// # Start and stop
 impl Raft {
-    /// Starts a node with a state machine; see [`RaftActor::start_with`].
+    /// Starts a node with a state machine. The same call serves the first start and every restart.
+    ///
+    /// Pass a state machine in its initial state: the node restores the state from the last snapshot and the log,
+    /// unless the state machine [stores it itself](BytesStateMachine::is_persistent). All nodes of a cluster must use
+    /// the same state machine.
+    ///
+    /// This returns when the log is open, which takes about half a second for each million entries. With
+    /// [`Config::cluster`], a node without data also waits, without a timeout, until it has created or joined the
+    /// cluster. It does not wait for a leader. If the future is dropped before it returns, the node is shut down.
     ///
     /// # Errors
-    /// The same errors as [`start`](Self::start), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state
-    /// cannot be restored.
+    /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads. It is
+    /// [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be restored.
     pub async fn start_with(
         config: Config,
         machine: impl BytesStateMachine,
@@ -26,11 +34,8 @@ impl Raft {
         .await
     }
 
-    /// Starts a node without a state machine; see [`RaftActor::start`].
-    ///
-    /// This returns when the log is open, which takes about half a second for each million entries. With
-    /// [`Config::cluster`], a node without data also waits, without a timeout, until it has created or joined the
-    /// cluster. It does not wait for a leader. If the future is dropped before it returns, the node is shut down.
+    /// Starts a node without a state machine, for a plain log. Apart from that, it does the same as
+    /// [`start_with`](Self::start_with). The log grows forever unless you set [`Config::retention`].
     ///
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads.

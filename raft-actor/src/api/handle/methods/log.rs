@@ -4,11 +4,15 @@ use crate::{ForgetCursor, Position, Raft, SubscribeError, Updates};
 
 /// # Follow the log
 impl Raft {
-    /// Subscribes to [`Updates`], starting at `from`. Unlike [`subscribe`](Self::subscribe), it also reports whether a
-    /// command was refused, the log time, timers and version switches.
+    /// Subscribes to the log, starting at `from`. [`Updates`] returns the committed commands in log order, each with
+    /// its log time and whether it was refused. It also reports timers and version switches.
+    ///
+    /// The commands arrive as bytes. To receive them in your own type, use
+    /// [`TypedRaft::updates`](crate::TypedRaft::updates).
     ///
     /// # Errors
-    /// The same errors as [`subscribe`](Self::subscribe).
+    /// [`SubscribeError::IndexZero`], [`SubscribeError::CursorInUse`] or [`SubscribeError::Cursor`] if the position is
+    /// invalid, and [`SubscribeError::NodeEnded`].
     pub async fn updates(&self, from: Position) -> Result<Updates, SubscribeError> {
         Updates::subscribe(self, from, |update| update).await
     }

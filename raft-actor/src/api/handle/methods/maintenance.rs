@@ -84,7 +84,8 @@ impl Raft {
     /// ```
     /// # use raft_actor::{Config, MemoryDisk, Raft};
     /// # futures_executor::block_on(async {
-    /// # let raft = Raft::lead(Config::at("127.0.0.1:7001").listen("127.0.0.1:0").memory(MemoryDisk::new())).await?;
+    /// # let config = Config::at("memory/versions:1").cluster(["memory/versions:1"]).memory(MemoryDisk::new());
+    /// # let raft = Raft::start(config).await?;
     /// let versions = raft.versions().await?;
     /// if versions.machine >= 2 {
     ///     // Commands of version 2 may be proposed.

@@ -75,8 +75,7 @@ impl Raft {
     /// ```
     /// # use raft_actor::{ChangeMembership, Config, MemberRole, MemoryDisk, MembershipError, NodeId, Raft};
     /// # futures_executor::block_on(async {
-    /// # let peers = [(NodeId(1), "127.0.0.1:7001")];
-    /// # let config = Config::new(NodeId(1)).peers(peers).listen("127.0.0.1:0").memory(MemoryDisk::new());
+    /// # let config = Config::at("memory/change:1").cluster(["memory/change:1"]).memory(MemoryDisk::new());
     /// let raft = Raft::start(config).await?;
     /// let change = ChangeMembership::new().priority(NodeId(1), 7);
     /// assert!(raft.change(change.clone()).await?.index.is_some());
@@ -213,9 +212,9 @@ impl Raft {
     /// node has the labels of all connected members, so you can look up the labels of a new leader at once.
     ///
     /// ```
-    /// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
+    /// # use raft_actor::{Config, MemoryDisk, Raft};
     /// # futures_executor::block_on(async {
-    /// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/labels:1")]).memory(MemoryDisk::new());
+    /// # let config = Config::at("memory/labels:1").cluster(["memory/labels:1"]).memory(MemoryDisk::new());
     /// let raft = Raft::start(config.label("grpc", "node-1:50051")).await?;
     /// let mut labels = raft.watch_labels().await?;
     /// let labels = labels.wait_for(|labels| labels.leader.is_some()).await?.clone();

@@ -16,9 +16,9 @@ impl Raft {
     /// history. It waits at most 400 ms for them, and then uses their last answers. It needs no leader.
     ///
     /// ```
-    /// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
+    /// # use raft_actor::{Config, MemoryDisk, Raft};
     /// # futures_executor::block_on(async {
-    /// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/report:1")]).memory(MemoryDisk::new());
+    /// # let config = Config::at("memory/report:1").cluster(["memory/report:1"]).memory(MemoryDisk::new());
     /// # let raft = Raft::start(config).await?;
     /// let report = raft.report().await?;
     /// println!("{} more voters can fail", report.tolerance.now);
@@ -77,9 +77,9 @@ impl Raft {
     /// append it to your other metrics. No exporter is needed.
     ///
     /// ```
-    /// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
+    /// # use raft_actor::{Config, MemoryDisk, Raft};
     /// # futures_executor::block_on(async {
-    /// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/metrics:1")]).memory(MemoryDisk::new());
+    /// # let config = Config::at("memory/metrics:1").cluster(["memory/metrics:1"]).memory(MemoryDisk::new());
     /// let raft = Raft::start(config).await?;
     /// raft.propose("hello").await?;
     ///
