@@ -100,6 +100,9 @@ impl<A: Application> Db<A> {
     }
 
     /// Returns a handle whose reads use this node's current state. They need no majority, but can miss recent writes.
+    ///
+    /// A read waits up to a second for the writes that this node has acknowledged. After a timeout, reads skip that wait
+    /// until the node has caught up.
     #[must_use]
     pub fn stale(&self) -> Self {
         Self {

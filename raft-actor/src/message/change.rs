@@ -78,8 +78,8 @@ impl ChangeMembership {
 
     /// Sets the leadership priority of a node. The default is 0. A leader transfers its leadership to a voter with a
     /// higher priority when that voter is at most 2,048 entries behind and [ready](crate::Health::ready). After an
-    /// interruption, the voter must first be ready for six seconds with the default timeouts, and longer if it has
-    /// failed as the leader several times.
+    /// interruption, the voter must first be ready for six seconds with the default timeouts, and for up to 192 s if it
+    /// has failed as the leader several times. The successor of a leader with a slow disk waits as long.
     #[must_use]
     pub fn priority(self, node: NodeId, priority: u32) -> Self {
         self.with_step(MemberChange::SetPriority(node, priority))

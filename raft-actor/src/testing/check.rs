@@ -300,7 +300,7 @@ where
 
     /// Makes the test fail if it breaks [`Rule::TimerWorks`], [`Rule::RollbackKeepsWrites`] or [`Rule::CommandIsAccepted`].
     /// Otherwise, the check only prints a warning. With a single seed, the last rule also only warns, because one list may
-    /// be too short for it.
+    /// be too short for it. A failure that occurs only without the time of day is always just a warning.
     pub fn strict(mut self) -> Self {
         self.is_strict = true;
         self

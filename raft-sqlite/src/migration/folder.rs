@@ -34,7 +34,9 @@ impl Migration {
     /// | refinery | `V1__users.sql`, also in subfolders |
     ///
     /// This ignores `NAME.down.sql`, hidden files and files of other types. A migration in Rust or Go is listed without
-    /// SQL, and [`Db::migrate`](crate::Db::migrate) refuses it unless the database already has it.
+    /// SQL, and [`Db::migrate`](crate::Db::migrate) refuses it unless the database already has it. Once the cluster has
+    /// applied migrations, `migrate` instead skips it with a warning if it comes before an applied migration, or if the
+    /// list has no new SQL migration.
     ///
     /// # Errors
     /// A file cannot be read, a name has no number or the same number as another, or the folder has no migration.

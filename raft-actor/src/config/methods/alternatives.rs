@@ -19,6 +19,8 @@ impl Config {
     ///
     /// Use it instead of [`cluster`](Self::cluster) if the other nodes [join](Self::join) later, or to import a
     /// [first state](Self::first_state). A program can also use it as a default that its settings override.
+    ///
+    /// **Use it with an empty folder only once.** Each such start creates a new cluster, and clusters cannot be merged.
     #[must_use]
     pub fn lead(mut self) -> Self {
         self.start_mode = StartMode::Lead;

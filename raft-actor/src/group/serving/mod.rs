@@ -42,8 +42,7 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The lower limit of [`GroupView::max_lag`].
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(2);
 /// After an interruption, a node must serve requests for some time before its leadership priority counts again. Each
-/// failure as the leader doubles that time, at most this many times. With the default timeouts, it grows from 6 s to
-/// 192 s. The successor of a leader with a slow disk waits as long.
+/// failure as the leader doubles that time, at most this many times.
 const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 /// After a node has served requests without interruption for this long, its earlier failures as the leader no longer
 /// count.
