@@ -508,7 +508,9 @@ fn snapshot_and_upgrade_act_on_each_listed_node() {
     };
     wait_for(PATIENCE, || (role() != Role::Leader).then_some(())).unwrap();
 
-    until(cluster.url(0), &["upgrade"], 1, "none of these nodes leads");
+    let error = until(cluster.url(0), &["upgrade"], 1, "none of these nodes leads");
+    assert!(error.contains("can still switch by itself"), "{error}");
+
     assert_eq!(
         cluster
             .until(&["upgrade", "--json"], 0, "\"is_leader\":true")

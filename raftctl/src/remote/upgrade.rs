@@ -54,7 +54,10 @@ pub(super) async fn run(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit>
                 .map(|node| node.missing.as_slice())
                 .min_by_key(|missing| missing.len())
                 .unwrap_or_default();
-            anyhow::bail!(printable(&explain(missing, &answers)));
+            anyhow::bail!(
+                "{}. The listed nodes keep the permission until they restart, so the cluster can still switch by itself",
+                printable(&explain(missing, &answers))
+            );
         }
 
         tokio::time::sleep(POLL_INTERVAL).await;
