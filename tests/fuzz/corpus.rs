@@ -1,6 +1,6 @@
 //! Runs a fuzz target on its committed corpus, without a fuzzer.
 //!
-//! The crates that have fuzz targets include this file in their tests. `scripts/fuzz` packs a target's inputs into
+//! The tests of `sim` include this file for the target `step`. `scripts/fuzz` packs a target's inputs into
 //! the tar archive `corpus/TARGET.tar`. The archive is not compressed, because git already compresses it.
 
 /// Runs `target` on every file of the archive.

@@ -1,5 +1,4 @@
-//! The `make fuzz` targets for the ledger and for envelopes. They accept any bytes, and panic if they find a bug. A
-//! regular test also runs them on the corpus in the repository.
+//! The `make fuzz` targets for the ledger and for envelopes. They accept any bytes, and panic if they find a bug.
 
 use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};

@@ -1,5 +1,5 @@
 //! Support for the targets of `make fuzz`: the libFuzzer entry point and a limit on memory use. The body of each target
-//! is in the `fuzz` module of the crate under test, where `cargo test` also runs it over the corpus.
+//! is in the `fuzz` module of the crate under test.
 #![allow(missing_docs)]
 
 /// Runs `target` on `input`, and panics if its peak memory use exceeds `floor + factor * input.len()` bytes.
