@@ -120,9 +120,6 @@ pub use config::step::Step;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{ProposeError, ReadError, StartError};
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub use ledger::fuzz;
 #[doc(hidden)]
 pub use machine::disk::prefix::split as split_prefix;
 pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record, damaged_database};
@@ -302,4 +299,13 @@ pub mod subscriptions {
         SubscriptionEnd,
     };
     pub use crate::tools::logged::LogEntryData;
+}
+
+/// The targets of `make fuzz`. Not for users.
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzz {
+    pub use crate::ledger::fuzz::ledger;
+    pub use crate::machine::fuzz::{command, prefix};
+    pub use crate::simulation::fuzz::manage;
 }

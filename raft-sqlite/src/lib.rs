@@ -40,6 +40,9 @@ mod error;
 mod ffi;
 mod fingerprint;
 mod functions;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzz;
 mod guard;
 mod machine;
 mod math;

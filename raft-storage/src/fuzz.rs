@@ -8,6 +8,7 @@ use raft_core::{
     ClusterId, Entry, EntryKind, HardState, LogIndex, Term, membership::Configuration,
 };
 
+pub use crate::offline::fuzz::backup_file;
 use crate::{
     SnapshotSource as _,
     database::{
@@ -303,7 +304,7 @@ fn open_from_bytes(bytes: &[u8]) -> Option<SnapshotReader> {
 }
 
 /// Corrects the checksums of a snapshot file with one chunk, as far as the file is long enough to contain them.
-fn fix_snapshot_checksums(file: &mut [u8]) {
+pub(crate) fn fix_snapshot_checksums(file: &mut [u8]) {
     let Some((start, rest)) = file.split_first_chunk_mut::<12>() else {
         return;
     };

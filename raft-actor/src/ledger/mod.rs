@@ -22,7 +22,7 @@ pub(crate) mod empty;
 mod encode;
 mod envelope;
 #[cfg(feature = "fuzzing")]
-pub mod fuzz;
+pub(crate) mod fuzz;
 mod id;
 mod index_set;
 mod sessions;

@@ -25,6 +25,8 @@ pub(crate) mod codec;
 pub(crate) mod disk;
 mod error;
 pub(crate) mod fingerprint;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 pub(crate) mod query;
 mod simple;
 pub(crate) mod snapshot_file;

@@ -8,8 +8,13 @@
 //! - A node acts only within a call, and depends on neither a clock nor randomness.
 //! - The messages in each queue are handled in order, as in an actor's mailbox.
 
+#[cfg(any(test, feature = "fuzzing"))]
+#[cfg_attr(not(test), allow(dead_code, clippy::unwrap_used))]
+mod cluster;
 mod compare;
 mod disk;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 pub mod joining;
 mod ports;
 mod subscribers;

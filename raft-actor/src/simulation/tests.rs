@@ -1,7 +1,6 @@
 //! Lets unit tests run a simulated node on a Raft state that the test has prepared. The submodules test one node or a
 //! cluster step by step, in situations that random faults rarely reach.
 
-mod cluster;
 mod database;
 mod reads;
 mod replay;

@@ -39,7 +39,7 @@ use crate::{
 };
 
 pub(super) const MAGIC: &[u8; 8] = b"raftback";
-const START_LEN: usize = 17;
+pub(super) const START_LEN: usize = 17;
 const CHECKSUM_LEN: u64 = 4;
 /// A node fails if it cannot open a file, so a backup in its process takes only this fraction of the limit.
 const OPEN_FILES_FACTOR: u64 = 8;

@@ -32,6 +32,8 @@ mod error;
 mod export;
 mod extract;
 mod file_kind;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 mod import;
 mod log_source;
 mod recover;

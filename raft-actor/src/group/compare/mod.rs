@@ -12,6 +12,8 @@
 //!   comparisons. The [note](raft_storage::notes) that marks it as a copy is durable before the snapshot is.
 
 mod findings;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 mod markers;
 mod rebuild;
 mod request;

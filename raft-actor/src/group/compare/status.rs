@@ -220,13 +220,13 @@ impl<P: Ports> Group<P> {
     }
 }
 
-fn encode(tag: [u8; 2], value: &impl Serialize) -> Result<Bytes, CodecError> {
+pub(super) fn encode(tag: [u8; 2], value: &impl Serialize) -> Result<Bytes, CodecError> {
     let mut bytes = tag.to_vec();
     rmp_serde::encode::write_named(&mut bytes, value)
         .map_err(|error| CodecError::Encode(error.to_string()))?;
     Ok(bytes.into())
 }
 
-fn decode<T: DeserializeOwned>(tag: [u8; 2], data: &[u8]) -> Option<T> {
+pub(super) fn decode<T: DeserializeOwned>(tag: [u8; 2], data: &[u8]) -> Option<T> {
     rmp_serde::from_slice(data.strip_prefix(&tag)?).ok()
 }

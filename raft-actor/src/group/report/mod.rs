@@ -9,6 +9,8 @@
 //! - No decision of the node depends on a report.
 
 pub(crate) mod exchange;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 pub(crate) mod history;
 mod merge;
 pub(crate) mod progress;

@@ -11,8 +11,8 @@ use raft_net::DisconnectReason;
 use raft_net::simulation::{End, handshake};
 
 use super::*;
-use crate::SimpleStateMachine;
 use crate::config::TICK;
+use crate::{ApplyError, EntryContext, SimpleStateMachine};
 
 /// How much simulated time a wait may take.
 const TIMEOUT: Duration = Duration::from_secs(30);
