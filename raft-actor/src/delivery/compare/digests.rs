@@ -98,7 +98,7 @@ impl Digests {
         report: DigestReport,
         announced: bool,
     ) {
-        let too_old = index.0 + MAX_OWN_DIGESTS as u64 <= self.last_index.0;
+        let too_old = index.0.saturating_add(MAX_OWN_DIGESTS as u64) <= self.last_index.0;
         let known = self.reported.contains_key(&index);
         let is_full = self.reported.len() >= MAX_COMPARED_ENTRIES;
         if too_old || (is_full && !announced && !known) {
@@ -362,6 +362,13 @@ mod tests {
                 .map(drop)
         };
         nodes.iter_mut().map(check).collect()
+    }
+
+    #[test]
+    fn a_digest_at_the_highest_index_is_not_answered() {
+        let mut digests = node_digests(1, 9, u128::from);
+        digests.record_peer_digest(NodeId(2), LogIndex(u64::MAX), vote(0), true);
+        assert!(digests.take_due_digests().is_empty());
     }
 
     #[test]
