@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     DurableState, OpenError, SnapshotSource as _, StorageError, StoreKind,
-    database::{Change, OpenMode, segments::FrameId},
+    database::{Change, Item, OpenMode, segments::FrameId},
     folder::mark::MarkRecord,
     format::{StoredField, checksummed::VERSION_1, fields},
     snapshot::format,
@@ -237,6 +237,9 @@ pub(super) fn unpack(path: &Path, to: &Path) -> Result<BackupSummary, OfflineErr
                 break;
             }
             let mut change = Change::from_encoded_items(&items);
+            if change.items().any(|item| item == Item::Unknown) {
+                return Err(newer_format(path, VERSION_1 + 1));
+            }
             frame = database.write(&mut change)?.frame;
         }
 
@@ -279,12 +282,7 @@ fn open_checked(path: &Path) -> Result<(Header, impl Read), OfflineError> {
     }
 
     if found > VERSION_1 {
-        return Err(OpenError::NewerFormat {
-            path: path.to_owned(),
-            found,
-            known: VERSION_1,
-        }
-        .into());
+        return Err(newer_format(path, found));
     }
 
     let at = file
@@ -295,6 +293,15 @@ fn open_checked(path: &Path) -> Result<(Header, impl Read), OfflineError> {
     let header =
         Header::read(&mut &block[..]).map_err(|damage| damaged(format!("its header {damage}")))?;
     Ok((header, rest))
+}
+
+fn newer_format(path: &Path, found: u8) -> OfflineError {
+    OpenError::NewerFormat {
+        path: path.to_owned(),
+        found,
+        known: VERSION_1,
+    }
+    .into()
 }
 
 fn read_block(from: &mut impl Read) -> io::Result<Vec<u8>> {

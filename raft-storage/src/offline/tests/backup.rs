@@ -69,6 +69,30 @@ fn a_log_that_is_copied_in_several_batches_is_complete() {
 }
 
 #[test]
+fn a_backup_file_with_an_unknown_item_is_refused() {
+    for _ in each_store_kind() {
+        let dir = member_folder();
+        let mut bytes = Vec::new();
+        let stream = BackupStream::open(dir.path()).unwrap();
+        stream.write_to(&mut bytes).unwrap();
+
+        // The kind of the first item follows the header and the length of the first block.
+        let blocks = &mut bytes[crate::offline::backup_file::START_LEN..];
+        let header_len = u32::from_be_bytes(*blocks.first_chunk().unwrap()) as usize;
+        blocks[4 + header_len + 4] = 99;
+        let (content, checksum) = bytes.split_last_chunk_mut().unwrap();
+        *checksum = crc32c::crc32c(content).to_be_bytes();
+
+        let temp = tempfile::tempdir().unwrap();
+        let file = temp.path().join("file");
+        fs::write(&file, bytes).unwrap();
+        let error = backup(&file, &temp.path().join("copy")).unwrap_err();
+        assert!(error.to_string().contains("newer program"), "{error}");
+        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
+    }
+}
+
+#[test]
 fn a_backup_without_its_database_is_refused() {
     for _ in each_store_kind() {
         let dir = member_folder();
