@@ -292,6 +292,9 @@ fn open_checked(path: &Path) -> Result<(Header, impl Read), OfflineError> {
     let block = read_block(&mut rest).map_err(failed())?;
     let header =
         Header::read(&mut &block[..]).map_err(|damage| damaged(format!("its header {damage}")))?;
+    if header.node == Some(NodeId(0)) {
+        return Err(damaged("its header has the node id 0".to_owned()));
+    }
     Ok((header, rest))
 }
 
