@@ -11,7 +11,7 @@ use raft_actor::{
 };
 use tokio::time::timeout;
 
-use crate::support::{Cluster, PatientConfig, Requests, STEADY, in_time, wait_for};
+use crate::support::{Cluster, Requests, STEADY, in_time, wait_for};
 
 /// The commands that were applied or delivered, each with its thread.
 type CommandThreads = Arc<Mutex<Vec<(String, ThreadId)>>>;
@@ -199,6 +199,8 @@ async fn a_leader_blocked_by_its_disk_is_replaced() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn each_actor_thread_has_a_name_that_linux_shows_in_full() {
+    use crate::support::PatientConfig;
+
     let cluster = raft_actor::testing::TestCluster::new(1).unwrap();
     let machine = RecordingMachine(CommandThreads::default());
     let raft = raft_actor::Raft::start_with(cluster.patient_config(NodeId(1)), machine)
