@@ -109,8 +109,8 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// ```
 ///
 /// ```toml
-/// # raft.toml, for `program --config raft.toml --at 10.0.0.1:7001`
-/// cluster_start = ["10.0.0.1:7001", "10.0.0.2:7001", "10.0.0.3:7001"]
+/// # raft.toml, for `program --config raft.toml --at 127.0.0.1:7001`
+/// cluster_start = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 /// data = "/var/lib/program/raft"
 /// session_timeout = "10min"
 /// snapshot_every_bytes = "64MiB"
