@@ -192,7 +192,8 @@ impl<W: Write> Write for Checksummed<W> {
     }
 }
 
-/// Checks that a file which [`BackupStream`] has written is complete and intact, and returns what it contains.
+/// Checks that a file which [`BackupStream`] has written is complete and intact, and returns what it contains. This
+/// covers its size, its checksum and its header, but does not decode the records and the entries.
 ///
 /// # Errors
 /// [`OfflineError::BackupDamaged`] if it is not, and other errors if it cannot be read or has a newer format.
