@@ -8,8 +8,7 @@
 //! - Only TLS 1.3 is used, without resumption and early data.
 //! - Before the other side has sent a certificate from the CA, it can make this node use less than 64 KiB of memory.
 //!   [`HandshakeSocket`](crate::transport::stream::HandshakeSocket) limits how many bytes are read.
-//! - Incoming handshakes take turns, and the thread runs its other tasks between turns. Anyone can make this node
-//!   compute a signature, so a flood of handshakes would otherwise stop replication.
+//! - Incoming handshakes take turns with the thread's other tasks ([`HandshakeTurns`]).
 //!   [`Limits::handshakes_max`](crate::Limits::handshakes_max) limits how many handshakes wait.
 //! - Changed files are used only if they are valid. An existing connection transfers nothing more once the CA of the
 //!   other side is no longer trusted ([`TrustCheck`]). Other changes affect only new connections.
@@ -18,17 +17,14 @@
 mod expiry;
 pub(crate) mod files;
 mod problem;
+mod turns;
 mod validity;
 mod verify;
 mod watch;
 
 use std::fmt;
-use std::future::poll_fn;
 use std::io;
-use std::panic::AssertUnwindSafe;
-use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
-use std::task::ready;
 use std::time::SystemTime;
 
 use raft_core::NodeId;
@@ -49,6 +45,7 @@ use crate::transport::socket::close_gracefully;
 use crate::transport::stream::{HandshakeSocket, HandshakeTooLong, NotTls, Stream};
 use crate::util::{lock, unpoisoned};
 use crate::{DisconnectReason, FrameDecoder, FrameKind, Refusal};
+use turns::HandshakeTurns;
 use watch::WatchState;
 
 /// The certificate, the private key and the trusted CAs of a node. Clones share them.
@@ -61,8 +58,7 @@ struct TlsInner {
     required_name: Option<TlsName>,
     loaded_files: RwLock<Arc<LoadedFiles>>,
     watch_state: Mutex<WatchState>,
-    /// The mutex guards no data, so [`Tls`] remains unwind safe.
-    handshake_turn: AssertUnwindSafe<tokio::sync::Mutex<()>>,
+    handshake_turns: HandshakeTurns,
 }
 
 /// Statistics of the TLS files of a node.
@@ -93,7 +89,7 @@ impl Tls {
             required_name: name,
             loaded_files: RwLock::new(Arc::new(loaded)),
             watch_state: Mutex::default(),
-            handshake_turn: AssertUnwindSafe::default(),
+            handshake_turns: HandshakeTurns::default(),
         }));
 
         tls.warn_about_expiry();
@@ -131,28 +127,10 @@ impl Tls {
         let own = self.loaded_files();
         let acceptor = TlsAcceptor::from(Arc::clone(&own.server_config));
         let handshake = acceptor.accept(HandshakeSocket::new(socket));
-        match self.take_turns(handshake.into_fallible()).await {
+        match self.0.handshake_turns.run(handshake.into_fallible()).await {
             Ok(stream) => Ok(Stream::tls(stream, self.trust(own))),
             Err((error, socket)) => Err(self.fail_handshake(error, socket, &own).await),
         }
-    }
-
-    /// Runs `handshake`. Before each poll, waits for its turn and then yields to the thread's other tasks.
-    async fn take_turns<F: Future>(&self, handshake: F) -> F::Output {
-        let wait_for_turn = || async {
-            // The lock is held across the yield, so the scheduler polls only one handshake per round.
-            let _turn = self.0.handshake_turn.lock().await;
-            tokio::task::yield_now().await;
-        };
-
-        let mut turn = pin!(wait_for_turn());
-        let mut handshake = pin!(handshake);
-        poll_fn(|context| {
-            ready!(turn.as_mut().poll(context));
-            turn.set(wait_for_turn());
-            handshake.as_mut().poll(context)
-        })
-        .await
     }
 
     /// Completes the TLS handshake on the dialling side. `name` is the name of the other node, or `None` to accept any

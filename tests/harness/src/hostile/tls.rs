@@ -154,7 +154,7 @@ pub(super) fn run_tls_attacks(report: &mut Report) -> Result<()> {
         measurement_prefix: "hostile_tls",
         memory_test_bytes: &hello,
         latency_test_bytes: &|_| &hello,
-        // The P-384 signatures for this flood keep two cores busy, so commits must share the processor with them.
+        // The P-384 signatures for this flood run on the nodes' threads, so commits must wait for some of them.
         max_latency_percent: 1_000,
     };
     crowd.measure_memory(report, &replicas, leader)?;
