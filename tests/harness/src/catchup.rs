@@ -145,7 +145,7 @@ fn fill_state(replicas: &Replicas, leader: u64, mib: u64) -> Result<()> {
 
 /// Takes snapshots until the log of node `id` no longer has the entry at `index`. A leader keeps the entries that a
 /// stopped follower needs for up to two election timeouts.
-fn compact_log(replicas: &Replicas, id: u64, index: u64) -> Result<()> {
+pub(crate) fn compact_log(replicas: &Replicas, id: u64, index: u64) -> Result<()> {
     let link = replicas.client(id);
     let attempt = || {
         link.call_u64(Request::Snapshot, DISK_TIMEOUT)

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use test_support::TIMEOUT;
 
 use super::create_replicas;
+use crate::catchup::compact_log;
 use crate::replicas::client::propose;
 use crate::replicas::cluster::Replicas;
 use crate::replicas::load::{Workload, with_load};
@@ -158,7 +159,8 @@ fn measure_memory_peaks(
     replicas.replica(offline).kill()?;
     let from = applied(leader)?;
     pass(from)?;
-    take_snapshot(replicas, leader)?;
+    compact_log(replicas, leader, from + LAG_ENTRIES / 2)?;
+
     let started = Instant::now();
     let pid = replicas.replica(leader).pid()?;
     memory::reset_peak_memory(pid)?;

@@ -112,8 +112,13 @@ fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
 
     let values = vec!["x".repeat(512 << 10); 32];
     let last = cluster.commit(&values)?[values.len() - 1];
+
+    // The leader keeps the killed node's entries for up to two election timeouts. Only a new snapshot removes them, and
+    // that needs a new entry.
+    let filler = cluster.program.command("filler", "").to_string();
     for other in [(behind + 1) % 3, (behind + 2) % 3] {
         eventually("the log to be compacted", || {
+            call(cluster.nodes[other].port, "POST /v1/commands", &filler)?;
             call(cluster.nodes[other].port, "POST /v1/node/snapshot", "")?;
             let first = cluster.nodes[other].number("first")?;
             ensure!(first >= last, "it begins at {first}");
