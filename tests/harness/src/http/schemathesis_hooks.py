@@ -1,4 +1,4 @@
-"""Keeps the requests of schemathesis inside the test's cluster and its server running, and explains batches to it."""
+"""Keeps the requests of schemathesis inside the test's cluster and its server running, and names the expected exceptions."""
 
 import os
 
@@ -30,7 +30,12 @@ def before_call(context, case, kwargs):
 
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
+    if not isinstance(failure, AcceptedNegativeData):
+        return True
+    # Serde also reads a request's fields from an array, in their order. Released servers accept that, so it must work.
+    if isinstance(case.body, list) and case.path not in ("/v1/commands", "/v1/queries"):
+        return False
     # A batch has the status 200 even if a command is invalid. The result of that command has the error.
-    if isinstance(failure, AcceptedNegativeData) and case.path == "/v1/batches" and response.status_code == 200:
+    if case.path == "/v1/batches" and response.status_code == 200:
         return not any(it.get("error", {}).get("code") == "invalid" for it in response.json()["results"])
     return True
