@@ -8,8 +8,11 @@ use crate::api::handle::HandleSystem;
 use crate::api::proposals::FailureLog;
 use crate::api::watchers::StatusWatchers;
 use crate::group::reads::ReadLimiter;
+use crate::machine::Machine;
+use crate::node::attempt::{ResourceGuard, StartAttempt};
 use crate::node::join::{join_cluster, prepare_first_node};
-use crate::node::spawn::{PreparedNode, prepare_as_configured, prepare_with_id};
+use crate::node::spawn::{PreparedNode, prepare_as_configured, prepare_blocking};
+use crate::shared::message::RecoveredState;
 use crate::shared::warnings::LimitedWarning;
 use crate::{BytesStateMachine, Config, RaftActor, StartError};
 
@@ -21,7 +24,7 @@ impl RaftActor {
     /// log entries, and starts the actors of the node on threads of their own.
     ///
     /// With [`Config::cluster`], this returns when the node is a member. It waits without a timeout, and logs for which
-    /// nodes. To interrupt it, drop the future. You can repeat it with the same configuration.
+    /// nodes. To interrupt it, drop the future. You can repeat it at once with the same configuration.
     ///
     /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::Leave), until `System::stop`
     /// is called, or until it fails. Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd)
@@ -35,7 +38,10 @@ impl RaftActor {
     /// cannot create or join the cluster. [`JoinError::Malformed`](crate::JoinError::Malformed) reports an invalid list
     /// of addresses.
     pub async fn start(config: Config) -> Result<Addr<Self>, StartError> {
-        Self::run(prepare_as_configured(config, None).await?)
+        Self::start_async(config, |config, guard| {
+            prepare_as_configured(config, None, guard)
+        })
+        .await
     }
 
     /// Starts a node with a state machine. Apart from that, it does the same as [`start`](Self::start).
@@ -44,6 +50,10 @@ impl RaftActor {
     /// unless the state machine [stores it itself](BytesStateMachine::is_persistent). All nodes of a cluster must use
     /// the same state machine.
     ///
+    /// The node calls the state machine on a thread of its own, or on the [`delivery_arbiter`](Config::delivery_arbiter),
+    /// also during the start. So the state machine can [wait](crate::block_on) for an actor on the caller's thread.
+    /// Dropping the future does not interrupt such a call, and a repeated start waits for its end.
+    ///
     /// # Errors
     /// Those of [`start`](Self::start), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
     /// restored.
@@ -51,7 +61,10 @@ impl RaftActor {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
-        Self::run(prepare_as_configured(config, Some(Box::new(machine))).await?)
+        Self::start_async(config, |config, guard| {
+            prepare_as_configured(config, Some(Box::new(machine)), guard)
+        })
+        .await
     }
 }
 
@@ -69,12 +82,13 @@ impl RaftActor {
     /// cannot wait for other nodes, so a new node with [`Config::cluster`] needs [`start`](Self::start)
     /// ([`ConfigError::NotBorn`](crate::ConfigError::NotBorn)).
     pub fn spawn(config: Config) -> Result<Addr<Self>, StartError> {
-        Self::run(prepare_with_id(config, None)?)
+        Self::start_blocking(config, None)
     }
 
     /// Starts a node with a state machine, and does not wait for other nodes.
     ///
-    /// Use it instead of [`start_with`](Self::start_with) in code that is not async; see [`spawn`](Self::spawn).
+    /// Use it instead of [`start_with`](Self::start_with) in code that is not async; see [`spawn`](Self::spawn). It
+    /// restores the state on the caller's thread, so it hangs if the state machine waits for an actor on that thread.
     ///
     /// # Errors
     /// Those of [`spawn`](Self::spawn), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
@@ -83,7 +97,7 @@ impl RaftActor {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
-        Self::run(prepare_with_id(config, Some(Box::new(machine)))?)
+        Self::start_blocking(config, Some(Box::new(machine)))
     }
 
     /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Other
@@ -105,7 +119,10 @@ impl RaftActor {
     /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`](crate::ConfigError::IdGiven) if the configuration has an id, and
     /// [`JoinError::Expected`](crate::JoinError::Expected) if an existing cluster expects one of its members at this address.
     pub async fn lead(config: Config) -> Result<Addr<Self>, StartError> {
-        Self::run(prepare_first_node(config, None).await?)
+        Self::start_async(config, |config, guard| {
+            prepare_first_node(config, None, guard)
+        })
+        .await
     }
 
     /// Creates a cluster with a state machine, or continues with the cluster in the data folder.
@@ -119,7 +136,10 @@ impl RaftActor {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
-        Self::run(prepare_first_node(config, Some(Box::new(machine))).await?)
+        Self::start_async(config, |config, guard| {
+            prepare_first_node(config, Some(Box::new(machine)), guard)
+        })
+        .await
     }
 
     /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
@@ -146,7 +166,10 @@ impl RaftActor {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Addr<Self>, StartError> {
         let addresses = addresses.into_iter().map(Into::into).collect();
-        Self::run(join_cluster(config, None, addresses).await?)
+        Self::start_async(config, |config, guard| {
+            join_cluster(config, None, addresses, guard)
+        })
+        .await
     }
 
     /// Joins a cluster with a state machine, or continues with the cluster in the data folder.
@@ -162,13 +185,48 @@ impl RaftActor {
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
         let addresses = addresses.into_iter().map(Into::into).collect();
-        Self::run(join_cluster(config, Some(Box::new(machine)), addresses).await?)
+        Self::start_async(config, |config, guard| {
+            join_cluster(config, Some(Box::new(machine)), addresses, guard)
+        })
+        .await
+    }
+
+    async fn start_async<F>(
+        config: Config,
+        prepare: impl FnOnce(Config, ResourceGuard) -> F,
+    ) -> Result<Addr<Self>, StartError>
+    where
+        F: Future<Output = Result<(PreparedNode, NodeId), StartError>>,
+    {
+        let attempt = StartAttempt::begin(&config).await;
+        // The box keeps the caller's future small.
+        let (prepared, id) = Box::pin(prepare(config, attempt.guard())).await?;
+        let (prepared, state) = prepared
+            .on_machine_thread(PreparedNode::finish_recovery)
+            .await?;
+
+        let node = Self::run(prepared, id, &state)?;
+        attempt.succeed();
+        Ok(node)
+    }
+
+    fn start_blocking(
+        config: Config,
+        machine: Option<Box<dyn Machine>>,
+    ) -> Result<Addr<Self>, StartError> {
+        let (mut prepared, id) = prepare_blocking(config, machine)?;
+        let state = prepared.finish_recovery()?;
+        Self::run(prepared, id, &state)
     }
 
     /// Starts the actors of the member `id`.
-    fn run((prepared, id): (PreparedNode, NodeId)) -> Result<Addr<Self>, StartError> {
+    fn run(
+        prepared: PreparedNode,
+        id: NodeId,
+        state: &RecoveredState,
+    ) -> Result<Addr<Self>, StartError> {
         let config = prepared.config.clone();
-        prepared.run(id, move |started, system_watch| Self {
+        prepared.run(id, state, move |started, system_watch| Self {
             system_watch,
             last_status: started.status,
             node_end: super::stop::wait_for_end(&started.node),

@@ -1,7 +1,7 @@
 //! Prepares a node that has no configured id: `lead` and `join`.
 //!
 //! Both are futures that complete once the node has an id. They hold the open data folder and the bound listener, and
-//! release them when dropped. Only what has been written to disk by then remains.
+//! [release them](super::attempt) when dropped. Only what has been written to disk by then remains.
 
 pub(super) mod request;
 
@@ -22,6 +22,7 @@ use crate::group::membership::joining::message::{
 };
 use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::Machine;
+use crate::node::attempt::ResourceGuard;
 use crate::node::spawn::PreparedNode;
 use crate::{Config, ConfigError, JoinError, StartError};
 
@@ -58,15 +59,16 @@ pub(super) async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
 }
 
 /// Opens the data folder and binds the address. Also returns the id of the node if the folder belongs to a member.
-pub(super) fn prepare_node(
+pub(super) async fn prepare_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
+    guard: ResourceGuard,
 ) -> Result<(PreparedNode, Option<NodeId>), StartError> {
     if let Some(id) = config.id {
         return Err(ConfigError::IdGiven { id }.into());
     }
 
-    let prepared = PreparedNode::new(config, machine)?;
+    let prepared = PreparedNode::new(config, machine, guard).await?;
     let identity = &prepared.store.identity;
     // The data folder may have a node id from a configured list of peers without ever having taken part in a cluster.
     // Then nothing depends on that id, and the node gets a new one. This happens if a node that has lost its folder is
@@ -82,8 +84,9 @@ pub(super) fn prepare_node(
 pub(crate) async fn prepare_first_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
+    guard: ResourceGuard,
 ) -> Result<(PreparedNode, NodeId), StartError> {
-    let (mut prepared, node) = prepare_node(config, machine)?;
+    let (mut prepared, node) = prepare_node(config, machine, guard).await?;
     if let Some(id) = node {
         return Ok((prepared, id));
     }
@@ -118,7 +121,7 @@ pub(crate) async fn prepare_first_node(
 
     let wait = CLUSTER_DETECTION_WAIT.max(prepared.config.election_timeout_min);
     let expected = timeout(wait, detect_cluster).await;
-    prepared.listener = Some(listening.listener.stop().await);
+    prepared.listener = Some(listening.listener.stop().await?);
     if let Ok(error) = expected {
         return Err(error.into());
     }
@@ -128,7 +131,10 @@ pub(crate) async fn prepare_first_node(
     let member = JoinRequest::from_config(&prepared.config, incarnation).member();
     known.about.insert(id, member);
 
-    let cluster = prepared.store_first_state(&known)?;
+    let members = known.clone();
+    let (mut prepared, cluster) = prepared
+        .on_machine_thread(move |node| node.store_first_state(&members))
+        .await?;
     prepared.write_metadata(MetadataUpdate {
         node: Some(id),
         known: Some(known),
@@ -142,10 +148,11 @@ pub(crate) async fn join_cluster(
     config: Config,
     machine: Option<Box<dyn Machine>>,
     mut addresses: Vec<String>,
+    guard: ResourceGuard,
 ) -> Result<(PreparedNode, NodeId), StartError> {
     // Ignore empty addresses, which result from a trailing separator in a list.
     addresses.retain(|address| !address.is_empty());
-    let (mut prepared, node) = prepare_node(config, machine)?;
+    let (mut prepared, node) = prepare_node(config, machine, guard).await?;
     prepared.config.join_addresses.clone_from(&addresses);
     if let Some(id) = node {
         return continue_as_member(prepared, id).await;

@@ -13,6 +13,7 @@ use raft_core::{ClusterId, NodeId};
 use raft_net::{AddressProblem, ConnectionAttempt, InquiryError, Limits, Tls, inquire};
 use tokio::time::{Instant, sleep};
 
+use super::attempt::ResourceGuard;
 use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, answer_inquiry};
 use super::join::{prepare_node, record_admission};
 use super::spawn::PreparedNode;
@@ -35,9 +36,10 @@ pub(super) async fn prepare_from_list(
     config: Config,
     machine: Option<Box<dyn Machine>>,
     list: Vec<String>,
+    guard: ResourceGuard,
 ) -> Result<(PreparedNode, NodeId), StartError> {
     check_list(&list)?;
-    let (mut prepared, node) = prepare_node(config, machine)?;
+    let (mut prepared, node) = prepare_node(config, machine, guard).await?;
     prepared.check_no_first_state()?;
 
     let own = prepared.config.advertised_address().unwrap_or_default();
@@ -99,7 +101,7 @@ pub(super) async fn prepare_from_list(
         id = become_member(&start, joining, &mut prepared) => id,
         never = answer_others => never,
     };
-    prepared.listener = Some(listening.listener.stop().await);
+    prepared.listener = Some(listening.listener.stop().await?);
     Ok((prepared, id?))
 }
 

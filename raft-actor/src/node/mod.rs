@@ -7,11 +7,13 @@
 //!   messages from the node's own components, each of which has only a few in flight. Proposals wait in the
 //!   [`ProposalQueue`](crate::group::proposals::queue::ProposalQueue).
 
+pub(crate) mod attempt;
 pub(crate) mod clocks;
 pub(crate) mod counting_receiver;
 pub(crate) mod first_state;
 pub(crate) mod join;
 mod list_start;
+mod machine_thread;
 pub(crate) mod parts;
 pub(crate) mod resources;
 pub(crate) mod shell;

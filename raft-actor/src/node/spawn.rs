@@ -24,35 +24,46 @@ use crate::group::view::members::add_configured_addresses;
 use crate::machine::Machine;
 use crate::machine::disk::hook::AnySqlHook;
 use crate::node::Node;
+use crate::node::attempt::ResourceGuard;
 use crate::node::counting_receiver::CountingReceiver;
 use crate::node::join::{join_cluster, prepare_first_node};
 use crate::node::list_start::prepare_from_list;
+use crate::node::machine_thread::MachineThread;
 use crate::node::parts::{Components, PeerSenders};
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::threads::{SystemWatch, Threads};
 use crate::node::watched_store::WatchedStore;
 use crate::node::write_report::WriteReport;
 use crate::shared::log_sizes::LogSizes;
+use crate::shared::message::RecoveredState;
 use crate::{Config, ConfigError, NodeFailure, StartError};
 
 pub(crate) async fn prepare_as_configured(
     config: Config,
     machine: Option<Box<dyn Machine>>,
+    guard: ResourceGuard,
 ) -> Result<(PreparedNode, NodeId), StartError> {
     match config.start_mode.clone() {
-        StartMode::Spawn => prepare_with_id(config, machine),
-        StartMode::Lead => prepare_first_node(config, machine).await,
-        StartMode::Join(addresses) => join_cluster(config, machine, addresses).await,
-        StartMode::List(list) => prepare_from_list(config, machine, list).await,
+        StartMode::Spawn => with_stored_id(PreparedNode::new(config, machine, guard).await?),
+        StartMode::Lead => prepare_first_node(config, machine, guard).await,
+        StartMode::Join(addresses) => join_cluster(config, machine, addresses, guard).await,
+        StartMode::List(list) => prepare_from_list(config, machine, list, guard).await,
     }
 }
 
-/// Prepares the node that the data folder belongs to, or a new node with the configured peers.
-pub(crate) fn prepare_with_id(
+/// Prepares the node that the data folder belongs to, or a new node with the configured peers. This calls the state
+/// machine on the current thread.
+pub(crate) fn prepare_blocking(
     config: Config,
-    machine: Option<Box<dyn Machine>>,
+    mut machine: Option<Box<dyn Machine>>,
 ) -> Result<(PreparedNode, NodeId), StartError> {
-    let prepared = PreparedNode::new(config, machine)?;
+    let mut prepared = PreparedNode::open(config, machine.as_deref_mut(), None)?;
+    prepared.recover(machine)?;
+    with_stored_id(prepared)
+}
+
+/// Adds the id of a node that neither leads nor joins. Its data folder has that id, perhaps from the configuration.
+fn with_stored_id(prepared: PreparedNode) -> Result<(PreparedNode, NodeId), StartError> {
     prepared.check_no_first_state()?;
 
     let identity = &prepared.store.identity;
@@ -81,6 +92,13 @@ pub(crate) struct PreparedNode {
     pub(crate) store: OpenedStore,
     /// The bound listener. It is `None` while the node has no id and a temporary listener answers requests.
     pub(crate) listener: Option<BoundListener>,
+    pub(super) has_machine: bool,
+    pub(super) machine_thread: MachineThread,
+    threads: Threads,
+    /// It exists from the beginning, so that the node notices a `System::stop` during its start.
+    system_watch: Option<SystemWatch>,
+    /// `None` if the start cannot be interrupted. This field is declared last, so that it is dropped last.
+    pub(super) guard: Option<ResourceGuard>,
 }
 
 /// The parts of a running node that the application's requests go to.
@@ -94,9 +112,23 @@ pub(crate) struct StartedNode {
 }
 
 impl PreparedNode {
-    pub(crate) fn new(
+    pub(crate) async fn new(
         config: Config,
         mut machine: Option<Box<dyn Machine>>,
+        guard: ResourceGuard,
+    ) -> Result<Self, StartError> {
+        let opened = Self::open(config, machine.as_deref_mut(), Some(guard))?;
+        let (prepared, ()) = opened
+            .on_machine_thread(|node| node.recover(machine))
+            .await?;
+        Ok(prepared)
+    }
+
+    /// Opens the data folder and binds the address. The replica is empty until [`recover`](Self::recover) is called.
+    fn open(
+        config: Config,
+        machine: Option<&mut dyn Machine>,
+        guard: Option<ResourceGuard>,
     ) -> Result<Self, StartError> {
         if System::try_current().is_none() {
             return Err(StartError::NoSystem);
@@ -123,9 +155,8 @@ impl PreparedNode {
             None => (None, None, BTreeMap::new()),
         };
 
-        if config.data_folder().is_none()
-            && machine.as_mut().is_some_and(|it| it.disk_hook().is_some())
-        {
+        let has_machine = machine.is_some();
+        if config.data_folder().is_none() && machine.is_some_and(|it| it.disk_hook().is_some()) {
             return Err(ConfigError::NoDataDir.into());
         }
         let mut store = open_store(&config)?;
@@ -151,8 +182,17 @@ impl PreparedNode {
             return Err(StartError::Insecure { address });
         }
 
-        let prepared = Self {
-            replica: recover_replica(machine, &store, &config)?,
+        let threads = Threads::new(&config).map_err(StartError::System)?;
+        let system_watch = threads.watch_system().map_err(StartError::System)?;
+        // A state machine gets its own thread, because application code may be slow and must not delay Raft.
+        let machine_thread = if has_machine && config.delivery_arbiter.is_none() {
+            Some(threads.start("raft-apply").map_err(StartError::System)?)
+        } else {
+            None
+        };
+
+        Ok(Self {
+            replica: Replica::new(None),
             config,
             addresses,
             found: BTreeMap::new(),
@@ -161,9 +201,24 @@ impl PreparedNode {
             tls_names,
             store,
             listener: Some(bound),
-        };
-        prepared.warn_of_unused_first_state();
-        Ok(prepared)
+            has_machine,
+            machine_thread: MachineThread(machine_thread),
+            threads,
+            system_watch,
+            guard,
+        })
+    }
+
+    /// Restores the stored state into `machine`.
+    fn recover(&mut self, machine: Option<Box<dyn Machine>>) -> Result<(), StartError> {
+        self.replica = recover_replica(machine, &self.store, &self.config)?;
+        self.warn_of_unused_first_state();
+        Ok(())
+    }
+
+    /// Makes the last calls to the state machine before [`run`](Self::run).
+    pub(crate) fn finish_recovery(&mut self) -> Result<RecoveredState, StartError> {
+        Ok(self.replica.prepare_to_run(&self.store)?)
     }
 
     /// Logs the settings that have no effect, because this node creates a cluster instead of joining one.
@@ -220,8 +275,9 @@ impl PreparedNode {
     /// Starts the node. `id` is the node id recorded in its data folder. `create_api` runs on the node's thread, and
     /// creates the actor that accepts the application's requests.
     pub(crate) fn run<A: Actor<Context = Context<A>>>(
-        mut self,
+        self,
         id: NodeId,
+        state: &RecoveredState,
         create_api: impl FnOnce(StartedNode, Option<SystemWatch>) -> A + Send + 'static,
     ) -> Result<Addr<A>, StartError> {
         if !self.config.cluster_name.is_empty() {
@@ -236,14 +292,12 @@ impl PreparedNode {
         let cluster = random_cluster_id()?;
         let now = Now::read();
         let config = self.config.clone();
-        let state = self.replica.prepare_to_run(&self.store)?;
         let mut recovery =
-            RecoveredGroup::recover(config, self.addresses, &state, self.store, cluster, now)?;
+            RecoveredGroup::recover(config, self.addresses, state, self.store, cluster, now)?;
         recovery.0.view.known_members.tls_names = self.tls_names;
         let local = recovery.0.local_node(tls.clone(), &self.found);
 
-        let threads = Threads::new(&self.config).map_err(StartError::System)?;
-        let system_watch = threads.watch_system().map_err(StartError::System)?;
+        let threads = self.threads;
         let node_thread = if self.config.current_thread {
             None
         } else {
@@ -260,13 +314,13 @@ impl PreparedNode {
             let started = create_actors(
                 is_api_running,
                 recovery,
-                self.replica,
+                (self.replica, self.machine_thread),
                 local,
                 bound,
                 tls,
                 &threads,
             );
-            ctx.run(create_api(started, system_watch));
+            ctx.run(create_api(started, self.system_watch));
         };
 
         if let Some(thread) = node_thread {
@@ -311,7 +365,7 @@ fn open_store(config: &Config) -> Result<OpenedStore, StartError> {
 fn create_actors(
     is_api_running: Box<dyn Fn() -> bool>,
     (start, store, cursors): RecoveredNode<PeerSender>,
-    mut replica: Replica,
+    (mut replica, machine_thread): (Replica, MachineThread),
     local_node: LocalNode,
     bound: BoundListener,
     tls: Option<Tls>,
@@ -413,7 +467,7 @@ fn create_actors(
         last_index: start.last_index,
         cursors,
     };
-    let delivery = start_delivery(making, &config, || start_thread("raft-apply"));
+    let delivery = start_delivery(making, &config, machine_thread);
 
     let components = Components {
         storage,
@@ -453,20 +507,18 @@ fn create_actors(
 fn start_delivery(
     args: DeliveryArgs,
     config: &Config,
-    start_thread: impl FnOnce() -> ArbiterHandle,
+    machine_thread: MachineThread,
 ) -> Addr<Delivery> {
     // The mailbox is unbounded from the start. A full one would let committed entries overtake a `Subscribe`.
     let (sender, receiver) = actix::dev::channel::channel(0);
-    let has_machine = args.replica.has_machine();
     let run = move |thread| {
         Context::with_receiver(receiver).run(Delivery::new(args, thread));
     };
 
     if let Some(arbiter) = &config.delivery_arbiter {
         arbiter.spawn_fn(|| run(Thread::Configured));
-    } else if has_machine {
-        // A state machine gets its own thread, because application code may be slow and must not delay Raft.
-        start_thread().spawn_fn(|| run(Thread::Dedicated));
+    } else if let Some(arbiter) = machine_thread.into_handle() {
+        arbiter.spawn_fn(|| run(Thread::Dedicated));
     } else {
         run(Thread::SharedWithNode);
     }

@@ -48,6 +48,7 @@ mod sessions;
 mod simple_machine;
 mod snapshot_checks;
 mod start;
+mod start_thread;
 mod stores;
 mod support;
 mod test_cluster;

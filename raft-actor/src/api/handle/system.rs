@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::group::StopResult;
 use crate::metrics::Registry;
+use crate::node::attempt::ResourceGuard;
 use crate::node::parts::actor_died_error;
 use crate::{NodeFailure, RaftActor, Shutdown, StartError, WaitForEnd};
 
@@ -54,7 +55,8 @@ impl HandleSystem {
             return Ok(system);
         }
 
-        let system = Arc::new(NodeSystem::start(OnDrop::KeepRunning, async || Ok(node)).await?);
+        let system =
+            Arc::new(NodeSystem::start(OnDrop::KeepRunning, None, async || Ok(node)).await?);
         *existing = Arc::downgrade(&system);
         Ok(system)
     }
@@ -109,8 +111,10 @@ impl Drop for NodeSystem {
 
 impl NodeSystem {
     /// Starts an actix system and calls `spawn` in it. If the returned future is dropped, the node is shut down.
+    /// The system's thread keeps `guard` until it ends.
     pub(super) async fn start<S>(
         on_drop: OnDrop,
+        guard: Option<ResourceGuard>,
         spawn: impl FnOnce() -> S + Send + 'static,
     ) -> Result<Self, StartError>
     where
@@ -119,7 +123,10 @@ impl NodeSystem {
         let (started, start) = oneshot::channel();
         std::thread::Builder::new()
             .name("raft-system".to_owned())
-            .spawn(move || run_system(on_drop, spawn, started))
+            .spawn(move || {
+                run_system(on_drop, spawn, started);
+                drop(guard);
+            })
             .map_err(StartError::System)?;
 
         start.await.unwrap_or_else(|_| {

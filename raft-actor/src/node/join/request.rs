@@ -9,7 +9,8 @@ use raft_net::{
     BoundListener, ConnectionAttempt, Inquiry, InquiryError, JoiningListener, Limits, Refusal, Tls,
     inquire,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::resolve_addresses;
@@ -19,6 +20,7 @@ use crate::group::membership::joining::message::{
     self, InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome, check_cluster_name,
     decode_incarnation as incarnation_of, unknown_request_refusal,
 };
+use crate::node::attempt::ResourceGuard;
 use crate::node::spawn::PreparedNode;
 use crate::{JoinError, StartError};
 
@@ -90,7 +92,7 @@ pub(crate) struct ReceivedInvitation {
 
 /// The listener of a node that has no id yet.
 pub(crate) struct JoinListener {
-    pub(crate) listener: JoiningListener,
+    pub(crate) listener: GuardedListener,
     pub(crate) inquiries: mpsc::Receiver<Inquiry>,
     pub(crate) connection_attempts: mpsc::Receiver<ConnectionAttempt>,
 }
@@ -106,10 +108,40 @@ impl JoinListener {
         let listener =
             bound.start_joining(prepared.tls.clone(), Limits::default(), sender, dials)?;
         Ok(Self {
-            listener,
+            listener: GuardedListener::new(listener, prepared.guard.clone()),
             inquiries,
             connection_attempts,
         })
+    }
+}
+
+/// A listener that keeps the guard of its start until its socket is closed, which takes a moment after a drop.
+pub(crate) struct GuardedListener {
+    /// Dropping this sender stops the listener.
+    stop_signal: oneshot::Sender<()>,
+    stopped: JoinHandle<(BoundListener, Option<ResourceGuard>)>,
+}
+
+impl GuardedListener {
+    fn new(listener: JoiningListener, guard: Option<ResourceGuard>) -> Self {
+        let (stop_signal, stop_requested) = oneshot::channel();
+        let stopped = actix_rt::spawn(async move {
+            let _ = stop_requested.await;
+            (listener.stop().await, guard)
+        });
+        Self {
+            stop_signal,
+            stopped,
+        }
+    }
+
+    /// Closes all connections, and returns the socket.
+    pub(crate) async fn stop(self) -> Result<BoundListener, StartError> {
+        drop(self.stop_signal);
+        match self.stopped.await {
+            Ok((bound, _guard)) => Ok(bound),
+            Err(error) => Err(StartError::System(error.into())),
+        }
     }
 }
 
@@ -170,7 +202,7 @@ impl JoinAttempt {
     pub(crate) async fn run_until_admitted(
         mut self,
         mut listening: JoinListener,
-    ) -> Result<(Welcome, String, BoundListener), JoinError> {
+    ) -> Result<(Welcome, String, BoundListener), StartError> {
         let until = self.started_at + self.timeout;
         let incarnation = self.request.incarnation();
         let waits = self.seed_addresses.is_empty();
@@ -207,7 +239,7 @@ impl JoinAttempt {
             () = sleep_until(until) => Ok(None),
         };
         responder.abort();
-        let bound = listening.listener.stop().await;
+        let bound = listening.listener.stop().await?;
 
         let (welcome, address) = result?.ok_or(JoinError::TimedOut {
             waited: self.timeout,

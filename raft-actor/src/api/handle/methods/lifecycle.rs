@@ -6,6 +6,7 @@ use actix::Addr;
 
 use crate::api::handle::system::{GetSharedState, NodeSystem, OnDrop};
 use crate::machine::MachineKind;
+use crate::node::attempt::StartAttempt;
 use crate::{BytesStateMachine, Config, NodeFailure, Raft, RaftActor, StartError};
 
 /// # Start and stop
@@ -18,7 +19,8 @@ impl Raft {
     ///
     /// This returns when the log is open, which takes about half a second for each million entries. With
     /// [`Config::cluster`], a node without data also waits, without a timeout, until it has created or joined the
-    /// cluster. It does not wait for a leader. If the future is dropped before it returns, the node is shut down.
+    /// cluster. It does not wait for a leader. If the future is dropped before it returns, the node is shut down,
+    /// and you can repeat the call at once.
     ///
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads. It is
@@ -122,9 +124,14 @@ impl Raft {
         raft_storage::ExitGuard::prepare();
 
         config.has_own_system = true;
-        let system = NodeSystem::start(OnDrop::ShutDown, move || spawn(config)).await?;
+        let attempt = StartAttempt::begin(&config).await;
+        let guard = Some(attempt.guard());
+        let system = NodeSystem::start(OnDrop::ShutDown, guard, move || spawn(config)).await?;
+        let shared = system.node.send(GetSharedState).await.unwrap_or_default();
+        attempt.succeed();
+
         Ok(Self {
-            shared: system.node.send(GetSharedState).await.unwrap_or_default(),
+            shared,
             system: Arc::new(system),
             machine_kind,
         })
