@@ -17,7 +17,6 @@ use crate::delivery::TimerProblem;
 use crate::ledger::ApplyProgress;
 use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
-use crate::machine::call_catching_panic;
 use crate::machine::disk::damage::Damage;
 use crate::machine::disk::hook::MachineCall;
 use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, SnapshotKind};
@@ -25,6 +24,7 @@ use crate::machine::stack::DropOnLargeStack;
 use crate::machine::time_of_day::with_unix_time;
 use crate::machine::variants::Variants;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
+use crate::machine::{call_catching_panic, without_task_budget};
 use crate::{ApplyError, NodeFailure};
 
 use crate::shared::reads::ReadState;
@@ -82,7 +82,9 @@ impl Replica {
             journal: has_database.then(Journal::default),
             supported: Versions {
                 library: LIBRARY_VERSION,
-                machine: machine.as_ref().map_or(0, |m| m.supported_version()),
+                machine: machine
+                    .as_ref()
+                    .map_or(0, |m| without_task_budget(|| m.supported_version())),
             },
             variants: machine.as_ref().and_then(|m| m.variants()),
             machine,
@@ -108,7 +110,7 @@ impl Replica {
         let snapshot = store.recovered.snapshot.as_ref().map(|it| it.last);
         let mut is_initial = true;
         if let Some(machine) = &mut self.machine
-            && machine.is_persistent()
+            && without_task_budget(|| machine.is_persistent())
         {
             let persisted = call_catching_panic(|| machine.load_persisted())
                 .map_err(RecoverError::MachineStorage)?
@@ -465,7 +467,11 @@ impl Replica {
     /// # Errors
     /// The state machine could not save its state.
     fn persist(&mut self) -> Result<(), NodeFailure> {
-        if !self.machine.as_ref().is_some_and(|m| m.is_persistent()) {
+        if !self
+            .machine
+            .as_ref()
+            .is_some_and(|m| without_task_budget(|| m.is_persistent()))
+        {
             return Ok(());
         }
 

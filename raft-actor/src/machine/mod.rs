@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{CodecError, Fatal, FingerprintWriter};
 
+mod call;
 mod check;
 pub(crate) mod codec;
 pub(crate) mod disk;
@@ -35,13 +36,13 @@ pub(crate) mod time_of_day;
 mod undecodable;
 pub(crate) mod variants;
 
+pub(crate) use call::{call_catching_panic, without_task_budget};
 pub use check::SnapshotCheck;
 pub(crate) use check::{snapshot_check_of, write_and_check};
 use disk::hook::DiskHook;
 pub use error::ApplyError;
 use error::RESPONSE_NOT_ENCODED_PREFIX;
 pub use simple::SimpleStateMachine;
-pub(crate) use stack::call_catching_panic;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
 /// commands in the same order, each to its own state. If the state can be cloned and serialized, implement
@@ -136,6 +137,7 @@ pub trait StateMachine: Send + 'static {
     /// No commands are applied during this call, so it should be fast: for example, clone the state. The returned
     /// function runs later, on another thread. If it returns an error, the log keeps its entries, and the node tries
     /// again later. If the state can be cloned and serialized, pass a clone to [`write_snapshot`].
+    /// Later commands must not change that clone, so clone the data behind a lock, and not the `Arc` around it.
     fn snapshot(&self) -> SnapshotWriter;
 
     /// Replaces the whole state with the one in a snapshot. The node calls this when it starts with a snapshot, and

@@ -4,8 +4,9 @@
 //! Invariant: the size of a thread's stack affects only the speed, never the outcome of a command.
 
 use std::cell::Cell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::call::without_task_budget;
 
 /// The maximum nesting depth of a value. Each struct, list, map, `Some`, newtype and enum variant around a value is one
 /// level. Replicas apply this limit, so it can change only with the version of the library.
@@ -43,18 +44,6 @@ pub(crate) fn with_machine_stack<R>(call: impl FnOnce() -> R) -> R {
     )
 }
 
-/// Runs the application's code like [`with_machine_stack`], and turns a panic into an error.
-pub(crate) fn call_catching_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(|| with_machine_stack(call))).map_err(|panic| {
-        let text = panic
-            .downcast_ref::<&str>()
-            .copied()
-            .or_else(|| panic.downcast_ref().map(String::as_str))
-            .unwrap_or("without a message");
-        format!("panicked: {text}")
-    })
-}
-
 /// Runs `call` with enough stack to encode or decode [`MAX_NESTING`] levels. This takes a few system calls.
 pub(crate) fn with_large_stack<R>(call: impl FnOnce() -> R) -> R {
     with_reserved_stack(MAX_NESTING * CODEC_STACK_BYTES_PER_LEVEL, call)
@@ -66,7 +55,7 @@ pub(crate) struct DropOnLargeStack<T>(pub(crate) Option<T>);
 impl<T> Drop for DropOnLargeStack<T> {
     fn drop(&mut self) {
         if let Some(state) = self.0.take() {
-            with_machine_stack(|| with_large_stack(|| drop(state)));
+            without_task_budget(|| with_machine_stack(|| with_large_stack(|| drop(state))));
         }
     }
 }
