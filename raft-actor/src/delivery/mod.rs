@@ -7,6 +7,7 @@ mod answers;
 pub(crate) mod applied_log;
 mod applier;
 mod batches;
+mod clone_watch;
 pub(crate) mod compare;
 mod cursors;
 mod handlers;

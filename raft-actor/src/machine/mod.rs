@@ -22,6 +22,7 @@ use crate::{CodecError, Fatal, FingerprintWriter};
 
 mod call;
 mod check;
+mod clone_sample;
 pub(crate) mod codec;
 pub(crate) mod disk;
 mod error;
@@ -39,6 +40,7 @@ pub(crate) mod variants;
 pub(crate) use call::{call_catching_panic, without_task_budget};
 pub use check::SnapshotCheck;
 pub(crate) use check::{snapshot_check_of, write_and_check};
+pub(crate) use clone_sample::CloneSample;
 use disk::hook::DiskHook;
 pub use error::ApplyError;
 use error::RESPONSE_NOT_ENCODED_PREFIX;
@@ -263,6 +265,11 @@ pub trait StateMachine: Send + 'static {
     }
 
     #[doc(hidden)]
+    fn clone_sample(&self) -> Option<CloneSample> {
+        None
+    }
+
+    #[doc(hidden)]
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
         None
     }
@@ -351,6 +358,11 @@ pub trait BytesStateMachine: Send + 'static {
 
     #[doc(hidden)]
     fn variants(&self) -> Option<variants::Variants> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn clone_sample(&self) -> Option<CloneSample> {
         None
     }
 
@@ -499,6 +511,10 @@ impl<S: StateMachine> BytesStateMachine for S {
 
     fn variants(&self) -> Option<variants::Variants> {
         variants::Variants::of::<S::Command>()
+    }
+
+    fn clone_sample(&self) -> Option<CloneSample> {
+        StateMachine::clone_sample(self)
     }
 
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {

@@ -5,7 +5,7 @@ use std::io;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{ApplyError, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine};
+use super::{ApplyError, CloneSample, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine};
 use crate::{Fatal, FingerprintWriter, fingerprint_of};
 
 /// A [`StateMachine`] that needs only [`apply`](Self::apply), because its state can be cloned and serialized.
@@ -13,6 +13,11 @@ use crate::{Fatal, FingerprintWriter, fingerprint_of};
 /// To take a snapshot, the node clones the state and writes the clone on another thread. It reads every snapshot back
 /// before it removes entries from the log. So it needs memory for up to two more copies of the state. Implement
 /// [`StateMachine`] yourself if that is too much, or if a new version changes the format of the state.
+///
+/// **A clone must not change along with the original**, as an `Arc<RwLock<_>>` does. A snapshot would then contain later
+/// commands, and a restart would apply them twice. For such a state, implement [`StateMachine`], as `docs/migrating.md`
+/// shows. A node looks for this mistake during its first commands, if the encoded state has at most 64 KiB, and
+/// [warns](crate::HealthWarning::ReplicasMayDiffer). [`testing::check`](crate::testing::check) finds it too.
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -94,6 +99,10 @@ impl<S: SimpleStateMachine> StateMachine for S {
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
         SimpleStateMachine::fingerprint(self)
+    }
+
+    fn clone_sample(&self) -> Option<CloneSample> {
+        CloneSample::of(self)
     }
 
     fn snapshot_check(&self) -> SnapshotCheck {

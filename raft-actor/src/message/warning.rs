@@ -287,7 +287,8 @@ warnings! {
         /// The certificate. If several have expired, the warning names the next one after this one is renewed.
         certificate: CertificateValidity,
     },
-    /// The statistics or the setup of a SQLite database can make a restarted node apply commands differently.
+    /// A restarted node can compute another state than the others. The cause is the statistics or the setup of a SQLite
+    /// database, or a [`SimpleStateMachine`](crate::SimpleStateMachine) whose clones share mutable state.
     #[error("a restart can make this node differ from the others, because {cause}. Then run `raftctl compare`")]
     ReplicasMayDiffer: Today {
         /// What the node has found, and how to correct it.
@@ -305,7 +306,7 @@ impl HealthWarning {
         }
     }
 
-    /// Creates the warning that raft-sqlite raises.
+    /// Creates a warning that raft-sqlite also raises.
     #[doc(hidden)]
     #[must_use]
     pub fn replicas_may_differ(cause: &str) -> Self {

@@ -46,6 +46,7 @@ mod retention;
 mod serving;
 mod session_limit;
 mod sessions;
+mod shared_clones;
 mod simple_machine;
 mod snapshot_checks;
 mod start;

@@ -104,6 +104,7 @@ impl<P: ApplierPorts> Applier<P> {
             .is_checkpoint_wanted
             .then(|| replica.capture_checkpoint());
         let first = replica.last_applied().index.next();
+        self.clone_watch.before_batch(replica);
         self.memory.set_beginning_index(first);
         replica.apply_batch(checkpoint.is_some(), |replica, batch| {
             self.memory.set_beginning_index(LogIndex::ZERO);
@@ -131,6 +132,7 @@ impl<P: ApplierPorts> Applier<P> {
             }
             Ok(())
         })?;
+        self.clone_watch.after_batch();
 
         let was_at_marker = std::mem::take(&mut self.is_at_marker);
         if was_at_marker && replica.has_machine() {
@@ -284,6 +286,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
 
         self.replica.borrow_mut().is_halted = false;
+        self.clone_watch.restart();
         self.publish_database();
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");

@@ -1,0 +1,146 @@
+//! The warning about a `SimpleStateMachine` whose clones share mutable state.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, RwLock};
+
+use actix::{Addr, Arbiter};
+use raft_actor::*;
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::support::{CapturedLogs, Cluster, Requests, wait_for};
+
+/// Implements a state machine whose commands are numbers.
+macro_rules! machine {
+    ($name:ident, $apply:expr) => {
+        impl SimpleStateMachine for $name {
+            type Command = u64;
+            type Response = ();
+
+            fn apply(&mut self, _: EntryContext, number: u64) -> Result<(), ApplyError> {
+                let apply: fn(&mut Self, u64) = $apply;
+                apply(self, number);
+                Ok(())
+            }
+
+            fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+                Ok(None)
+            }
+        }
+    };
+}
+
+/// Applies the numbers below `count` one at a time. Returns the node, and how often it has logged the warning.
+async fn run(machine: impl SimpleStateMachine, count: u64) -> (Addr<RaftActor>, usize) {
+    let (logs, _guard) = CapturedLogs::capture("warn");
+    let config = Cluster::without_sockets(1)
+        .config(1)
+        .delivery_arbiter(Arbiter::current());
+    let node = RaftActor::start_with(config, machine).await.unwrap();
+    for number in 0..count {
+        node.commit(Propose::of(&number).unwrap()).await;
+    }
+
+    let warnings = logs.lines().concat().matches("share mutable state").count();
+    (node, warnings)
+}
+
+async fn count_warnings(machine: impl SimpleStateMachine, commands: u64) -> usize {
+    let (node, warnings) = run(machine, commands).await;
+    node.stop().await;
+    warnings
+}
+
+#[actix::test]
+async fn a_map_behind_a_shared_lock_is_reported_at_its_first_command() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Store(Arc<RwLock<HashMap<u64, String>>>);
+    machine!(Store, |store, key| {
+        store.0.write().unwrap().insert(key, "value".into());
+    });
+
+    let (node, warnings) = run(Store::default(), 1).await;
+    assert_eq!(warnings, 1);
+
+    let warning = wait_for("the warning", async || {
+        node.ask(GetHealthWarnings).await.pop()
+    })
+    .await;
+    assert_eq!(warning.kind(), "ReplicasMayDiffer");
+    assert!(
+        warning.to_string().contains("(docs/migrating.md)"),
+        "{warning}"
+    );
+
+    node.commit(Propose::of(&1).unwrap()).await;
+    node.stop().await;
+}
+
+#[actix::test]
+async fn a_shared_value_that_a_command_has_added_is_reported_once() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Counters(BTreeMap<u64, Arc<AtomicU64>>);
+    machine!(Counters, |counters, number| {
+        let counter = counters.0.entry(number % 3).or_default();
+        counter.fetch_add(1, Ordering::Relaxed);
+    });
+
+    assert_eq!(count_warnings(Counters::default(), 30).await, 1);
+}
+
+#[actix::test]
+async fn a_shared_value_that_a_late_command_makes_large_is_reported() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Text(Arc<RwLock<String>>);
+    machine!(Text, |text, number| if number == 70 {
+        *text.0.write().unwrap() = "x".repeat(1 << 20);
+    });
+
+    assert_eq!(count_warnings(Text::default(), 130).await, 1);
+}
+
+#[actix::test]
+async fn harmless_sharing_is_not_reported() {
+    fn in_random_order<S: Serializer>(map: &BTreeMap<u64, u64>, to: S) -> Result<S::Ok, S::Error> {
+        map.iter().collect::<HashMap<_, _>>().serialize(to)
+    }
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Store {
+        immutable: HashMap<u64, Arc<str>>,
+        copied_on_write: Arc<Vec<u64>>,
+        #[serde(serialize_with = "in_random_order")]
+        unordered: BTreeMap<u64, u64>,
+        #[serde(skip)]
+        calls: Arc<AtomicU64>,
+    }
+    machine!(Store, |store, number| {
+        store
+            .immutable
+            .insert(number % 7, number.to_string().into());
+        Arc::make_mut(&mut store.copied_on_write).push(number);
+        store.unordered.insert(number, number);
+        store.calls.fetch_add(1, Ordering::Relaxed);
+    });
+
+    assert_eq!(count_warnings(Store::default(), 70).await, 0);
+}
+
+#[actix::test]
+async fn a_large_state_is_not_cloned() {
+    static CLONES: AtomicU64 = AtomicU64::new(0);
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Large(Vec<u64>);
+    machine!(Large, |large, number| large.0.push(number));
+
+    impl Clone for Large {
+        fn clone(&self) -> Self {
+            CLONES.fetch_add(1, Ordering::Relaxed);
+            Self(self.0.clone())
+        }
+    }
+
+    assert_eq!(count_warnings(Large(vec![u64::MAX; 10_000]), 20).await, 0);
+    assert_eq!(CLONES.load(Ordering::Relaxed), 0);
+}
