@@ -529,8 +529,9 @@ pub enum NodeFailure {
     /// wrong. After a restart, the node keeps its state, and is [outvoted](crate::HealthWarning::Outvoted).
     #[error(
         "diverged: at entry {index}, the state of this node has digest {own:032x}, but that of a majority has \
-         {majority:032x}. The majority can be wrong, so keep this node's data folder, start it again, and run \
-         `raftctl compare`"
+         {majority:032x}. Usually, `apply` depends on the clock, on random numbers or on the order of a `HashMap`, or a \
+         snapshot is wrong: `testing::check` finds such mistakes. The majority can be wrong, so keep this node's data \
+         folder, start it again, and run `raftctl compare`, or call `Raft::compare` if there is no HTTP server"
     )]
     Diverged {
         /// The log index at which the states were compared.

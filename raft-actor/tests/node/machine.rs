@@ -234,7 +234,11 @@ async fn a_replica_that_differs_from_the_majority_ends() {
     let ended = cluster[faulty].send(WaitForEnd);
     cluster[leader].add(1).await;
     match ended.await.unwrap() {
-        Err(NodeFailure::Diverged { .. }) => {}
+        Err(failure @ NodeFailure::Diverged { .. }) => {
+            for advice in ["the clock", "`testing::check`", "`Raft::compare`"] {
+                assert!(failure.to_string().contains(advice), "{failure}");
+            }
+        }
         other => panic!("{other:?}"),
     }
 
