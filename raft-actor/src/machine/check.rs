@@ -77,6 +77,9 @@ impl SnapshotCheck {
 
     /// Restores the snapshot into `spare`, a state machine that is used for nothing else. Before that,
     /// [`version_changed`](crate::StateMachine::version_changed) is called with the current version.
+    ///
+    /// If the state is behind a lock or in an actor, `spare` needs a new lock or actor. With a clone of the running
+    /// state machine, the check would reset the live state to the snapshot.
     #[must_use]
     pub fn restores(mut spare: impl BytesStateMachine) -> Self {
         let version = VERSION.get();

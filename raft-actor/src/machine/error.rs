@@ -9,6 +9,18 @@ use super::disk::damage::Damage;
 ///
 /// `?` converts every [`Error`](std::error::Error) into a refusal, so use it only for errors that depend on nothing but
 /// the command and the state. For an error of this node alone, such as a full disk, return [`fatal`](Self::fatal).
+/// An actor's closed mailbox, a poisoned lock and a timeout are such errors too.
+///
+/// `anyhow::Error` does not implement `Error`, so convert it yourself:
+///
+/// ```
+/// # use raft_actor::ApplyError;
+/// # fn validate() -> anyhow::Result<()> { Ok(()) }
+/// # fn write() -> anyhow::Result<()> { Ok(()) }
+/// validate().map_err(|error| ApplyError::new(error.to_string()))?;
+/// write().map_err(ApplyError::fatal)?;
+/// # Ok::<(), ApplyError>(())
+/// ```
 #[derive(Clone, Eq)]
 pub struct ApplyError {
     reason: Arc<str>,

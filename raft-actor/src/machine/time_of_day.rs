@@ -22,7 +22,8 @@ impl Drop for Restore {
 impl EntryContext {
     /// Returns the time of day of the entry that this thread is applying, in milliseconds since 1970. It comes from the
     /// leader's clock, and is the same on all nodes and in every replay. It decreases only after a leader whose clock was
-    /// more than 10 s off, so use the [log time](Self::log_time_ms) for deadlines.
+    /// more than 10 s off, so use the [log time](Self::log_time_ms) for deadlines. If an actor or a task applies the
+    /// command, call this method first, and pass the result along.
     ///
     /// Returns `None` outside of a call by the node, and before [library version](crate::VersionStatus::library) 3. A new
     /// cluster with [`automatic_upgrade`](crate::Config::automatic_upgrade) off stays at version 2 until an operator allows

@@ -39,7 +39,8 @@ const MAX_SHORTENING_STEPS: usize = 20_000;
 
 /// Prepares a test that finds mistakes in a state machine. It needs no runtime. [`Rule`] lists what it tests.
 ///
-/// - `new_machine` creates an empty state machine. For a database, pass [`OnDisk::new`](crate::OnDisk::new).
+/// - `new_machine` creates an empty state machine. For a database, pass [`OnDisk::new`](crate::OnDisk::new). Each state
+///   machine needs its own lock or actor. Start that actor on another arbiter, because the check blocks its thread.
 /// - `random_command` creates a command. Choose keys from a small set, so that the commands affect each other.
 /// - `view` returns the whole state in a form that can be compared. The result must not share any data that later
 ///   commands change. All NaNs count as equal. [`check_by_fingerprint`] needs no view.

@@ -96,6 +96,10 @@ impl Config {
 
     /// Stores the log in `disk`, in memory, instead of a data folder. This is for tests: a [`MemoryDisk`] can simulate
     /// a crash in which unsynced writes are lost.
+    ///
+    /// A process that restarts has lost this disk. With [`cluster`](Self::cluster), nodes can restart one at a time, or
+    /// all together with an empty state. But after two of three nodes have restarted together, the cluster waits until
+    /// the third restarts too, and then has an empty state.
     #[must_use]
     pub fn memory(mut self, disk: MemoryDisk) -> Self {
         self.store = Store::Memory(disk);
