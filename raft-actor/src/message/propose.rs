@@ -114,6 +114,16 @@ impl Propose {
         })
     }
 
+    /// For raft-http: like [`of`](Self::of), but also fails if a subscriber could not decode the command. Serde can write
+    /// some types that it cannot read, and no state machine would refuse them in a plain log.
+    #[doc(hidden)]
+    pub fn of_decodable<C: Serialize + DeserializeOwned>(command: &C) -> Result<Self, CodecError> {
+        let proposal = codec::proposal(command)?;
+        let newest = proposal.nested_encoding.as_deref();
+        codec::decode::<C>(newest.unwrap_or(&proposal.command))?;
+        Ok(proposal)
+    }
+
     /// Sets how long to wait for the outcome. The default is
     /// [`Config::propose_timeout`](crate::Config::propose_timeout), the maximum 1 day. If the outcome is not known in
     /// this time, the response is [`ProposeError::NoLeader`] or [`ProposeError::Unknown`]. Unlike the default, a

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use bytes::Bytes;
-use raft_actor::{Committed, Delivered, Fatal, Propose, StateMachine, TypedRaft};
+use raft_actor::{CodecError, Committed, Delivered, Fatal, Propose, StateMachine, TypedRaft};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -89,22 +89,45 @@ impl<M: StateMachine> Codec for TypedCodec<M> {
     }
 }
 
+/// Converts JSON to a command of the type `C`, for a log without a state machine.
+struct LogCodec<C>(PhantomData<fn(C)>);
+
+impl<C: Serialize + DeserializeOwned + 'static> Codec for LogCodec<C> {
+    fn encode(&self, command: &Json) -> Result<Propose, String> {
+        let command: C = command.parse().map_err(|error| error.to_string())?;
+        Propose::of_decodable(&command).map_err(|error| error.to_string())
+    }
+
+    fn encode_strictly(&self, command: &Json) -> Result<Propose, String> {
+        let command: C = strict::parse_command(command)?;
+        Propose::of_decodable(&command).map_err(|error| error.to_string())
+    }
+
+    fn decode_command(&self, command: &Bytes) -> Option<Json> {
+        message_pack_to_json::<C>(command)
+    }
+}
+
 fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Option<Json> {
+    Json::new(&decode_message_pack::<T>(bytes).ok()?).ok()
+}
+
+fn decode_message_pack<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError> {
     let value = Delivered {
         index: Default::default(),
         term: Default::default(),
         replay: false,
         command: bytes.clone(),
     };
-    Json::new(&value.command_as::<T>().ok()?).ok()
+    value.command_as()
 }
 
 /// The commands and queries of your application.
 ///
 /// Needs the feature `server`.
 ///
-/// A request with the content type `application/octet-stream` is always proposed as it is. This type decides what
-/// happens to JSON.
+/// A request with the content type `application/octet-stream` is proposed as it is, and only
+/// [`of_commands`](Self::of_commands) checks it. This type decides what happens to JSON.
 ///
 /// ```
 /// # use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
@@ -121,6 +144,8 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
 /// ```
 pub struct Api {
     codec: Box<dyn Codec>,
+    /// Checks a command that a client has sent as bytes.
+    check_bytes: fn(&Bytes) -> Result<(), CodecError>,
     pub(super) is_strict: bool,
     pub(super) has_sql: bool,
     pub(super) queries: Option<Arc<dyn RunQueries>>,
@@ -129,8 +154,8 @@ pub struct Api {
 }
 
 impl Api {
-    /// Stores JSON commands as their text, with spaces instead of line breaks. Use this without a state machine, or
-    /// with a `BytesStateMachine`.
+    /// Stores JSON commands as their text, with spaces instead of line breaks. Use this if your subscribers or your
+    /// `BytesStateMachine` read the bytes of commands.
     #[must_use]
     pub fn new() -> Self {
         Self::with_codec(TextCodec)
@@ -143,11 +168,23 @@ impl Api {
         Self::with_codec(TypedCodec::<M>(PhantomData))
     }
 
+    /// Converts JSON to commands of the type `C`, for a node without a state machine. [`Delivered::command_as`] decodes
+    /// them, like the commands of [`Propose::of`]. JSON or bytes that are not such a command are rejected before they
+    /// reach the log. Unknown fields are ignored, unless you call [`strict`](Self::strict).
+    #[must_use]
+    pub fn of_commands<C: Serialize + DeserializeOwned + 'static>() -> Self {
+        Self {
+            check_bytes: |bytes| decode_message_pack::<C>(bytes).map(drop),
+            ..Self::with_codec(LogCodec::<C>(PhantomData))
+        }
+    }
+
     /// Converts commands and responses with `codec`.
     #[must_use]
     pub fn with_codec(codec: impl Codec) -> Self {
         Self {
             codec: Box::new(codec),
+            check_bytes: |_| Ok(()),
             is_strict: false,
             has_sql: true,
             queries: None,
@@ -261,23 +298,20 @@ impl Api {
     }
 
     pub(super) fn encode(&self, command: &Json) -> Result<Propose, Problem> {
-        let invalid =
-            |why| Problem::new(Code::Invalid, format_args!("the command is invalid: {why}"));
-        let panicked = |_| {
-            Problem::new(
-                Code::Internal,
-                "the program panicked while it encoded the command",
-            )
-        };
-
-        let encoded = catch_unwind(AssertUnwindSafe(|| {
+        run_encoder(|| {
             if self.is_strict {
                 self.codec.encode_strictly(command)
             } else {
                 self.codec.encode(command)
             }
-        }));
-        encoded.map_err(panicked)?.map_err(invalid)
+        })
+    }
+
+    pub(super) fn accept_bytes(&self, command: &Bytes) -> Result<Propose, Problem> {
+        run_encoder(|| {
+            (self.check_bytes)(command).map_err(|error| error.to_string())?;
+            Ok(Propose::new(command.clone()))
+        })
     }
 
     /// Returns a command of the log as JSON or else as bytes. The JSON has no line breaks, which would end an event.
@@ -313,6 +347,21 @@ impl Api {
             response: json.unwrap_or_default(),
             repeated: None,
         }
+    }
+}
+
+/// Runs the program's code that creates a proposal, and turns its error or its panic into a response.
+fn run_encoder(encode: impl FnOnce() -> Result<Propose, String>) -> Result<Propose, Problem> {
+    match catch_unwind(AssertUnwindSafe(encode)) {
+        Ok(Ok(proposal)) => Ok(proposal),
+        Ok(Err(why)) => Err(Problem::new(
+            Code::Invalid,
+            format_args!("the command is invalid: {why}"),
+        )),
+        Err(_) => Err(Problem::new(
+            Code::Internal,
+            "the program panicked while it encoded the command",
+        )),
     }
 }
 

@@ -123,7 +123,7 @@ async fn propose(node: Node, _: Query<Nothing>, body: Body) -> Result<Reply<Appl
     let command = if body.is_json {
         node.api.encode(&body.json()?)?
     } else {
-        Propose::new(body.bytes.clone())
+        node.api.accept_bytes(&body.bytes)?
     };
 
     let cluster = node.cluster().await?;
@@ -160,7 +160,7 @@ async fn propose_batch(
                 check_nesting(json.as_str())?;
                 node.api.encode(json)?
             }
-            (None, Some(bytes)) => Propose::new(bytes.0.clone()),
+            (None, Some(bytes)) => node.api.accept_bytes(&bytes.0)?,
             _ => return Err(invalid("give either `command` or `command_base64`")),
         };
 

@@ -19,3 +19,4 @@ mod retries;
 #[cfg(feature = "cli")]
 mod service;
 mod support;
+mod typed_log;
