@@ -18,7 +18,7 @@ use crate::api::proposals::FailureLog;
 use crate::api::stop::NodeEnd;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::api::watchers::StatusWatchers;
-use crate::delivery::Delivery;
+use crate::delivery::{Delivery, SystemWatch};
 use crate::group::event_loop::ports::StopMode;
 use crate::group::observer::PublishedState;
 use crate::group::proposals::queue::ProposalQueue;
@@ -26,7 +26,6 @@ use crate::group::reads::ReadLimiter;
 use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
 use crate::node::parts::Components;
-use crate::node::threads::SystemWatch;
 use crate::node::{Node, QueueRead};
 use crate::shared::reads::ReadJob;
 use crate::shared::warnings::LimitedWarning;
@@ -96,6 +95,7 @@ pub struct RaftActor {
     pub(crate) max_command_bytes: usize,
     pub(crate) tls_ca: Option<std::path::PathBuf>,
     pub(crate) has_own_thread: bool,
+    pub(crate) has_own_system: bool,
     pub(crate) has_database: bool,
     pub(crate) memory: std::sync::Arc<crate::shared::memory::SharedMemory>,
     pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,

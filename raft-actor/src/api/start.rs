@@ -252,6 +252,7 @@ impl RaftActor {
             max_command_bytes: config.max_command_bytes,
             tls_ca: config.tls_ca,
             has_own_thread: !config.current_thread,
+            has_own_system: config.has_own_system,
             has_database: started.has_database,
             memory: started.handles.memory,
             sql_hook: started

@@ -112,6 +112,8 @@ impl Handler<SystemStopped> for RaftActor {
         }));
 
         let shutdown = self.shut_down().into_actor(self);
+        // The stop has ended actors that a handler may need, which is like a failed request.
+        self.memory.stop_failures.record();
         ctx.spawn(shutdown.map(|_, actor, ctx| {
             // The actor of a failed node would keep running, and it has an address of this actor.
             actor.node.do_send(StopNodeActors);

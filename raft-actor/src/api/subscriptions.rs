@@ -25,7 +25,12 @@ forward! {
 impl Handler<Subscribe> for RaftActor {
     type Result = ResponseFuture<<Subscribe as Message>::Result>;
 
-    fn handle(&mut self, message: Subscribe, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, mut message: Subscribe, ctx: &mut Self::Context) -> Self::Result {
+        // A subscriber outside of actix can still depend on the actors in the node's system.
+        if message.system.is_none() && !self.has_own_system {
+            message.system = System::try_current();
+        }
+
         // A caller that asks for a stream cannot overlook the error.
         let warning = message
             .control

@@ -3,18 +3,24 @@
 //! Invariants:
 //! - A saved cursor is never ahead of the entries that its subscriber has handled.
 //! - No cursor is saved after a request has [failed during a stop](crate::shared::stop_failures).
+//! - A position is saved only if the subscriber's actix system was seen running after the subscriber had reached that
+//!   position. `System::stop` ends some actors before others, so a handler can return without having done its work.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::io;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use raft_core::LogIndex;
 use raft_net::lock;
-use raft_storage::{LogStorage, MetadataUpdate};
+use raft_storage::LogStorage;
+use tokio::sync::watch;
 
+use super::SystemWatch;
+use super::cursor_store::{CursorId, CursorStore};
 use crate::SubscribeError;
 use crate::shared::memory::SharedMemory;
 
@@ -29,8 +35,11 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// The named subscriber positions that this node saves to disk. See the [module](self).
 pub(crate) struct Cursors {
     cursors: BTreeMap<String, CursorState>,
-    storage: Addr<LogStorage>,
+    store: Arc<Mutex<CursorStore>>,
+    /// Has one receiver for each save that has not reached the storage yet.
+    pub(super) running_saves: watch::Sender<()>,
     saved_at: Instant,
+    has_logged_system_stop: bool,
     memory: Arc<SharedMemory>,
 }
 
@@ -57,11 +66,29 @@ impl Cursor {
     }
 }
 
-#[derive(Default)]
 struct CursorState {
+    id: CursorId,
     cursor: Rc<Cursor>,
-    /// The position that is saved on disk, or `None` if the cursor has not been saved yet.
-    saved_position: Option<LogIndex>,
+    /// Watches the actix system of the latest subscriber, if it has one.
+    system_watch: Option<Arc<SystemWatch>>,
+}
+
+impl CursorState {
+    fn new(store: &mut CursorStore, name: &str, position: LogIndex) -> Self {
+        let cursor = Rc::<Cursor>::default();
+        cursor.position.set(position);
+        Self {
+            id: store.add(name, position),
+            cursor,
+            system_watch: None,
+        }
+    }
+}
+
+/// The new positions of the subscribers in one actix system, or outside of any system.
+struct Changes {
+    system_watch: Option<Arc<SystemWatch>>,
+    positions: Vec<(CursorId, LogIndex)>,
 }
 
 impl Cursors {
@@ -70,26 +97,29 @@ impl Cursors {
         storage: Addr<LogStorage>,
         memory: Arc<SharedMemory>,
     ) -> Self {
-        *lock(&memory.cursors) = cursors.values().copied().collect();
+        let mut store = CursorStore::new(storage, Arc::clone(&memory));
+        let mut states = BTreeMap::new();
+        for (name, position) in cursors {
+            let state = CursorState::new(&mut store, &name, position);
+            states.insert(name, state);
+        }
 
-        let state = |(name, at): (String, LogIndex)| {
-            let state = CursorState {
-                cursor: Rc::default(),
-                saved_position: Some(at),
-            };
-            state.cursor.position.set(at);
-            (name, state)
-        };
         Self {
-            cursors: cursors.into_iter().map(state).collect(),
-            storage,
+            cursors: states,
+            store: Arc::new(Mutex::new(store)),
+            running_saves: watch::Sender::new(()),
             saved_at: Instant::now(),
+            has_logged_system_stop: false,
             memory,
         }
     }
 
-    /// Reserves the cursor with this name for one subscription.
-    pub(crate) fn reserve(&mut self, name: &str) -> Result<Rc<Cursor>, SubscribeError> {
+    /// Reserves the cursor with this name for one subscription, whose subscriber runs in `system`.
+    pub(crate) fn reserve(
+        &mut self,
+        name: &str,
+        system: Option<System>,
+    ) -> Result<Rc<Cursor>, SubscribeError> {
         let refused = |why: String| SubscribeError::Cursor {
             name: name.to_owned(),
             why,
@@ -109,11 +139,44 @@ impl Cursors {
             )));
         }
 
-        let state = self.cursors.entry(name.to_owned()).or_default();
+        let system_watch = system
+            .map(|system| self.watch_of(system))
+            .transpose()
+            .map_err(|error| refused(format!("cannot start a thread: {error}")))?;
+
+        let mut store = lock(&self.store);
+        let state = self
+            .cursors
+            .entry(name.to_owned())
+            .or_insert_with(|| CursorState::new(&mut store, name, LogIndex::ZERO));
         if Rc::strong_count(&state.cursor) > 1 {
             return Err(SubscribeError::CursorInUse(name.to_owned()));
         }
+
+        // A node can outlive the system of the previous subscriber, whose last events must then be repeated.
+        if state
+            .system_watch
+            .as_ref()
+            .is_some_and(|watch| watch.has_seen_stop())
+        {
+            state.cursor.position.set(store.position(state.id));
+        }
+        state.system_watch = system_watch;
         Ok(Rc::clone(&state.cursor))
+    }
+
+    /// Returns the watch that all cursors of `system` share.
+    fn watch_of(&self, system: System) -> io::Result<Arc<SystemWatch>> {
+        let existing = self
+            .cursors
+            .values()
+            .filter_map(|state| state.system_watch.as_ref())
+            .find(|watch| watch.system_id() == system.id());
+
+        match existing {
+            Some(watch) => Ok(Arc::clone(watch)),
+            None => SystemWatch::new(system).map(Arc::new),
+        }
     }
 
     /// Deletes the cursor with this name.
@@ -122,15 +185,11 @@ impl Cursors {
         if self.cursors.get(&name).is_some_and(in_use) {
             return Box::pin(std::future::ready(Err(SubscribeError::CursorInUse(name))));
         }
-        if self.cursors.remove(&name).is_none() {
+        let Some(state) = self.cursors.remove(&name) else {
             return Box::pin(std::future::ready(Ok(())));
-        }
+        };
 
-        // A new address puts the message into the mailbox even if that is full, so no later save overtakes it.
-        let sent = self.storage.clone().send(MetadataUpdate {
-            cursors: [(name.clone(), None)].into(),
-            ..MetadataUpdate::default()
-        });
+        let sent = lock(&self.store).delete(state.id);
         Box::pin(async move {
             match sent.await {
                 Ok(Ok(())) => Ok(()),
@@ -144,31 +203,50 @@ impl Cursors {
     }
 
     /// Returns the cursors that have moved since they were last saved.
-    fn take_changes(&mut self) -> BTreeMap<String, Option<LogIndex>> {
-        let mut take_changes = BTreeMap::new();
-        for (name, state) in &mut self.cursors {
-            let at = state.cursor.position.get();
-            let has_moved = at != state.saved_position.unwrap_or(LogIndex::ZERO);
-            if has_moved {
-                state.saved_position = Some(at);
-                take_changes.insert(name.clone(), Some(at));
+    fn changes(&self) -> Vec<Changes> {
+        let store = lock(&self.store);
+        let mut by_system = BTreeMap::new();
+        for state in self.cursors.values() {
+            let position = state.cursor.position.get();
+            if position <= store.position(state.id) {
+                continue;
             }
+
+            let system_id = state.system_watch.as_ref().map(|watch| watch.system_id());
+            let changes = by_system.entry(system_id).or_insert_with(|| Changes {
+                system_watch: state.system_watch.clone(),
+                positions: Vec::new(),
+            });
+            changes.positions.push((state.id, position));
         }
-        take_changes
+        by_system.into_values().collect()
     }
 
-    /// Asks the storage to save the cursors that have moved. It does so before it handles a later request to close, and
-    /// reports a failed write to the node itself.
+    /// Begins to save the cursors that have moved. The rest of the save does not need this thread.
     pub(crate) fn save(&mut self) {
         if self.memory.stop_failures.has_failure() {
             return;
         }
 
-        let cursors = self.take_changes();
-        if !cursors.is_empty() {
-            self.storage.do_send(MetadataUpdate {
-                cursors,
-                ..MetadataUpdate::default()
+        for changes in self.changes() {
+            let Some(watch) = changes.system_watch else {
+                lock(&self.store).save(&changes.positions);
+                continue;
+            };
+
+            if watch.has_seen_stop() && !self.has_logged_system_stop {
+                self.has_logged_system_stop = true;
+                tracing::info!(
+                    "a cursor is no longer saved, because its subscriber's actix system has stopped: its last events will \
+                     be delivered again"
+                );
+            }
+
+            let store = Arc::clone(&self.store);
+            let running = self.running_saves.subscribe();
+            watch.run_unless_stopped(move || {
+                lock(&store).save(&changes.positions);
+                drop(running);
             });
         }
     }
@@ -180,11 +258,6 @@ impl Cursors {
         }
 
         self.saved_at = now;
-        *lock(&self.memory.cursors) = self
-            .cursors
-            .values()
-            .map(|it| it.cursor.position.get())
-            .collect();
         self.save();
     }
 }

@@ -64,12 +64,13 @@ impl Handler<StopApplying> for Delivery {
 }
 
 impl Handler<StopDelivery> for Delivery {
-    type Result = ();
+    type Result = MessageResult<StopDelivery>;
 
-    fn handle(&mut self, _: StopDelivery, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: StopDelivery, ctx: &mut Self::Context) -> Self::Result {
         self.subscriptions.end_all();
         self.cursors.save();
         ctx.stop();
+        MessageResult(self.cursors.running_saves.clone())
     }
 }
 

@@ -9,6 +9,7 @@ mod applier;
 mod batches;
 mod clone_watch;
 pub(crate) mod compare;
+mod cursor_store;
 mod cursors;
 mod handlers;
 pub(crate) mod reads;
@@ -18,6 +19,7 @@ mod registry;
 mod replica;
 pub(crate) mod subscriber;
 pub(crate) mod subscription;
+mod system_watch;
 mod timer_watch;
 
 use std::cell::{Cell, RefCell};
@@ -51,6 +53,7 @@ use cursors::Cursors;
 use registry::Subscriptions;
 pub(crate) use replica::startup::recover_replica;
 pub(crate) use replica::{RecoverError, Replica};
+pub(crate) use system_watch::SystemWatch;
 pub(crate) use timer_watch::TimerProblem;
 
 /// The maximum total size of the applied entries that are kept in memory for subscribers, in bytes.

@@ -226,7 +226,7 @@ impl Delivery {
             Position::Index(index) => (index, None, None),
             Position::Now => (self.applier.applied_index().next(), None, None),
             Position::Cursor(name) => {
-                let cursor = self.cursors.reserve(&name)?;
+                let cursor = self.cursors.reserve(&name, message.system)?;
                 (cursor.position.get().next(), Some(cursor), Some(name))
             }
         };

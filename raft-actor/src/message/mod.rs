@@ -62,15 +62,20 @@ pub struct TakeSnapshot;
 ///
 /// Subscribed actors then get up to 500 ms in total to handle the commands that the node has applied. This includes
 /// subscriptions that are polled as a `Stream` in an actix system, as with `ctx.add_stream`. A slower actor causes a
-/// warning, but no error. Finally, the node saves the positions of named cursors and closes its log. If any request has
+/// warning, but no error. To give it more time, first await [`caught_up`](crate::Subscription::caught_up), and send this
+/// message even if that fails.
+///
+/// Finally, the node saves the positions of named cursors and closes its log. If any request has
 /// failed since the shutdown began, a handler may have left its work undone, so the cursors keep their earlier positions.
 ///
 /// The response comes when the data folder and the address can be used again. It is an error if the node had failed, if
 /// its state machine did not finish a command within two seconds, or if the log could not be closed.
 ///
-/// `System::stop` also begins a shutdown, but ends the actors on the application's other arbiters at once. A later
-/// `Shutdown` waits for the end, and returns the result. A node with [`current_thread`](crate::Config::current_thread)
-/// or [`delivery_arbiter`](crate::Config::delivery_arbiter) fails if its system stops first.
+/// `System::stop` also begins a shutdown, but ends the actors on the application's other arbiters at once. A handler
+/// may need those actors, so the cursors keep their earlier positions then, too. A later `Shutdown` waits for the end,
+/// and returns the result, whereas [`caught_up`](crate::Subscription::caught_up) and [`Leave`](crate::Leave) no longer
+/// work. A node with [`current_thread`](crate::Config::current_thread) or
+/// [`delivery_arbiter`](crate::Config::delivery_arbiter) fails if its system stops first.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Result<(), NodeFailure>")]
 pub struct Shutdown;

@@ -131,6 +131,8 @@ pub struct Subscribe {
     /// is a stream.
     pub(crate) first_poll_signal: Option<oneshot::Receiver<()>>,
     pub(crate) control: SubscriptionControl,
+    /// The subscriber's actix system. After its stop, the subscriber's cursor is no longer saved.
+    pub(crate) system: Option<actix::System>,
 }
 
 /// The recipient of a subscription of either kind.
@@ -196,6 +198,7 @@ impl Subscribe {
             compacted: None,
             first_poll_signal: None,
             control: SubscriptionControl::new(),
+            system: actix::System::try_current(),
         }
     }
 
@@ -234,6 +237,13 @@ impl Subscribe {
     /// The node saves the position of handled events every half second, and when it shuts down. So no command is
     /// missed, but the last ones can be delivered again (at-least-once delivery): after a crash of the node, or if the
     /// subscriber stopped before it had handled all events that it had received.
+    ///
+    /// A handler that returns has handled its event, so retry a failure inside the handler. In two cases, a handler
+    /// cannot succeed, and the node keeps the earlier position on its disk:
+    ///
+    /// - The node has rejected a request, because it [shuts down](crate::Shutdown) or [leaves](crate::Leave). But if a
+    ///   `Leave` fails and the cluster commits again, the cursors move on.
+    /// - `System::stop` was called on the node's actix system, or on the system in which this message was created.
     ///
     /// Do not use a cursor for a state that is kept in memory: after a restart, the state is empty, but the cursor
     /// skips the commands that had built it. Use [`from_start`](Self::from_start) instead.

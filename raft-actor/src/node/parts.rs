@@ -123,7 +123,12 @@ impl Components {
 
         // The task keeps the request after a timeout, because actix would otherwise skip the message.
         let stopped = actix_rt::spawn(self.delivery.send(StopDelivery));
-        let _ = timeout(DELIVERY_STOP_TIMEOUT, stopped).await;
+        let saved = async {
+            if let Ok(Ok(running_saves)) = stopped.await {
+                running_saves.closed().await;
+            }
+        };
+        let _ = timeout(DELIVERY_STOP_TIMEOUT, saved).await;
         Ok(())
     }
 }

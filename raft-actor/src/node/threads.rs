@@ -9,9 +9,9 @@
 use std::io;
 
 use actix::{Arbiter, ArbiterHandle, System};
-use tokio::sync::oneshot;
 
 use crate::Config;
+use crate::delivery::SystemWatch;
 
 /// See the [module](self).
 pub(crate) struct Threads {
@@ -53,12 +53,7 @@ impl Threads {
             return Ok(None);
         }
 
-        // A runtime without I/O needs no file descriptors.
-        let arbiter = Arbiter::builder()
-            .name(|_, _| "raft-stop-watch".into())
-            .runtime(|| tokio::runtime::Builder::new_current_thread().build())
-            .try_build()?;
-        Ok(Some(SystemWatch(arbiter)))
+        SystemWatch::new(System::current()).map(Some)
     }
 }
 
@@ -72,26 +67,4 @@ fn create_private_system() -> io::Result<System> {
     thread
         .join()
         .map_err(|_| io::Error::other("its thread has panicked"))?
-}
-
-/// An idle arbiter in the application's system. The system's own arbiter cannot serve for this, because it also ends if
-/// the system is dropped without a stop, and a node keeps running then.
-pub(crate) struct SystemWatch(Arbiter);
-
-impl SystemWatch {
-    /// Waits until `System::stop` is called.
-    pub(crate) async fn wait_for_stop(self) {
-        let (sender, dropped) = oneshot::channel::<()>();
-        self.0.spawn(async move {
-            let _sender = sender;
-            std::future::pending().await
-        });
-        let _ = dropped.await;
-    }
-}
-
-impl Drop for SystemWatch {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
 }

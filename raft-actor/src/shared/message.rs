@@ -87,8 +87,9 @@ pub(crate) struct PeerDigest {
 pub(crate) struct StopApplying;
 
 /// The second step in stopping the `Delivery` actor: it ends the subscriptions, and sends the cursors to the storage.
+/// The storage has received them when the channel in the response has no receiver left.
 #[derive(Message)]
-#[rtype(result = "()")]
+#[rtype(result = "tokio::sync::watch::Sender<()>")]
 pub(crate) struct StopDelivery;
 
 /// A message from the applier to the node.

@@ -7,6 +7,7 @@ mod requests;
 #[cfg(target_os = "linux")]
 mod resources;
 mod shutdown;
+mod stops;
 mod system_stop;
 mod warnings;
 mod worker;

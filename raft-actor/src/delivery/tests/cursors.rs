@@ -16,11 +16,19 @@ async fn the_node_knows_the_oldest_cursor_that_can_continue() {
     let oldest = |log_start| memory.oldest_cursor(LogIndex(log_start)).map(|it| it.0);
     assert_eq!([0, 5, 6, 10].map(oldest), [Some(5), Some(5), Some(9), None]);
 
-    cursors.reserve("a").unwrap().position.set(LogIndex(7));
+    cursors
+        .reserve("a", None)
+        .unwrap()
+        .position
+        .set(LogIndex(7));
     cursors.save_if_due(Instant::now() + LONG_TIMEOUT);
     assert_eq!(oldest(0), Some(7));
     // A subscriber must not change the notes, which are stored as cursors too.
-    assert!(cursors.reserve(raft_storage::notes::OUTVOTED).is_err());
+    assert!(
+        cursors
+            .reserve(raft_storage::notes::OUTVOTED, None)
+            .is_err()
+    );
 }
 
 struct FlagActor(Rc<Cell<bool>>);

@@ -173,7 +173,7 @@ async fn random_actors_receive_events_in_order_and_skip_none() {
     let runs = stream::iter(seeds).for_each_concurrent(10, async |seed| {
         let scenarios = async {
             run(seed, &arbiters).await;
-            requests::stop_at_random(seed).await;
+            stops::stop_at_random(seed).await;
         };
         let result = AssertUnwindSafe(scenarios).catch_unwind().await;
         assert!(result.is_ok(), "failed with SEED={seed}");

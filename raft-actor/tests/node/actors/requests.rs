@@ -4,14 +4,12 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Instant;
 
-use fastrand::Rng;
-
 use super::*;
-use crate::support::{Adder, Command, Gate, LIMIT, STEADY};
+use crate::support::{Adder, Command, Gate, STEADY};
 
 /// The request that a handler makes for each event.
 #[derive(Clone, Copy, Debug)]
-enum Request {
+pub(super) enum Request {
     Propose,
     ProposeBatch,
     OpenSession,
@@ -22,7 +20,7 @@ enum Request {
 }
 
 impl Request {
-    const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Propose,
         Self::ProposeBatch,
         Self::OpenSession,
@@ -32,7 +30,7 @@ impl Request {
         Self::Subscribe,
     ];
 
-    async fn succeeds(self, raft: &Raft, channel: &CommandSender) -> bool {
+    pub(super) async fn succeeds(self, raft: &Raft, channel: &CommandSender) -> bool {
         match self {
             Self::Propose => raft.propose("next").await.is_ok(),
             Self::ProposeBatch => raft.propose_batch(["next"]).await[0].is_ok(),
@@ -111,37 +109,9 @@ impl Handler<Delivered> for Requester {
 }
 
 /// Returns the last entry that the cursor has passed, according to the disk of a stopped node.
-fn saved_position(cluster: &Cluster, id: u64) -> LogIndex {
+pub(super) fn saved_position(cluster: &Cluster, id: u64) -> LogIndex {
     let opened = cluster.disk(id).open(Some(NodeId(id))).unwrap();
     opened.cursors.get(CURSOR).copied().unwrap_or_default()
-}
-
-/// Stops a leader or a follower while its subscriber makes requests.
-pub(super) async fn stop_at_random(seed: u64) {
-    let mut rng = Rng::with_seed(seed);
-    let request = rng.choice(Request::ALL).unwrap();
-    let id = rng.u64(1..=2);
-    let successes = rng.usize(1..20);
-
-    let cluster = Cluster::without_sockets(2).start_stable(NEVER).await;
-    commit(&cluster[id], 0..300).await;
-    let events = Requester::subscribe(&cluster[id], request).await;
-    wait_until("successes", async || {
-        events.borrow().succeeded.len() >= successes
-    })
-    .await;
-
-    if rng.bool() {
-        cluster[id].stop().await;
-    } else {
-        let timeout = Some(LIMIT);
-        cluster[id].ask_ok(Leave { timeout }).await;
-    }
-
-    let saved = saved_position(&cluster, id);
-    if let Some(failed) = events.borrow().failed.first() {
-        assert!(saved < *failed, "{request:?}: {saved} has passed {failed}");
-    }
 }
 
 #[actix::test]

@@ -19,17 +19,14 @@ async fn the_node_ends_by_itself_and_answers_until_a_shutdown() {
     let config = Cluster::new(1).config(1).data_dir(folder.path());
     let node = RaftActor::spawn(config.clone()).unwrap();
     let handle = Raft::from_addr(node.clone()).await.unwrap();
-    let worker = Record::default().worker(Kind::Sync).start();
-    let subscription = node.ask_ok(with_cursor(&worker)).await;
     let indexes = commit(&node, 0..3).await;
-    subscription.caught_up().await.unwrap();
 
     System::current().stop();
     node.ask_ok(WaitForEnd).await;
 
-    // The address and the folder are free, and the cursor is saved.
+    // The address and the folder are free.
     let successor = Raft::start(config).await.unwrap();
-    assert!(cursor_start(successor.addr()).await > indexes[2]);
+    assert!(successor.status().await.unwrap().last.index >= indexes[2]);
     successor.shutdown().await.unwrap();
 
     // The actor checks periodically whether it is still needed.

@@ -1,0 +1,95 @@
+//! Sends the positions of [cursors](super::cursors) to the storage, from any thread.
+//!
+//! Invariants:
+//! - A late save neither moves a cursor back, nor recreates a deleted cursor.
+//! - Compaction sees the saved positions, because the subscribers continue there after a restart.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use actix::Addr;
+use actix::dev::Request;
+use raft_core::LogIndex;
+use raft_net::lock;
+use raft_storage::{LogStorage, MetadataUpdate};
+
+use crate::shared::memory::SharedMemory;
+
+/// Tells a cursor from a deleted cursor with the same name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CursorId(u64);
+
+struct SavedCursor {
+    name: String,
+    position: LogIndex,
+}
+
+/// See the [module](self).
+pub(super) struct CursorStore {
+    saved: BTreeMap<CursorId, SavedCursor>,
+    next_id: u64,
+    storage: Addr<LogStorage>,
+    memory: Arc<SharedMemory>,
+}
+
+impl CursorStore {
+    pub(super) fn new(storage: Addr<LogStorage>, memory: Arc<SharedMemory>) -> Self {
+        Self {
+            saved: BTreeMap::new(),
+            next_id: 0,
+            storage,
+            memory,
+        }
+    }
+
+    /// Adds a cursor that the storage has at `position`. A new cursor has the position 0.
+    pub(super) fn add(&mut self, name: &str, position: LogIndex) -> CursorId {
+        let id = CursorId(self.next_id);
+        self.next_id += 1;
+
+        let name = name.to_owned();
+        self.saved.insert(id, SavedCursor { name, position });
+        lock(&self.memory.cursors).push(position);
+        id
+    }
+
+    pub(super) fn position(&self, id: CursorId) -> LogIndex {
+        self.saved
+            .get(&id)
+            .map_or(LogIndex::ZERO, |saved| saved.position)
+    }
+
+    /// Asks the storage to save these positions. It does so before it handles a later request to close, and reports a
+    /// failed write to the node itself.
+    pub(super) fn save(&mut self, positions: &[(CursorId, LogIndex)]) {
+        let mut update = MetadataUpdate::default();
+        for &(id, position) in positions {
+            if let Some(saved) = self.saved.get_mut(&id)
+                && saved.position < position
+            {
+                saved.position = position;
+                update.cursors.insert(saved.name.clone(), Some(position));
+            }
+        }
+
+        if !update.cursors.is_empty() {
+            self.storage.do_send(update);
+            self.publish_positions();
+        }
+    }
+
+    pub(super) fn delete(&mut self, id: CursorId) -> Request<LogStorage, MetadataUpdate> {
+        let mut update = MetadataUpdate::default();
+        if let Some(saved) = self.saved.remove(&id) {
+            update.cursors.insert(saved.name, None);
+        }
+        self.publish_positions();
+
+        // A new address puts the message into the mailbox even if that is full, so no later save overtakes it.
+        self.storage.clone().send(update)
+    }
+
+    fn publish_positions(&self) {
+        *lock(&self.memory.cursors) = self.saved.values().map(|saved| saved.position).collect();
+    }
+}
