@@ -20,10 +20,11 @@
 //! | task | items |
 //! |---|---|
 //! | run a node as a service, with its settings, log, signals and exit codes | `Service` (feature `cli`) |
+//! | run actors or actix-web in such a service | `Service::run_actors` |
 //! | serve a running node | [`serve`] |
 //! | answer `/livez` while the node starts | [`Server::bind`], [`Server::attach`] |
 //! | add the routes to an axum application | [`router`] |
-//! | use the types of a state machine, answer queries | [`Api`] |
+//! | use the types of your commands, answer queries | [`Api`] |
 //! | extend or turn off the dashboard at `/` | [`Api::dashboard_panel`], [`Api::without_dashboard`] |
 //! | listen on other addresses than loopback | [`HttpConfig`], [`Access`] |
 //! | use a cluster from a program that is not a node | [`Client`] |

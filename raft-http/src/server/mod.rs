@@ -37,8 +37,6 @@ mod response;
 mod routes;
 #[cfg(feature = "cli")]
 mod service;
-#[cfg(feature = "cli")]
-mod service_flags;
 mod sql;
 #[cfg(feature = "cli")]
 mod stderr;
@@ -64,10 +62,10 @@ pub use config::{HttpConfig, ServeError};
 pub use node::NodeHandle;
 use node::{Node, Shared};
 #[cfg(feature = "cli")]
-pub use service::Service;
+pub use service::{ActorProgram, Service};
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use {service_flags::ServiceFlags, stderr::StderrQueue};
+pub use {service::ServiceFlags, stderr::StderrQueue};
 
 /// Serves `node` at an address, or with an [`HttpConfig`]. This is [`Server::bind`] followed by [`Server::attach`].
 ///

@@ -1,5 +1,7 @@
 //! The startup code and the tasks of a `Service`. The example `kv` and `make recipes` test more of its signals.
 
+mod actors;
+
 use std::net::TcpStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -164,28 +166,42 @@ fn a_panic_in_the_api_closure_shuts_the_node_down() {
     assert!(node.is_some());
 }
 
-/// Runs itself again as another process, because a signal would also stop the services of the other tests.
+/// Returns whether the calling test has a process of its own, and otherwise runs it in one. A signal would also stop the
+/// services of the other tests.
+#[cfg(unix)]
+fn is_own_process() -> bool {
+    if std::env::var_os("IS_SERVICE_PROCESS").is_some() {
+        return true;
+    }
+
+    let output = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", std::thread::current().name().unwrap()])
+        .env("IS_SERVICE_PROCESS", "1")
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
+        "{output:?}"
+    );
+    false
+}
+
+#[cfg(unix)]
+fn send_sigterm() {
+    let pid = rustix::process::getpid();
+    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+}
+
 #[cfg(unix)]
 #[test]
 fn a_request_with_two_writes_finishes_after_sigterm() {
-    use std::process::Command;
-
     use raft_http::Right;
     use raft_http::axum::{Router, routing::post};
 
-    if std::env::var_os("IS_SERVICE_PROCESS").is_none() {
-        let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args([
-            "--exact",
-            "service::a_request_with_two_writes_finishes_after_sigterm",
-        ]);
-        let output = child.env("IS_SERVICE_PROCESS", "1").output().unwrap();
-        assert!(
-            String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
-            "{output:?}"
-        );
+    if !is_own_process() {
         return;
     }
+
     let cluster = TestCluster::new(1).unwrap();
     let (sender, responses) = std::sync::mpsc::channel();
     let address = std::sync::Arc::new(std::sync::OnceLock::new());
@@ -203,8 +219,7 @@ fn a_request_with_two_writes_finishes_after_sigterm() {
         let raft = raft.clone();
         let write_twice = async move || {
             raft.apply::<Seat>(&Seat { number: 1 }).await.unwrap();
-            let pid = rustix::process::getpid();
-            rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+            send_sigterm();
             // The server stops listening when its shutdown begins.
             for _ in (0..10_000).take_while(|_| TcpStream::connect(address.wait()).is_ok()) {
                 tokio::time::sleep(std::time::Duration::from_millis(2)).await;
@@ -219,4 +234,37 @@ fn a_request_with_two_writes_finishes_after_sigterm() {
     assert_eq!(code, ExitCode::SUCCESS);
     let response = responses.recv_timeout(test_support::TIMEOUT).unwrap();
     assert!(response.ends_with("Ok(())"), "{response}");
+}
+
+/// Sends SIGTERM to its own process during the start, and then blocks.
+#[cfg(unix)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct SlowStart;
+
+#[cfg(unix)]
+impl SimpleStateMachine for SlowStart {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn version_changed(&mut self, _: u32, _: u32) {
+        send_sigterm();
+        std::thread::sleep(test_support::TIMEOUT);
+        panic!("the service has waited for its state machine");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn sigterm_ends_a_start_whose_state_machine_blocks() {
+    if !is_own_process() {
+        return;
+    }
+
+    let cluster = TestCluster::new(1).unwrap();
+    let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0");
+    assert_eq!(service.run(SlowStart, |_| Api::new()), ExitCode::SUCCESS);
 }

@@ -1,34 +1,35 @@
-//! `Service`: a whole program around a state machine.
+//! `Service`: a whole program around a state machine or actors. [`lifecycle`] has the order of its start and its stop.
 //!
 //! Invariants:
-//! - The server listens before the node starts. So `/livez` answers, and a wrong address fails before the node joins.
-//! - A node that has started is always shut down before the process exits, so that a leader hands over. That
-//!   includes a panic in the program's code.
-//! - The server stops before the node, so that running requests can finish their writes.
 //! - The program's code runs on threads of its own, so it cannot delay heartbeats or probes.
 //! - No log line waits for the reader of the standard error.
 
-use std::io::{self, IsTerminal as _, Write as _};
+mod actor_program;
+mod actor_thread;
+mod failure;
+mod flags;
+mod lifecycle;
+mod program;
+
+use std::io::{self, IsTerminal as _};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use raft_actor::service::{Extraction, Signals, exit_code, parse_args, with_cleanup};
-use raft_actor::{BytesStateMachine, Config, ConfigArgs, ConfigArgsError, Fatal, NotReady, Raft};
-use tokio::runtime::{Handle, Runtime};
-use tokio::task::JoinSet;
+use raft_actor::service::{Extraction, parse_args};
+use raft_actor::{BytesStateMachine, Config, ConfigArgs, ConfigArgsError, Fatal, Raft};
+use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use super::{Api, HttpArgs, HttpConfig, ServeError, Server, ServiceFlags, StderrQueue};
+use super::{Api, HttpArgs, HttpConfig, ServeError, Server, StderrQueue};
+pub use actor_program::ActorProgram;
+use failure::{Failure, error_line, exit_at_start};
+pub use flags::ServiceFlags;
+use program::{NodeParts, Program};
 
-/// The exit code that tells a supervisor not to restart the program.
-const CANNOT_START: u8 = 2;
-const READINESS_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the program's blocking work can delay the exit.
 const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the last log lines and the error can delay the exit.
@@ -64,6 +65,8 @@ struct NoFlags;
 /// SIGHUP reloads the tokens. SIGTERM and ctrl-c stop the node after a handover. The API is [strict](Api::strict).
 /// With `--extract`, the program only [writes an earlier state](Extraction) to a file.
 ///
+/// [`run`](Self::run) takes a state machine, and [`run_actors`](Self::run_actors) a program with actors.
+///
 /// ```no_run
 /// # use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
 /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -88,6 +91,12 @@ pub struct Service {
     sources: Option<(ConfigArgs, HttpArgs)>,
     /// What to extract instead of running a node, and to which file.
     extraction: Option<(Extraction, PathBuf)>,
+    hooks: Hooks,
+}
+
+/// The code that a service runs after its node has started.
+#[derive(Default)]
+struct Hooks {
     startup: Vec<Task>,
     /// How much of the startup code must succeed before the cluster may switch versions.
     migrations_end: usize,
@@ -165,10 +174,7 @@ impl Service {
             settings,
             sources: None,
             extraction: None,
-            startup: Vec::new(),
-            migrations_end: 0,
-            tasks: Vec::new(),
-            announce: None,
+            hooks: Hooks::default(),
         }
     }
 
@@ -187,7 +193,7 @@ impl Service {
     where
         F: Future<Output = Result<(), Fatal>> + Send + 'static,
     {
-        self.migrations_end = self.startup.len() + 1;
+        self.hooks.migrations_end = self.hooks.startup.len() + 1;
         self.after_start(code)
     }
 
@@ -199,7 +205,9 @@ impl Service {
     where
         F: Future<Output = Result<(), Fatal>> + Send + 'static,
     {
-        self.startup.push(Box::new(|raft| Box::pin(code(raft))));
+        self.hooks
+            .startup
+            .push(Box::new(|raft| Box::pin(code(raft))));
         self
     }
 
@@ -209,7 +217,7 @@ impl Service {
     where
         F: Future<Output = Result<(), Fatal>> + Send + 'static,
     {
-        self.tasks.push(Box::new(|raft| Box::pin(task(raft))));
+        self.hooks.tasks.push(Box::new(|raft| Box::pin(task(raft))));
         self
     }
 
@@ -219,12 +227,12 @@ impl Service {
         mut self,
         announce: impl FnOnce(raft_actor::NodeId, &Server) + 'static,
     ) -> Self {
-        self.announce = Some(Box::new(announce));
+        self.hooks.announce = Some(Box::new(announce));
         self
     }
 
     /// Starts the node with `machine`, and serves what `api` returns until the node ends or a signal stops it. Returns
-    /// 0, or prints the error and returns its [exit code](exit_code).
+    /// 0, or prints the error and returns its [exit code](raft_actor::service::exit_code).
     ///
     /// `RUST_LOG` selects the log lines. If 4,096 lines wait for the standard error, further ones are dropped and counted.
     /// To log in another way, install your subscriber before this call.
@@ -233,6 +241,55 @@ impl Service {
     /// If it is called inside an async runtime. A program with its own runtime uses [`raft_actor::service`].
     #[must_use = "return the exit code from `main`"]
     pub fn run(self, machine: impl BytesStateMachine, api: impl FnOnce(&Raft) -> Api) -> ExitCode {
+        self.run_program(Program::Machine(NodeParts {
+            machine: Some(Box::new(machine)),
+            api: Box::new(api),
+        }))
+    }
+
+    /// Like [`run`](Self::run), but for a program with actors. `code` runs in an actix system on a thread of its own. It
+    /// [starts the node](ActorProgram::start), and then its actors and servers.
+    ///
+    /// ```no_run
+    /// # use actix::prelude::*;
+    /// # struct Printer;
+    /// # impl Actor for Printer { type Context = Context<Self>; }
+    /// # impl Handler<Delivered> for Printer {
+    /// #     type Result = ();
+    /// #     fn handle(&mut self, _: Delivered, _: &mut Context<Self>) {}
+    /// # }
+    /// use raft_actor::{Delivered, Subscribe};
+    /// use raft_http::{Api, Service};
+    ///
+    /// fn main() -> std::process::ExitCode {
+    ///     Service::from_args().run_actors(async |program| {
+    ///         let raft = program.start(|_| Api::of_commands::<String>()).await;
+    ///         raft.send(Subscribe::from_start(Printer.start().recipient::<Delivered>())).await??;
+    ///         Ok(())
+    ///     })
+    /// }
+    /// ```
+    ///
+    /// The service is ready when `code` returns `Ok`, or awaits
+    /// [`ready_until_shutdown`](ActorProgram::ready_until_shutdown). The system keeps running until the node has stopped.
+    ///
+    /// | event | exit code |
+    /// |---|---|
+    /// | `code` fails or panics before the service is ready. | 2, or 1 if the node has lost its leader meanwhile |
+    /// | `code` fails or panics later. | 1 |
+    /// | The program calls `System::stop`. Its cursors then keep their last saved positions. | 0, or 1 after `stop_with_code` with another code |
+    ///
+    /// # Panics
+    /// If it is called inside an async runtime. So do not put `#[actix::main]` on `main`.
+    #[must_use = "return the exit code from `main`"]
+    pub fn run_actors<F>(self, code: impl FnOnce(ActorProgram) -> F + Send + 'static) -> ExitCode
+    where
+        F: Future<Output = Result<(), Fatal>> + 'static,
+    {
+        self.run_program(Program::Actors(Box::new(|program| Box::pin(code(program)))))
+    }
+
+    fn run_program(self, program: Program<'_>) -> ExitCode {
         // An extraction repeats old commands, whose log lines would only mislead.
         let level = if self.extraction.is_some() {
             LevelFilter::OFF
@@ -252,16 +309,10 @@ impl Service {
         }
 
         let run = || match &self.extraction {
-            Some((extraction, file)) => {
-                let extracted = with_cleanup(file, || Ok(extraction.write(machine, file)?))
-                    .map_err(|error| Failure(ExitCode::FAILURE, error))?;
-                let _ = writeln!(io::stdout(), "{extracted}");
-                Ok(())
-            }
+            Some((extraction, file)) => program.extract(extraction, file),
             None => {
                 let runtime = Runtime::new().map_err(Failure::of)?;
-                let result =
-                    actix::System::new().block_on(self.serve(runtime.handle(), machine, api));
+                let result = actix::System::new().block_on(self.serve(runtime.handle(), program));
                 runtime.shutdown_timeout(TASK_EXIT_TIMEOUT);
                 result
             }
@@ -275,125 +326,12 @@ impl Service {
         stderr.drain(last_line, LOG_EXIT_TIMEOUT);
         code.unwrap_or_else(|panic| resume_unwind(panic))
     }
-
-    async fn serve(
-        self,
-        runtime: &Handle,
-        machine: impl BytesStateMachine,
-        api: impl FnOnce(&Raft) -> Api,
-    ) -> Result<(), Failure> {
-        let mut signals = Signals::listen().map_err(Failure::of)?;
-        let (mut config, http) = self.settings.map_err(Failure::at_start)?;
-        if self.migrations_end > 0 {
-            config = config.hold_upgrade();
-        }
-
-        let server = Server::bind(http)
-            .map_err(|error| Failure::at_start(locate(error, self.sources.as_ref())))?;
-        let raft = tokio::select! {
-            raft = Raft::start_in_system(config, machine) => raft.map_err(Failure::of)?,
-            () = signals.wait_for_shutdown(|| server.reload()) => return Ok(()),
-        };
-
-        let program = async {
-            let is_preparing = &server.shared.is_preparing;
-            is_preparing.store(!self.startup.is_empty(), Ordering::Release);
-            let api = {
-                let _context = runtime.enter();
-                api(&raft).strict()
-            };
-            server.attach(&raft, api).await.map_err(Failure::of)?;
-
-            for (count, code) in (1..).zip(self.startup) {
-                run_when_ready(code, &raft, runtime).await?;
-                if count == self.migrations_end {
-                    raft.release_upgrade().await.map_err(Failure::of)?;
-                }
-            }
-
-            is_preparing.store(false, Ordering::Release);
-            tracing::info!("serving clients at {}", server.url());
-            if let Some(announce) = self.announce
-                && let Ok(node) = server.shared.node()
-            {
-                announce(node.id, &server);
-            }
-
-            run_tasks(self.tasks, &raft, runtime)
-                .await
-                .map_err(|error| Failure(ExitCode::FAILURE, error))
-        };
-
-        let running = async {
-            tokio::select! {
-                () = signals.wait_for_shutdown(|| server.reload()) => Ok(()),
-                _ = raft.ended() => Ok(()),
-                // The program's calls fail when the node leaves the cluster, which is not a failure of the program.
-                Err(failure) = program => match raft.health().await.map(|health| health.why) {
-                    Err(_) | Ok(Some(NotReady::ShuttingDown)) => Ok(()),
-                    _ => Err(failure),
-                },
-            }
-        };
-
-        let result = AssertUnwindSafe(running).catch_unwind().await;
-        server.shutdown().await;
-        let ended = raft.shutdown().await;
-
-        let result = result.unwrap_or_else(|panic| resume_unwind(panic));
-        ended.map_err(Failure::of)?;
-        result
-    }
 }
 
 impl std::fmt::Debug for Service {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Service").finish_non_exhaustive()
     }
-}
-
-/// The exit code of a service, and its reason.
-struct Failure(ExitCode, Fatal);
-
-impl Failure {
-    fn of(error: impl std::error::Error + Send + Sync + 'static) -> Self {
-        Self(exit_code(&error), error.into())
-    }
-
-    fn at_start(error: Fatal) -> Self {
-        Self(CANNOT_START.into(), error)
-    }
-}
-
-async fn run_when_ready(code: Task, raft: &Raft, runtime: &Handle) -> Result<(), Failure> {
-    let is_ready = async || raft.health().await.is_ok_and(|health| health.ready);
-    while !is_ready().await {
-        tokio::time::sleep(READINESS_INTERVAL).await;
-    }
-
-    let term = async || raft.status().await.map(|status| status.term);
-    let first_term = term().await;
-    match run_tasks(vec![code], raft, runtime).await {
-        Ok(()) => Ok(()),
-        Err(error) if is_ready().await && term().await == first_term => {
-            Err(Failure::at_start(error))
-        }
-        Err(error) => Err(Failure(ExitCode::FAILURE, error)),
-    }
-}
-
-/// Runs `tasks` until all have finished or one has failed. Dropping the future cancels them.
-async fn run_tasks(tasks: Vec<Task>, raft: &Raft, runtime: &Handle) -> Result<(), Fatal> {
-    let mut running = JoinSet::new();
-    for task in tasks {
-        let raft = raft.clone();
-        running.spawn_on(async { task(raft).await }, runtime);
-    }
-
-    while let Some(ended) = running.join_next().await {
-        ended??;
-    }
-    Ok(())
 }
 
 /// Adds the flag, or the line of the settings file, that has caused `error`.
@@ -405,19 +343,4 @@ fn locate(error: ServeError, sources: Option<&(ConfigArgs, HttpArgs)>) -> Fatal 
         return format!("{source}: {error}").into();
     }
     error.into()
-}
-
-fn exit_at_start(error: &dyn std::error::Error) -> ! {
-    let _ = io::stderr().write_all(error_line(error).as_bytes());
-    std::process::exit(CANNOT_START.into())
-}
-
-fn error_line(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
-        if !text.contains(&cause.to_string()) {
-            text += &format!(": {cause}");
-        }
-    }
-    format!("Error: {text}\n")
 }
