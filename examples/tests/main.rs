@@ -8,6 +8,7 @@
 mod bank;
 mod board;
 mod documents;
+mod external_state;
 mod kv;
 mod orders;
 mod rocks;
@@ -15,6 +16,9 @@ mod small;
 mod transactions;
 
 // The tests inside the examples' own files.
+#[allow(dead_code)]
+#[path = "../src/bin/actor_state.rs"]
+mod actor_state_source;
 #[allow(dead_code)]
 #[path = "../src/bin/bank.rs"]
 mod bank_source;
@@ -37,6 +41,9 @@ mod kv_source;
 #[allow(dead_code)]
 #[path = "../src/bin/locks.rs"]
 mod locks_source;
+#[allow(dead_code)]
+#[path = "../src/bin/shared_state.rs"]
+mod shared_state_source;
 #[allow(dead_code)]
 #[path = "../src/bin/store.rs"]
 mod store_source;
