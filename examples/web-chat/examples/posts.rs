@@ -1,4 +1,4 @@
-//! The program of docs/actors.md. It is compiled here, because the main workspace has no actix-web.
+//! actix-web and a node in a `main` without `Service`. Run it with the arguments 1, 2 and 3.
 
 use actix::Addr;
 use actix_web::error::{ErrorInternalServerError, ErrorServiceUnavailable};

@@ -8,3 +8,4 @@ mod manual;
 mod operations;
 mod requests;
 mod resuming;
+mod service;

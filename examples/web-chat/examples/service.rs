@@ -1,0 +1,68 @@
+//! The deployable program of docs/actors.md: actors and actix-web in a `Service`.
+
+use actix::prelude::*;
+use actix_web::error::{ErrorInternalServerError, ErrorServiceUnavailable};
+use actix_web::{App, HttpResponse, HttpServer, http::StatusCode, web};
+use raft_actor::{Delivered, Propose, RaftActor, Subscribe};
+use raft_http::{Api, Service, wire::Problem};
+
+#[derive(clap::Args)]
+struct Flags {
+    /// The address of the web server.
+    #[arg(long, default_value = "127.0.0.1:8080")]
+    web: String,
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Post {
+    text: String,
+}
+
+struct Printer;
+
+impl Actor for Printer {
+    type Context = Context<Self>;
+}
+
+impl Handler<Delivered> for Printer {
+    type Result = ();
+
+    fn handle(&mut self, event: Delivered, _: &mut Context<Self>) {
+        match event.command_as::<Post>() {
+            Ok(post) => println!("{} {:?}", event.index, post.text),
+            Err(error) => println!("{} is not a post: {error}", event.index),
+        }
+    }
+}
+
+async fn add(raft: web::Data<Addr<RaftActor>>, text: String) -> actix_web::Result<HttpResponse> {
+    let proposal = Propose::of(&Post { text }).map_err(ErrorInternalServerError)?;
+    match raft.send(proposal).await.map_err(ErrorServiceUnavailable)? {
+        Ok(committed) => Ok(HttpResponse::Ok().json(committed.index.0)),
+        Err(error) => {
+            let problem = Problem::from(error); // The HTTP status and the JSON of an error.
+            let status = StatusCode::from_u16(problem.status).map_err(ErrorInternalServerError)?;
+            Ok(HttpResponse::build(status).json(problem))
+        }
+    }
+}
+
+fn main() -> std::process::ExitCode {
+    let (service, flags) = Service::with_flags::<Flags>();
+    service.run_actors(async move |program| {
+        let raft = program.start(|_| Api::of_commands::<Post>()).await;
+        let subscribe = Subscribe::from_cursor("printer", Printer.start().recipient());
+        raft.send(subscribe).await??;
+
+        let app = move || {
+            App::new()
+                .app_data(web::Data::new(raft.clone()))
+                .route("/posts", web::post().to(add))
+        };
+        let server = HttpServer::new(app)
+            .shutdown_signal(program.ready_until_shutdown())
+            .bind(&flags.web)
+            .map_err(|error| format!("cannot listen on {}: {error}", flags.web))?;
+        Ok(server.run().await?)
+    })
+}
