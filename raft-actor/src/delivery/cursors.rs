@@ -5,6 +5,7 @@
 //! - No cursor is saved after a request has [failed during a stop](crate::shared::stop_failures).
 //! - A position is saved only if the subscriber's actix system was seen running after the subscriber had reached that
 //!   position. `System::stop` ends some actors before others, so a handler can return without having done its work.
+//!   An address does not reveal its system, so the system in which `Subscribe` was created stands in for it.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

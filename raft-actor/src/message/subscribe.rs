@@ -243,7 +243,8 @@ impl Subscribe {
     ///
     /// - The node has rejected a request, because it [shuts down](crate::Shutdown) or [leaves](crate::Leave). But if a
     ///   `Leave` fails and the cluster commits again, the cursors move on.
-    /// - `System::stop` was called on the node's actix system, or on the system in which this message was created.
+    /// - `System::stop` was called on the node's actix system, or during the subscription on the system in which this
+    ///   message was created. So create the message in the subscriber's system.
     ///
     /// Do not use a cursor for a state that is kept in memory: after a restart, the state is empty, but the cursor
     /// skips the commands that had built it. Use [`from_start`](Self::from_start) instead.

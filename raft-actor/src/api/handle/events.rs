@@ -140,6 +140,8 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
         let (first_request, requested) = oneshot::channel();
         subscribe.first_poll_signal = Some(requested);
         subscribe.control.set_has_actor(false);
+        // A thread remembers its system after the end, but the code that continues there is no longer part of it.
+        subscribe.system = subscribe.system.filter(|system| system.arbiter().alive());
 
         // The guard exists before the answer, because the caller may stop waiting after the subscription has started.
         let cancel_on_drop = subscribe.control.cancellation.clone().drop_guard();

@@ -329,6 +329,29 @@ fn a_node_that_outlives_a_system_repeats_the_events_after_its_stop() {
 }
 
 #[test]
+fn a_stream_that_begins_after_the_end_of_a_system_keeps_its_cursor() {
+    let raft = block_on(Cluster::without_sockets(1).handle(1));
+    let subscribe = async || raft.updates(Position::Cursor(CURSOR.into())).await.unwrap();
+    in_own_system(async { subscribe().await.close().await });
+
+    for command in ["one", "two", "three"] {
+        block_on(async {
+            raft.propose(command).await.unwrap();
+            let mut updates = subscribe().await;
+            assert_eq!(updates.recv_applied().await.unwrap().1, command);
+
+            // An update counts as handled when the subscriber asks for the next one.
+            let subscription = updates.subscription();
+            tokio::select! {
+                next = updates.recv_applied() => panic!("{next:?}"),
+                caught_up = subscription.caught_up() => caught_up.unwrap(),
+            };
+            updates.close().await;
+        });
+    }
+}
+
+#[test]
 fn a_cursor_is_saved_although_the_main_thread_is_blocked_or_gone() {
     for is_gone in [false, true] {
         let cluster = Cluster::without_sockets(1);
