@@ -20,7 +20,7 @@ use raft_actor::{Fatal, Raft, RaftActor};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::failure::text_with_causes;
+use super::failure::{Failure, text_with_causes};
 use super::program::{AnyMachine, NodeParts, RunningProgram};
 use super::{ActorProgram, TASK_EXIT_TIMEOUT};
 use crate::Api;
@@ -140,12 +140,19 @@ impl ActorThread {
         self.wait_until(|program| program.stop_code.is_some()).await;
     }
 
-    /// Tells the program that the service stops, and lets it finish its requests.
-    pub(super) async fn finish_requests(&self) -> Result<(), Fatal> {
+    /// Tells the program that the service stops, and gives its code time to return.
+    pub(super) async fn finish_code(&self) -> Result<(), Failure> {
         self.service
             .send_modify(|service| service.is_stopping = true);
-        if !self.program.borrow().awaits_shutdown {
-            return Ok(());
+
+        let awaits_shutdown = self.program.borrow().awaits_shutdown;
+        if !awaits_shutdown {
+            // Startup code may have stopped the node or the system itself, and is about to return the reason.
+            let has_node = self.service.borrow().node.is_some();
+            if has_node {
+                let _ = timeout(TASK_EXIT_TIMEOUT, self.wait_for_result()).await;
+            }
+            return self.program.borrow().check().map_err(Failure::at_start);
         }
 
         let Ok(result) = timeout(SHUTDOWN_TIMEOUT, self.wait_for_result()).await else {
@@ -154,7 +161,7 @@ impl ActorThread {
             );
             return Ok(());
         };
-        result
+        result.map_err(Failure::while_running)
     }
 
     /// Reports if the program has stopped its own system. That is an error only with a code other than 0.

@@ -39,7 +39,10 @@ impl Service {
         let actors = actors.as_ref();
         let (raft, api) = tokio::select! {
             started = start_node(parts, config) => started?,
-            () = wait_for_stop(&mut signals, &server, actors) => return check_system(actors),
+            () = wait_for_stop(&mut signals, &server, actors) => {
+                finish_code(actors).await?;
+                return check_system(actors);
+            }
         };
 
         let program = self.hooks.run(&server, &raft, api, actors, runtime);
@@ -52,7 +55,7 @@ impl Service {
         };
         let result = AssertUnwindSafe(running).catch_unwind().await;
 
-        let ((), finished) = tokio::join!(server.shutdown(), finish_requests(actors, &raft));
+        let ((), finished) = tokio::join!(server.shutdown(), finish_code(actors));
         let ended = raft.shutdown().await;
         let system_result = check_system(actors);
 
@@ -133,13 +136,11 @@ async fn wait_for_stop(signals: &mut Signals, server: &Server, actors: Option<&A
     }
 }
 
-async fn finish_requests(actors: Option<&ActorThread>, raft: &Raft) -> Result<(), Failure> {
-    if let Some(actors) = actors
-        && let Err(error) = actors.finish_requests().await
-    {
-        return unless_node_stops(raft, Failure::while_running(error)).await;
+async fn finish_code(actors: Option<&ActorThread>) -> Result<(), Failure> {
+    match actors {
+        Some(actors) => actors.finish_code().await,
+        None => Ok(()),
     }
-    Ok(())
 }
 
 fn check_system(actors: Option<&ActorThread>) -> Result<(), Failure> {
@@ -149,7 +150,8 @@ fn check_system(actors: Option<&ActorThread>) -> Result<(), Failure> {
     }
 }
 
-/// The program's calls fail when the node leaves the cluster, which is not a failure of the program.
+/// The calls of a task fail when the node leaves the cluster, which is not a failure of the program. The error of an
+/// actor program's code is still reported, by [`finish_code`].
 async fn unless_node_stops(raft: &Raft, failure: Failure) -> Result<(), Failure> {
     match raft.health().await.map(|health| health.why) {
         Err(_) | Ok(Some(NotReady::ShuttingDown)) => Ok(()),

@@ -112,6 +112,21 @@ fn a_failure_of_the_startup_code_gives_the_exit_code_2() {
 }
 
 #[test]
+fn an_error_is_reported_although_the_program_has_stopped_its_node_or_system() {
+    for stops_system in [false, true] {
+        let code = run(async move |program| {
+            let node = start(&program).await;
+            if stops_system {
+                System::current().stop();
+            }
+            let _ = node.send(Shutdown).await;
+            Err("after cleaning up".into())
+        });
+        assert_eq!(code, 2.into());
+    }
+}
+
+#[test]
 fn a_later_failure_gives_the_exit_code_1() {
     let code = run(async |program| {
         let node = start(&program).await;
