@@ -3,7 +3,7 @@
 use actix::prelude::*;
 use actix_web::error::{ErrorInternalServerError, ErrorServiceUnavailable};
 use actix_web::{App, HttpResponse, HttpServer, http::StatusCode, web};
-use raft_actor::{Delivered, Propose, RaftActor, Subscribe};
+use raft_actor::{Delivered, Propose, RaftActor, Subscribe, SubscriptionEnd};
 use raft_http::{Api, Service, wire::Problem};
 
 #[derive(clap::Args)]
@@ -52,7 +52,7 @@ fn main() -> std::process::ExitCode {
     service.run_actors(async move |program| {
         let raft = program.start(|_| Api::of_commands::<Post>()).await;
         let subscribe = Subscribe::from_cursor("printer", Printer.start().recipient());
-        raft.send(subscribe).await??;
+        let subscription = raft.send(subscribe).await??;
 
         let app = move || {
             App::new()
@@ -60,9 +60,19 @@ fn main() -> std::process::ExitCode {
                 .route("/posts", web::post().to(add))
         };
         let server = HttpServer::new(app)
-            .shutdown_signal(program.ready_until_shutdown())
+            .disable_signals()
             .bind(&flags.web)
-            .map_err(|error| format!("cannot listen on {}: {error}", flags.web))?;
-        Ok(server.run().await?)
+            .map_err(|error| format!("cannot listen on {}: {error}", flags.web))?
+            .run();
+
+        let handle = server.handle();
+        actix::spawn(async move {
+            program.ready_until_shutdown().await;
+            handle.stop(true).await;
+        });
+        tokio::select! {
+            served = server => Ok(served?),
+            SubscriptionEnd::SubscriberGone = subscription.ended() => Err("the printer has failed".into()),
+        }
     })
 }

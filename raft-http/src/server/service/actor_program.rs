@@ -55,10 +55,13 @@ impl ActorProgram {
     }
 
     /// Returns a future that makes the service ready when it is first polled, and that completes when the service begins
-    /// to stop. Await it after you have started the node, or pass it to actix-web's `HttpServer::shutdown_signal`.
+    /// to stop. Await it after you have started the node and your servers.
     ///
     /// The node then keeps running until your code returns, but for at most 10 s. So await the end of your server in that
     /// code, and not in a spawned task.
+    ///
+    /// Stop actix-web with `ServerHandle::stop`. Its `shutdown_signal` and its own handling of signals both call
+    /// `System::stop`, after which cursors repeat their last events.
     pub fn ready_until_shutdown(&self) -> impl Future<Output = ()> + Send + use<> {
         let status = self.status.clone();
         let mut service = self.service.clone();

@@ -171,7 +171,8 @@ impl ActorThread {
             Some(0) => {
                 tracing::warn!(
                     "the program's actix system has stopped before the node, so cursors repeat their last events at the \
-                     next start. With actix-web, pass `ready_until_shutdown()` to `shutdown_signal`"
+                     next start. With actix-web, call `disable_signals`, and stop the server with its `handle`, not with \
+                     `shutdown_signal`"
                 );
                 Ok(())
             }

@@ -272,12 +272,15 @@ impl Service {
     ///
     /// The service is ready when `code` returns `Ok`, or awaits
     /// [`ready_until_shutdown`](ActorProgram::ready_until_shutdown). The system keeps running until the node has stopped.
+    /// A panic in an actor ends only that actor, so let `code` watch [`Subscription::ended`](raft_actor::Subscription::ended).
     ///
     /// | event | exit code |
     /// |---|---|
     /// | `code` fails or panics before the service is ready. | 2, or 1 if the node has lost its leader meanwhile |
     /// | `code` fails or panics later. | 1 |
     /// | The program calls `System::stop`. Its cursors then keep their last saved positions. | 0, or 1 after `stop_with_code` with another code |
+    ///
+    /// If the node has failed, its own error and exit code take precedence.
     ///
     /// # Panics
     /// If it is called inside an async runtime. So do not put `#[actix::main]` on `main`.
