@@ -52,7 +52,8 @@ impl RaftActor {
     ///
     /// The node calls the state machine on a thread of its own, or on the [`delivery_arbiter`](Config::delivery_arbiter),
     /// also during the start. So the state machine can [wait](crate::block_on) for an actor on the caller's thread.
-    /// Dropping the future does not interrupt such a call, and a repeated start waits for its end.
+    /// Dropping the future does not interrupt such a call, and a repeated start waits for its end. The state machine's
+    /// `Drop` must not wait for that actor, because a start that fails or is dropped can run it on the caller's thread.
     ///
     /// # Errors
     /// Those of [`start`](Self::start), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be

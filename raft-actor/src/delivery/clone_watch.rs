@@ -3,7 +3,7 @@
 //! The watch keeps a clone during the first batches of entries, and checks whether they change it.
 //!
 //! Invariants:
-//! - The watch never stops the node, even if cloning or encoding the state panics.
+//! - Neither a finding nor a panic in cloning or encoding the state stops the node.
 //! - It makes a fixed number of clones and checks. Only a restored snapshot makes it begin again.
 
 use raft_core::NodeId;

@@ -1,6 +1,6 @@
 //! Shows whether a clone of a [`SimpleStateMachine`](super::SimpleStateMachine) changes along with the original.
 //!
-//! Invariant: a large state is neither cloned nor encoded in full.
+//! Invariant: a state with a long encoding is neither cloned nor encoded in full. Skipped fields do not count.
 
 use std::io::{self, Write};
 

@@ -99,7 +99,7 @@ impl Config {
     ///
     /// A process that restarts has lost this disk. With [`cluster`](Self::cluster), nodes can restart one at a time, or
     /// all together with an empty state. But after two of three nodes have restarted together, the cluster waits until
-    /// the third restarts too, and then has an empty state.
+    /// you stop all three and then start them again.
     #[must_use]
     pub fn memory(mut self, disk: MemoryDisk) -> Self {
         self.store = Store::Memory(disk);
