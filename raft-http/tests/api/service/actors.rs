@@ -130,6 +130,7 @@ fn an_error_is_reported_although_the_program_has_stopped_its_node_or_system() {
 fn a_later_failure_gives_the_exit_code_1() {
     let code = run(async |program| {
         let node = start(&program).await;
+        assert_eq!(readiness(&node).await, [503; 2]);
         actix::spawn(program.ready_until_shutdown());
         wait_until_ready(&node).await;
         Err("while serving".into())
