@@ -7,6 +7,7 @@
 //!   messages from the node's own components, each of which has only a few in flight. Proposals wait in the
 //!   [`ProposalQueue`](crate::group::proposals::queue::ProposalQueue).
 
+mod actors;
 pub(crate) mod attempt;
 pub(crate) mod clocks;
 pub(crate) mod counting_receiver;
