@@ -29,6 +29,7 @@ mod log;
 mod node;
 mod observe;
 mod pacing;
+mod panics;
 mod platform;
 mod prediction;
 mod queries;

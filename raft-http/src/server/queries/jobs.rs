@@ -11,6 +11,7 @@ use raft_actor::{LogIndex, ReadValue};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{spawn_blocking, yield_now};
 
+use crate::server::panics::panic_message;
 use crate::wire::{Code, Json, Problem};
 
 /// After this time, a task that encodes answers lets the server attend to its connections.
@@ -109,11 +110,7 @@ impl JobQueue {
 /// Runs the program's code, so that a panic affects no other query.
 pub(super) fn catch_panic<T>(call: impl FnOnce() -> Result<T, Problem>) -> Result<T, Problem> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {
-        let message = panic
-            .downcast_ref::<&str>()
-            .copied()
-            .or_else(|| panic.downcast_ref().map(String::as_str))
-            .unwrap_or("without a message");
+        let message = panic_message(panic.as_ref());
         let detail = format!("the query panicked: {message}");
         Err(Problem::new(Code::Internal, detail))
     })

@@ -5,7 +5,6 @@
 //!   stopped its system. So they outlive the node, whose state machine may need them.
 //! - A stopping service waits only a limited time for this thread, because an actor can block it.
 
-use std::any::Any;
 use std::cell::Cell;
 use std::future::pending;
 use std::io;
@@ -24,6 +23,7 @@ use super::failure::{Failure, text_with_causes};
 use super::program::{AnyMachine, NodeParts, RunningProgram};
 use super::{ActorProgram, TASK_EXIT_TIMEOUT};
 use crate::Api;
+use crate::server::panics::panic_message;
 
 /// How long the program can finish its requests. This is the default timeout of a proposal.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -221,7 +221,10 @@ fn run_system(runner: SystemRunner, code: ActorCode, handle: ActorProgram) {
             .await
         {
             Ok(result) => result.map_err(|error| text_with_causes(error.as_ref())),
-            Err(panic) => Err(describe_panic(panic.as_ref())),
+            Err(panic) => {
+                let message = panic_message(panic.as_ref());
+                Err(format!("the program panicked: {message}"))
+            }
         };
         status.send_modify(|status| status.result = Some(result));
         pending().await
@@ -243,13 +246,4 @@ fn run_system(runner: SystemRunner, code: ActorCode, handle: ActorProgram) {
 
     System::current().stop();
     let _ = runner.run_with_code();
-}
-
-fn describe_panic(panic: &dyn Any) -> String {
-    let text = panic
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| panic.downcast_ref().map(String::as_str))
-        .unwrap_or("without a message");
-    format!("the program panicked: {text}")
 }
