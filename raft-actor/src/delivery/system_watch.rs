@@ -94,3 +94,44 @@ impl Drop for SystemWatch {
         self.arbiter.stop();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    /// This thread does not run its system, so it looks like a main thread that is busy stopping the arbiters.
+    #[test]
+    fn each_action_waits_for_a_busy_main_thread_which_receives_only_one_ping() {
+        let _runner = System::new();
+        let watch = Arc::new(SystemWatch::new(System::current()).unwrap());
+
+        for _ in 0..2 {
+            let requested_at = Instant::now();
+            let (sender, delays) = mpsc::channel();
+            watch.run_unless_stopped(move || sender.send(requested_at.elapsed()).unwrap());
+
+            let delay = delays.recv_timeout(test_support::TIMEOUT).unwrap();
+            assert!(delay >= MAIN_THREAD_TIMEOUT, "{delay:?}");
+            assert_eq!(Arc::strong_count(&watch.ping), 2);
+        }
+    }
+
+    #[test]
+    fn a_stop_during_the_wait_for_the_main_thread_drops_the_action() {
+        let _runner = System::new();
+        let watch = Arc::new(SystemWatch::new(System::current()).unwrap());
+
+        let requested_at = Instant::now();
+        let (sender, calls) = mpsc::channel();
+        watch.run_unless_stopped(move || sender.send(()).unwrap());
+        test_support::wait_until("the ping", || Arc::strong_count(&watch.ping) > 1);
+        watch.arbiter.stop();
+
+        // On a busy machine, the wait can be over before the stop.
+        let is_late = requested_at.elapsed() >= MAIN_THREAD_TIMEOUT;
+        let call = calls.recv_timeout(test_support::TIMEOUT);
+        assert!(is_late || call == Err(mpsc::RecvTimeoutError::Disconnected));
+    }
+}

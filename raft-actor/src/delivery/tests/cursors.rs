@@ -1,6 +1,9 @@
 //! The positions of named cursors.
 
+use raft_storage::MetadataUpdate;
+
 use super::*;
+use crate::delivery::cursor_store::CursorStore;
 use crate::delivery::cursors::Cursor;
 use crate::delivery::subscriber::SubscriberState;
 use crate::message::ending::SubscriptionControl;
@@ -29,6 +32,36 @@ async fn the_node_knows_the_oldest_cursor_that_can_continue() {
             .reserve(raft_storage::notes::OUTVOTED, None)
             .is_err()
     );
+}
+
+#[actix::test]
+async fn a_late_save_neither_moves_a_cursor_back_nor_affects_a_deleted_cursor() {
+    let disk = MemoryDisk::new();
+    let log = disk.open(Some(NodeId(1))).unwrap().store;
+    let storage =
+        LogStorage::start_on_current_thread(log, FakeNode::default().start().recipient()).addr;
+    let mut store = CursorStore::new(storage.clone(), Arc::default());
+
+    let [moved, deleted, replaced] =
+        ["moved", "deleted", "replaced"].map(|name| store.add(name, LogIndex::ZERO));
+    for id in [deleted, replaced] {
+        store.delete(id).await.unwrap().unwrap();
+    }
+    let replacement = store.add("replaced", LogIndex::ZERO);
+    store.save(&[(moved, LogIndex(9)), (replacement, LogIndex(2))]);
+
+    store.save(&[moved, deleted, replaced].map(|id| (id, LogIndex(5))));
+
+    // The storage answers this request after it has written the earlier ones.
+    storage
+        .send(MetadataUpdate::default())
+        .await
+        .unwrap()
+        .unwrap();
+    disk.crash();
+    let expected =
+        [("moved", 9), ("replaced", 2)].map(|(name, at)| (name.to_owned(), LogIndex(at)));
+    assert_eq!(disk.open(Some(NodeId(1))).unwrap().cursors, expected.into());
 }
 
 struct FlagActor(Rc<Cell<bool>>);

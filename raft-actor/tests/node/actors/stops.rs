@@ -235,7 +235,7 @@ async fn run_and_stop(case: Case, cluster: &Cluster) -> Option<LogIndex> {
 }
 
 /// Runs `body` in a system of its own, and stops that system.
-fn in_own_system<T>(body: impl Future<Output = T>) -> T {
+pub(super) fn in_own_system<T>(body: impl Future<Output = T>) -> T {
     let system = System::new();
     let output = system.block_on(body);
     System::current().stop();
@@ -308,67 +308,5 @@ fn no_kind_of_node_skips_events_after_the_system_has_ended_a_helper() {
             is_on_main_thread: true,
             successes_before_stop: 20,
         }));
-    }
-}
-
-#[test]
-fn a_node_that_outlives_a_system_repeats_the_events_after_its_stop() {
-    let raft = block_on(Cluster::without_sockets(1).handle(1));
-    let indexes = in_own_system(async {
-        let worker = Record::default().worker(Kind::Sync).start();
-        let subscription = raft.addr().ask_ok(with_cursor(&worker)).await;
-        System::current().stop();
-        sleep(Duration::from_millis(700)).await;
-
-        let indexes = commit(raft.addr(), 0..3).await;
-        subscription.caught_up().await.unwrap();
-        indexes
-    });
-
-    assert!(in_own_system(cursor_start(raft.addr())) <= indexes[0]);
-}
-
-#[test]
-fn a_stream_that_begins_after_the_end_of_a_system_keeps_its_cursor() {
-    let raft = block_on(Cluster::without_sockets(1).handle(1));
-    let subscribe = async || raft.updates(Position::Cursor(CURSOR.into())).await.unwrap();
-    in_own_system(async { subscribe().await.close().await });
-
-    for command in ["one", "two", "three"] {
-        block_on(async {
-            raft.propose(command).await.unwrap();
-            let mut updates = subscribe().await;
-            assert_eq!(updates.recv_applied().await.unwrap().1, command);
-
-            // An update counts as handled when the subscriber asks for the next one.
-            let subscription = updates.subscription();
-            tokio::select! {
-                next = updates.recv_applied() => panic!("{next:?}"),
-                caught_up = subscription.caught_up() => caught_up.unwrap(),
-            };
-            updates.close().await;
-        });
-    }
-}
-
-#[test]
-fn a_cursor_is_saved_although_the_main_thread_is_blocked_or_gone() {
-    for is_gone in [false, true] {
-        let cluster = Cluster::without_sockets(1);
-        let system = System::new();
-        let arbiter = Arbiter::new();
-        let node = cluster.try_spawn(1).unwrap();
-        let worker =
-            Worker::start_in_arbiter(&arbiter.handle(), |_| Record::default().worker(Kind::Sync));
-        let subscription = block_on(node.ask_ok(with_cursor(&worker)));
-        if is_gone {
-            drop(system);
-        }
-
-        let indexes = block_on(commit(&node, 0..3));
-        block_on(subscription.caught_up()).unwrap();
-        block_on(node.stop());
-        assert!(saved_position(&cluster, 1) >= indexes[2]);
-        arbiter.stop();
     }
 }
