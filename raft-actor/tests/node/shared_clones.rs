@@ -8,7 +8,9 @@ use actix::{Addr, Arbiter};
 use raft_actor::*;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::support::{CapturedLogs, Cluster, Requests, wait_for};
+use crate::support::{
+    CapturedLogs, Cluster, MANUAL_SNAPSHOTS, Requests, test_cluster, wait_for, wait_until,
+};
 
 /// Implements a state machine whose commands are numbers.
 macro_rules! machine {
@@ -97,6 +99,55 @@ async fn a_shared_value_that_a_late_command_makes_large_is_reported() {
     });
 
     assert_eq!(count_warnings(Text::default(), 130).await, 1);
+}
+
+#[actix::test]
+async fn a_node_that_has_received_a_snapshot_checks_the_restored_state() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Sum(Arc<AtomicU64>);
+    machine!(Sum, |sum, number| {
+        sum.0.fetch_add(number, Ordering::Relaxed);
+    });
+
+    let mut cluster = test_cluster(3)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS))
+        .start_with(Sum::default)
+        .await
+        .unwrap();
+    let leader_id = cluster.leader().await.unwrap();
+    let follower_id = NodeId(leader_id.0 % 3 + 1);
+    let leader = cluster.node(leader_id);
+    let follower = cluster.node(follower_id);
+
+    // These commands change nothing, and the next regular clone is many batches away.
+    for _ in 0..20 {
+        leader.apply::<Sum>(&0).await.unwrap();
+        follower.read_index().await.unwrap();
+    }
+
+    cluster.disconnect(follower_id);
+    let missed = leader
+        .propose(Propose::of(&0).unwrap())
+        .await
+        .unwrap()
+        .index;
+    wait_until("the compaction", async || {
+        leader.apply::<Sum>(&0).await.unwrap();
+        leader.take_snapshot().await.unwrap();
+        leader.status().await.unwrap().log_start > missed
+    })
+    .await;
+    cluster.reconnect(follower_id);
+    follower.read_index().await.unwrap();
+
+    leader.apply::<Sum>(&1).await.unwrap();
+    wait_until("the warning", async || {
+        let warnings = follower.addr().ask(GetHealthWarnings).await;
+        warnings
+            .iter()
+            .any(|warning| warning.kind() == "ReplicasMayDiffer")
+    })
+    .await;
 }
 
 #[actix::test]
