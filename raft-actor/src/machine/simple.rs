@@ -19,6 +19,8 @@ use crate::{Fatal, FingerprintWriter, fingerprint_of};
 /// shows. A node looks for this mistake during its first commands, if the encoded state has at most 64 KiB, and
 /// [warns](crate::HealthWarning::ReplicasMayDiffer). [`testing::check`](crate::testing::check) finds it too.
 ///
+/// A clone can exist during any command. So change the value in an `Arc` with `Arc::make_mut`, and not with `get_mut`.
+///
 /// ```
 /// use std::collections::BTreeMap;
 /// use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
