@@ -34,7 +34,9 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
         .unwrap_or_default();
     let dir = args.dir.display();
     let steps = format!(
-        "{details}Node {node} is now the only voter of the new cluster {cluster}. To replace the old cluster:
+        "{details}Node {node} is now the only voter of the new cluster {cluster}.
+If only a minority has lost its data, do not use this folder: start those nodes with empty folders, and they rejoin.
+To replace the old cluster:
 1. Stop the other nodes of its list, and empty their data folders. Keep a copy of each: later writes are only there.
 2. Start one node with --data {dir}, as the user who owns these files. It takes its address from --at, and its TLS \
          name from --own-tls-name. If it uses --peers, that list must name only node {node}.

@@ -91,7 +91,7 @@ impl Handler<OpenBackup> for RaftActor {
                 .ok_or(BackupError::NoDataFolder)?;
 
             // A node applies only entries that are synced to its own disk.
-            let applied = actor.send(ReadIndex::new().consistency(message.consistency));
+            let applied = actor.send(ReadIndex::for_backup().consistency(message.consistency));
             let index = if message.consistency == Consistency::Stale {
                 match tokio::time::timeout(BLOCKED_MACHINE_TIMEOUT, applied).await {
                     Ok(Ok(Ok(index))) => index,

@@ -102,6 +102,7 @@ mod tests {
             deadline: now,
             timeout_reason: ReadTimeoutReason::Behind,
             is_direct: false,
+            is_for_backup: false,
             callback: Box::new(|_| panic!("the state was not restored")),
             _permit: Budget::new(1, 0).try_reserve(0).unwrap(),
         };

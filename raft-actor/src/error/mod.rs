@@ -150,13 +150,10 @@ pub enum ProposeError {
     Busy,
     /// No leader was found before the timeout. The command was not proposed.
     /// [`Raft::missing_leader`](crate::Raft::missing_leader) says which voters are missing.
-    #[error(
-        "no leader was found within {} ms: a majority of the voters must run and reach each other, and the node's log \
-         names those that are missing",
-        waited.as_millis()
-    )]
+    #[error("{}", describe_no_leader(*.waited))]
     NoLeader {
-        /// How long the proposal waited.
+        /// How long the proposal waited. It is zero if the node has refused the proposal, because most of the listed
+        /// nodes belong to [another cluster](crate::HealthWarning::OtherCluster).
         waited: Duration,
     },
     /// A new leader has overwritten the log entry of the command before it was committed. The command was not applied
@@ -236,7 +233,28 @@ pub enum ProposeError {
     },
 }
 
+const OUTNUMBERED_TEXT: &str = "this node does not serve, because most of its listed nodes belong to another cluster: \
+                                use another node, and read this node's log";
+
+fn describe_no_leader(waited: Duration) -> String {
+    if waited.is_zero() {
+        return OUTNUMBERED_TEXT.to_owned();
+    }
+
+    format!(
+        "no leader was found within {} ms: a majority of the voters must run and reach each other, and the node's log \
+         names those that are missing",
+        waited.as_millis()
+    )
+}
+
 impl ProposeError {
+    /// The refusal by a node whose listed nodes mostly belong to another cluster. This enum cannot get a new variant, and
+    /// released programs already retry after `NoLeader`.
+    pub(crate) const OUTNUMBERED: Self = Self::NoLeader {
+        waited: Duration::ZERO,
+    };
+
     /// Returns whether the command certainly has no effect, now or later. If so, you can safely propose it again with a
     /// new id. If not, propose it again only with the same id: the command is then applied at most once.
     ///
@@ -285,9 +303,10 @@ pub enum UnknownCause {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The read could not be answered before the timeout.
-    #[error("the read was not answered within {} ms: {why}", waited.as_millis())]
+    #[error("{}", describe_read_timeout(*.waited, *.why))]
     TimedOut {
-        /// How long the read waited.
+        /// How long the read waited. It is zero if the node has refused the read, because most of the listed nodes
+        /// belong to [another cluster](crate::HealthWarning::OtherCluster).
         waited: Duration,
         /// What the read was waiting for.
         why: ReadTimeoutReason,
@@ -307,6 +326,24 @@ pub enum ReadError {
     /// The node has failed.
     #[error("the node has failed: {0}")]
     Failed(NodeFailure),
+}
+
+impl ReadError {
+    /// Like [`ProposeError::OUTNUMBERED`], for a linearizable read.
+    pub(crate) const OUTNUMBERED: Self = Self::TimedOut {
+        waited: Duration::ZERO,
+        why: ReadTimeoutReason::NoLeader,
+    };
+}
+
+fn describe_read_timeout(waited: Duration, why: ReadTimeoutReason) -> String {
+    if (ReadError::TimedOut { waited, why }) == ReadError::OUTNUMBERED {
+        return OUTNUMBERED_TEXT.to_owned();
+    }
+    format!(
+        "the read was not answered within {} ms: {why}",
+        waited.as_millis()
+    )
 }
 
 /// What a read was waiting for when it timed out.

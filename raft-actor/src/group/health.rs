@@ -71,7 +71,8 @@ impl<P: Ports> Group<P> {
         let folder = view.config.data_folder();
         let addresses = |id| view.peer_addresses(id, self.ports.local().addresses(id));
         *shared.missing_leader.borrow_mut() = health.leaderless.check(view, folder, addresses);
-        shared.is_outnumbered.set(self.search.is_outnumbered(view));
+        shared.is_outnumbered.set(self.is_outnumbered());
+        self.memory.set_outnumbered(self.is_outnumbered());
         shared.unfit_to_lead.replace(self.unfit_to_lead());
 
         self.publish_warnings();

@@ -251,7 +251,10 @@ impl<P: Ports> Group<P> {
         }
 
         let previous = self.observer.leader_state;
-        let state = self.view.leader_state(previous, view_key.is_leaving);
+        let state = match self.view.leader_state(previous, view_key.is_leaving) {
+            LeaderState::Leading(_) if self.is_outnumbered() => LeaderState::Waiting,
+            state => state,
+        };
         if state != previous {
             self.observer.leader_state = state;
             self.observer.shared.leader_state.send_replace(state);

@@ -104,6 +104,7 @@ impl ReadLimiter {
             timeout_starts_after_formation: timeout.is_none(),
             consistency,
             is_direct: false,
+            is_for_backup: false,
             requested_at,
             deadline: requested_at + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT),
             timeout_reason: ReadTimeoutReason::NoLeader,
@@ -138,10 +139,16 @@ impl ReadLimiter {
 
     pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> AcceptedRead<LogIndex> {
         let ended = || Err(ReadError::NodeEnded);
-        self.new_job(read.consistency, read.timeout, now, ended, |replica| {
-            let replica = replica?.ok_or(ReadError::NoSuchMachine)?;
-            Ok(replica.ledger.last_applied().index)
-        })
+        let (reply, mut job) =
+            self.new_job(read.consistency, read.timeout, now, ended, |replica| {
+                let replica = replica?.ok_or(ReadError::NoSuchMachine)?;
+                Ok(replica.ledger.last_applied().index)
+            });
+
+        if let Some(job) = &mut job {
+            job.is_for_backup = read.is_for_backup;
+        }
+        (reply, job)
     }
 
     pub(crate) fn direct(&self, consistency: Consistency, now: Instant) -> AcceptedRead<()> {
@@ -292,6 +299,11 @@ impl<P: Ports> Group<P> {
             let stale: Vec<_> = jobs.extract_if(.., is_stale).collect();
             let stale = self.deliver_direct_reads(self.memory.direct_reads.acknowledged(), stale);
             self.deliver_reads(LogIndex::ZERO, None, stale);
+        }
+        if self.is_outnumbered() {
+            for job in jobs.extract_if(.., |job| !job.is_for_backup) {
+                job.refuse(ReadError::OUTNUMBERED);
+            }
         }
         if jobs.is_empty() {
             return;

@@ -116,6 +116,7 @@ pub struct ReadValue<R> {
 pub struct ReadIndex {
     pub(crate) consistency: Consistency,
     pub(crate) timeout: Option<Duration>,
+    pub(crate) is_for_backup: bool,
 }
 
 impl ReadIndex {
@@ -123,6 +124,17 @@ impl ReadIndex {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates a request that succeeds even if most listed nodes belong to another cluster. An operator must be able to
+    /// back up both clusters.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_backup() -> Self {
+        Self {
+            is_for_backup: true,
+            ..Self::default()
+        }
     }
 
     /// Sets the consistency, as [`Read::consistency`] does.

@@ -94,8 +94,9 @@ warnings! {
     /// Some of the addresses in [`Config::cluster`](crate::Config::cluster) or [`Config::join`](crate::Config::join)
     /// belong to another cluster. The node logs these addresses.
     ///
-    /// If this node is the only member and most of the listed nodes are in the other cluster, this node is also not
-    /// ready. Otherwise, clients would write to both clusters.
+    /// If this node is the only member and most of the listed nodes are in the other cluster, clients could write to
+    /// both clusters. So this node is then not ready, runs no leader task, and answers proposals and linearizable reads
+    /// with the errors for a missing leader. Stale reads, backups and joins still work.
     #[error(
         "another cluster has {nodes} of the listed nodes: see this node's log, and run `raftctl status` with all nodes"
     )]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no lock in here is held while the state machine runs.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use raft_core::{Commit, Entry, LogIndex};
@@ -41,6 +41,8 @@ pub(crate) struct SharedMemory {
     /// The positions of the named cursors. They are updated whenever the cursors are saved.
     pub(crate) cursors: Mutex<Vec<LogIndex>>,
     pub(crate) stop_failures: StopFailures,
+    /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
+    is_outnumbered: AtomicBool,
     warning_sources: Mutex<Vec<Weak<Mutex<Vec<HealthWarning>>>>>,
 }
 
@@ -74,6 +76,14 @@ impl SharedMemory {
             .filter_map(Weak::upgrade)
             .flat_map(|source| raft_net::lock(&source).clone())
             .collect()
+    }
+
+    pub(crate) fn set_outnumbered(&self, is_outnumbered: bool) {
+        self.is_outnumbered.store(is_outnumbered, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_outnumbered(&self) -> bool {
+        self.is_outnumbered.load(Ordering::Relaxed)
     }
 
     pub(crate) fn record_activity(&self) {

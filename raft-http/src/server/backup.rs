@@ -13,7 +13,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE};
-use raft_actor::{BackupError, Consistency, NodeEnded, ReadError};
+use raft_actor::{BackupError, Consistency, NodeEnded, ReadError, ReadIndex};
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -64,7 +64,10 @@ async fn download_backup(
     } else {
         // Without a majority, this request must leave the permit to a stale backup. The backup confirms again,
         // because a stale one would not wait for a busy state machine.
-        node.raft.read_index().await.map_err(BackupError::Read)?;
+        let confirmed = node.raft.addr().send(ReadIndex::for_backup()).await;
+        confirmed
+            .map_err(|_| NodeEnded)?
+            .map_err(BackupError::Read)?;
         Consistency::Linearizable
     };
 

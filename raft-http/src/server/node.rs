@@ -214,7 +214,10 @@ impl Node {
             id.ok_or_else(|| Problem::new(Code::Starting, "the cluster has not formed yet"))?;
 
         let digits = id.to_string().chars().take(CLUSTER_DIGITS).collect();
-        Ok(self.cluster.get_or_init(|| Cluster(digits)))
+        Ok(self.cluster.get_or_init(|| Cluster {
+            digits,
+            raft: self.raft.clone(),
+        }))
     }
 
     /// Waits until the node was shut down or has left its cluster. A node that has only failed has not ended.
@@ -242,12 +245,15 @@ impl Node {
 /// The first digits of a cluster id. Indexes and session ids repeat in other clusters, including one that was recovered
 /// from a backup, and clients can outlive a cluster. So each id that a client stores begins with these digits.
 #[derive(Clone)]
-pub(super) struct Cluster(String);
+pub(super) struct Cluster {
+    digits: String,
+    raft: Raft,
+}
 
 impl Cluster {
     /// Returns the position, session id or proposal id that clients use for `id`.
     pub(super) fn qualify(&self, id: impl std::fmt::Display) -> String {
-        format!("{}-{id}", self.0)
+        format!("{}-{id}", self.digits)
     }
 
     /// Parses a position. A bare index is accepted too, for people.
@@ -270,19 +276,24 @@ impl Cluster {
         kind: &str,
         example: &str,
     ) -> Result<T, Problem> {
-        let own = &self.0;
+        let own = &self.digits;
         match text
             .split_once('-')
             .map(|(cluster, id)| (cluster, id.parse()))
         {
             Some((cluster, Ok(id))) if cluster == own => Ok(id),
-            Some((cluster, Ok(_))) if cluster.len() == CLUSTER_DIGITS => Err(Problem::new(
-                Code::OtherCluster,
-                format_args!(
-                    "the {kind} belongs to cluster {cluster}, but this is cluster {own}: the address is wrong, or the \
-                     cluster was recovered from a backup"
-                ),
-            )),
+            Some((cluster, Ok(_))) if cluster.len() == CLUSTER_DIGITS => {
+                // The client's own cluster still runs, so the client must keep its id, and try another node.
+                self.raft.check_not_outnumbered()?;
+
+                Err(Problem::new(
+                    Code::OtherCluster,
+                    format_args!(
+                        "the {kind} belongs to cluster {cluster}, but this is cluster {own}: the address is wrong, or the \
+                         cluster was recovered from a backup"
+                    ),
+                ))
+            }
             _ => Err(Problem::new(
                 Code::Invalid,
                 format_args!("the {kind} is invalid: it must have the form {own}-{example}"),

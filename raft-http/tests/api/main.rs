@@ -15,6 +15,7 @@ mod log;
 mod operation;
 mod permissions;
 mod queries;
+mod restored;
 mod retries;
 #[cfg(feature = "cli")]
 mod service;

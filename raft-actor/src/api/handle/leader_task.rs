@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The task runs on the caller's executor, so it cannot delay the node.
-//! - It is started at most once in each term, and is dropped before it is started again.
+//! - It is dropped before it is started again. It starts a second time in one term only if it had not returned, and
+//!   the node has meanwhile been outnumbered by another cluster.
 //! - The node's state is checked before each poll of the task. That state includes the term, so a leadership that was
 //!   lost and regained between two polls is noticed.
 
@@ -52,6 +53,7 @@ impl Leadership {
     ///
     /// [`Raft::while_leader`]: crate::Raft::while_leader
     pub async fn while_leader<F: Future<Output = ()>>(mut self, mut task: impl FnMut(Term) -> F) {
+        let mut finished_term = None;
         loop {
             let state = *self.0.borrow_and_update();
             if state == LeaderState::Ended {
@@ -59,8 +61,11 @@ impl Leadership {
             }
 
             let work = async {
-                if let LeaderState::Leading(term) = state {
+                if let LeaderState::Leading(term) = state
+                    && finished_term != Some(term)
+                {
                     task(term).await;
+                    finished_term = Some(term);
                 }
                 pending().await
             };

@@ -97,7 +97,7 @@ impl<P: Ports> Group<P> {
                 reachability,
             } => self.admit_if_reached(request, certificate, reachability),
             Event::NodesFound(nodes) => self.on_nodes_found(nodes),
-            Event::OtherClusterFound(at) => self.search.on_other_cluster(at, self.view.now.instant),
+            Event::OtherClusterFound(at) => self.search.on_other_cluster(at),
             Event::InvitationAnswered {
                 address,
                 answer,
@@ -113,6 +113,7 @@ impl<P: Ports> Group<P> {
         self.adopt_notes();
         self.start_connecting();
         self.form_cluster();
+        self.search_if_only_member();
         self.campaign_if_only_voter();
         self.schedule_check(0, None);
     }

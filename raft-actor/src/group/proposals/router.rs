@@ -444,6 +444,21 @@ impl ProposalRouter {
         self.fail_waiting(&ProposeError::ShuttingDown, now);
     }
 
+    /// Refuses the proposals that were not sent, because most listed nodes belong to another cluster. Proposals that
+    /// the library would repeat keep waiting, as they do without a leader, so that they stay in order.
+    fn refuse_as_outnumbered(&mut self, now: Instant) {
+        for queue in [&mut self.waiting, &mut self.awaiting_id] {
+            for proposal in std::mem::take(queue) {
+                let opens_own_session = matches!(proposal.waiter.to, ReplyTo::OwnSession(_));
+                if opens_own_session || proposal.on_busy != OnBusy::Fail {
+                    queue.push_back(proposal);
+                } else {
+                    proposal.refuse(ProposeError::OUTNUMBERED, UnknownCause::OtherCopy, now);
+                }
+            }
+        }
+    }
+
     fn fail_waiting(&mut self, error: &ProposeError, now: Instant) {
         for proposal in self.waiting.drain(..).chain(self.awaiting_id.drain(..)) {
             proposal.refuse(error.clone(), UnknownCause::NodeEnded, now);

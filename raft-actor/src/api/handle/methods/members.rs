@@ -119,6 +119,8 @@ impl Raft {
     ///   of earlier terms.
     /// - It is dropped, at whichever `await` it has reached, when the node stops leading, begins to shut down or fails.
     ///   It starts again in the next term that the node leads.
+    /// - It is also dropped while most listed nodes belong to [another cluster](crate::HealthWarning::OtherCluster),
+    ///   and then starts again in the same term.
     /// - If it returns, it does not run again in that term. So a task that must go on has to handle its own errors.
     ///
     /// **The tasks of two nodes can overlap.** A leader that is cut off steps down only after an election timeout or

@@ -140,4 +140,13 @@ impl Raft {
     pub fn add_warning_source(&self, source: &crate::shared::memory::WarningSource) {
         self.shared.memory.add_warning_source(source);
     }
+
+    /// Returns the error of a proposal if most of the listed nodes belong to another cluster.
+    #[doc(hidden)]
+    pub fn check_not_outnumbered(&self) -> Result<(), crate::ProposeError> {
+        if self.shared.memory.is_outnumbered() {
+            return Err(crate::ProposeError::OUTNUMBERED);
+        }
+        Ok(())
+    }
 }

@@ -6,6 +6,10 @@
 //!
 //! The node also keeps asking at listed addresses that belong to no member. The answers reveal a second cluster, such
 //! as an empty cluster that was founded before a backup was restored.
+//!
+//! A node is *outnumbered* while it is the only member, and most listed nodes belong to another cluster. It is not ready,
+//! runs no leader task, and refuses the application's proposals and linearizable reads. It keeps leading, because the
+//! operator may want to back it up, or to let the other nodes join it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,8 +26,9 @@ use crate::{Config, HealthWarning};
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of peers to ask at the same time. Also the maximum number of unknown nodes to dial.
 const MAX_SEARCHED_NODES: usize = 16;
-/// After a node has answered that it belongs to another cluster, that answer counts for this long.
-const OTHER_CLUSTER_EXPIRY: Duration = Duration::from_secs(7);
+/// After a node has answered that it belongs to another cluster, that answer counts for this many checks, which are a
+/// second apart. Checks are counted instead of time, so that an outnumbered node does not serve after a pause.
+const OTHER_CLUSTER_CHECKS: u32 = 7;
 
 /// The state of the search for the current addresses of members that this node cannot reach.
 pub(crate) struct MemberSearch {
@@ -31,8 +36,8 @@ pub(crate) struct MemberSearch {
     last_search: Option<Instant>,
     /// The unknown nodes that are dialled because a peer has reported their addresses.
     dialled_nodes: Vec<NodeId>,
-    /// The listed addresses that belong to another cluster, each with the time of its last answer.
-    in_other_cluster: BTreeMap<String, Instant>,
+    /// The listed addresses that belong to another cluster, each with the number of checks since its last answer.
+    in_other_cluster: BTreeMap<String, u32>,
     /// The number of these addresses in the last warning in the log.
     logged_count: usize,
 }
@@ -63,6 +68,17 @@ impl<P: Ports> Group<P> {
             }
             Some(_) => InquiryAnswer::Other,
             None => InquiryAnswer::retry_after(500, "its cluster has not formed yet"),
+        }
+    }
+
+    pub(crate) fn is_outnumbered(&self) -> bool {
+        self.search.is_outnumbered(&self.view)
+    }
+
+    /// Lets an only member ask the listed nodes when it starts, so that it has their answers before it leads.
+    pub(crate) fn search_if_only_member(&mut self) {
+        if is_only_member(&self.view) {
+            self.search_members();
         }
     }
 
@@ -131,9 +147,9 @@ impl MemberSearch {
     }
 
     /// Records that the node at `address` has answered that it belongs to another cluster.
-    pub(crate) fn on_other_cluster(&mut self, address: String, now: Instant) {
+    pub(crate) fn on_other_cluster(&mut self, address: String) {
         if self.join_addresses.contains(&address) {
-            self.in_other_cluster.insert(address, now);
+            self.in_other_cluster.insert(address, 0);
         }
     }
 
@@ -143,14 +159,17 @@ impl MemberSearch {
     }
 
     /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
-    pub(crate) fn is_outnumbered<L>(&self, view: &GroupView<L>) -> bool {
+    fn is_outnumbered<L>(&self, view: &GroupView<L>) -> bool {
         2 * self.in_other_cluster.len() > self.join_addresses.len() + 1 && is_only_member(view)
     }
 
     /// Forgets old answers, and logs the addresses of another cluster when their number has changed.
     fn warn_of_other_cluster<L>(&mut self, view: &GroupView<L>) {
         let addresses = &mut self.in_other_cluster;
-        addresses.retain(|_, at| view.now.instant < *at + OTHER_CLUSTER_EXPIRY);
+        for checks in addresses.values_mut() {
+            *checks += 1;
+        }
+        addresses.retain(|_, checks| *checks <= OTHER_CLUSTER_CHECKS);
 
         let has_changed = addresses.len() != self.logged_count;
         self.logged_count = addresses.len();
@@ -161,10 +180,11 @@ impl MemberSearch {
         let addresses = addresses.keys().cloned().collect::<Vec<_>>().join(", ");
         if self.is_outnumbered(view) {
             tracing::error!(
-                "this node is not ready, because the listed nodes {addresses} belong to another cluster. If this node \
-                 should run beside that cluster, list only its own address. If you have restored this node from a backup \
-                 to replace that cluster, stop those nodes, empty their data folders, and start them again. If \
-                 they have the data that you need, empty this node's folder instead. Keep a copy of each folder"
+                "this node is not ready, because the listed nodes {addresses} belong to another cluster. It refuses writes \
+                 and linearizable reads. If those nodes have the data that you need, stop this node, empty its data \
+                 folder, and start it again. If you have restored this node from a backup to replace that cluster, do \
+                 that with those nodes instead. Keep a copy of each folder. If this node should run beside that \
+                 cluster, list only its own address"
             );
         } else {
             tracing::warn!(
@@ -205,8 +225,7 @@ impl MemberSearch {
             }
         }
 
-        // Wait one interval before searching, because an election usually ends sooner. An only member asks at once, so
-        // that it has the answers before it leads.
+        // Wait one interval before searching, because an election usually ends sooner. An only member asks at once.
         let now = view.now.instant;
         let asks_at_once = self.last_search.is_none() && is_only_member(view);
         let last_search = self.last_search.get_or_insert(now);

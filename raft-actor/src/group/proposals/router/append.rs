@@ -43,6 +43,14 @@ impl<P: Ports> Group<P> {
             }
         }
 
+        if self.is_outnumbered() {
+            for proposal in gathered {
+                self.router.wait_for_leader(proposal);
+            }
+            self.router.refuse_as_outnumbered(now);
+            return;
+        }
+
         // The switch decides whether commands are marked. Forwarded proposals stay queued too, and each tick tries again.
         if self.view.variants.is_some() && self.may_have_unapplied_switch() {
             for proposal in gathered {
