@@ -497,20 +497,6 @@ fn snapshot_and_upgrade_act_on_each_listed_node() {
     let warning = format!("Warning from nodes 1, 2, {LAST}: the cluster uses old versions");
     cluster.until(&["status"], 0, &warning);
 
-    // A switch cannot be undone, so node 1 must not lead at any time after it has the permission.
-    cluster.until(&["demote", "1"], 0, "Done");
-    let role = || {
-        cluster
-            .runtime
-            .block_on(cluster.nodes[0].0.status())
-            .unwrap()
-            .role
-    };
-    wait_for(PATIENCE, || (role() != Role::Leader).then_some(())).unwrap();
-
-    let error = until(cluster.url(0), &["upgrade"], 1, "none of these nodes leads");
-    assert!(error.contains("can still switch by itself"), "{error}");
-
     assert_eq!(
         cluster
             .until(&["upgrade", "--json"], 0, "\"is_leader\":true")
@@ -518,6 +504,42 @@ fn snapshot_and_upgrade_act_on_each_listed_node() {
             .count(),
         3
     );
+}
+
+/// Runs `upgrade`, which must fail for this `cause`, and must not give node 1 the permission.
+fn assert_upgrade_fails(cluster: &Cluster, urls: &str, cause: &str) {
+    let error = until(urls, &["upgrade"], 1, cause);
+    assert!(error.contains("has not allowed the switch"), "{error}");
+
+    let versions = cluster.runtime.block_on(cluster.nodes[0].0.versions());
+    assert!(!versions.unwrap().automatic);
+}
+
+#[test]
+fn an_upgrade_without_the_leader_or_with_a_silent_url_allows_nothing() {
+    let cluster = Cluster::start();
+    cluster.until(&["demote", "1"], 0, "Done");
+    let status = || cluster.runtime.block_on(cluster.nodes[0].0.status());
+    wait_for(PATIENCE, || {
+        (status().unwrap().role != Role::Leader).then_some(())
+    })
+    .unwrap();
+
+    let with_silent = format!("{},{}", cluster.urls(), test_support::free_address());
+    thread::scope(|scope| {
+        scope.spawn(|| assert_upgrade_fails(&cluster, &with_silent, "leave out its URL"));
+        assert_upgrade_fails(&cluster, cluster.url(0), "none of these nodes leads");
+    });
+}
+
+#[test]
+fn an_upgrade_with_a_missing_member_allows_nothing() {
+    let cluster = Cluster::start();
+    cluster.stop(2);
+    cluster.until(&["status"], 3, "");
+
+    let running = [cluster.url(0), cluster.url(1)].join(",");
+    assert_upgrade_fails(&cluster, &running, &format!("older program: {LAST}."));
 }
 
 #[test]

@@ -323,7 +323,7 @@ fn refuse_several(clusters: Vec<(Option<&str>, Vec<&str>)>) -> Result<(), Failur
     })
 }
 
-fn is_refusal(error: &ClientError) -> bool {
+pub(super) fn is_refusal(error: &ClientError) -> bool {
     error.problem().is_some() && !error.is_temporary()
 }
 
