@@ -1,11 +1,12 @@
 //! The route that compares the replicas, and the description of a comparison.
 
 use raft_actor::{CompareError, ComparedMember, Comparison, PartHash, Verdict};
+use serde::de::IgnoredAny;
 use utoipa_axum::routes;
 
 use super::admin::{optional_json, parse_id};
 use super::node::Node;
-use super::request::{Body, Nothing, Query};
+use super::request::{Body, Nothing, Query, invalid};
 use super::response::Reply;
 use super::routes::Routes;
 use crate::wire::{self, Code, CompareReplicas, Problem};
@@ -33,6 +34,16 @@ async fn compare_replicas(
     _: Query<Nothing>,
     body: Body,
 ) -> Result<Reply<wire::Comparison>, Problem> {
+    // serde would read `["2"]` as `{"trust": "2"}`, which rebuilds the other nodes.
+    if body
+        .json()
+        .is_ok_and(|items: Vec<IgnoredAny>| !items.is_empty())
+    {
+        return Err(invalid(
+            "the body is an array, but must be empty or an object. A comparison covers all nodes",
+        ));
+    }
+
     let request: Option<CompareReplicas> = optional_json(&body)?;
     let trusted = request.and_then(|request| request.trust);
 

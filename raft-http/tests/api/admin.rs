@@ -523,6 +523,8 @@ async fn a_comparison_is_returned_and_then_appears_in_the_report() {
 
     for (path, body, status, code) in [
         ("/v1/compare", json!({"trust": "9"}), 409, "conflict"),
+        ("/v1/compare", json!(["2"]), 400, "invalid"),
+        ("/v1/compare", json!([null]), 400, "invalid"),
         ("/v1/compare", json!({"trusted": "1"}), 400, "invalid"),
         (
             "/v1/compare?dry_run=true",

@@ -33,8 +33,9 @@ def filter_failure(context, failure, case, response):
     if not isinstance(failure, AcceptedNegativeData):
         return True
     # Serde also reads a request's fields from an array, in their order. Released servers accept that, so it must work.
+    # The exception is a comparison, where it would trust a node.
     if isinstance(case.body, list) and case.path not in ("/v1/commands", "/v1/queries"):
-        return False
+        return case.path == "/v1/compare" and len(case.body) > 0
     # A batch has the status 200 even if a command is invalid. The result of that command has the error.
     if case.path == "/v1/batches" and response.status_code == 200:
         return not any(it.get("error", {}).get("code") == "invalid" for it in response.json()["results"])
