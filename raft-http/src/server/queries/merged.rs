@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The queries run whether or not the client reads. So a client that stalls holds no permit and no pinned state.
-//! - An outcome counts towards the server's limit on memory until it is sent. Beyond that limit, it becomes `busy`.
+//! - An outcome counts towards the limits on the memory of its response and of the server until it is sent. Beyond either
+//!   limit, it becomes `busy`.
 //! - The metrics count each query as a request, so merging hides no error from an alert.
 
 use std::collections::VecDeque;

@@ -224,16 +224,36 @@ async fn a_client_that_reads_nothing_holds_limited_memory_and_no_permit() {
         assert!(line["result"].is_object(), "{line}");
     }
 
-    // The limit is 48 MiB. The buffers of the connection hold a few more answers.
+    http.post("/v1/queries", true.into()).await.ok();
+
+    // The limit is 8 MiB. The buffers of the connection hold a few more answers.
     let lines = stalled.all().await;
     let refused = lines
         .iter()
         .filter(|line| line["error"]["code"] == "busy")
         .count();
-    assert!((25..=53).contains(&refused), "{refused}");
+    assert!((65..=93).contains(&refused), "{refused}");
 
     for line in Lines::open(&http, "", &["true"; 4]).await.all().await {
         assert!(line["result"].is_object(), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn answers_beyond_the_limit_of_a_response_reach_a_client_that_reads() {
+    let api = || Api::new().queries(|_: &Counters, bytes: usize| "x".repeat(bytes));
+    let served = serve(api).await;
+
+    let huge = (9 * MIB).to_string();
+    let lines = Lines::open(&served.http(1), "", &[&huge]).await.all().await;
+    assert_eq!(lines[0]["result"]["value"].as_str().unwrap().len(), 9 * MIB);
+
+    let client = raft_http::Client::new([served.http(1).address])
+        .unwrap()
+        .with_timeout(10 * PATIENCE);
+    let queries = (0..20).map(|_| client.query(&MIB));
+    for answer in futures_util::future::join_all(queries).await {
+        assert_eq!(answer.unwrap().value.as_str().len(), MIB + 2);
     }
 }
 
