@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use crate::membership::refusal;
+use futures_util::future::join_all;
 use raft_actor::{
     Config, JoinError, MemoryDisk, NodeId, NodeStatus, Phase, Raft, RaftActor, Refusal, StartError,
     TlsFile, TlsFileProblem,
@@ -11,7 +12,7 @@ use raft_actor::{
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::support::{Cluster, Host, Requests, TestCa, wait_for};
+use crate::support::{Cluster, Host, Node, Requests, TestCa, wait_for};
 
 #[actix::test]
 async fn a_node_without_a_valid_certificate_is_excluded() {
@@ -280,4 +281,35 @@ mod slow {
             node.shutdown().await.unwrap();
         }
     }
+}
+
+#[actix::test]
+async fn a_node_rejoins_without_its_disk_after_tls_was_added() {
+    let ca = TestCa::new();
+    let hosts = [(); 3].map(|()| Host::new());
+    let listed = |host: &Host| host.config().cluster(hosts.iter().map(|it| &it.address));
+    let start = async |config| Node::new(RaftActor::start(config).await.unwrap()).await;
+
+    let plain = join_all(hosts.iter().map(listed).map(start)).await;
+    join_all(plain.iter().map(|node| node.commit("x"))).await;
+    join_all(plain.iter().map(|node| node.stop())).await;
+
+    let names = ["a.example", "b.example", "c.example"];
+    let with_tls = |host: &Host, own: &str| {
+        let [ca, cert, key] = ca.issue_certificate(own);
+        let mut config = listed(host).tls(ca, cert, key).own_tls_name(own);
+        for (node, name) in plain.iter().zip(names) {
+            config = config.tls_name(node.id, name);
+        }
+        config
+    };
+    let nodes = join_all((0..3).map(|n| start(with_tls(&hosts[n], names[n])))).await;
+    nodes[2].commit("y").await;
+    nodes[2].stop().await;
+
+    let rejoined = start(with_tls(&hosts[2].with_empty_disk(), names[2])).await;
+    rejoined
+        .wait_for_voters(&[&nodes[0], &nodes[1], &rejoined])
+        .await;
+    assert_eq!(rejoined.id, NodeId(4));
 }

@@ -105,7 +105,9 @@ impl Admissions {
             None => configuration.members().into_iter().find(|id| {
                 let same = configuration.about.get(id).is_some_and(|about| {
                     if self.uses_tls {
-                        !request.tls_name.is_empty() && about.tls_name == request.tls_name
+                        // A member from before the cluster used TLS has its name only in the settings.
+                        let name = view.known_members.tls_name_of(configuration, *id);
+                        TlsName::new(&request.tls_name) == Ok(name)
                     } else {
                         about.address == request.address
                     }
