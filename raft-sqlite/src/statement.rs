@@ -5,7 +5,7 @@ use rusqlite::{Connection, Row, Rows, params_from_iter};
 use serde::{Deserialize, Serialize};
 
 use crate::params::{self, Value};
-use crate::tokens::{is_one_of, parameters, tokens};
+use crate::tokens::{is_one_of, parameter_count, tokens};
 use crate::{Error, Params, schema};
 
 /// The size limit for the rows that one command returns. Each value counts as its content plus [`BYTES_PER_VALUE`].
@@ -66,7 +66,7 @@ impl Statement {
     fn is_plain_write(&self) -> bool {
         self.begins_with(&["INSERT", "REPLACE", "UPDATE", "DELETE"])
             && tokens(&self.sql).all(|(_, token)| token != "*")
-            && parameters(&self.sql).len() == self.params.len()
+            && parameter_count(&self.sql) == self.params.len()
     }
 
     /// Prepares the statement, and passes its rows to `read`.
@@ -140,7 +140,7 @@ pub(crate) fn bypass_cache_after_schema_change(statements: &mut [Statement]) -> 
         if !statement.is_plain_write() {
             let unique = getrandom::u64().map_err(Error::no_random_numbers)?;
             // A comment at the end could become part of a column's name or of the schema.
-            statement.sql.insert_str(0, &format!("/*{unique:016x}*/"));
+            statement.sql = format!("/*{unique:016x}*/{}", statement.sql.trim_start());
         }
     }
     Ok(())

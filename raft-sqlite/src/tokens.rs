@@ -13,7 +13,7 @@ const BYTE_ORDER_MARK: &str = "\u{feff}";
 /// Returns each token with its offset, without white space and comments. A doubled quote divides a string into two
 /// tokens.
 pub(crate) fn tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
-    let is_space = |token: &str| token.trim_ascii().is_empty() || token == BYTE_ORDER_MARK;
+    let is_space = |token: &str| token.trim().is_empty() || token == BYTE_ORDER_MARK;
     let is_comment = |token: &str| token.starts_with("--") || token.starts_with("/*");
     all_tokens(sql).filter(move |(_, token)| !is_space(token) && !is_comment(token))
 }
@@ -43,6 +43,8 @@ fn all_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
             '?' => run(1, |c| c.is_ascii_digit()),
             ':' | '@' => run(1, is_word_char),
             _ if rest.starts_with(BYTE_ORDER_MARK) => BYTE_ORDER_MARK.len(),
+            // For SQLite, a no-break space is a letter. But rusqlite removes it from both ends of a statement.
+            _ if first.is_whitespace() => first.len_utf8(),
             _ if is_word_char(first) => run(0, is_word_char),
             _ => 1,
         };
@@ -86,11 +88,23 @@ pub(crate) fn parts(sql: &str) -> Vec<(Range<usize>, Vec<&str>)> {
 /// Returns the parameters of a statement, each in the place where it first appears.
 pub(crate) fn parameters(sql: &str) -> Vec<&str> {
     let mut seen = std::collections::HashSet::new();
-    tokens(sql)
+    tokens(sql.trim_end())
         .map(|(_, token)| token)
         .filter(|token| token.starts_with(['?', ':', '@', '$']))
         .filter(|token| *token == "?" || seen.insert(*token))
         .collect()
+}
+
+/// Returns how many values a statement needs, which is the highest number of a parameter.
+pub(crate) fn parameter_count(sql: &str) -> usize {
+    let mut highest: usize = 0;
+    for parameter in parameters(sql) {
+        highest = match parameter.strip_prefix('?').map(str::parse) {
+            Some(Ok(number)) => highest.max(number),
+            _ => highest.saturating_add(1),
+        };
+    }
+    highest
 }
 
 pub(crate) fn is_one_of(token: &str, words: &[&str]) -> bool {
@@ -112,5 +126,21 @@ mod tests {
             .collect();
         assert_eq!(parameters(sql), names);
         assert_eq!(parameters(sql), [":a", "@é", "$f_1", "?"]);
+    }
+
+    #[test]
+    fn parameters_are_counted_as_sqlite_does() {
+        let db = rusqlite::Connection::open_in_memory().unwrap();
+        for list in [
+            "1",
+            "?1, ?3",
+            "?3, ?, :a, ?1",
+            ":a, ?1, ?01",
+            ":a, :a\u{a0}",
+        ] {
+            let sql = format!("SELECT {list}");
+            let expected = db.prepare_cached(&sql).unwrap().parameter_count();
+            assert_eq!(parameter_count(&sql), expected, "{sql}");
+        }
     }
 }

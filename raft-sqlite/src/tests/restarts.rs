@@ -15,7 +15,7 @@ async fn a_statement_returns_the_columns_that_its_transaction_has_left() {
     const SELECT: &str = "SELECT v.* FROM v";
     let schema =
         "CREATE TABLE t (a, b); INSERT INTO t VALUES (1, 2); CREATE VIEW v AS SELECT a FROM t";
-    let cases: [(&[&str], &str, &[i64]); 5] = [
+    let cases: [(&[&str], &str, &[i64]); 6] = [
         (&["ALTER TABLE t ADD c DEFAULT 3"], UPDATE, &[1, 2, 3]),
         (&["; /* a */ alter table t drop b"], UPDATE, &[1, 3]),
         (&["CREATE TEMP TABLE t AS SELECT 7 AS a"], UPDATE, &[7]),
@@ -28,6 +28,11 @@ async fn a_statement_returns_the_columns_that_its_transaction_has_left() {
             &["ALTER TABLE t ADD d", UPDATE, "ALTER TABLE t DROP d"],
             UPDATE,
             &[1, 3],
+        ),
+        (
+            &["\u{a0}ALTER TABLE t ADD e DEFAULT 4"],
+            "\u{3000}SELECT * FROM t",
+            &[1, 3, 4],
         ),
     ];
 
@@ -73,6 +78,20 @@ fn a_cached_statement_notices_that_its_table_or_view_was_dropped() {
         let restarted = Replica::run(&commands, || After::Restart);
         assert_equal(&commands, &running, &restarted);
     }
+}
+
+#[test]
+fn a_write_with_too_few_values_bypasses_the_cache() {
+    const WRITE: &str = "INSERT INTO t VALUES (?1, ?3)";
+    let mut statements = [
+        Statement::new("DROP TABLE t", []),
+        Statement::new(WRITE, (1, 2)),
+        Statement::new(WRITE, (1, 2, 3)),
+    ];
+
+    crate::statement::bypass_cache_after_schema_change(&mut statements).unwrap();
+    assert_ne!(statements[1].sql, WRITE);
+    assert_eq!(statements[2].sql, WRITE);
 }
 
 #[test]
