@@ -82,10 +82,17 @@ impl Change {
         Self { bytes }
     }
 
-    /// Creates a change from the result of [`encoded_items`](Self::encoded_items).
-    pub(crate) fn from_encoded_items(items: &[u8]) -> Self {
+    /// Creates a change from the result of [`encoded_items`](Self::encoded_items). Returns `None` if an item cannot be
+    /// decoded.
+    pub(crate) fn from_encoded_items(items: &[u8]) -> Option<Self> {
+        let mut rest = items;
+        while !rest.is_empty() {
+            let (_, len) = Item::decode(rest)?;
+            rest = &rest[len..];
+        }
+
         let bytes = [&[0; HEADER_LEN], items].concat();
-        Self { bytes }
+        Some(Self { bytes })
     }
 
     pub(crate) fn encoded_items(&self) -> &[u8] {

@@ -237,7 +237,12 @@ pub(super) fn unpack(path: &Path, to: &Path) -> Result<BackupSummary, OfflineErr
             if items.is_empty() {
                 break;
             }
-            let mut change = Change::from_encoded_items(&items);
+            let Some(mut change) = Change::from_encoded_items(&items) else {
+                return Err(OfflineError::BackupDamaged {
+                    file: path.to_owned(),
+                    why: "one of its items cannot be decoded".to_owned(),
+                });
+            };
             if change.items().any(|item| item == Item::Unknown) {
                 return Err(newer_format(path, VERSION_1 + 1));
             }

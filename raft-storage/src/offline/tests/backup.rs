@@ -70,6 +70,16 @@ fn a_log_that_is_copied_in_several_batches_is_complete() {
 
 #[test]
 fn a_backup_file_with_an_unknown_item_is_refused() {
+    assert_first_item_is_refused(99, "newer program");
+}
+
+#[test]
+fn a_backup_file_with_an_undecodable_item_is_refused() {
+    assert_first_item_is_refused(0, "one of its items cannot be decoded");
+}
+
+/// Gives the first item of a backup file this `kind`, with a correct checksum.
+fn assert_first_item_is_refused(kind: u8, cause: &str) {
     for _ in each_store_kind() {
         let dir = member_folder();
         let mut bytes = Vec::new();
@@ -79,7 +89,7 @@ fn a_backup_file_with_an_unknown_item_is_refused() {
         // The kind of the first item follows the header and the length of the first block.
         let blocks = &mut bytes[crate::offline::backup_file::START_LEN..];
         let header_len = u32::from_be_bytes(*blocks.first_chunk().unwrap()) as usize;
-        blocks[4 + header_len + 4] = 99;
+        blocks[4 + header_len + 4] = kind;
         let (content, checksum) = bytes.split_last_chunk_mut().unwrap();
         *checksum = crc32c::crc32c(content).to_be_bytes();
 
@@ -87,7 +97,7 @@ fn a_backup_file_with_an_unknown_item_is_refused() {
         let file = temp.path().join("file");
         fs::write(&file, bytes).unwrap();
         let error = backup(&file, &temp.path().join("copy")).unwrap_err();
-        assert!(error.to_string().contains("newer program"), "{error}");
+        assert!(error.to_string().contains(cause), "{error}");
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     }
 }
