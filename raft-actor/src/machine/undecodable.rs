@@ -9,6 +9,8 @@ use crate::CodecError;
 
 /// The minimum time between two log lines. An application that proposes one undecodable command usually proposes many.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The length at which the cause is cut off in the log.
+const MAX_CAUSE_CHARS: usize = 300;
 
 thread_local! {
     /// When this thread last logged an undecodable command, and how many such warnings it has suppressed since then.
@@ -24,9 +26,12 @@ pub(super) fn log_undecodable_command(at: EntryContext, expected: &str, why: &Co
     }
 
     LAST_LOGGED.set((Some(now), 0));
+
+    // The cause can quote a client's text, so it is shortened and escaped.
+    let why: String = why.to_string().chars().take(MAX_CAUSE_CHARS).collect();
     tracing::warn!(
         index = %at.index, left_out,
-        "refused a command that is not a valid {expected}: {why}. Run the same version of the program on all nodes and \
+        "refused a command that is not a valid {expected}: {why:?}. Run the same version of the program on all nodes and \
          clients"
     );
 }
@@ -54,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn undecodable_commands_are_logged_once() {
+    fn undecodable_commands_are_logged_once_in_a_short_line() {
         let lines = CapturedLog::default();
         let writer = lines.clone();
         let subscriber = tracing_subscriber::fmt()
@@ -68,7 +73,8 @@ mod tests {
         };
         tracing::subscriber::with_default(subscriber, || {
             for _ in 0..3 {
-                let why = CodecError::Decode("missing field `key`".to_owned());
+                let why =
+                    CodecError::Decode("missing field `key`".to_owned() + &"\nERROR".repeat(9999));
                 log_undecodable_command(at, "store::Command", &why);
             }
         });
@@ -76,5 +82,7 @@ mod tests {
         let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
         assert_eq!(text.matches("missing field `key`").count(), 1, "{text}");
         assert!(text.contains("store::Command"), "{text}");
+        assert_eq!(text.lines().count(), 1);
+        assert!(text.len() < 1000, "{text}");
     }
 }
