@@ -277,6 +277,8 @@ mod slow {
             ("restore t", 2, "unknown command"),
             ("recreate t --force", 2, "unknown option"),
             ("recreate t --expect 2", 2, "only write-back"),
+            ("recreate t --expect=2", 2, "only write-back"),
+            ("--db=a=b.db recreate t", 2, "a=b.db is missing"),
             ("recreate t --db typo.db", 2, "typo.db is missing"),
             ("recreate t --db $BASH", 2, "cannot read"),
             ("recreate t", 2, "already has the table"),
