@@ -40,6 +40,8 @@
 
 #[cfg(feature = "client")]
 mod client;
+#[cfg(any(feature = "server", all(feature = "client", feature = "tls")))]
+mod pem_files;
 #[cfg(feature = "server")]
 mod server;
 mod text_file;

@@ -107,6 +107,8 @@ pub use snapshot::{
 };
 #[doc(hidden)]
 pub use span::optional_span;
+#[doc(hidden)]
+pub use tls::pem;
 pub use tls::{
     CertificateKind, CertificateProblem, CertificateValidity, Tls, TlsFile, TlsFileError,
     TlsFileProblem, TlsFiles, TlsName, TlsNameError, TlsStats,

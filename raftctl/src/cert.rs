@@ -87,9 +87,12 @@ pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
     };
     let ca_key = args.ca.join(CA_KEY);
+    // The parser's errors are left out, because they can quote the key.
     let signs = KeyPair::from_pem(&read(&ca_key)?)
+        .ok()
         .with_context(|| format!("{} is not a valid private key", ca_key.display()))?;
     let issuer = Issuer::from_ca_cert_pem(&read(&ca)?, signs)
+        .ok()
         .with_context(|| format!("{} is not a valid CA certificate", ca.display()))?;
 
     let default_name = args.id.map(Tls::default_name);

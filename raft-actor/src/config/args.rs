@@ -263,12 +263,10 @@ impl ConfigArgs {
             let given = if let Some(given) = find_value(setting, by_flag)? {
                 Some(given)
             } else if let Some((origin, value)) = find_value(setting, variable_of)? {
-                let value = value
-                    .into_string()
-                    .map_err(|value| ConfigArgsError::Value {
-                        origin: origin.clone(),
-                        problem: format!("{value:?} is not UTF-8"),
-                    })?;
+                let value = value.into_string().map_err(|_| ConfigArgsError::Value {
+                    origin: origin.clone(),
+                    problem: "the value is not UTF-8".to_owned(),
+                })?;
                 Some((origin, value))
             } else {
                 find_value(setting, |name| file.settings.remove(name))?

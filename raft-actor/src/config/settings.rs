@@ -341,19 +341,19 @@ settings! {
     }
 
     tls_ca: Option<PathBuf> = None => {
-        flag: "FILE", text::parse_path;
+        flag: "FILE", text::parse_pem_path;
         help: "Use TLS between the nodes. The file contains the trusted CAs (PEM), the same on every node. Needs \
                --tls-cert and --tls-key";
     }
 
     tls_cert: Option<PathBuf> = None => {
-        flag: "FILE", text::parse_path;
+        flag: "FILE", text::parse_pem_path;
         help: "The certificate of this node (PEM), for the DNS name node-ID or the one in --tls-names. A changed file \
                is loaded while the node runs";
     }
 
     tls_key: Option<PathBuf> = None => {
-        flag: "FILE", text::parse_path;
+        flag: "FILE", text::parse_pem_path;
         help: "The private key of the certificate (PEM). The node rejects a key that every user of the host can read";
     }
 

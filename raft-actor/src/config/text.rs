@@ -105,6 +105,12 @@ pub(super) fn parse_path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
     }
 }
 
+/// Parses the path of a certificate or a key. Unlike the other parsers, this one does not quote the content of such a file.
+pub(super) fn parse_pem_path(text: &str) -> Result<PathBuf, String> {
+    raft_net::pem::check_path(text.as_ref()).map_err(|error| error.to_string())?;
+    parse_path(text)
+}
+
 pub(super) fn parse_on_off(text: &str) -> Result<bool, String> {
     match text {
         "on" => Ok(true),

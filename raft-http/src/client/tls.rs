@@ -1,25 +1,34 @@
 //! `https` for the client.
 
-use std::fmt::Display;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use raft_net::CertificateProblem;
+use raft_net::pem::SkippedBlock;
+use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::{ClientConfig, ClientError};
+use crate::pem_files::{read_cas, read_identity};
 
 #[derive(Clone)]
-pub(super) struct Tls(TlsConnector);
+pub(super) struct Tls {
+    connector: TlsConnector,
+    skipped_ca: Option<SkippedBlock>,
+}
 
 impl Tls {
     pub(super) fn load(ca: &Path, config: &ClientConfig) -> Result<Self, ClientError> {
+        let cas = read_cas(ca).map_err(ClientError::permanent)?;
+        if let Some(block) = cas.skipped {
+            block.warn(ca);
+        }
         let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(read_certificates(ca)?);
+        roots.add_parsable_certificates(cas.list);
 
         // As in the server.
         #[allow(deprecated)]
@@ -31,15 +40,19 @@ impl Tls {
 
         let tls = match &config.certificate {
             None => builder.with_no_client_auth(),
-            Some((certificate, path)) => {
-                let key =
-                    PrivateKeyDer::from_pem_file(path).map_err(|error| unusable(path, error))?;
-                builder
-                    .with_client_auth_cert(read_certificates(certificate)?, key)
-                    .map_err(|error| unusable(path, error))?
+            Some((chain, key)) => {
+                let identity = read_identity(chain, key).map_err(ClientError::permanent)?;
+                if let Some(block) = identity.skipped {
+                    block.warn(chain);
+                }
+                let own = SingleCertAndKey::from(identity.certified_key);
+                builder.with_client_cert_resolver(Arc::new(own))
             }
         };
-        Ok(Self(Arc::new(tls).into()))
+        Ok(Self {
+            connector: Arc::new(tls).into(),
+            skipped_ca: cas.skipped,
+        })
     }
 
     pub(super) async fn connect(
@@ -48,19 +61,25 @@ impl Tls {
         stream: TcpStream,
     ) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        self.0.connect(name, stream).await
+        let connected = self.connector.connect(name, stream).await;
+        connected.map_err(|error| self.explain(error))
     }
-}
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientError> {
-    match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-        Ok(certificates) if certificates.is_empty() => {
-            Err(unusable(path, "it contains no PEM certificate"))
-        }
-        read => read.map_err(|error| unusable(path, error)),
+    /// Adds the cause to those errors about the server's certificate in which rustls gives only a code.
+    fn explain(&self, error: io::Error) -> io::Error {
+        let Some(cause @ rustls::Error::InvalidCertificate(_)) =
+            error.get_ref().and_then(|it| it.downcast_ref())
+        else {
+            return error;
+        };
+
+        let text = match (CertificateProblem::from_tls_error(cause), self.skipped_ca) {
+            (CertificateProblem::Chain, Some(block)) => format!("{error}. In the CA file, {block}"),
+            (problem @ CertificateProblem::Unfit { .. }, _) => {
+                format!("the server's certificate {problem}")
+            }
+            _ => return error,
+        };
+        io::Error::new(error.kind(), text)
     }
-}
-
-fn unusable(path: &Path, why: impl Display) -> ClientError {
-    ClientError::permanent(format_args!("cannot use {}: {why}", path.display()))
 }

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raft_net::pem::redact_path;
+
 use super::{Access, HttpConfig, Right, ServeError};
 
 /// The flag `--http` and those that protect the server. Add them to your own with `#[command(flatten)]`.
@@ -19,12 +21,16 @@ pub struct HttpArgs {
     http_tokens: Option<PathBuf>,
     /// The certificate chain for https, in PEM format.
     #[arg(long, value_name = "FILE", requires_all = ["http", "http_key"])]
+    // PEM begins with hyphens. If it is given in place of a path, clap would print it as an unknown flag.
+    #[arg(allow_hyphen_values = true)]
     http_cert: Option<PathBuf>,
     /// The key of --http-cert, in PEM format.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
+    #[arg(allow_hyphen_values = true)]
     http_key: Option<PathBuf>,
     /// Accepts clients with a certificate from this CA. It must not be the CA of the nodes.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
+    #[arg(allow_hyphen_values = true)]
     http_client_ca: Option<PathBuf>,
     /// The permissions of clients with a certificate.
     #[arg(
@@ -71,7 +77,7 @@ impl HttpArgs {
             ServeError::Origin(_) => Some("http-origin"),
             ServeError::File { path, .. } => files
                 .iter()
-                .find(|(file, _)| file.as_ref() == Some(path))
+                .find(|(file, _)| file.as_deref().map(redact_path) == Some(path))
                 .map(|(_, flag)| *flag),
             _ => None,
         }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{Access, Right};
+use crate::pem_files::FileError;
 
 /// The settings of a [`Server`](crate::Server). An address converts to the default settings.
 ///
@@ -172,7 +173,7 @@ pub enum ServeError {
     #[error("cannot use {}: {why}", path.display())]
     #[non_exhaustive]
     File {
-        /// The path of the file.
+        /// The path of the file, or a placeholder if the setting may have a secret instead of a path.
         path: PathBuf,
         /// What is wrong with it.
         why: String,
@@ -196,5 +197,11 @@ impl ServeError {
             path: path.into(),
             why: why.to_string(),
         }
+    }
+}
+
+impl From<FileError> for ServeError {
+    fn from(error: FileError) -> Self {
+        Self::file(error.path, error.why)
     }
 }

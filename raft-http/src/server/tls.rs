@@ -7,14 +7,16 @@ use std::time::SystemTime;
 
 use raft_actor::HealthWarning;
 use raft_actor::monitoring::{CertificateKind, CertificateValidity};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use raft_net::pem::{SkippedBlock, redact_path};
+use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
+use rustls::sign::SingleCertAndKey;
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::parse_x509_certificate;
 
 use super::{HttpConfig, ServeError, platform};
+use crate::pem_files::{read_cas, read_identity};
 
 pub(super) struct Tls {
     files: Files,
@@ -29,6 +31,8 @@ struct Loaded {
     /// The Unix time at which the server's own certificate expires.
     expiry: u64,
     first_to_expire: Option<CertificateValidity>,
+    /// The certificates that are in the files, but are not used.
+    skipped: Vec<(PathBuf, SkippedBlock)>,
 }
 
 struct Files {
@@ -43,7 +47,7 @@ impl Tls {
         let Some((certificate, key)) = config.tls.clone() else {
             let why = "client certificates need TLS, but the server has no certificate";
             return match client_ca {
-                Some(path) => Err(ServeError::file(path, why)),
+                Some(path) => Err(ServeError::file(redact_path(&path), why)),
                 None => Ok(None),
             };
         };
@@ -55,6 +59,7 @@ impl Tls {
         };
         let modified = files.modified();
         let loaded = files.read()?;
+        files.log_warnings(&loaded);
         Ok(Some(Self {
             files,
             modified,
@@ -91,7 +96,10 @@ impl Tls {
         self.modified = modified;
         self.has_failed = read.is_err();
         match read {
-            Ok(loaded) => self.loaded = loaded,
+            Ok(loaded) => {
+                self.files.log_warnings(&loaded);
+                self.loaded = loaded;
+            }
             Err(error) if has_changed => {
                 tracing::warn!("the HTTP server keeps its previous certificates: {error}")
             }
@@ -121,7 +129,8 @@ pub(super) fn client_name(certificate: &CertificateDer<'_>) -> Arc<str> {
 /// Warns if a CA for clients has the key of a CA for nodes.
 pub(super) fn warn_if_shared(client_ca: &Path, node_ca: &Path) {
     let keys = |path| -> Vec<_> {
-        read_certificates(path)
+        read_cas(path)
+            .map(|cas| cas.list)
             .unwrap_or_default()
             .iter()
             .filter_map(|der| parse_x509_certificate(der).ok())
@@ -152,11 +161,22 @@ impl Files {
         // raft-actor uses the same provider, because the alternative takes much longer to compile.
         #[allow(deprecated)]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let identity = read_identity(&self.certificate, &self.key)?;
+        let mut skipped = Vec::new();
+        skipped.extend(
+            identity
+                .skipped
+                .map(|block| (self.certificate.clone(), block)),
+        );
+
         let verifier = match &self.client_ca {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(path) => {
+                let cas = read_cas(path)?;
+                skipped.extend(cas.skipped.map(|block| (path.clone(), block)));
+
                 let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(read_certificates(path)?);
+                roots.add_parsable_certificates(cas.list);
                 WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
                     // Health checks, and clients with a token, have no certificate.
                     .allow_unauthenticated()
@@ -165,37 +185,30 @@ impl Files {
             }
         };
 
-        let chain = read_certificates(&self.certificate)?;
+        let chain = &identity.certified_key.cert;
         let expiry = parse_x509_certificate(&chain[0])
             .map_or(0, |(_, it)| it.validity().not_after.timestamp());
-        let first_to_expire = first_to_expire(&chain);
-
-        let bad_key = |why: &dyn std::fmt::Display| {
-            let certificate = self.certificate.display();
-            ServeError::file(
-                &self.key,
-                format!("it is not the PEM key of {certificate}: {why}"),
-            )
-        };
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| bad_key(&error))?;
+        let first_to_expire = first_to_expire(chain);
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .and_then(|config| {
-                config
-                    .with_client_cert_verifier(verifier)
-                    .with_single_cert(chain, key)
-            })
-            .map_err(|error| bad_key(&error))?;
+            .map_err(|error| ServeError::file(&self.certificate, error))?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certified_key)));
 
-        self.warn_if_key_is_exposed();
         Ok(Loaded {
             acceptor: Arc::new(config).into(),
             expiry: expiry.try_into().unwrap_or(0),
             first_to_expire,
+            skipped,
         })
     }
 
-    fn warn_if_key_is_exposed(&self) {
+    /// Logs the mistakes in the files that do not prevent their use.
+    fn log_warnings(&self, loaded: &Loaded) {
+        for (path, block) in &loaded.skipped {
+            block.warn(path);
+        }
+
         if platform::is_readable_by_all(&self.key) {
             tracing::warn!(
                 "every user of this machine can read the private key in {}: make sure that the node's user owns that \
@@ -232,13 +245,4 @@ fn first_to_expire(chain: &[CertificateDer<'_>]) -> Option<CertificateValidity> 
     latest_by_key
         .into_values()
         .min_by_key(|validity| validity.not_after)
-}
-
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ServeError> {
-    match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-        Ok(certificates) if certificates.is_empty() => {
-            Err(ServeError::file(path, "it contains no PEM certificate"))
-        }
-        read => read.map_err(|error| ServeError::file(path, error)),
-    }
 }

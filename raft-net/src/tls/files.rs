@@ -12,14 +12,14 @@ use std::sync::Arc;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
+use super::pem::{self, InvalidFile, SkippedBlock};
 use super::problem::now;
 use super::validity::{ValidityPeriod, ca_validity};
 use super::verify::{ClientVerifier, ServerVerifier};
@@ -59,7 +59,8 @@ pub enum TlsFile {
 pub struct TlsFileError {
     /// The file that is unreadable or invalid.
     pub file: TlsFile,
-    /// The path that was configured for this file.
+    /// The path that was configured for this file. If the setting has the content of a file instead, this is a
+    /// placeholder.
     pub path: PathBuf,
     /// Why the file cannot be used.
     pub problem: TlsFileProblem,
@@ -143,6 +144,8 @@ pub(crate) struct LoadedFiles {
     pub(super) validity: ValidityPeriod,
     /// The validity period of the CA of that chain, if it can be determined.
     pub(super) ca_validity: Option<CertificateValidity>,
+    /// The certificates that are in the files, but are not used.
+    skipped: Vec<(TlsFile, SkippedBlock)>,
 }
 
 impl LoadedFiles {
@@ -151,19 +154,29 @@ impl LoadedFiles {
         files: &TlsFiles,
         name: Option<&TlsName>,
     ) -> Result<Self, TlsFileError> {
-        Self::from_content(content, name).map_err(|(file, problem)| files.error(file, problem))
+        let loaded = Self::from_content(content, name)
+            .map_err(|(file, problem)| files.error(file, problem))?;
+        for (file, block) in &loaded.skipped {
+            block.warn(files.path(*file));
+        }
+        Ok(loaded)
     }
 
     fn from_content(content: FileContents, name: Option<&TlsName>) -> Result<Self, InvalidFile> {
         let in_ca = |problem| (TlsFile::Ca, problem);
         let in_cert = |problem| (TlsFile::Cert, problem);
-        let refused = |error: Error| in_cert(certificate_problem(&error));
 
-        let cas = parse_certificates(&content.ca_pem).map_err(in_ca)?;
-        let roots = Arc::new(trust(&cas).map_err(in_ca)?);
-        let chain = parse_certificates(&content.cert_pem).map_err(in_cert)?;
+        let cas = pem::parse_cas(&content.ca_pem).map_err(in_ca)?;
+        let roots = Arc::new(trust(&cas.list).map_err(in_ca)?);
+        let identity = pem::parse_identity(&content.cert_pem, &content.key_pem)?;
+        let chain = identity.certified_key.cert.clone();
+        let own = Arc::new(SingleCertAndKey::from(identity.certified_key));
         let provider = Arc::new(crypto_provider());
-        let own = Arc::new(load_cert_and_key(&chain, &content.key_pem, &provider)?);
+
+        let mut skipped = Vec::new();
+        skipped.extend(cas.skipped.map(|block| (TlsFile::Ca, block)));
+        skipped.extend(identity.skipped.map(|block| (TlsFile::Cert, block)));
+        let refused = |error| explain_refusal(&error, &skipped);
 
         // The CA file is known to contain a certificate, so building the verifiers cannot fail.
         let unusable = |error: &dyn ToString| in_ca(TlsFileProblem::NotPem(error.to_string()));
@@ -198,15 +211,23 @@ impl LoadedFiles {
             ),
             verifier,
             validity,
-            ca_validity: ca_validity(&cas, &chain, &provider),
+            ca_validity: ca_validity(&cas.list, &chain, &provider),
+            skipped,
         })
     }
 }
 
-/// Which file is invalid, and why.
-type InvalidFile = (TlsFile, TlsFileProblem);
+/// Returns why the node's own certificate is refused. If its issuer is unknown, a skipped certificate is the likely cause.
+fn explain_refusal(error: &Error, skipped: &[(TlsFile, SkippedBlock)]) -> InvalidFile {
+    match (error, skipped) {
+        (Error::InvalidCertificate(CertificateError::UnknownIssuer), &[(file, block), ..]) => {
+            (file, block.into())
+        }
+        _ => (TlsFile::Cert, certificate_problem(error)),
+    }
+}
 
-fn certificate_problem(error: &Error) -> TlsFileProblem {
+pub(super) fn certificate_problem(error: &Error) -> TlsFileProblem {
     TlsFileProblem::Certificate(CertificateProblem::from_tls_error(error))
 }
 
@@ -218,31 +239,6 @@ fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, TlsFileProblem> {
             .map_err(|error| certificate_problem(&error))?;
     }
     Ok(roots)
-}
-
-/// Combines the certificate of the node with its private key.
-fn load_cert_and_key(
-    chain: &[CertificateDer<'static>],
-    key: &[u8],
-    provider: &CryptoProvider,
-) -> Result<SingleCertAndKey, InvalidFile> {
-    let in_key = |problem| (TlsFile::Key, problem);
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| {
-        in_key(match error {
-            pem::Error::NoItemsFound => TlsFileProblem::NoKey,
-            error => TlsFileProblem::NotPem(error.to_string()),
-        })
-    })?;
-
-    let own =
-        CertifiedKey::from_der(chain.to_vec(), key, provider).map_err(|error| match error {
-            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-                in_key(TlsFileProblem::KeyMismatch)
-            }
-            Error::InvalidCertificate(_) => (TlsFile::Cert, certificate_problem(&error)),
-            error => in_key(TlsFileProblem::BadKey(error.to_string())),
-        })?;
-    Ok(SingleCertAndKey::from(own))
 }
 
 fn client(
@@ -273,16 +269,6 @@ fn server(
     Ok(config)
 }
 
-fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileProblem> {
-    let certificates = CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| TlsFileProblem::NotPem(error.to_string()))?;
-    if certificates.is_empty() {
-        return Err(TlsFileProblem::NoCertificate);
-    }
-    Ok(certificates)
-}
-
 impl TlsFiles {
     fn path(&self, file: TlsFile) -> &Path {
         match file {
@@ -295,7 +281,7 @@ impl TlsFiles {
     fn error(&self, file: TlsFile, problem: TlsFileProblem) -> TlsFileError {
         TlsFileError {
             file,
-            path: self.path(file).to_owned(),
+            path: pem::redact_path(self.path(file)).to_owned(),
             problem,
         }
     }
@@ -306,6 +292,8 @@ fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
         io::ErrorKind::NotFound => TlsFileProblem::Missing,
         _ => TlsFileProblem::Unreadable(error),
     };
+
+    pem::check_path(path).map_err(unreadable)?;
 
     // Opening anything other than a regular file, such as a pipe, could block forever.
     let metadata = std::fs::metadata(path).map_err(unreadable)?;
@@ -329,11 +317,6 @@ fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
         return Err(TlsFileProblem::TooLong {
             len: metadata.len(),
         });
-    }
-
-    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        let what = "it is encoded as UTF-16: save it as ASCII or UTF-8";
-        return Err(TlsFileProblem::NotPem(what.to_owned()));
     }
     Ok(bytes)
 }

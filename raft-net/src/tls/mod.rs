@@ -16,6 +16,7 @@
 
 mod expiry;
 pub(crate) mod files;
+pub mod pem;
 mod problem;
 mod turns;
 mod validity;

@@ -64,7 +64,9 @@ pub enum CertificateProblem {
 
 impl CertificateProblem {
     /// Converts the rustls error with which this node has rejected a certificate.
-    pub(crate) fn from_tls_error(error: &Error) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_tls_error(error: &Error) -> Self {
         use CertificateError as E;
 
         let Error::InvalidCertificate(wrong) = error else {
@@ -107,6 +109,22 @@ impl CertificateProblem {
             }
             E::UnknownIssuer => Self::Chain,
             E::BadSignature => Self::Key,
+            E::UnsupportedSignatureAlgorithmContext { .. }
+            | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Self::other_problem(
+                "its signature is of an unsupported kind. Use a CA with RSA, Ed25519, P-256 or P-384, and SHA-256 or SHA-384",
+            ),
+            // rustls passes these errors on from a crate that it does not export.
+            E::Other(cause) if format!("{cause:?}").contains("CaUsedAsEndEntity") => {
+                Self::other_problem(
+                    "it is marked as a CA, as self-signed certificates usually are. Use a certificate that a separate CA has \
+                 issued, for example with `raftctl cert`",
+                )
+            }
+            E::Other(cause) if format!("{cause:?}").contains("UnsupportedCertVersion") => {
+                Self::other_problem(
+                    "it does not have X.509 version 3. Issue it with a subject alternative name",
+                )
+            }
             wrong => Self::other_problem(wrong),
         }
     }

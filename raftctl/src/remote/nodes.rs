@@ -335,9 +335,13 @@ fn explain(errors: &[ClientError]) -> Failure {
     let causes: Vec<_> = errors.iter().map(ClientError::to_string).collect();
     let mut failure = Failure::new(Exit::Bad, causes.join("; "));
     failure.code = errors.iter().find_map(ClientError::code);
-    match failure.code {
-        Some(_) => failure,
-        None => failure
-            .with_outcome("Check that the node runs, and that this is the address of its --http."),
+    if failure.code.is_some() {
+        return failure;
     }
+
+    // The node runs if it has sent a certificate that the client rejects.
+    if causes.iter().all(|cause| cause.contains(" certificate")) {
+        return failure.with_outcome("Check the node's --http-cert, and --cacert.");
+    }
+    failure.with_outcome("Check that the node runs, and that this is the address of its --http.")
 }
