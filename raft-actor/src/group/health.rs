@@ -86,6 +86,7 @@ impl<P: Ports> Group<P> {
             .beginning
             .is_some_and(|(_, checks)| checks > SLOW_CHECKS);
         let space = self.view.space.status(self.ports.applied().index);
+        let tls_error = self.ports.local().tls_reload_error();
         let own = [
             is_locked.then_some(HealthWarning::DatabaseLocked),
             self.comparison_warning(),
@@ -96,6 +97,7 @@ impl<P: Ports> Group<P> {
             self.snapshots.warning(self.view.now.instant),
             space.and_then(|(_, warning)| warning),
             self.keep_log_warning(),
+            tls_error.as_deref().map(HealthWarning::unusable_file),
         ];
 
         let mut warnings: Vec<_> = own

@@ -271,7 +271,7 @@ warnings! {
         free_bytes: u64,
     },
     /// The token file of this node's HTTP server is unreadable or invalid, so a revoked token may still be accepted.
-    #[error("the HTTP server keeps its previous tokens: {error}")]
+    #[error("the HTTP server keeps its previous tokens: {error}. Restart no node until you have corrected the file")]
     TokensNotReloaded: Today {
         /// Why the file cannot be used.
         error: ErrorText,
@@ -295,6 +295,13 @@ warnings! {
         /// What the node has found, and how to correct it.
         cause: ErrorText,
     },
+    /// A certificate, a key or a CA file has become missing or invalid, or the token file has no token. The node keeps its
+    /// previous certificates, but after a restart it would not start, or clients could not connect.
+    #[error("this node would not work after a restart, so restart no node until you have corrected this file: {error}")]
+    UnusableFile: Today {
+        /// The file, and why it cannot be used.
+        error: ErrorText,
+    },
 }
 
 impl HealthWarning {
@@ -303,6 +310,15 @@ impl HealthWarning {
     #[must_use]
     pub fn tokens_not_reloaded(why: &str) -> Self {
         Self::TokensNotReloaded {
+            error: ErrorText::new(why),
+        }
+    }
+
+    /// Creates a warning that raft-http also raises.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unusable_file(why: &str) -> Self {
+        Self::UnusableFile {
             error: ErrorText::new(why),
         }
     }

@@ -62,7 +62,7 @@ impl HttpConfig {
     }
 
     /// Serves `https` (TLS 1.2 and 1.3) with a certificate chain and its key, both PEM files. If the files change, new
-    /// connections use the new content.
+    /// connections use the new content, unless it is invalid or has expired.
     #[must_use]
     pub fn tls(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.tls = Some((certificate.into(), key.into()));

@@ -86,7 +86,7 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     let url = format!("{scheme}://{host}:{port}");
     access.own_host = host;
     let shared = Shared::new(access, Some(url));
-    shared.set_certificate_warning(tls.as_ref().and_then(Tls::warning));
+    shared.set_certificate_warnings(tls.as_ref().map(Tls::warnings).unwrap_or_default());
 
     let router = Arc::new(OnceLock::new());
     let connections = Arc::new(Connections {
@@ -204,7 +204,7 @@ async fn accept(
                     "raft_http_certificate_expiry_timestamp_seconds",
                     tls.expiry(),
                 );
-                connections.shared.set_certificate_warning(tls.warning());
+                connections.shared.set_certificate_warnings(tls.warnings());
             }
         }
 

@@ -69,7 +69,7 @@ pub(super) struct Shared {
     pub(super) body_budget: Arc<Semaphore>,
     /// Set until the startup code of a service has finished. Meanwhile, the server answers only operators.
     pub(super) is_preparing: AtomicBool,
-    /// The warning about the certificates for HTTPS, which the node reports among its own.
+    /// The warnings about the certificates for HTTPS, which the node reports among its own.
     certificate_warnings: Arc<Mutex<Vec<HealthWarning>>>,
     node: OnceLock<Node>,
 }
@@ -91,13 +91,11 @@ impl Shared {
         self.node.get().map(|node| &node.metrics)
     }
 
-    pub(super) fn set_certificate_warning(&self, warning: Option<HealthWarning>) {
-        let mut warnings = self
+    pub(super) fn set_certificate_warnings(&self, warnings: Vec<HealthWarning>) {
+        *self
             .certificate_warnings
             .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        warnings.clear();
-        warnings.extend(warning);
+            .unwrap_or_else(PoisonError::into_inner) = warnings;
     }
 
     pub(super) async fn check_prepared(&self) -> Result<(), Problem> {

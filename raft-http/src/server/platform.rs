@@ -4,6 +4,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::SystemTime;
 
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -47,4 +48,28 @@ pub(super) fn is_readable_by_all(_file: &std::path::Path) -> bool {
         .is_ok_and(|it| std::os::unix::fs::MetadataExt::mode(&it) & 0o004 != 0);
     #[cfg(not(unix))]
     false
+}
+
+/// Changes whenever a file is written or replaced. On Unix, it also changes with the file's owner and permissions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct FileVersion {
+    pub(super) modified: SystemTime,
+    pub(super) len: u64,
+    #[cfg(unix)]
+    status_changed: (i64, i64),
+}
+
+impl FileVersion {
+    pub(super) fn of(file: &std::path::Path) -> Option<Self> {
+        #[cfg(unix)]
+        use std::os::unix::fs::MetadataExt as _;
+
+        let metadata = file.metadata().ok()?;
+        Some(Self {
+            modified: metadata.modified().ok()?,
+            len: metadata.len(),
+            #[cfg(unix)]
+            status_changed: (metadata.ctime(), metadata.ctime_nsec()),
+        })
+    }
 }

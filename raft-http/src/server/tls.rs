@@ -1,12 +1,14 @@
 //! The TLS settings of a server, which follow their files.
+//!
+//! Invariant: while the server keeps the previous content of its files, it checks them again, and has a warning.
 
-use std::collections::BTreeMap;
+mod validity;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use raft_actor::HealthWarning;
-use raft_actor::monitoring::{CertificateKind, CertificateValidity};
 use raft_net::pem::{SkippedBlock, redact_path};
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
@@ -15,22 +17,27 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::parse_x509_certificate;
 
-use super::{HttpConfig, ServeError, platform};
+use self::validity::ChainValidity;
+use super::platform::{self, FileVersion};
+use super::{HttpConfig, ServeError};
 use crate::pem_files::{read_cas, read_identity};
+
+/// A certificate and its key cannot be replaced at the same time. So files cause a health warning only after they have
+/// been unusable for this long.
+const WARNING_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) struct Tls {
     files: Files,
-    modified: Vec<Option<SystemTime>>,
-    has_failed: bool,
+    versions: Vec<Option<FileVersion>>,
+    /// Since when the files have been unusable, and the latest error.
+    failure: Option<(Instant, String)>,
     loaded: Loaded,
 }
 
 /// The last valid content of the files.
 struct Loaded {
     acceptor: TlsAcceptor,
-    /// The Unix time at which the server's own certificate expires.
-    expiry: u64,
-    first_to_expire: Option<CertificateValidity>,
+    validity: ChainValidity,
     /// The certificates that are in the files, but are not used.
     skipped: Vec<(PathBuf, SkippedBlock)>,
 }
@@ -57,13 +64,13 @@ impl Tls {
             key,
             client_ca,
         };
-        let modified = files.modified();
+        let versions = files.versions();
         let loaded = files.read()?;
         files.log_warnings(&loaded);
         Ok(Some(Self {
             files,
-            modified,
-            has_failed: false,
+            versions,
+            failure: None,
             loaded,
         }))
     }
@@ -76,35 +83,66 @@ impl Tls {
 
     /// Returns the Unix time at which the server's own certificate expires.
     pub(super) fn expiry(&self) -> u64 {
-        self.loaded.expiry
+        self.loaded.validity.own_expiry()
     }
 
-    pub(super) fn warning(&self) -> Option<HealthWarning> {
-        HealthWarning::of_certificate(self.loaded.first_to_expire?, SystemTime::now())
+    pub(super) fn warnings(&self) -> Vec<HealthWarning> {
+        let mut warnings = Vec::new();
+        if let Some(certificate) = self.loaded.validity.first_to_expire() {
+            warnings.extend(HealthWarning::of_certificate(
+                certificate,
+                SystemTime::now(),
+            ));
+        }
+        if let Some((since, error)) = &self.failure
+            && since.elapsed() >= WARNING_DELAY
+        {
+            warnings.push(HealthWarning::unusable_file(error));
+        }
+        warnings
     }
 
     /// Reads the files if they have changed, or were unusable. Until the files are valid, the previous certificates and
     /// key stay in use.
     pub(super) fn reload(&mut self) {
-        let modified = self.files.modified();
-        let has_changed = modified != self.modified;
-        if !has_changed && !self.has_failed {
+        let versions = self.files.versions();
+        let has_changed = versions != self.versions;
+        if !has_changed && self.failure.is_none() {
             return;
         }
+        self.versions = versions;
 
-        let read = self.files.read();
-        self.modified = modified;
-        self.has_failed = read.is_err();
-        match read {
+        match self.read_replacement() {
             Ok(loaded) => {
                 self.files.log_warnings(&loaded);
                 self.loaded = loaded;
+                self.failure = None;
             }
-            Err(error) if has_changed => {
-                tracing::warn!("the HTTP server keeps its previous certificates: {error}")
+            Err(error) => {
+                if has_changed {
+                    tracing::warn!("the HTTP server keeps its previous certificates: {error}");
+                }
+                let since = self
+                    .failure
+                    .take()
+                    .map_or_else(Instant::now, |(since, _)| since);
+                self.failure = Some((since, error.to_string()));
             }
-            Err(_) => {}
         }
+    }
+
+    /// A start accepts an expired certificate, because the node can still serve its peers. But such a certificate must
+    /// not replace a valid one.
+    fn read_replacement(&self) -> Result<Loaded, ServeError> {
+        let new = self.files.read()?;
+        let now = SystemTime::now();
+        if let Err(problem) = new.validity.check(now)
+            && self.loaded.validity.check(now).is_ok()
+        {
+            let why = format!("a certificate {problem}");
+            return Err(ServeError::file(&self.files.certificate, why));
+        }
+        Ok(new)
     }
 }
 
@@ -149,11 +187,11 @@ pub(super) fn warn_if_shared(client_ca: &Path, node_ca: &Path) {
 }
 
 impl Files {
-    fn modified(&self) -> Vec<Option<SystemTime>> {
+    fn versions(&self) -> Vec<Option<FileVersion>> {
         [&self.certificate, &self.key]
             .into_iter()
             .chain(&self.client_ca)
-            .map(|path| path.metadata().ok()?.modified().ok())
+            .map(|path| FileVersion::of(path))
             .collect()
     }
 
@@ -185,10 +223,7 @@ impl Files {
             }
         };
 
-        let chain = &identity.certified_key.cert;
-        let expiry = parse_x509_certificate(&chain[0])
-            .map_or(0, |(_, it)| it.validity().not_after.timestamp());
-        let first_to_expire = first_to_expire(chain);
+        let validity = ChainValidity::of(&identity.certified_key.cert);
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| ServeError::file(&self.certificate, error))?
@@ -197,8 +232,7 @@ impl Files {
 
         Ok(Loaded {
             acceptor: Arc::new(config).into(),
-            expiry: expiry.try_into().unwrap_or(0),
-            first_to_expire,
+            validity,
             skipped,
         })
     }
@@ -217,32 +251,4 @@ impl Files {
             );
         }
     }
-}
-
-/// Returns the certificate with which `chain` expires. Of several certificates for one key, a client needs only one.
-fn first_to_expire(chain: &[CertificateDer<'_>]) -> Option<CertificateValidity> {
-    let mut latest_by_key = BTreeMap::new();
-
-    for (position, der) in chain.iter().enumerate() {
-        let Ok((_, certificate)) = parse_x509_certificate(der) else {
-            continue;
-        };
-        let dates = certificate.validity();
-        let validity = CertificateValidity::new(
-            CertificateKind::Https,
-            dates.not_before.timestamp().try_into().unwrap_or(0),
-            dates.not_after.timestamp().try_into().unwrap_or(0),
-        );
-
-        // Clients take the first certificate as the server's own, so nothing can replace it.
-        let key = (position > 0).then(|| certificate.public_key().raw.to_vec());
-        let latest = latest_by_key.entry(key).or_insert(validity);
-        if validity.not_after > latest.not_after {
-            *latest = validity;
-        }
-    }
-
-    latest_by_key
-        .into_values()
-        .min_by_key(|validity| validity.not_after)
 }

@@ -15,6 +15,7 @@ use raft_actor::HealthWarning;
 use subtle::ConstantTimeEq as _;
 use tokio::time::timeout;
 
+use super::platform::{self, FileVersion};
 use super::{Right, ServeError, events};
 use crate::wire::Problem;
 
@@ -56,9 +57,6 @@ pub(super) fn check(tokens: &[Token]) -> Result<(), ServeError> {
     }
 }
 
-/// The time of a file's last change, and its length.
-type Version = Option<(SystemTime, u64)>;
-
 /// The tokens of a file, which is read again whenever it has changed.
 pub(super) struct TokenFile {
     path: PathBuf,
@@ -69,7 +67,7 @@ pub(super) struct TokenFile {
 
 #[derive(Default)]
 struct Loaded {
-    version: Version,
+    version: Option<FileVersion>,
     tokens: Arc<[Token]>,
     /// Why the file could not be reloaded. While this is set, the tokens come from an earlier version of the file.
     error: Option<String>,
@@ -79,13 +77,18 @@ struct Loaded {
 
 impl Loaded {
     /// Whether the file has become empty so recently that a program is probably rewriting it.
-    fn is_being_written(&mut self, current: Version) -> bool {
-        let Some((mut changed_at, 0)) = current else {
+    fn is_being_written(&mut self, current: Option<FileVersion>) -> bool {
+        let Some(FileVersion {
+            modified: mut changed_at,
+            len: 0,
+            ..
+        }) = current
+        else {
             return false;
         };
 
         // A file system can report the new length before the new time.
-        if self.version.is_some_and(|(time, _)| time == changed_at) {
+        if self.version.is_some_and(|it| it.modified == changed_at) {
             changed_at = *self.truncated_at.get_or_insert_with(SystemTime::now);
         }
         changed_at.elapsed().is_ok_and(|age| age < CHECK_INTERVAL)
@@ -104,10 +107,10 @@ impl TokenFile {
     /// Reads the file when the server starts. An error is returned, because there are no earlier tokens to fall back
     /// on.
     pub(super) fn load(&self) -> Result<(), ServeError> {
-        let version = self.version();
+        let version = FileVersion::of(&self.path);
         let tokens = self.read()?;
         if tokens.is_empty() {
-            return Err(ServeError::file(&self.path, "it contains no token"));
+            return Err(self.no_token_error());
         }
 
         let mut loaded = self.lock();
@@ -119,10 +122,10 @@ impl TokenFile {
     /// Returns the current tokens. With `force`, the file is read even if it seems unchanged.
     pub(super) fn tokens(&self, force: bool) -> Arc<[Token]> {
         let mut loaded = self.lock();
-        let version = self.version();
+        let version = FileVersion::of(&self.path);
         let is_being_written = loaded.is_being_written(version);
 
-        // Correcting the permissions of a file does not change its version.
+        // On Windows, correcting the permissions of a file does not change its version.
         let may_have_changed = version != loaded.version || loaded.error.is_some();
         if force || (may_have_changed && !is_being_written) {
             loaded.version = version;
@@ -141,10 +144,7 @@ impl TokenFile {
                 }
             }
 
-            let warning = loaded
-                .error
-                .as_deref()
-                .map(HealthWarning::tokens_not_reloaded);
+            let warning = self.warning(&loaded);
             *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) =
                 warning.into_iter().collect();
         }
@@ -156,9 +156,18 @@ impl TokenFile {
         self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn version(&self) -> Version {
-        let file = self.path.metadata().ok()?;
-        Some((file.modified().ok()?, file.len()))
+    fn no_token_error(&self) -> ServeError {
+        ServeError::file(&self.path, "it contains no token")
+    }
+
+    fn warning(&self, loaded: &Loaded) -> Option<HealthWarning> {
+        match &loaded.error {
+            Some(error) => Some(HealthWarning::tokens_not_reloaded(error)),
+            None if loaded.tokens.is_empty() => Some(HealthWarning::unusable_file(
+                &self.no_token_error().to_string(),
+            )),
+            None => None,
+        }
     }
 
     fn read(&self) -> Result<Arc<[Token]>, ServeError> {
@@ -180,7 +189,7 @@ impl TokenFile {
         check(&tokens).map_err(|error| failed(error.to_string()))?;
 
         let path = self.path.display();
-        if super::platform::is_readable_by_all(&self.path) {
+        if platform::is_readable_by_all(&self.path) {
             tracing::warn!(
                 "every user of this machine can read the tokens in {path}: make sure that the node's user owns that file, and run `chmod o-rw` on it"
             );

@@ -6,9 +6,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use raft_actor::monitoring::CertificateKind::{self, Ca, Https, Intermediate, Node};
 use raft_actor::{Config, HealthWarning, MemoryDisk, NodeId, Raft};
-use raft_http::{Api, HttpConfig, Server};
+use raft_http::{Access, Api, HttpConfig, Server};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::{NamedTempFile, TempDir};
+use test_support::asynchronous::wait_until;
 
 use crate::support::eventually;
 
@@ -112,14 +113,16 @@ async fn warnings(raft: &Raft) -> Vec<Warning> {
     let describe = |warning: &HealthWarning| match warning {
         HealthWarning::CertificateExpires { certificate, .. }
         | HealthWarning::CertificateExpired { certificate, .. } => {
-            (warning.urgency().as_str(), certificate.kind)
+            Some((warning.urgency().as_str(), certificate.kind))
         }
+        // On a slow machine, a short-lived certificate expires before it is loaded.
+        HealthWarning::UnusableFile { .. } => None,
         other => panic!("{other}"),
     };
     // A report makes the node collect its warnings at once.
     raft.local_report().await.unwrap();
     let warnings = raft.health_warnings().await.unwrap();
-    warnings.iter().map(describe).collect()
+    warnings.iter().filter_map(describe).collect()
 }
 
 #[tokio::test]
@@ -208,11 +211,131 @@ async fn a_running_node_notices_the_expiry_and_the_renewal() {
     .await;
     eventually(async || has(&[("now", Node)]).await).await;
 
-    files.issue("https", 1);
     files.issue("node", YEAR);
+    eventually(async || {
+        files.issue("https", 2);
+        warnings(&raft)
+            .await
+            .into_iter()
+            .find(|(_, kind)| *kind == Https)
+    })
+    .await;
     eventually(async || has(&[("now", Https)]).await).await;
     files.issue("https", YEAR);
     eventually(async || has(&[]).await).await;
+    raft.shutdown().await.unwrap();
+}
+
+/// Waits until the node's only warning is about a file that it cannot use for this `cause`.
+async fn wait_for_unusable_file(raft: &Raft, cause: &str) {
+    wait_until(cause, async || {
+        let warnings = raft.health_warnings().await.unwrap();
+        matches!(warnings[..], [HealthWarning::UnusableFile { error, .. }] if error.as_str().contains(cause))
+    })
+    .await;
+}
+
+async fn wait_for_no_warning(raft: &Raft) {
+    wait_until("no warning", async || {
+        raft.health_warnings().await.unwrap().is_empty()
+    })
+    .await;
+}
+
+/// Replaces or deletes the file `name` of a running node, and then corrects it.
+async fn assert_rejected(name: &str, content: fn(&Files) -> Option<String>, cause: &str) {
+    let files = Files::new();
+    let (raft, _server) = files.start().await;
+    let original = std::fs::read_to_string(files.path(name)).unwrap();
+
+    match content(&files) {
+        Some(text) => files.write(name, &[text]),
+        None => std::fs::remove_file(files.path(name)).unwrap(),
+    }
+    wait_for_unusable_file(&raft, cause).await;
+
+    files.write(name, &[original]);
+    wait_for_no_warning(&raft).await;
+    raft.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_file_that_would_fail_the_next_start_causes_a_warning() {
+    let with_other_key =
+        |files: &Files| Some(Subject::new("node-1", IsCa::NoCa).certificate(&files.ca, YEAR));
+    tokio::join!(
+        assert_rejected("ca", |_| None, "does not exist"),
+        assert_rejected("node", with_other_key, "does not belong"),
+        assert_rejected("https", with_other_key, "is not the PEM key"),
+        assert_rejected("https", |_| None, "https: "),
+    );
+}
+
+#[tokio::test]
+async fn https_keeps_a_valid_certificate_if_the_new_one_is_not_valid() {
+    let expired = |files: &Files| Some(files.node.certificate(&files.ca, -DAY));
+    let with_expired_issuer = |files: &Files| {
+        let issuer = Subject::ca("intermediate");
+        Some(files.node.certificate(&issuer, YEAR) + &issuer.certificate(&files.ca, -DAY))
+    };
+    let early = |files: &Files| {
+        let mut params = files.node.params.clone();
+        params.not_before = rcgen::date_time_ymd(3000, 1, 1);
+        Some(params.self_signed(&files.node.key).unwrap().pem())
+    };
+
+    tokio::join!(
+        assert_rejected("https", expired, "has expired"),
+        assert_rejected("https", with_expired_issuer, "has expired"),
+        assert_rejected("https", early, "is not valid before"),
+    );
+}
+
+#[tokio::test]
+async fn https_loads_a_chain_with_an_expired_cross_certificate() {
+    let files = Files::new();
+    let [issuer, old_root] = ["intermediate", "old"].map(Subject::ca);
+    let chain = files.node.certificate(&issuer, YEAR) + &issuer.certificate(&files.ca, YEAR);
+
+    files.write(
+        "https",
+        &[chain.clone(), old_root.certificate(&old_root, -DAY)],
+    );
+    let (raft, _server) = files.start().await;
+    assert_eq!(warnings(&raft).await, []);
+
+    // The server cannot know whether its clients trust the CA itself, or only the old root.
+    files.write("https", &[chain, files.ca.certificate(&old_root, -DAY)]);
+    let warning = eventually(async || raft.health_warnings().await.unwrap().pop()).await;
+    assert!(
+        warning.to_string().contains("cross-certificate"),
+        "{warning}"
+    );
+    raft.shutdown().await.unwrap();
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_file_without_tokens_causes_a_warning_even_with_its_old_time_and_size() {
+    let files = Files::new();
+    let write_tokens = |start: &str| {
+        let mut file = NamedTempFile::new_in(&files.folder).unwrap();
+        write!(file, "{start}read a-token-that-is-long-enough").unwrap();
+        file.as_file().set_modified(UNIX_EPOCH).unwrap();
+        file.persist(files.path("tokens")).unwrap();
+    };
+    write_tokens(" ");
+
+    let (raft, _server) = files.start().await;
+    let access = Access::new().token_file(files.path("tokens"));
+    let config = HttpConfig::new("127.0.0.1:0").access(access);
+    raft_http::serve(config, &raft, Api::new()).await.unwrap();
+    raft.read_index().await.unwrap();
+
+    write_tokens("#");
+    wait_for_unusable_file(&raft, "it contains no token").await;
+    write_tokens(" ");
+    wait_for_no_warning(&raft).await;
     raft.shutdown().await.unwrap();
 }
 

@@ -168,6 +168,13 @@ impl LocalNode {
         self.tls().map(Tls::certificates).unwrap_or_default()
     }
 
+    /// Returns why the current TLS files cannot be loaded, while this node keeps the previous ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tls_reload_error(&self) -> Option<String> {
+        self.tls()?.reload_error()
+    }
+
     pub(crate) fn tls(&self) -> Option<&Tls> {
         self.1.as_ref()
     }

@@ -76,8 +76,9 @@ impl CertificateValidity {
                  such as curl do not: replace the CA, which needs no restart"
             ),
             CertificateKind::Https => format!(
-                "a certificate of this node's HTTPS server {event}. After that time, clients cannot connect: renew \
-                 the certificate, which needs no restart"
+                "a certificate of this node's HTTPS server {event}. After that time, clients that need it reject the \
+                 server: renew the certificate, or remove it from the chain if it is an old cross-certificate. That needs \
+                 no restart"
             ),
         }
     }

@@ -30,9 +30,23 @@ const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 pub(super) struct WatchState {
     pub(super) reload_count: u64,
     pub(super) failed_reload_count: u64,
-    /// The error message from the last check of the TLS files, and whether that error was already logged.
-    last_error: Option<(String, bool)>,
+    /// The error message from the last check of the TLS files.
+    last_error: Option<String>,
+    /// The last error that two consecutive checks have found, until the files are valid again.
+    reported_error: Option<String>,
     expiry_warned_at: Option<Instant>,
+}
+
+impl WatchState {
+    /// Records the error of a check, and returns whether it must be reported now.
+    fn record_error(&mut self, text: String) -> bool {
+        let previous = self.last_error.replace(text);
+        let is_new = self.last_error == previous && self.last_error != self.reported_error;
+        if is_new {
+            self.reported_error = previous;
+        }
+        is_new
+    }
 }
 
 impl Tls {
@@ -69,27 +83,24 @@ impl Tls {
         match self.load_if_changed() {
             Ok(changed) => {
                 self.watch_state().last_error = None;
+                self.watch_state().reported_error = None;
                 if let Some(loaded) = changed {
                     self.replace_files(loaded);
                 }
             }
             Err(error) => {
-                let text = error.to_string();
-                let mut watch_state = self.watch_state();
-                let (is_repeated, was_reported) = match &watch_state.last_error {
-                    Some((last, reported)) if *last == text => (true, *reported),
-                    _ => (false, false),
-                };
-                watch_state.last_error = Some((text, is_repeated));
-                drop(watch_state);
-
-                if is_repeated && !was_reported {
+                let is_new = self.watch_state().record_error(error.to_string());
+                if is_new {
                     self.report_failure(&error);
                 }
             }
         }
 
         self.warn_about_expiry();
+    }
+
+    pub(crate) fn reload_error(&self) -> Option<String> {
+        self.watch_state().reported_error.clone()
     }
 
     /// Reads the TLS files, and returns their parsed content if it differs from the content in use.

@@ -49,6 +49,7 @@ fn valid_files_are_reloaded_and_invalid_ones_are_reported_once() {
     for failed in [0, 1, 1, 1] {
         tls.check_files();
         assert_eq!(reloads(), (0, failed));
+        assert_eq!(tls.reload_error().is_some(), failed > 0);
     }
 
     let error = tls.reload().unwrap_err();
