@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raft_net::pem::redact_path;
+use raft_net::pem;
 
-use super::{Access, HttpConfig, Right, ServeError};
+use super::{Access, HttpConfig, Right, ServeError, tokens};
 
 /// The flag `--http` and those that protect the server. Add them to your own with `#[command(flatten)]`.
 ///
@@ -66,10 +66,16 @@ impl HttpArgs {
     /// Returns the flag whose value has caused `error`.
     pub(super) fn flag_of(&self, error: &ServeError) -> Option<&'static str> {
         let files = [
-            (&self.http_tokens, "http-tokens"),
-            (&self.http_cert, "http-cert"),
-            (&self.http_key, "http-key"),
-            (&self.http_client_ca, "http-client-ca"),
+            (
+                self.http_tokens.as_deref().map(tokens::redact_path),
+                "http-tokens",
+            ),
+            (self.http_cert.as_deref().map(pem::redact_path), "http-cert"),
+            (self.http_key.as_deref().map(pem::redact_path), "http-key"),
+            (
+                self.http_client_ca.as_deref().map(pem::redact_path),
+                "http-client-ca",
+            ),
         ];
 
         match error {
@@ -77,7 +83,7 @@ impl HttpArgs {
             ServeError::Origin(_) => Some("http-origin"),
             ServeError::File { path, .. } => files
                 .iter()
-                .find(|(file, _)| file.as_deref().map(redact_path) == Some(path))
+                .find(|(file, _)| *file == Some(path))
                 .map(|(_, flag)| *flag),
             _ => None,
         }

@@ -2,7 +2,9 @@
 //!
 //! Invariant: no error and no log line quotes the file, except for the names of tokens.
 
-use std::path::PathBuf;
+mod line;
+
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -15,6 +17,7 @@ use raft_actor::HealthWarning;
 use subtle::ConstantTimeEq as _;
 use tokio::time::timeout;
 
+use self::line::Line;
 use super::platform::{self, FileVersion};
 use super::{Right, ServeError, events};
 use crate::wire::Problem;
@@ -171,7 +174,7 @@ impl TokenFile {
     }
 
     fn read(&self) -> Result<Arc<[Token]>, ServeError> {
-        let failed = |why: String| ServeError::file(&self.path, why);
+        let failed = |why: String| ServeError::file(redact_path(&self.path), why);
         let text = crate::read_text_file(&self.path).map_err(|error| failed(error.to_string()))?;
 
         let invalid = |number| {
@@ -179,15 +182,22 @@ impl TokenFile {
                 "line {number} must have the form `[NAME:] PERMISSIONS TOKEN`, with permissions such as read,write,admin"
             ))
         };
-        let tokens = text
+        let lines = text
             .lines()
             .map(|line| line.trim_start_matches('\u{feff}').trim())
             .zip(1..)
             .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'))
-            .map(|(line, number)| parse_with_comment(line, number).ok_or_else(|| invalid(number)))
-            .collect::<Result<Arc<[_]>, _>>()?;
+            .map(|(line, number)| Line::parse(line, number).ok_or_else(|| invalid(number)))
+            .collect::<Result<Vec<_>, _>>()?;
+        let tokens: Arc<[_]> = lines.iter().map(|line| line.token.clone()).collect();
         check(&tokens).map_err(|error| failed(error.to_string()))?;
 
+        self.log_warnings(&lines);
+        Ok(tokens)
+    }
+
+    /// Logs the mistakes in the file that do not prevent its use.
+    fn log_warnings(&self, lines: &[Line]) {
         let path = self.path.display();
         if platform::is_readable_by_all(&self.path) {
             tracing::warn!(
@@ -195,47 +205,38 @@ impl TokenFile {
             );
         }
 
-        for (count, token) in tokens.iter().enumerate() {
-            if let Some(first) = tokens[..count].iter().find(|it| it.matches(&token.secret)) {
+        for (count, line) in lines.iter().enumerate() {
+            for doubt in &line.doubts {
+                tracing::warn!("in {path}, line {} {doubt}", line.number);
+            }
+
+            let token = &line.token;
+            if let Some(first) = lines[..count]
+                .iter()
+                .find(|it| it.token.matches(&token.secret))
+            {
                 tracing::warn!(
                     "in {path}, {} is the same as {}, so it has the permissions of both: give each its own token",
                     token.name,
-                    first.name
+                    first.token.name
                 );
             }
         }
-        Ok(tokens)
     }
 }
 
-/// A name and a token can contain `#` too, so the comment is the first one after a valid line.
-fn parse_with_comment(line: &str, number: usize) -> Option<Token> {
-    line.match_indices('#')
-        .map(|(at, _)| &line[..at])
-        .filter(|start| start.ends_with(char::is_whitespace))
-        .chain([line])
-        .find_map(|line| parse(line.trim_end(), number))
-}
-
-fn parse(line: &str, number: usize) -> Option<Token> {
-    let (start, secret) = line.rsplit_once(char::is_whitespace)?;
-    let (name, rights) = match start.rsplit_once(':') {
-        Some((name, rights)) => (name.trim().into(), rights),
-        None => (format!("the token in line {number}").into(), start),
-    };
-
-    let parse_right = |name: &str| {
-        [Right::Read, Right::Write, Right::Admin]
-            .into_iter()
-            .find(|right| name.trim().eq_ignore_ascii_case(&right.to_string()))
-    };
-    let rights = rights.split(',').map(parse_right).collect::<Option<_>>()?;
-
-    Some(Token {
-        name,
-        secret: secret.to_owned(),
-        rights,
-    })
+/// Returns the path to put into an error. It is a placeholder if a token may have been given in place of the path.
+pub(super) fn redact_path(path: &Path) -> &Path {
+    let is_short = path.as_os_str().len() < MIN_TOKEN_LEN;
+    // The root folder does not count, because a token can begin with a slash.
+    let partly_exists = path
+        .ancestors()
+        .any(|part| part.parent().is_some() && part.exists());
+    if is_short || partly_exists {
+        path
+    } else {
+        Path::new("the path of the token file, which is not shown in case it is a token")
+    }
 }
 
 /// Sends a streamed response only as long as `authorize` succeeds. Between two events, the error becomes the event
@@ -296,22 +297,6 @@ mod tests {
             write("");
             assert_eq!(tokens.tokens(false).len(), 1);
             test_support::wait_until("the revocation", || tokens.tokens(false).is_empty());
-        }
-    }
-
-    #[test]
-    fn a_comment_can_follow_a_token() {
-        for (line, name, secret) in [
-            (
-                "read abc # until May: admin def",
-                "the token in line 1",
-                "abc",
-            ),
-            ("job #2: read, write a#c\t#old", "job #2", "a#c"),
-            ("ann: admin #abc", "ann", "#abc"),
-        ] {
-            let token = parse_with_comment(line, 1).unwrap();
-            assert_eq!((&*token.name, &*token.secret), (name, secret));
         }
     }
 }

@@ -1,0 +1,183 @@
+//! Parses a line of a token file, and finds lines that probably do not mean what their author has intended.
+//!
+//! Invariant: a doubtful line stays valid, because a released server accepts it.
+
+use std::sync::Arc;
+
+use super::{MIN_TOKEN_LEN, Token, unquote};
+use crate::Right;
+
+const RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Admin];
+/// How comments begin in other kinds of files.
+const OTHER_COMMENT_MARKS: [&str; 7] = ["//", "/*", ";", "--", "<!--", "REM ", "rem "];
+
+pub(super) struct Line {
+    pub(super) number: usize,
+    pub(super) token: Token,
+    pub(super) doubts: Vec<Doubt>,
+}
+
+/// A likely mistake. The text continues a sentence that begins with the line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Doubt {
+    #[error(
+        "seems to have several tokens, but only the last one is valid: add the missing line break"
+    )]
+    TokenInName,
+    #[error(
+        "seems to have a token in its comment, which is not valid: check for a missing line break"
+    )]
+    TokenInComment,
+    #[error("looks like a comment, but its token is valid: only # begins a comment")]
+    OtherComment,
+    #[error(
+        "has a token that looks like a placeholder, and that text itself is valid: write the real token"
+    )]
+    Placeholder,
+    #[error(
+        "has a quote or a separator that is part of its token: remove it, unless clients send it too"
+    )]
+    StrayCharacter,
+}
+
+impl Line {
+    /// Parses a line that is neither blank nor a comment. Returns `None` if it is invalid.
+    pub(super) fn parse(line: &str, number: usize) -> Option<Self> {
+        // A name and a token can contain `#` too, so the comment is the first one after a valid line.
+        let (mut token, comment) = line
+            .match_indices('#')
+            .map(|(at, _)| line.split_at(at))
+            .filter(|(start, _)| start.ends_with(char::is_whitespace))
+            .chain([(line, "")])
+            .find_map(|(start, comment)| Some((parse_token(start.trim_end(), number)?, comment)))?;
+
+        let doubts = find_doubts(&token, comment);
+        // The name appears in the log.
+        if doubts.contains(&Doubt::TokenInName) || token.name.contains(&token.secret) {
+            token.name = default_name(number);
+        }
+        Some(Self {
+            number,
+            token,
+            doubts,
+        })
+    }
+}
+
+fn parse_token(text: &str, number: usize) -> Option<Token> {
+    let (start, secret) = text.rsplit_once(char::is_whitespace)?;
+    let (name, rights) = match start.rsplit_once(':') {
+        Some((name, rights)) => (name.trim().into(), rights),
+        None => (default_name(number), start),
+    };
+
+    Some(Token {
+        name,
+        secret: secret.to_owned(),
+        rights: rights.split(',').map(parse_right).collect::<Option<_>>()?,
+    })
+}
+
+fn parse_right(name: &str) -> Option<Right> {
+    RIGHTS
+        .into_iter()
+        .find(|right| name.trim().eq_ignore_ascii_case(&right.to_string()))
+}
+
+fn default_name(number: usize) -> Arc<str> {
+    format!("the token in line {number}").into()
+}
+
+fn find_doubts(token: &Token, comment: &str) -> Vec<Doubt> {
+    let secret = String::from_utf8_lossy(unquote(&token.secret));
+    let is_other_comment = OTHER_COMMENT_MARKS
+        .iter()
+        .any(|mark| token.name.starts_with(mark));
+    let has_stray_character = secret.starts_with(['"', '\''])
+        || secret.ends_with(['"', '\'', ',', ';'])
+        || secret.ends_with("\\n");
+
+    let checks = [
+        (contains_token(&token.name), Doubt::TokenInName),
+        (contains_token(comment), Doubt::TokenInComment),
+        (is_other_comment, Doubt::OtherComment),
+        (is_placeholder(&secret), Doubt::Placeholder),
+        (has_stray_character, Doubt::StrayCharacter),
+    ];
+    checks
+        .into_iter()
+        .filter_map(|(is_found, doubt)| is_found.then_some(doubt))
+        .collect()
+}
+
+/// Whether a permission is followed by a word that is long enough for a token.
+fn contains_token(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let words = text.split_whitespace();
+    words.clone().zip(words.skip(1)).any(|(word, next)| {
+        next.len() >= MIN_TOKEN_LEN
+            && RIGHTS
+                .iter()
+                .any(|right| word.ends_with(&right.to_string()))
+    })
+}
+
+fn is_placeholder(secret: &str) -> bool {
+    let is_enclosed = [
+        ("${", "}"),
+        ("$(", ")"),
+        ("{{", "}}"),
+        ("<", ">"),
+        ("%", "%"),
+    ]
+    .iter()
+    .any(|(start, end)| secret.starts_with(start) && secret.ends_with(end));
+    let is_variable = secret
+        .strip_prefix('$')
+        .is_some_and(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'));
+    is_enclosed || is_variable
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_can_follow_a_token() {
+        for (line, name, secret) in [
+            (
+                "read abc # until May: admin def",
+                "the token in line 1",
+                "abc",
+            ),
+            ("job #2: read, write a#c\t#old", "job #2", "a#c"),
+            ("ann: admin #abc", "ann", "#abc"),
+        ] {
+            let token = Line::parse(line, 1).unwrap().token;
+            assert_eq!((&*token.name, &*token.secret), (name, secret));
+        }
+    }
+
+    #[test]
+    fn a_doubtful_line_is_valid_and_its_name_has_no_token() {
+        const SECRET: &str = "0123456789abcdef";
+        for (text, expected) in [
+            ("admin of the shop: read, admin '@' # read only", None),
+            ("@: admin @", None),
+            ("ann: admin @bob: admin x@", Some(Doubt::TokenInName)),
+            ("read,Admin\t@\rbob: admin x@", Some(Doubt::TokenInName)),
+            ("admin @ # annread x@", Some(Doubt::TokenInComment)),
+            ("// ann: admin @", Some(Doubt::OtherComment)),
+            (";ann: admin @", Some(Doubt::OtherComment)),
+            ("admin \"${TOKEN_OF_THE_JOB}\"", Some(Doubt::Placeholder)),
+            ("admin $TOKEN_OF_THE_JOB", Some(Doubt::Placeholder)),
+            ("\"ann: admin @\"", Some(Doubt::StrayCharacter)),
+            ("admin '@", Some(Doubt::StrayCharacter)),
+            ("admin @\\n", Some(Doubt::StrayCharacter)),
+        ] {
+            let line = Line::parse(&text.replace('@', SECRET), 1).unwrap();
+            assert_eq!(line.doubts, expected.as_slice(), "{text}");
+            assert!(!line.token.name.contains(SECRET), "{text}");
+        }
+    }
+}
