@@ -12,6 +12,7 @@ mod external_state;
 mod kv;
 mod orders;
 mod rocks;
+mod settings;
 mod small;
 mod transactions;
 

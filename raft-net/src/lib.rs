@@ -76,6 +76,8 @@ pub use deprecated::{
     Dialled, Ending, Held, Known, Local, Shown, Stop, VISIT_ANSWER_LEN_MAX, VISIT_LEN_MAX, Visit,
     VisitError, Visited, visit,
 };
+#[doc(hidden)]
+pub use dial::is_unexpected_loopback;
 #[cfg(feature = "slow-names")]
 #[doc(hidden)]
 pub use dial::slow_names::set_slow_name;

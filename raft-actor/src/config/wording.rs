@@ -62,7 +62,7 @@ impl SettingSyntax {
     }
 
     /// The method call or the flag that makes a node listen on all interfaces, at the port of `address`.
-    fn format_listen_on_all(self, address: &str) -> String {
+    pub(crate) fn format_listen_on_all(self, address: &str) -> String {
         let ip = match address.parse() {
             Ok(SocketAddr::V6(_)) => "[::]",
             _ => "0.0.0.0",

@@ -11,6 +11,7 @@ mod actors;
 pub(crate) mod attempt;
 pub(crate) mod clocks;
 pub(crate) mod counting_receiver;
+mod doubtful_settings;
 pub(crate) mod first_state;
 pub(crate) mod join;
 mod list_start;

@@ -156,6 +156,7 @@ impl PreparedNode {
         if tls.is_none() && !config.insecure && !address.ip().to_canonical().is_loopback() {
             return Err(StartError::Insecure { address });
         }
+        super::doubtful_settings::warn(&config, &listen, address);
 
         let threads = Threads::new(&config).map_err(StartError::System)?;
         let system_watch = threads.watch_system().map_err(StartError::System)?;

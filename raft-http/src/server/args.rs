@@ -89,12 +89,39 @@ impl HttpArgs {
         }
     }
 
+    /// Returns a warning for each variable that is named after a flag which is not given.
+    fn ignored_variables(&self) -> Vec<String> {
+        let flags = [
+            ("http", self.http.is_some()),
+            ("http-tokens", self.http_tokens.is_some()),
+            ("http-cert", self.http_cert.is_some()),
+            ("http-key", self.http_key.is_some()),
+            ("http-client-ca", self.http_client_ca.is_some()),
+            (
+                "http-client-rights",
+                self.http_client_rights != [Right::Read, Right::Write],
+            ),
+            ("http-host", !self.http_host.is_empty()),
+            ("http-origin", !self.http_origin.is_empty()),
+            ("http-keep-alive", self.http_keep_alive.is_some()),
+            ("http-insecure", self.http_insecure),
+        ];
+        flags
+            .into_iter()
+            .filter(|(_, is_given)| !is_given)
+            .filter_map(|(flag, _)| ignored_variable(flag))
+            .collect()
+    }
+
     /// Returns the settings, or `None` without `--http`.
     ///
     /// # Errors
     /// [`ServeError::File`] if the file of tokens cannot be read or is invalid, and [`ServeError::Origin`].
     pub fn config(&self) -> Result<Option<HttpConfig>, ServeError> {
         let Some(address) = &self.http else {
+            for warning in self.ignored_variables() {
+                tracing::warn!("{warning}");
+            }
             return Ok(None);
         };
 
@@ -111,6 +138,7 @@ impl HttpArgs {
         access.check()?;
 
         let mut config = HttpConfig::new(address).access(access);
+        config.warnings = self.ignored_variables();
         if let Some(time) = self.http_keep_alive {
             config = config.keep_alive(time);
         }
@@ -124,4 +152,17 @@ impl HttpArgs {
         }
         Ok(Some(config))
     }
+}
+
+/// Returns a warning if a variable is named after `flag`, as those for the settings of a node are. Obeying the variable
+/// could change what a released program does.
+pub(super) fn ignored_variable(flag: &str) -> Option<String> {
+    let key = flag.replace('-', "_");
+    let variable = format!("RAFT_{}", key.to_uppercase());
+    std::env::var_os(&variable).filter(|value| !value.is_empty())?;
+
+    Some(format!(
+        "ignoring {variable}, because the HTTP settings have no environment variables: give --{flag}, or set {key} in the \
+         settings file"
+    ))
 }

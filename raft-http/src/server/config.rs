@@ -34,6 +34,8 @@ pub struct HttpConfig {
     pub(super) keep_alive: Duration,
     pub(super) threads: usize,
     pub(super) keeps_own_routes_open: bool,
+    /// The warnings about the settings. They are logged at the start, because a service has no log before that.
+    pub(super) warnings: Vec<String>,
 }
 
 impl HttpConfig {
@@ -51,6 +53,7 @@ impl HttpConfig {
             keep_alive: Duration::from_secs(120),
             threads: (processors / 2).clamp(1, 8),
             keeps_own_routes_open: false,
+            warnings: Vec::new(),
         }
     }
 

@@ -53,6 +53,10 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         error,
     };
 
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+
     let mut access = config.access.clone();
     access.check()?;
     access.certificate_rights = config.client_ca.as_ref().map(|(_, rights)| rights.clone());
@@ -81,6 +85,16 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     let addresses: Vec<_> = sockets.iter().flat_map(TcpSocket::local_addr).collect();
 
     let host = host_name(&config.address).unwrap_or_default();
+    if addresses
+        .iter()
+        .all(|it| raft_net::is_unexpected_loopback(&config.address, *it))
+    {
+        tracing::warn!(
+            "the HTTP server listens only on loopback, because {host} has no other address on this machine. If other \
+             hosts must reach it, listen on 0.0.0.0 (--http), or correct /etc/hosts"
+        );
+    }
+
     let scheme = if tls.is_some() { "https" } else { "http" };
     let port = addresses.first().map_or(0, SocketAddr::port);
     let url = format!("{scheme}://{host}:{port}");

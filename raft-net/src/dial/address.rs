@@ -97,9 +97,39 @@ impl AddressProblem {
     }
 }
 
+/// Whether `address` has a host name that does not suggest loopback, but was resolved to it. Debian's `/etc/hosts` gives
+/// a machine's own name the address 127.0.1.1.
+#[must_use]
+pub fn is_unexpected_loopback(address: &str, resolved: SocketAddr) -> bool {
+    let (host, _) = address.rsplit_once(':').unwrap_or_default();
+    let is_ip = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let is_expected =
+        is_ip || is_within_process(address) || host.to_ascii_lowercase().contains("localhost");
+    resolved.ip().to_canonical().is_loopback() && !is_expected
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn loopback_is_unexpected_only_for_an_ordinary_name() {
+        let loopback = "127.0.1.1:1".parse().unwrap();
+        assert!(is_unexpected_loopback("db1:1", loopback));
+        assert!(!is_unexpected_loopback(
+            "db1:1",
+            "10.0.0.1:1".parse().unwrap()
+        ));
+        for address in [
+            "Localhost:1",
+            "a.localhost:1",
+            "127.0.1.1:1",
+            "[::1]:1",
+            "memory/a:1",
+        ] {
+            assert!(!is_unexpected_loopback(address, loopback), "{address}");
+        }
+    }
 
     #[test]
     fn valid_addresses_are_accepted() {

@@ -30,7 +30,7 @@ use crate::{DialError, DisconnectReason, FrameDecoder, Limits, LocalNode, PeerHe
 use names::{PendingLookup, Resolver};
 use race::{connect, record_handshake};
 
-pub use address::AddressProblem;
+pub use address::{AddressProblem, is_unexpected_loopback};
 pub use names::LookupError;
 
 /// Resolves `address` (`host:port`) to socket addresses. If the lookup fails or takes longer than `limit`, returns the

@@ -144,6 +144,10 @@ impl Service {
     pub fn flags(mut self, flags: ServiceFlags) -> Self {
         if let Ok((_, http)) = &mut self.settings {
             http.access.allows_sql = flags.allows_sql;
+            if !flags.allows_sql {
+                http.warnings
+                    .extend(super::args::ignored_variable("http-sql"));
+            }
         }
         self.extraction = flags.extraction;
         self

@@ -1,0 +1,124 @@
+//! Starts `kv` with the mistakes that operators make in its settings.
+
+use std::process::Command;
+
+use processes::{Capture, Process};
+use tempfile::TempDir;
+use test_support::{TIMEOUT, free_address, wait_for};
+
+/// Returns the command for a node in `folder`. Variables have its required settings, so that a test can replace them.
+fn kv(folder: &TempDir, http: &str, start: &str) -> Command {
+    let mut command = processes::command(env!("CARGO_BIN_EXE_kv"));
+    command.current_dir(folder);
+    command.args(["--http", http, "--cluster-start", start]);
+    command.env("RAFT_AT", free_address());
+    command.env("RAFT_DATA", "data");
+    command
+}
+
+/// Runs a node until it has logged all `texts`, and returns its log.
+fn wait_for_log(command: Command, texts: &[&str]) -> String {
+    let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
+    for text in texts {
+        wait_for(TIMEOUT, || process.read_log().contains(text).then_some(()))
+            .unwrap_or_else(|| panic!("{}", process.error_with_log(text)));
+    }
+    process.read_log()
+}
+
+#[test]
+fn ignored_variables_and_quotes_cause_warnings() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = kv(&folder, "127.0.0.1:0", "lead");
+    command.arg("--http-insecure").envs([
+        ("RAFT_HTTP_TOKENS", "admin a-secret-in-a-variable"),
+        ("RAFT_HTTP_INSECURE", "on"),
+        ("RAFT_HTTP_CERT", ""),
+        ("RAFT_DATA", "'/data'"),
+        ("RAFT_CLUSTER_NAME", "'shop'"),
+    ]);
+
+    let data = folder.path().canonicalize().unwrap().join("'/data'");
+    let in_folder = format!("the data is in {}", data.display());
+    let log = wait_for_log(
+        command,
+        &[
+            "ignoring RAFT_HTTP_TOKENS",
+            &in_folder,
+            "`cluster_name`",
+            "serving clients",
+        ],
+    );
+    assert_eq!(log.matches("ignoring RAFT_").count(), 1, "{log}");
+    assert!(!log.contains("a-secret"), "{log}");
+}
+
+#[test]
+fn a_name_that_means_loopback_causes_a_warning() {
+    // Only the resolver understands this short form of 127.0.0.1, so it counts as a name.
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = kv(&folder, "127.1:0", "lead");
+    command.env("RAFT_AT", free_address().replace("127.0.0.1", "127.1"));
+
+    wait_for_log(
+        command,
+        &[
+            "server listens only on loopback",
+            "add --listen 0.0.0.0:",
+            "serving clients",
+        ],
+    );
+}
+
+#[test]
+fn a_list_with_semicolons_causes_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let command = kv(&folder, "127.0.0.1:0", "127.0.0.1:1;127.0.0.1:2");
+    wait_for_log(command, &["commas instead of semicolons"]);
+}
+
+#[test]
+fn a_secret_in_place_of_its_path_is_not_printed() {
+    const KEY: &str = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----";
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("empty"), "").unwrap();
+
+    for (variable, flags, cause) in [
+        (
+            KEY,
+            [].as_slice(),
+            "RAFT_TLS_KEY: the setting has the content",
+        ),
+        (
+            "",
+            &["--tls-key", KEY],
+            "--tls-key: the setting has the content",
+        ),
+        (
+            "",
+            &["--http-cert=empty", "--http-key", KEY],
+            "--http-key: cannot use (not shown)",
+        ),
+        (
+            "",
+            &["--http-tokens", "/c2VjcmV0/c2VjcmV0"],
+            "--http-tokens: cannot use the path",
+        ),
+        (
+            "",
+            &["--http-tokens", "./a-file-that-is-missing"],
+            "a-file-that-is-missing",
+        ),
+    ] {
+        let mut command = kv(&folder, "127.0.0.1:0", "lead");
+        command.env("RAFT_TLS_KEY", variable).args(flags);
+
+        let ended = processes::run("kv", command, TIMEOUT).unwrap();
+        let output = ended.stdout + &ended.stderr;
+        assert_eq!(ended.status.code(), Some(2), "{output}");
+        assert!(
+            output.contains(cause) && !output.contains("c2VjcmV0"),
+            "{output}"
+        );
+    }
+}
