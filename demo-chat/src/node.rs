@@ -78,7 +78,7 @@ impl Exit {
         }
     }
 
-    /// The node failed after it started.
+    /// The node failed, and a restart can help.
     pub(crate) fn failed(message: impl Into<String>) -> Self {
         Self {
             code: 1,
@@ -456,11 +456,12 @@ async fn start_replica(
 ) -> Result<(Addr<RaftActor>, Option<Server>), Exit> {
     // Bind the server first, so that it answers `/livez` during startup and the node joins no cluster if the address is
     // in use.
-    let no_server = |error| match demo {
+    let no_server = |error: raft_http::ServeError| match demo {
         Some(_) => Exit::failed_start(format!(
             "cannot serve the page: {error}{}",
             demo::PORT_ADVICE
         )),
+        None if error.is_temporary() => Exit::failed(format!("--http: {error}")),
         None => Exit::failed_start(format!("--http: {error}")),
     };
     let server = http.map(Server::bind).transpose().map_err(no_server)?;
@@ -527,6 +528,7 @@ async fn poll<T>(slot: &mut Option<Future0<T>>) -> T {
 fn no_start(error: &StartError) -> Exit {
     match error {
         StartError::Departed { .. } => Exit::departed(with_causes(error)),
+        error if error.is_temporary() => Exit::failed(with_causes(error)),
         error => Exit::failed_start(with_causes(error)),
     }
 }

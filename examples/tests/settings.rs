@@ -122,3 +122,23 @@ fn a_secret_in_place_of_its_path_is_not_printed() {
         );
     }
 }
+
+#[test]
+fn a_missing_address_has_the_exit_code_that_allows_a_restart() {
+    // No machine has this address, which is reserved for documentation.
+    const MISSING: &str = "192.0.2.77:7001";
+    let folder = tempfile::tempdir().unwrap();
+
+    for (http, listen) in [(MISSING, "127.0.0.1:0"), ("127.0.0.1:0", MISSING)] {
+        let mut command = kv(&folder, http, "lead");
+        command.args(["--insecure", "--http-insecure", "--listen", listen]);
+
+        let ended = processes::run("kv", command, TIMEOUT).unwrap();
+        assert!(
+            ended.stderr.contains("cannot listen on"),
+            "{}",
+            ended.stderr
+        );
+        assert_eq!(ended.status.code(), Some(1));
+    }
+}

@@ -104,7 +104,7 @@ impl fmt::Debug for Signals {
 ///
 /// | code | meaning |
 /// |---|---|
-/// | 1 | The node or the program has failed, and a restart can help. |
+/// | 1 | The node or the program has failed, and a restart can help. That includes an address that the machine does not have yet, and a certificate that is not valid yet. |
 /// | 2 | The node cannot start, or the cluster refuses it. Correct the cause before a restart. |
 /// | 3 | The node was removed from the cluster. |
 #[must_use]
@@ -119,10 +119,39 @@ pub fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
     match (start, failure) {
         (Some(StartError::Departed { .. } | StartError::Node(Removed { .. })), _) => 3.into(),
         (_, Some(Removed { .. })) => 3.into(),
+        (Some(error), _) if error.is_temporary() => ExitCode::FAILURE,
         (Some(_), _) | (_, Some(Refused { .. } | LostAcknowledged { .. } | OldCopy { .. })) => {
             2.into()
         }
         _ if error.is::<ConfigArgsError>() => 2.into(),
         _ => error.source().map_or(ExitCode::FAILURE, exit_code),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::UNIX_EPOCH;
+
+    use raft_net::{CertificateProblem, TlsFile, TlsFileError, TlsFileProblem};
+
+    use super::*;
+
+    #[test]
+    fn a_restart_helps_if_a_certificate_is_not_valid_yet() {
+        let early = CertificateProblem::NotYetValid {
+            not_before: UNIX_EPOCH,
+        };
+        let expired = CertificateProblem::Expired {
+            not_after: UNIX_EPOCH,
+        };
+
+        for (problem, code) in [(early, 1), (expired, 2)] {
+            let error = StartError::Tls(TlsFileError {
+                file: TlsFile::Cert,
+                path: "node.pem".into(),
+                problem: TlsFileProblem::Certificate(problem),
+            });
+            assert_eq!(exit_code(&error), ExitCode::from(code));
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{ClusterId, LogId, LogIndex, NodeId, Term, Violation};
-use raft_net::{ListenError, Refusal, TlsFileError};
+use raft_net::{CertificateProblem, ListenError, Refusal, TlsFileError, TlsFileProblem};
 use raft_storage::{OpenError, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -103,6 +103,24 @@ pub enum StartError {
         "this program cannot use a data folder, because it was built without the feature `rocksdb` of raft-actor"
     )]
     NoRocksDb,
+}
+
+impl StartError {
+    /// Whether the cause can end by itself. After a boot, a machine can get its address and the right time late.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        match self {
+            Self::Listen(ListenError::Bind { source, .. }) => {
+                source.kind() == std::io::ErrorKind::AddrNotAvailable
+            }
+            Self::Tls(error) => matches!(
+                error.problem,
+                TlsFileProblem::Certificate(CertificateProblem::NotYetValid { .. })
+            ),
+            _ => false,
+        }
+    }
 }
 
 fn describe_restore(last: LogId, why: &str) -> String {

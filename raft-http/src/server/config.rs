@@ -195,6 +195,13 @@ pub enum ServeError {
 }
 
 impl ServeError {
+    /// Whether the cause can end by itself. After a boot, a machine can get its address late.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Self::Listen { error, .. } if error.kind() == io::ErrorKind::AddrNotAvailable)
+    }
+
     pub(super) fn file(path: impl Into<PathBuf>, why: impl ToString) -> Self {
         Self::File {
             path: path.into(),

@@ -33,8 +33,15 @@ impl Service {
             config = config.hold_upgrade();
         }
 
-        let server = Server::bind(http)
-            .map_err(|error| Failure::at_start(locate(error, self.sources.as_ref())))?;
+        let server = Server::bind(http).map_err(|error| {
+            let is_temporary = error.is_temporary();
+            let error = locate(error, self.sources.as_ref());
+            if is_temporary {
+                Failure::while_running(error)
+            } else {
+                Failure::at_start(error)
+            }
+        })?;
         let RunningProgram { parts, actors } = program.begin().map_err(Failure::of)?;
         let actors = actors.as_ref();
         let (raft, api) = tokio::select! {
