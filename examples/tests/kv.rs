@@ -441,3 +441,16 @@ fn routes_that_are_open_to_other_hosts_cause_a_warning() {
         assert_eq!(log.lines().any(is_warning), warns, "{flags:?}: {log}");
     }
 }
+
+#[test]
+fn lists_of_hosts_and_origins_can_have_spaces() {
+    let folder = tempfile::tempdir().unwrap();
+    let port = test_support::free_ports(1).unwrap()[0];
+    let flags = ["--http-host=a, b", "--http-origin=https://c, https://d"];
+    let node = Node::start_with(port, folder.path(), flags.map(str::to_owned));
+
+    for header in ["host: b", "origin: https://d"] {
+        let (status, body) = node.exchange("GET /v1/node", &[header], "");
+        assert_eq!(status, 200, "{body}");
+    }
+}

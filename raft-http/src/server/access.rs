@@ -168,7 +168,11 @@ impl Access {
     #[must_use]
     pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
         // Browsers send an origin in lower case, and without its default port.
-        let origin = origin.into().trim_end_matches('/').to_ascii_lowercase();
+        let origin = origin
+            .into()
+            .trim()
+            .trim_end_matches('/')
+            .to_ascii_lowercase();
         let port = if origin.starts_with("https:") {
             ":443"
         } else {
@@ -183,7 +187,7 @@ impl Access {
     /// server listens.
     #[must_use]
     pub fn allow_host(mut self, name: impl Into<String>) -> Self {
-        self.hosts.push(name.into());
+        self.hosts.push(name.into().trim().to_owned());
         self
     }
 
