@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use humantime::format_rfc3339_seconds;
-use raft_net::{Tls, TlsFiles, TlsName};
+use raft_net::{CertificateKind, Tls, TlsFiles, TlsName};
 use raft_storage::platform;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -127,9 +127,12 @@ pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
         cert,
         key,
     };
-    if let Err(error) = Tls::load(files, Some(bound)) {
-        made.discard();
-        bail!("a node could not use the new certificate: {error}");
+    match Tls::load(files, Some(bound)) {
+        Ok(tls) => warn_of_expired_ca(&tls),
+        Err(error) => {
+            made.discard();
+            bail!("a node could not use the new certificate: {error}");
+        }
     }
     made.publish()?;
 
@@ -167,6 +170,15 @@ pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
         None => out.line(format!("let it join with --own-tls-name {name}"))?,
     }
     Ok(Exit::Good)
+}
+
+/// An expired CA is no error, because nodes accept it, and a node that is down may urgently need a new certificate.
+fn warn_of_expired_ca(tls: &Tls) {
+    for certificate in tls.certificates() {
+        if certificate.kind == CertificateKind::Ca && certificate.not_after < SystemTime::now() {
+            eprintln!("raftctl: warning: {}", certificate.describe("expired"));
+        }
+    }
 }
 
 fn named(name: &str) -> DistinguishedName {

@@ -195,3 +195,84 @@ fn a_key_that_is_not_the_cas_makes_nothing() {
     );
     assert_eq!(fs::read_dir(&out).unwrap().count(), 0, "nothing is left");
 }
+
+/// Writes `ca.pem` and `ca.key` as `openssl req -x509` does. The certificate expires at the start of `year`.
+fn write_self_signed(dir: &Path, year: i32) {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(year, 1, 1);
+
+    fs::write(dir.join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+    fs::write(dir.join("ca.key"), key.serialize_pem()).unwrap();
+}
+
+#[test]
+fn an_expired_ca_causes_a_warning() {
+    for (year, has_expired) in [(2020, true), (3000, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        write_self_signed(dir.path(), year);
+
+        let dir = dir.path().to_str().unwrap();
+        let (code, _, error) = told(&["cert", "node", "--ca", dir, "--out", dir, "--id", "1"]);
+        assert_eq!(code, 0, "{error}");
+        assert_eq!(error.contains("CA expired at"), has_expired, "{error}");
+    }
+}
+
+#[test]
+fn a_self_signed_certificate_of_a_server_is_named_as_the_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    write_self_signed(dir.path(), 3000);
+    let certificate = dir.path().join("ca.pem");
+    let config =
+        raft_http::HttpConfig::new("127.0.0.1:0").tls(&certificate, dir.path().join("ca.key"));
+    let server = raft_http::Server::bind(config).unwrap();
+
+    let (_, _, error) = told(&[
+        "status",
+        "--node",
+        server.url(),
+        "--cacert",
+        certificate.to_str().unwrap(),
+    ]);
+    assert!(
+        error.contains("self-signed") && !error.contains("that the node runs"),
+        "{error}"
+    );
+}
+
+#[test]
+fn no_error_quotes_a_key() {
+    let dir = tempfile::tempdir().unwrap();
+    write_self_signed(dir.path(), 3000);
+    let folder = dir.path().to_str().unwrap();
+    let certificate = format!("{folder}/ca.pem");
+    let key = fs::read_to_string(dir.path().join("ca.key")).unwrap();
+    let secret = key.lines().nth(1).unwrap();
+    // The parser takes the lines before a blank line for headers.
+    fs::write(
+        dir.path().join("ca.key"),
+        key.replace(secret, &format!("{secret}\n")),
+    )
+    .unwrap();
+
+    let status = [
+        "status",
+        "--node=127.0.0.1:1",
+        "--cacert",
+        &certificate,
+        "--cert",
+        &certificate,
+        "--key",
+        &key,
+    ];
+    let sign = ["cert", "node", "--ca", folder, "--out", folder, "--id", "1"];
+    for (args, cause) in [
+        (status, "must have its path"),
+        (sign, "not a valid private key"),
+    ] {
+        let (_, _, error) = told(&args);
+        assert!(error.contains(cause) && !error.contains(secret), "{error}");
+    }
+}

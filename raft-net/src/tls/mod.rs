@@ -116,7 +116,9 @@ impl Tls {
     }
 
     /// Returns the certificate with which the node's chain expires, and that of its CA.
-    pub(crate) fn certificates(&self) -> Vec<CertificateValidity> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn certificates(&self) -> Vec<CertificateValidity> {
         let loaded = self.loaded_files();
         let mut certificates = vec![loaded.validity.first_to_expire];
         certificates.extend(loaded.ca_validity);
