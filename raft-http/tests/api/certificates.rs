@@ -1,5 +1,7 @@
 //! The warnings about the certificates of a node, of its CA and of its HTTPS server.
 
+mod damaged_files;
+
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
