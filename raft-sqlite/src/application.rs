@@ -41,7 +41,7 @@ pub trait Application: 'static {
     ///
     /// # Errors
     /// An error or a panic refuses the command and undoes its changes, so `?` is always safe. A disk error stops this
-    /// node instead, even if the method ignores it.
+    /// node instead, even if the method ignores it. With `panic = "abort"`, a panic ends every node.
     fn apply(
         db: &Connection,
         at: Context,

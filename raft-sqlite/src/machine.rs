@@ -154,6 +154,12 @@ impl<A: Application> Sqlite<A> {
             file.display(),
             rusqlite::version()
         );
+        if cfg!(panic = "abort") {
+            tracing::warn!(
+                "this program is built with `panic = \"abort\"`, so a panic in a command ends every node, and does so again \
+                 after each restart. Remove that setting from the cargo profile: a panic then only refuses the command"
+            );
+        }
 
         let pool = Arc::new(Pool::new(file, copies, setup_for_reads::<A>));
         if options.shrinks {

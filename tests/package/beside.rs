@@ -13,6 +13,8 @@ const NEWEST: &str = "(SELECT name FROM users ORDER BY rowid DESC LIMIT 1)";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().init();
+
     // Another library initialises SQLite before the crate configures it.
     let _earlier = diesel::SqliteConnection::establish(":memory:")?;
     let cluster = TestCluster::new(1)?;

@@ -335,7 +335,8 @@ pub enum ReadError {
     /// The node has no state machine of the type that the read expects.
     #[error("the node has no state machine of this type")]
     NoSuchMachine,
-    /// The closure of the read panicked. The string contains the panic message.
+    /// The closure of the read panicked. The string contains the panic message. With `panic = "abort"`, the process ends
+    /// instead.
     #[error("the read {0}")]
     Panicked(String),
     /// The node is shutting down or has stopped.

@@ -21,7 +21,7 @@ use crate::wire::{Applied, Base64, Code, Json, Problem};
 /// Needs the feature `server`.
 ///
 /// A panic affects no other command of a batch. A panic in `encode` results in the status 500. A panic in
-/// `decode_response` counts as `None`.
+/// `decode_response` counts as `None`. With `panic = "abort"`, either panic ends the process.
 pub trait Codec: Send + Sync + 'static {
     /// Converts the JSON of a request to a proposal.
     ///
@@ -224,7 +224,7 @@ impl Api {
     /// `pin` receives the state machine between two commands, so it should be fast. It returns a handle that keeps
     /// seeing this state, such as a read transaction. `answer` may block. It receives the handle, the body of the
     /// request, and the log time in milliseconds. If either function fails or panics, the client receives the error
-    /// message with the status 500.
+    /// message with the status 500. With `panic = "abort"`, a panic ends the process instead.
     ///
     /// At most 16 handles exist at a time, and a query needs none while it waits for the leader. A further query waits
     /// for up to `propose_timeout`, and then gets the status 503. If the client disconnects, a query on

@@ -284,7 +284,8 @@ impl Service {
     /// | `code` fails or panics later. | 1 |
     /// | The program calls `System::stop`. Its cursors then keep their last saved positions. | 0, or 1 after `stop_with_code` with another code |
     ///
-    /// If the node has failed, its own error and exit code take precedence.
+    /// If the node has failed, its own error and exit code take precedence. With `panic = "abort"`, any panic ends the
+    /// process at once.
     ///
     /// # Panics
     /// If it is called inside an async runtime. So do not put `#[actix::main]` on `main`.
