@@ -132,7 +132,7 @@ settings! {
         is_margin_given: bool = false,
         holds_upgrade: bool = false,
         starts_with_timers: bool = true,
-        /// The addresses that were passed to `join`, or those of the other listed nodes.
+        /// The addresses that were passed to `join`, or those of the listed nodes.
         join_addresses: Vec<String> = Vec::new(),
         labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),
         steps: StepHook = StepHook::default(),

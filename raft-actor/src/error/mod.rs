@@ -61,7 +61,8 @@ pub enum StartError {
     /// List exactly those nodes.
     #[error(
         "the data folder belongs to a cluster that was created with nodes {}, but the list of peers names {}: list exactly \
-         the cluster's nodes. After `raftctl recover` or `raftctl restore`, these are only the remaining voters",
+         the cluster's nodes. After `raftctl recover` or `raftctl restore`, these are only the remaining voters: stop \
+         the other nodes first, or there will be two clusters",
         format_ids(.stored), format_ids(.listed)
     )]
     OtherPeers {

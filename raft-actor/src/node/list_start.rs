@@ -43,7 +43,7 @@ pub(super) async fn prepare_from_list(
     prepared.check_no_first_state()?;
 
     let own = prepared.config.advertised_address().unwrap_or_default();
-    prepared.config.join_addresses = list.iter().filter(|at| **at != own).cloned().collect();
+    prepared.config.join_addresses.clone_from(&list);
     let Some(mut start) = ListStart::new(&prepared.config, &list, &prepared.store) else {
         // The running node asks the listed nodes if it cannot reach a member.
         return Ok((prepared, node.unwrap_or_default()));

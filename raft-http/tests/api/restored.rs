@@ -15,7 +15,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use test_support::asynchronous::wait_until;
 
-use crate::support::{Add, Counters, Http, PATIENCE, counters_api, in_time};
+use crate::support::{Add, Counters, Http, PATIENCE, counters_api, in_time, patient};
 
 /// The addresses and the folders of three listed nodes.
 struct Hosts {
@@ -52,6 +52,12 @@ impl Hosts {
                 .cluster(&self.addresses)
                 .data_dir(self.path(node, folder))
                 .propose_timeout(PATIENCE);
+            // On a busy machine, the other nodes need time to answer before the restored node leads.
+            let config = if folder == "restored" {
+                patient(config)
+            } else {
+                config
+            };
             let started = Raft::start_with(config, Counters::default());
             in_time(started).await.unwrap()
         }))
@@ -196,13 +202,10 @@ async fn a_partly_emptied_cluster_takes_writes_again() {
     increment(&restored).await.unwrap_err();
 
     stop(&old[..1]).await;
-    let finish_restore = async {
-        wait_until("a write", async || increment(&restored).await.is_ok()).await;
-        stop(&old[1..]).await;
-    };
-    let (emptied, ()) = tokio::join!(hosts.start(&[1], "empty"), finish_restore);
+    let emptied = hosts.start(&[1], "empty").await;
+    assert_eq!(increment(&emptied[0]).await.unwrap(), 2);
 
-    assert_eq!(increment(&emptied[0]).await.unwrap(), 3);
+    stop(&old[1..]).await;
     stop(&emptied).await;
     stop(&[restored]).await;
 }

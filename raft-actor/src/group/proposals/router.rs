@@ -449,8 +449,7 @@ impl ProposalRouter {
     fn refuse_as_outnumbered(&mut self, now: Instant) {
         for queue in [&mut self.waiting, &mut self.awaiting_id] {
             for proposal in std::mem::take(queue) {
-                let opens_own_session = matches!(proposal.waiter.to, ReplyTo::OwnSession(_));
-                if opens_own_session || proposal.on_busy != OnBusy::Fail {
+                if proposal.on_busy != OnBusy::Fail {
                     queue.push_back(proposal);
                 } else {
                     proposal.refuse(ProposeError::OUTNUMBERED, UnknownCause::OtherCopy, now);

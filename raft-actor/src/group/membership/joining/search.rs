@@ -7,7 +7,7 @@
 //! The node also keeps asking at listed addresses that belong to no member. The answers reveal a second cluster, such
 //! as an empty cluster that was founded before a backup was restored.
 //!
-//! A node is *outnumbered* while it is the only member, and most listed nodes belong to another cluster. It is not ready,
+//! A node is *outnumbered* if it is the only member, and most listed nodes belong to another cluster. It is not ready,
 //! runs no leader task, and refuses the application's proposals and linearizable reads. It keeps leading, because the
 //! operator may want to back it up, or to let the other nodes join it.
 
@@ -33,6 +33,8 @@ const OTHER_CLUSTER_CHECKS: u32 = 7;
 /// The state of the search for the current addresses of members that this node cannot reach.
 pub(crate) struct MemberSearch {
     join_addresses: Vec<String>,
+    /// The length of the list, which may or may not have this node's own address.
+    listed_count: usize,
     last_search: Option<Instant>,
     /// The unknown nodes that are dialled because a peer has reported their addresses.
     dialled_nodes: Vec<NodeId>,
@@ -40,6 +42,9 @@ pub(crate) struct MemberSearch {
     in_other_cluster: BTreeMap<String, u32>,
     /// The number of these addresses in the last warning in the log.
     logged_count: usize,
+    /// Whether these addresses have been most of the list. This stays set until none of them answers, so that the restart
+    /// of one old node does not let this node serve.
+    has_found_majority: bool,
 }
 
 impl<P: Ports> Group<P> {
@@ -139,10 +144,12 @@ impl MemberSearch {
 
         Self {
             join_addresses,
+            listed_count: config.join_addresses.len().min(MAX_ADDRESSES),
             last_search: None,
             dialled_nodes: Vec::new(),
             in_other_cluster: BTreeMap::new(),
             logged_count: 0,
+            has_found_majority: false,
         }
     }
 
@@ -150,6 +157,12 @@ impl MemberSearch {
     pub(crate) fn on_other_cluster(&mut self, address: String) {
         if self.join_addresses.contains(&address) {
             self.in_other_cluster.insert(address, 0);
+        }
+
+        // One node is not enough: the single address at which this node once joined may have been reused.
+        let count = self.in_other_cluster.len();
+        if count > 1 && 2 * count > self.listed_count {
+            self.has_found_majority = true;
         }
     }
 
@@ -160,7 +173,7 @@ impl MemberSearch {
 
     /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
     fn is_outnumbered<L>(&self, view: &GroupView<L>) -> bool {
-        2 * self.in_other_cluster.len() > self.join_addresses.len() + 1 && is_only_member(view)
+        self.has_found_majority && is_only_member(view)
     }
 
     /// Forgets old answers, and logs the addresses of another cluster when their number has changed.
@@ -170,6 +183,9 @@ impl MemberSearch {
             *checks += 1;
         }
         addresses.retain(|_, checks| *checks <= OTHER_CLUSTER_CHECKS);
+        if addresses.is_empty() {
+            self.has_found_majority = false;
+        }
 
         let has_changed = addresses.len() != self.logged_count;
         self.logged_count = addresses.len();
@@ -278,4 +294,56 @@ fn reaches_leader<L>(view: &GroupView<L>) -> bool {
     let is_connected = |id| view.peers.get(&id).is_some_and(|peer| peer.connected);
     let leader = view.raft().and_then(|raft| raft.leader());
     leader.is_some_and(|id| id == view.id || is_connected(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the search of node `a`, after the nodes in `answers` have said that they belong to another cluster.
+    fn search_after(list: &str, answers: &str) -> MemberSearch {
+        let mut config = Config::at("a");
+        config.join_addresses = list.chars().map(String::from).collect();
+
+        let mut search = MemberSearch::new(&config);
+        for address in answers.chars() {
+            search.on_other_cluster(address.into());
+        }
+        search
+    }
+
+    #[test]
+    fn the_majority_is_that_of_the_list_even_if_this_node_is_not_listed() {
+        for (list, answers, expected) in [
+            ("abc", "bc", true),
+            ("bcd", "bc", true),
+            ("abc", "b", false),
+            ("abcd", "bc", false),
+            ("b", "b", false),
+        ] {
+            assert_eq!(
+                search_after(list, answers).has_found_majority,
+                expected,
+                "{answers} of {list}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_majority_counts_until_its_last_node_is_silent_even_after_a_pause() {
+        let [mut view, ..] = crate::group::view::tests::cluster_views();
+        let mut search = search_after("abc", "bc");
+
+        for _ in 0..2 * OTHER_CLUSTER_CHECKS {
+            view.now.instant += Duration::from_secs(60);
+            search.warn_of_other_cluster(&view);
+            assert!(search.has_found_majority);
+            search.on_other_cluster("c".to_owned());
+        }
+
+        for _ in 0..=OTHER_CLUSTER_CHECKS {
+            search.warn_of_other_cluster(&view);
+        }
+        assert!(!search.has_found_majority);
+    }
 }

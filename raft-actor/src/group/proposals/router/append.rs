@@ -36,19 +36,19 @@ impl<P: Ports> Group<P> {
 
         let library = self.encoding_version();
         self.router.assign_ids(&mut gathered, library, now);
-        if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
-            let to = ReplyTo::OwnSession(self.ports.own_session_reply());
-            if let Some(proposal) = self.queue.own_session_proposal(to, now) {
-                gathered.push(proposal);
-            }
-        }
-
         if self.is_outnumbered() {
             for proposal in gathered {
                 self.router.wait_for_leader(proposal);
             }
             self.router.refuse_as_outnumbered(now);
             return;
+        }
+
+        if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
+            let to = ReplyTo::OwnSession(self.ports.own_session_reply());
+            if let Some(proposal) = self.queue.own_session_proposal(to, now) {
+                gathered.push(proposal);
+            }
         }
 
         // The switch decides whether commands are marked. Forwarded proposals stay queued too, and each tick tries again.
