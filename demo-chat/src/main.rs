@@ -36,12 +36,14 @@ mod wish;
 use std::io::IsTerminal;
 
 use clap::Parser;
+use raft_actor::service::exit_without_secrets;
 
 use crate::args::{Args, Mode};
 use crate::node::Exit;
 
 fn main() {
-    let exit = match Args::parse().command.settings() {
+    let args = Args::try_parse().unwrap_or_else(|error| exit_without_secrets(&error));
+    let exit = match args.command.settings() {
         Err(error) => Exit::failed_start(error),
         Ok(settings) => {
             if settings.supervised {

@@ -83,6 +83,7 @@ fn a_secret_in_place_of_its_path_is_not_printed() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("empty"), "").unwrap();
 
+    let with_dollar = format!("${KEY}");
     for (variable, flags, cause) in [
         (
             KEY,
@@ -108,6 +109,28 @@ fn a_secret_in_place_of_its_path_is_not_printed() {
             "",
             &["--http-tokens", "./a-file-that-is-missing"],
             "a-file-that-is-missing",
+        ),
+        (
+            "",
+            &["--http-tokens", "/unmounted/http-tokens"],
+            "unmounted",
+        ),
+        (
+            "",
+            &["--http-tokens", "read", "c2VjcmV0c2VjcmV0"],
+            "not shown",
+        ),
+        ("", &["--config=empty", "--tls-cert", KEY], "not shown"),
+        ("", &["--config", &with_dollar], "not shown"),
+        (
+            "",
+            &["--a-flag-that-is-unknown"],
+            "--a-flag-that-is-unknown",
+        ),
+        (
+            "",
+            &["--insecure=on", "node-2.example:7001"],
+            "node-2.example",
         ),
     ] {
         let mut command = kv(&folder, "127.0.0.1:0", "lead");

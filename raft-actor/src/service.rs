@@ -44,6 +44,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
 pub use crate::config::args::program::{parse_args, parse_args_from};
+#[doc(hidden)]
+pub use crate::config::args::secrets::exit_without_secrets;
 use crate::platform::ReloadSignal;
 #[doc(hidden)]
 pub use crate::platform::shutdown_signal;

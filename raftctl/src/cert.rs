@@ -82,6 +82,7 @@ pub(crate) fn ca(args: &CertCaArgs, out: &mut Out) -> anyhow::Result<Exit> {
 }
 
 pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
+    raft_net::pem::check_path(&args.ca).context("--ca needs a folder")?;
     let ca = args.ca.join(CA_CERT);
     let read = |path: &Path| {
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))

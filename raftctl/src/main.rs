@@ -32,7 +32,7 @@ mod text;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _};
-use raft_actor::service::with_cleanup;
+use raft_actor::service::{exit_without_secrets, with_cleanup};
 use raft_net::TlsNameError;
 use raft_storage::offline::OfflineError;
 
@@ -41,7 +41,7 @@ use crate::out::{Exit, Out};
 use crate::remote::{Failure, NodeArgs, Task};
 
 fn main() {
-    let args = Args::parse();
+    let args = Args::try_parse().unwrap_or_else(|error| exit_without_secrets(&error));
 
     // Reading the folder of a running node requires all its files to be open at once.
     raft_storage::offline::raise_files_limit();

@@ -268,11 +268,17 @@ fn no_error_quotes_a_key() {
         &key,
     ];
     let sign = ["cert", "node", "--ca", folder, "--out", folder, "--id", "1"];
+    let key_as_ca = format!("--ca={key}");
     for (args, cause) in [
-        (status, "must have its path"),
-        (sign, "not a valid private key"),
+        (status.as_slice(), "must have its path"),
+        (
+            &["cert", "node", &key_as_ca, "--out", folder, "--id=1"],
+            "needs a folder",
+        ),
+        (&[secret], "not shown"),
+        (&sign, "not a valid private key"),
     ] {
-        let (_, _, error) = told(&args);
+        let (_, _, error) = told(args);
         assert!(error.contains(cause) && !error.contains(secret), "{error}");
     }
 }

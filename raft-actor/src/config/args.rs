@@ -11,6 +11,7 @@ mod file;
 mod flags;
 pub(crate) mod program;
 pub(crate) mod renamed;
+pub(crate) mod secrets;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

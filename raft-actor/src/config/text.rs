@@ -100,7 +100,8 @@ pub(super) fn parse_path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
     match (path.strip_prefix("~"), std::env::home_dir()) {
         (Ok(rest), Some(home)) => Ok(home.join(rest)),
         _ => Err(format!(
-            "cannot expand {path:?}: write the full path, or put ./ in front of a name that begins with ~ or $"
+            "cannot expand {:?}: write the full path, or put ./ in front of a name that begins with ~ or $",
+            raft_net::pem::redact_path(path)
         )),
     }
 }

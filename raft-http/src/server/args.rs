@@ -21,16 +21,14 @@ pub struct HttpArgs {
     http_tokens: Option<PathBuf>,
     /// The certificate chain for https, in PEM format.
     #[arg(long, value_name = "FILE", requires_all = ["http", "http_key"])]
-    // PEM begins with hyphens. If it is given in place of a path, clap would print it as an unknown flag.
-    #[arg(allow_hyphen_values = true)]
     http_cert: Option<PathBuf>,
     /// The key of --http-cert, in PEM format.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
+    // PEM begins with hyphens. If it is given in place of a path, clap would print it as an unknown flag.
     #[arg(allow_hyphen_values = true)]
     http_key: Option<PathBuf>,
     /// Accepts clients with a certificate from this CA. It must not be the CA of the nodes.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
-    #[arg(allow_hyphen_values = true)]
     http_client_ca: Option<PathBuf>,
     /// The permissions of clients with a certificate.
     #[arg(

@@ -199,6 +199,11 @@ impl TokenFile {
     /// Logs the mistakes in the file that do not prevent its use.
     fn log_warnings(&self, lines: &[Line]) {
         let path = self.path.display();
+        if lines.is_empty() {
+            tracing::warn!(
+                "{path} contains no token: the server accepts none from it, and cannot start with it"
+            );
+        }
         if platform::is_readable_by_all(&self.path) {
             tracing::warn!(
                 "every user of this machine can read the tokens in {path}: make sure that the node's user owns that file, and run `chmod o-rw` on it"
@@ -232,7 +237,11 @@ pub(super) fn redact_path(path: &Path) -> &Path {
     let partly_exists = path
         .ancestors()
         .any(|part| part.parent().is_some() && part.exists());
-    if is_short || partly_exists {
+    let text = path.to_string_lossy();
+    let has_usual_name =
+        (text.ends_with("tokens") || text.ends_with(".txt")) && !text.contains(char::is_whitespace);
+
+    if is_short || partly_exists || has_usual_name {
         path
     } else {
         Path::new("the path of the token file, which is not shown in case it is a token")

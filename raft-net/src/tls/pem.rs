@@ -135,11 +135,11 @@ pub fn check_path(path: &Path) -> io::Result<()> {
         .iter()
         .any(|it| text.contains(it));
 
-    // In base64, every DER key begins with "M", and PEM begins with "LS0t".
-    let unquoted = text.trim().trim_matches(['"', '\'']);
-    let is_base64 = unquoted.len() >= MIN_KEY_LEN
-        && (unquoted.starts_with('M') || unquoted.starts_with("LS0t"))
-        && !unquoted.contains('.');
+    // Keys and PEM files do not begin with a slash in base64. Line breaks can be escaped.
+    let is_base64_char =
+        |c: char| c.is_ascii_alphanumeric() || c.is_whitespace() || "+/=\\\"'".contains(c);
+    let is_base64 =
+        text.len() >= MIN_KEY_LEN && !path.has_root() && text.chars().all(is_base64_char);
 
     if (has_marker || is_base64) && !path.exists() {
         let why = "the setting has the content of a PEM file, but must have its path";

@@ -24,16 +24,12 @@ pub(crate) struct NodeArgs {
     token_file: Option<PathBuf>,
     /// The CA of the nodes' https certificates, in PEM format [env: RAFTCTL_CACERT].
     #[arg(long, global = true, value_name = "FILE")]
-    // PEM begins with hyphens. If it is given in place of a path, clap would print it as an unknown flag.
-    #[arg(allow_hyphen_values = true)]
     cacert: Option<PathBuf>,
     /// A client certificate for https, in PEM format [env: RAFTCTL_CERT].
     #[arg(long, global = true, value_name = "FILE")]
-    #[arg(allow_hyphen_values = true)]
     cert: Option<PathBuf>,
     /// The key of --cert [env: RAFTCTL_KEY].
     #[arg(long, global = true, value_name = "FILE")]
-    #[arg(allow_hyphen_values = true)]
     key: Option<PathBuf>,
 }
 

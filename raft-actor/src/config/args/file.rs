@@ -43,7 +43,7 @@ pub(super) fn read(
         .and_then(text::decode_utf_8)
         .map_err(|error| ConfigArgsError::Unreadable {
             origin,
-            path: path.to_owned(),
+            path: raft_net::pem::redact_path(path).to_owned(),
             error,
         })?;
 

@@ -82,7 +82,7 @@ fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
         .long(prefixed_flag(prefix, name))
         .value_name(setting.value_name)
         // PEM begins with hyphens. If it is given in place of a path, clap would print it as an unknown flag.
-        .allow_hyphen_values(matches!(name, "tls_ca" | "tls_cert" | "tls_key"))
+        .allow_hyphen_values(name == "tls_key")
         .hide(name != setting.name)
         .hide_short_help(!setting.default_text.is_empty())
         .help_heading("Node")

@@ -16,6 +16,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _};
 
 use super::file;
 use super::flags::flag_id;
+use super::secrets::exit_without_secrets;
 use super::{ConfigArgs, ConfigArgsError, FILE_SETTING, SETTINGS, Setting};
 use crate::config::wording::FLAG_PREFIX;
 
@@ -63,7 +64,7 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
         .into_iter()
         .find(|prefix| has_flag(flag_id(prefix, "cluster_start")))
     else {
-        return Ok(command.get_matches_from(words));
+        return Ok(match_or_exit(command, words));
     };
 
     let mut node = ConfigArgs {
@@ -73,7 +74,7 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
     node.update_from_arg_matches(&given)
         .unwrap_or_else(|error| error.exit());
     let Some((origin, path)) = node.find_file(|name| std::env::var_os(name)) else {
-        return Ok(command.get_matches_from(words));
+        return Ok(match_or_exit(command, words));
     };
 
     let is_own = |flag: &&Arg| {
@@ -125,9 +126,15 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
                 origin: flag.origin.clone(),
                 problem: describe(&error),
             },
-            None => error.exit(),
+            None => exit_without_secrets(&error),
         }
     })
+}
+
+fn match_or_exit(command: Command, words: Vec<OsString>) -> ArgMatches {
+    command
+        .try_get_matches_from(words)
+        .unwrap_or_else(|error| exit_without_secrets(&error))
 }
 
 /// Returns the first flag that `error` is about.

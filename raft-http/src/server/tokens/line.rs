@@ -98,7 +98,10 @@ fn find_doubts(token: &Token, comment: &str) -> Vec<Doubt> {
         || secret.ends_with("\\n");
 
     let checks = [
-        (contains_token(&token.name), Doubt::TokenInName),
+        (
+            contains_token(&token.name) || has_random_word(&token.name),
+            Doubt::TokenInName,
+        ),
         (contains_token(comment), Doubt::TokenInComment),
         (is_other_comment, Doubt::OtherComment),
         (is_placeholder(&secret), Doubt::Placeholder),
@@ -115,11 +118,22 @@ fn contains_token(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let words = text.split_whitespace();
     words.clone().zip(words.skip(1)).any(|(word, next)| {
+        // The domain does not count in a name such as "admin ann@shop.example".
+        let next = match next.rsplit_once('@') {
+            Some((user, domain)) if domain.contains('.') => user,
+            _ => next,
+        };
         next.len() >= MIN_TOKEN_LEN
             && RIGHTS
                 .iter()
                 .any(|right| word.ends_with(&right.to_string()))
     })
+}
+
+/// Recognises most tokens that have no permission before them.
+fn has_random_word(text: &str) -> bool {
+    text.split(|c: char| !c.is_ascii_alphanumeric())
+        .any(|word| word.len() >= MIN_TOKEN_LEN && word.contains(|c: char| c.is_ascii_digit()))
 }
 
 fn is_placeholder(secret: &str) -> bool {
@@ -160,22 +174,28 @@ mod tests {
 
     #[test]
     fn a_doubtful_line_is_valid_and_its_name_has_no_token() {
-        const SECRET: &str = "0123456789abcdef";
+        const SECRET: &str = "01234567-89abcdef";
         for (text, expected) in [
-            ("admin of the shop: read, admin '@' # read only", None),
-            ("@: admin @", None),
-            ("ann: admin @bob: admin x@", Some(Doubt::TokenInName)),
-            ("read,Admin\t@\rbob: admin x@", Some(Doubt::TokenInName)),
-            ("admin @ # annread x@", Some(Doubt::TokenInComment)),
-            ("// ann: admin @", Some(Doubt::OtherComment)),
-            (";ann: admin @", Some(Doubt::OtherComment)),
+            ("admin of the shop: read, admin '§' # read only", None),
+            ("admin alice@example.com: admin §", None),
+            ("admin §bob@example.com: admin x§", Some(Doubt::TokenInName)),
+            (
+                "ann: 0123456789abcdefbob: admin §",
+                Some(Doubt::TokenInName),
+            ),
+            ("§: admin §", None),
+            ("ann: admin §bob: admin x§", Some(Doubt::TokenInName)),
+            ("read,Admin\t§\rbob: admin x§", Some(Doubt::TokenInName)),
+            ("admin § # annread x§", Some(Doubt::TokenInComment)),
+            ("// ann: admin §", Some(Doubt::OtherComment)),
+            (";ann: admin §", Some(Doubt::OtherComment)),
             ("admin \"${TOKEN_OF_THE_JOB}\"", Some(Doubt::Placeholder)),
             ("admin $TOKEN_OF_THE_JOB", Some(Doubt::Placeholder)),
-            ("\"ann: admin @\"", Some(Doubt::StrayCharacter)),
-            ("admin '@", Some(Doubt::StrayCharacter)),
-            ("admin @\\n", Some(Doubt::StrayCharacter)),
+            ("\"ann: admin §\"", Some(Doubt::StrayCharacter)),
+            ("admin '§", Some(Doubt::StrayCharacter)),
+            ("admin §\\n", Some(Doubt::StrayCharacter)),
         ] {
-            let line = Line::parse(&text.replace('@', SECRET), 1).unwrap();
+            let line = Line::parse(&text.replace('§', SECRET), 1).unwrap();
             assert_eq!(line.doubts, expected.as_slice(), "{text}");
             assert!(!line.token.name.contains(SECRET), "{text}");
         }

@@ -93,7 +93,7 @@ fn damage(files: &Files, parts: &[String], rng: &mut Rng) -> PathBuf {
     let text = parts.concat();
     match rng.usize(..10) {
         0 => return text.into(),
-        1 if text.starts_with('-') => return BASE64_STANDARD.encode(text).into(),
+        1 => return BASE64_STANDARD.encode(text).into(),
         2 => {
             let utf_16: Vec<_> = format!("\u{feff}{text}")
                 .encode_utf16()
