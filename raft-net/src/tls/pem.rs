@@ -12,6 +12,7 @@ use std::path::Path;
 
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{Error, InconsistentKeys};
 
@@ -91,7 +92,8 @@ pub struct Identity {
 /// # Errors
 /// The file is damaged, or has no certificate.
 pub fn parse_cas(file: &[u8]) -> Result<Certificates, TlsFileProblem> {
-    parse_certificates(&decode(file)?)
+    parse_certificates(&String::from_utf8_lossy(file))
+        .map_err(|problem| explain_encoding(file, problem))
 }
 
 /// Parses a certificate chain and its key. A block may follow a byte order mark, or the END marker of another block.
@@ -99,12 +101,10 @@ pub fn parse_cas(file: &[u8]) -> Result<Certificates, TlsFileProblem> {
 /// # Errors
 /// A file is damaged, or the key does not belong to the first certificate.
 pub fn parse_identity(chain_file: &[u8], key_file: &[u8]) -> Result<Identity, InvalidFile> {
-    let in_chain = |problem| (TlsFile::Cert, problem);
-    let text = decode(chain_file).map_err(in_chain)?;
-    let mut chain = parse_certificates(&separate_blocks(&text))
-        .or_else(|_| parse_certificates(&text))
-        .map_err(in_chain)?;
-    let key = parse_key(key_file).map_err(|problem| (TlsFile::Key, problem))?;
+    let in_chain = |problem| (TlsFile::Cert, explain_encoding(chain_file, problem));
+    let in_key = |problem| (TlsFile::Key, explain_encoding(key_file, problem));
+    let mut chain = parse_chain(chain_file).map_err(in_chain)?;
+    let key = parse_key(key_file).map_err(in_key)?;
 
     // A file may work only because rustls skips its first block. The correction must not break such a file.
     if let Ok(unskipped) = CertificateDer::from_pem_slice(chain_file)
@@ -157,12 +157,13 @@ pub fn redact_path(path: &Path) -> &Path {
     }
 }
 
-fn decode(file: &[u8]) -> Result<String, TlsFileProblem> {
+/// Replaces the `problem` of a file that is encoded as UTF-16.
+fn explain_encoding(file: &[u8], problem: TlsFileProblem) -> TlsFileProblem {
     if matches!(file, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         let what = "it is encoded as UTF-16: save it as ASCII or UTF-8";
-        return Err(TlsFileProblem::NotPem(what.to_owned()));
+        return TlsFileProblem::NotPem(what.to_owned());
     }
-    Ok(String::from_utf8_lossy(file).into_owned())
+    problem
 }
 
 fn is_begin_marker(line: &str) -> bool {
@@ -187,6 +188,21 @@ fn separate_blocks(text: &str) -> String {
     separated
 }
 
+fn parse_chain(file: &[u8]) -> Result<Certificates, TlsFileProblem> {
+    let text = String::from_utf8_lossy(file);
+
+    // Some clients reject a chain with a damaged certificate, so the correction must not add one.
+    if let Ok(chain) = parse_certificates(&separate_blocks(&text))
+        && chain
+            .list
+            .iter()
+            .all(|it| ParsedCertificate::try_from(it).is_ok())
+    {
+        return Ok(chain);
+    }
+    parse_certificates(&text)
+}
+
 fn parse_certificates(text: &str) -> Result<Certificates, TlsFileProblem> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match (parsed, SkippedBlock::find(text, CERTIFICATE_LABEL)) {
@@ -202,7 +218,7 @@ fn parse_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, TlsFileProblem> {
         return Ok(key);
     }
 
-    let text = separate_blocks(&decode(file)?);
+    let text = separate_blocks(&String::from_utf8_lossy(file));
     match (
         PrivateKeyDer::from_pem_slice(text.as_bytes()),
         SkippedBlock::find(&text, KEY_LABEL),
@@ -285,6 +301,18 @@ mod tests {
             format!("{own}{other:.99}"),
         ] {
             parse_identity(chain.as_bytes(), key.as_bytes()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_skipped_part_that_is_damaged_stays_out_of_the_chain() {
+        let [own, key] = generate();
+        let damaged = format!("{own}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----");
+        let after_utf_16 = [b"\xff\xfe\n", own.as_bytes()].concat();
+
+        for chain in [damaged.as_bytes(), &after_utf_16] {
+            let identity = parse_identity(chain, key.as_bytes()).unwrap();
+            assert_eq!(identity.certified_key.cert.len(), 1);
         }
     }
 

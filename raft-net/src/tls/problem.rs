@@ -113,6 +113,9 @@ impl CertificateProblem {
             | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Self::other_problem(
                 "its signature is of an unsupported kind. Use a CA with RSA, Ed25519, P-256 or P-384, and SHA-256 or SHA-384",
             ),
+            E::BadEncoding => {
+                Self::other_problem("it is damaged, for example because a line is missing")
+            }
             // rustls passes these errors on from a crate that it does not export.
             E::Other(cause) if format!("{cause:?}").contains("CaUsedAsEndEntity") => {
                 Self::other_problem(
