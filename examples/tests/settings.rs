@@ -34,6 +34,8 @@ fn ignored_variables_and_quotes_cause_warnings() {
         ("RAFT_HTTP_TOKENS", "admin a-secret-in-a-variable"),
         ("RAFT_HTTP_INSECURE", "on"),
         ("RAFT_HTTP_CERT", ""),
+        ("RAFT_HTTP_KEY_FILE", "key"),
+        ("RAFT_HTTP_CLIENT_RIGHT", "read"),
         ("RAFT_DATA", "'/data'"),
         ("RAFT_CLUSTER_NAME", "'shop'"),
     ]);
@@ -49,7 +51,7 @@ fn ignored_variables_and_quotes_cause_warnings() {
             "serving clients",
         ],
     );
-    assert_eq!(log.matches("ignoring RAFT_").count(), 1, "{log}");
+    assert_eq!(log.matches("ignoring RAFT_").count(), 3, "{log}");
     assert!(!log.contains("a-secret"), "{log}");
 }
 

@@ -156,8 +156,12 @@ impl HttpArgs {
 /// could change what a released program does.
 pub(super) fn ignored_variable(flag: &str) -> Option<String> {
     let key = flag.replace('-', "_");
-    let variable = format!("RAFT_{}", key.to_uppercase());
-    std::env::var_os(&variable).filter(|value| !value.is_empty())?;
+    let exact = format!("RAFT_{}", key.to_uppercase());
+    let singular = exact.trim_end_matches('S');
+    let variable = [&exact, singular]
+        .into_iter()
+        .flat_map(|name| [name.to_owned(), format!("{name}_FILE")])
+        .find(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()))?;
 
     Some(format!(
         "ignoring {variable}, because the HTTP settings have no environment variables: give --{flag}, or set {key} in the \
