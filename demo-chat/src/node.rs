@@ -593,6 +593,12 @@ mod tests {
         let departed = no_start(&StartError::Departed { node: None });
         assert_eq!(departed.code, 3);
 
+        let late_address = StartError::Listen(raft_actor::ListenError::Bind {
+            address: String::new(),
+            source: std::io::ErrorKind::AddrNotAvailable.into(),
+        });
+        assert_eq!(no_start(&late_address).code, 1);
+
         assert_eq!(
             end_of(failure(), true).message.unwrap(),
             "the node failed: storage: no space"

@@ -533,6 +533,27 @@ fn an_upgrade_without_the_leader_or_with_a_silent_url_allows_nothing() {
 }
 
 #[test]
+fn an_upgrade_is_allowed_on_an_early_release_that_gives_no_report() {
+    let requests = std::cell::Cell::new(0);
+    let url = fake_node(move || {
+        // The second request has the permission.
+        requests.set(requests.get() + 1);
+        match requests.get() {
+            2 => response(200, br#"{"is_leader":true}"#),
+            _ => response(
+                404,
+                json!(Problem::new(Code::NotFound, ""))
+                    .to_string()
+                    .as_bytes(),
+            ),
+        }
+    });
+
+    let (code, _, error) = told(&["--node", &url, "upgrade"]);
+    assert_eq!(code, 0, "{error}");
+}
+
+#[test]
 fn an_upgrade_with_a_missing_member_allows_nothing() {
     let cluster = Cluster::start();
     cluster.stop(2);
