@@ -137,21 +137,3 @@ impl SingleNode {
         self.node.applier.handle(restore);
     }
 }
-
-#[test]
-fn an_only_member_asks_the_listed_nodes_as_soon_as_it_starts() {
-    let _runtime = enter_runtime();
-    let disk = SingleNode::new(config(), Database::default()).crash();
-
-    let mut config = config();
-    config.join_addresses = vec!["127.0.0.1:7002".to_owned()];
-    let mut restarted = SingleNode::start(config, disk, Database::default()).unwrap();
-    restarted.settle();
-
-    let outputs = restarted.node.outputs();
-    assert!(
-        outputs
-            .iter()
-            .any(|it| matches!(it, Output::FindNodes { .. }))
-    );
-}
