@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn versions_are_parsed_from_program_output() {
-        let etcd = "etcd Version: 3.4.23\nGit SHA: Not provided\nGo Version: go1.19.8\n";
-        assert_eq!(parse_version(etcd).as_deref(), Some("3.4.23"));
+        let etcd = "etcd Version: 3.5.30\nGit SHA: Not provided\nGo Version: go1.26.4\n";
+        assert_eq!(parse_version(etcd).as_deref(), Some("3.5.30"));
         assert_eq!(
             parse_version("nats-server: v2.15.1\n").as_deref(),
             Some("2.15.1")
