@@ -1,3 +1,5 @@
+mod files;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound;
