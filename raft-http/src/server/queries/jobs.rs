@@ -39,17 +39,14 @@ impl Job {
     }
 }
 
-/// Runs jobs that only encode their answers. It does not yield after the last query of a request, because the answer to
-/// a single query does not yet count towards the limit on memory.
-pub(super) async fn run_in_task(jobs: Vec<Job>, index: LogIndex, has_further_queries: bool) {
-    let mut remaining = jobs.len();
+/// Runs jobs that only encode their answers.
+pub(super) async fn run_in_task(jobs: Vec<Job>, index: LogIndex) {
     let mut slice_start = Instant::now();
 
     for job in jobs {
         job.run(index);
-        remaining -= 1;
 
-        if (remaining > 0 || has_further_queries) && slice_start.elapsed() > TIME_SLICE {
+        if slice_start.elapsed() > TIME_SLICE {
             yield_now().await;
             slice_start = Instant::now();
         }

@@ -19,11 +19,11 @@ use bytes::Bytes;
 use futures_util::stream;
 use raft_actor::Consistency;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::group::Call;
 use super::jobs::Outcome;
-use super::runner::Call;
+use super::runner::CancelGuard;
 use super::{client_gone, runner, to_answer};
 use crate::server::budget::{StreamBudget, out_of_memory};
 use crate::server::connection::Activity;
@@ -77,18 +77,12 @@ pub(super) async fn answer(
         }
     }
 
-    let client = Arc::new(());
-    let weak_client = Arc::downgrade(&client);
-    let mut task = JoinSet::new();
-    task.spawn(async move { runner.run(&node, calls, consistency, weak_client).await });
-
     let chunks = Chunks {
         lines: line_receiver,
         ready: VecDeque::new(),
         finished,
         _request: body,
-        _task: task,
-        _client: client,
+        _queries: runner.submit(&node, calls, consistency),
     };
     Ok(chunks.into_response(activity))
 }
@@ -197,8 +191,7 @@ struct Chunks {
     finished: oneshot::Sender<()>,
     /// Makes the queries count towards the limit on memory.
     _request: Body,
-    _task: JoinSet<()>,
-    _client: Arc<()>,
+    _queries: CancelGuard,
 }
 
 impl Chunks {

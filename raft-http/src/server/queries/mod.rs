@@ -1,8 +1,9 @@
 //! The route for queries.
 //!
-//! `merged.rs` answers a request with several queries. `runner.rs` confirms queries and starts them on the node, and
-//! `jobs.rs` finishes them.
+//! `merged.rs` answers a request with several queries. `group.rs` decides which queries share a read, `runner.rs` confirms
+//! them and starts them on the node, and `jobs.rs` finishes them.
 
+mod group;
 mod jobs;
 mod merged;
 mod runner;
@@ -17,13 +18,15 @@ use serde::Deserialize;
 use tokio::sync::oneshot;
 use utoipa_axum::routes;
 
+use super::budget::Counted;
 use super::connection::Activity;
 use super::node::{Cluster, Node, Shared};
 use super::request::{Body, Query, media_type};
 use super::response::Reply;
 use super::routes::Routes;
 use crate::wire::{Answer, Code, JSON_LINES, Json, Problem};
-use runner::Call;
+use group::Call;
+use jobs::Outcome;
 pub(super) use runner::{RunQueries, Runner};
 
 pub(super) fn routes() -> Routes {
@@ -75,13 +78,14 @@ async fn query(
         .map_err(name_content_types)?;
     tokio::select! {
         biased;
-        answer = answer_single(&node, consistency, &body) => Ok(Reply(answer?).into_response()),
+        answer = answer_single(&node, shared, consistency, &body) => Ok(Reply(answer?).into_response()),
         problem = client_gone(activity.as_ref()) => Err(problem),
     }
 }
 
 async fn answer_single(
     node: &Node,
+    shared: Arc<Shared>,
     consistency: Consistency,
     body: &Body,
 ) -> Result<Answer, Problem> {
@@ -90,16 +94,19 @@ async fn answer_single(
     let cluster = node.cluster().await?;
 
     let (sender, outcome) = oneshot::channel();
-    let reply = Box::new(move |outcome| drop(sender.send(outcome)));
-    let calls = vec![Call { query, reply }];
-    // Dropping this future drops `client`, which cancels the query.
-    let client = Arc::new(());
-    runner
-        .run(node, calls, consistency, Arc::downgrade(&client))
-        .await;
+    let reply = Box::new(move |outcome| drop(sender.send(count_answer(&shared, outcome))));
+    let _query = runner.submit(node, vec![Call { query, reply }], consistency);
 
-    let read = outcome.await.map_err(|_| raft_actor::NodeEnded)??;
+    let (read, _counted) = outcome.await.map_err(|_| raft_actor::NodeEnded)??;
     Ok(to_answer(cluster, read))
+}
+
+/// Counts an answer towards the limit on memory until the task of its request makes a response of it.
+fn count_answer(shared: &Shared, outcome: Outcome) -> Result<(ReadValue<Json>, Counted), Problem> {
+    let read = outcome?;
+    let mut counted = Counted::default();
+    counted.grow_to(shared, read.value.as_str().len())?;
+    Ok((read, counted))
 }
 
 /// Replaces the general advice on content types, which is wrong for queries.

@@ -1,17 +1,15 @@
-//! Confirms the queries of a request, and starts them within the limit of running queries.
+//! Confirms the queries of a [group](super::group), and starts them within the limit of running queries.
 //!
-//! One read confirms all queries of a request, and starts those for which permits are free. The others wait for permits,
+//! One read confirms all queries of a group, and starts those for which permits are free. The others wait for permits,
 //! and start in stale reads: the state is then at least as new as the first read required.
 //!
 //! Invariants:
 //! - No query counts as running while it waits for its confirmation.
-//! - A request has one read at a time, so it counts once towards the node's limit of pending reads.
+//! - A group has one read at a time, so it counts once towards the node's limit of pending reads.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use raft_actor::{Consistency, Fatal, QueryContext, Raft, Read, ReadError, ReadValue};
@@ -20,7 +18,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::jobs::{FinishFn, Job, JobQueue, ReplyFn, catch_panic, run_in_task};
+use super::group::{Call, Group, OpenGroups, WaitingCall};
+use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task};
 use crate::server::node::Node;
 use crate::server::strict;
 use crate::wire::{Code, Json, Problem};
@@ -36,22 +35,19 @@ const PIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// After this time, a read starts no further query, because commands and the queries that have started wait for it.
 const MAX_READ_TIME: Duration = Duration::from_millis(1);
 
-/// A query that has not started.
-pub(in crate::server) struct Call<Q> {
-    pub(super) query: Q,
-    pub(super) reply: ReplyFn,
-}
+/// Dropping this value cancels the queries of a request.
+pub(in crate::server) type CancelGuard = Option<Box<dyn Send>>;
 
 /// A [`Runner`] without the program's types.
 pub(in crate::server) trait RunQueries: Send + Sync {
-    /// Returns when all `calls` have started or failed. Dropping the `Arc` of `client` cancels those that are running.
-    fn run(
+    /// Runs the queries of a request in another task. Each of `calls` receives its outcome, unless it is cancelled.
+    #[must_use]
+    fn submit(
         self: Arc<Self>,
         node: &Node,
         calls: Vec<Call<Json>>,
         consistency: Consistency,
-        client: Weak<()>,
-    ) -> BoxFuture<'_, ()>;
+    ) -> CancelGuard;
 }
 
 enum Start<Q> {
@@ -70,18 +66,7 @@ pub(in crate::server) struct Runner<S, Q> {
     queue: Option<Arc<JobQueue>>,
     permits: Arc<Semaphore>,
     unconfirmed: Arc<Semaphore>,
-}
-
-/// The queries of one request that have not started.
-struct Waiting<Q> {
-    calls: Mutex<VecDeque<Call<Q>>>,
-    client: Weak<()>,
-}
-
-impl<Q> Waiting<Q> {
-    fn calls(&self) -> MutexGuard<'_, VecDeque<Call<Q>>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    groups: OpenGroups<Q>,
 }
 
 /// The result of one read.
@@ -105,6 +90,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
             queue: None,
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
             unconfirmed: Arc::new(Semaphore::new(MAX_UNCONFIRMED_REQUESTS)),
+            groups: OpenGroups::new(),
         }
     }
 
@@ -132,6 +118,17 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
             queue: Some(Arc::default()),
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
             unconfirmed: Arc::new(Semaphore::new(MAX_UNCONFIRMED_REQUESTS)),
+            groups: OpenGroups::new(),
+        }
+    }
+
+    /// Returns when all queries of `group` have started or failed.
+    async fn run(self: Arc<Self>, node: Node, group: Arc<Group<Q>>) {
+        self.groups.close(&group).await;
+
+        if let Err(problem) = self.start_all(&node.raft, &group).await {
+            let remaining = std::mem::take(&mut *group.calls());
+            fail_all(remaining.into_iter().map(|waiting| waiting.call), &problem);
         }
     }
 
@@ -139,24 +136,34 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     async fn start_all(
         self: &Arc<Self>,
         raft: &Raft,
-        waiting: &Arc<Waiting<Q>>,
-        consistency: Consistency,
+        group: &Arc<Group<Q>>,
     ) -> Result<(), Problem> {
-        let mut permits = self.read(raft, waiting, consistency, Vec::new()).await?;
+        let mut permits = self
+            .read(raft, group, group.consistency, Vec::new())
+            .await?;
         let confirmed_at = Instant::now();
         let mut acquiring = FuturesUnordered::new();
 
-        while !waiting.calls().is_empty() {
-            // With only one place in the semaphore's queue, merged queries would wait much longer than single ones.
-            let wanted = waiting.calls().len().min(MAX_RUNNING_QUERIES);
+        while !group.calls().is_empty() {
+            // With slow queries between commands, permits can be free all the time. A request must still not wait
+            // longer than its timeout for the queries of other requests.
+            let time_left = raft
+                .propose_timeout()
+                .saturating_sub(confirmed_at.elapsed());
+            if group.is_shared && time_left.is_zero() {
+                return Err(Problem::new(
+                    Code::Busy,
+                    "earlier queries have taken too long",
+                ));
+            }
+
+            // With only one place in the semaphore's queue, a large group would wait much longer than a small one.
+            let wanted = group.calls().len().min(MAX_RUNNING_QUERIES);
             while permits.len() + acquiring.len() < wanted {
                 acquiring.push(Arc::clone(&self.permits).acquire_owned());
             }
 
             if permits.is_empty() {
-                let time_left = raft
-                    .propose_timeout()
-                    .saturating_sub(confirmed_at.elapsed());
                 let Ok(Some(Ok(permit))) = timeout(time_left, acquiring.next()).await else {
                     let detail = format!("{MAX_RUNNING_QUERIES} queries are already running");
                     return Err(Problem::new(Code::Busy, detail));
@@ -167,9 +174,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
                 permits.push(permit);
             }
 
-            permits = self
-                .read(raft, waiting, Consistency::Stale, permits)
-                .await?;
+            permits = self.read(raft, group, Consistency::Stale, permits).await?;
         }
         Ok(())
     }
@@ -178,22 +183,18 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     async fn read(
         self: &Arc<Self>,
         raft: &Raft,
-        waiting: &Arc<Waiting<Q>>,
+        group: &Arc<Group<Q>>,
         consistency: Consistency,
         permits: Vec<OwnedSemaphorePermit>,
     ) -> Result<Vec<OwnedSemaphorePermit>, Problem> {
-        let unconfirmed = match consistency {
-            Consistency::Linearizable => Some(self.count_unconfirmed()?),
-            Consistency::Stale => None,
-        };
-
+        let unconfirmed = group.take_unconfirmed();
         let runner = Arc::clone(self);
         // The node keeps a read until its timeout, but must not keep the queries of a client that has gone.
-        let weak_waiting = Arc::downgrade(waiting);
+        let weak_group = Arc::downgrade(group);
         let read = Read::with_time(move |machine, now_ms| {
             drop(unconfirmed);
-            match weak_waiting.upgrade() {
-                Some(waiting) => runner.start_some(machine, now_ms, &waiting, permits),
+            match weak_group.upgrade() {
+                Some(group) => runner.start_some(machine, now_ms, &group, permits),
                 None => Started::default(),
             }
         });
@@ -207,8 +208,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         if let Some(queue) = &self.queue {
             queue.push(started.jobs, index);
         } else {
-            let has_further_queries = !waiting.calls().is_empty();
-            run_in_task(started.jobs, index, has_further_queries).await;
+            run_in_task(started.jobs, index).await;
         }
 
         if started.must_pause {
@@ -217,9 +217,16 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         Ok(started.unused_permits)
     }
 
-    fn count_unconfirmed(&self) -> Result<OwnedSemaphorePermit, Problem> {
+    fn count_unconfirmed(
+        &self,
+        consistency: Consistency,
+    ) -> Result<Option<OwnedSemaphorePermit>, Problem> {
+        if consistency == Consistency::Stale {
+            return Ok(None);
+        }
+
         let permit = Arc::clone(&self.unconfirmed).try_acquire_owned();
-        permit.map_err(|_| {
+        permit.map(Some).map_err(|_| {
             let detail = format!(
                 "{MAX_UNCONFIRMED_REQUESTS} requests with queries are waiting for the leader"
             );
@@ -232,25 +239,27 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         &self,
         machine: &S,
         now_ms: u64,
-        waiting: &Waiting<Q>,
+        group: &Group<Q>,
         mut permits: Vec<OwnedSemaphorePermit>,
     ) -> Started {
         let began = Instant::now();
         let free_permit = || Arc::clone(&self.permits).try_acquire_owned().ok();
-        let next_call = || waiting.calls().pop_front();
+        let next_call = || group.calls().pop_front();
         let mut started = Started::default();
 
         while let Some(permit) = permits.pop().or_else(free_permit)
-            && let Some(Call { query, reply }) = next_call()
+            && let Some(WaitingCall { call, client }) = next_call()
         {
-            match catch_panic(|| (self.start)(machine, query, now_ms, &waiting.client)) {
+            let Call { query, reply } = call;
+            match catch_panic(|| (self.start)(machine, query, now_ms, &client)) {
                 Ok(Start::Running(finish)) => started.jobs.push(Job {
                     finish,
                     reply,
                     permit,
                 }),
                 Ok(Start::Retry(query)) => {
-                    waiting.calls().push_front(Call { query, reply });
+                    let call = Call { query, reply };
+                    group.calls().push_front(WaitingCall { call, client });
                     permits.push(permit);
                     started.must_pause = true;
                 }
@@ -268,35 +277,41 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
 }
 
 impl<S: 'static, Q: DeserializeOwned + Send + 'static> RunQueries for Runner<S, Q> {
-    fn run(
+    fn submit(
         self: Arc<Self>,
         node: &Node,
         calls: Vec<Call<Json>>,
         consistency: Consistency,
-        client: Weak<()>,
-    ) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let mut valid = VecDeque::with_capacity(calls.len());
-            for Call { query, reply } in calls {
-                match catch_panic(|| parse_query(&query, node.api.is_strict)) {
-                    Ok(query) => valid.push_back(Call { query, reply }),
-                    Err(problem) => reply(Err(problem)),
-                }
+    ) -> CancelGuard {
+        let mut valid = Vec::with_capacity(calls.len());
+        for Call { query, reply } in calls {
+            match catch_panic(|| parse_query(&query, node.api.is_strict)) {
+                Ok(query) => valid.push(Call { query, reply }),
+                Err(problem) => reply(Err(problem)),
             }
-            if valid.is_empty() {
-                return;
-            }
+        }
+        if valid.is_empty() {
+            return None;
+        }
 
-            let waiting = Arc::new(Waiting {
-                calls: Mutex::new(valid),
-                client,
-            });
-            if let Err(problem) = self.start_all(&node.raft, &waiting, consistency).await {
-                for call in waiting.calls().drain(..) {
-                    (call.reply)(Err(problem.clone()));
-                }
+        let unconfirmed = match self.count_unconfirmed(consistency) {
+            Ok(permit) => permit,
+            Err(problem) => {
+                fail_all(valid, &problem);
+                return None;
             }
-        })
+        };
+
+        let guard = self.groups.join(valid, consistency, unconfirmed, |group| {
+            Arc::clone(&self).run(node.clone(), group)
+        });
+        Some(Box::new(guard))
+    }
+}
+
+fn fail_all<Q>(calls: impl IntoIterator<Item = Call<Q>>, problem: &Problem) {
+    for call in calls {
+        (call.reply)(Err(problem.clone()));
     }
 }
 
