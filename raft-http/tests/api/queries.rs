@@ -1,6 +1,7 @@
 //! Queries that run on other threads, and the limit of running queries.
 
 mod client;
+mod groups;
 mod merged;
 mod outage;
 

@@ -16,7 +16,7 @@ use super::{add, query};
 use crate::support::{Counters, PATIENCE, Served, eventually, in_time, patient};
 
 /// Answers each query with the counter `a`.
-fn api<Q: DeserializeOwned + Send + 'static>() -> Api {
+pub(super) fn api<Q: DeserializeOwned + Send + 'static>() -> Api {
     Api::of::<Counters>().blocking_queries(
         |counters: &Counters| Ok(counters.0.get("a").copied()),
         |value, _: Q, _| Ok(value),
@@ -24,7 +24,7 @@ fn api<Q: DeserializeOwned + Send + 'static>() -> Api {
 }
 
 /// Starts two nodes whose counter `a` is 1, and kills node 2. No read times out during a test.
-async fn lose_majority(api: fn() -> Api) -> Served {
+pub(super) async fn lose_majority(api: fn() -> Api) -> Served {
     let nodes = TestCluster::new(2)
         .unwrap()
         .configure(|config| patient(config).propose_timeout(10 * PATIENCE))

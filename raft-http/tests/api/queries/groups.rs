@@ -1,0 +1,190 @@
+//! Single queries that reach the server together, and so share their reads.
+//!
+//! The tests use a router, which runs on their own thread. So the queries that a test starts without awaiting anything
+//! arrive together.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use http_body_util::BodyExt as _;
+use raft_actor::NodeId;
+use raft_http::axum::Router;
+use raft_http::wire::Json;
+use raft_http::{Access, Api};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use tower_service::Service as _;
+
+use super::merged::serve;
+use super::outage::{self, lose_majority};
+use super::{Probe, add, answer, start};
+use crate::support::{Counters, PATIENCE, Served, eventually, in_time, patient_cluster};
+
+const LINEARIZABLE: &str = "/v1/queries";
+const STALE: &str = "/v1/queries?stale=true";
+/// How long a test waits for an answer that must not arrive.
+const SILENCE: Duration = Duration::from_millis(200);
+
+/// The future body of a response.
+type Pending = BoxFuture<'static, Value>;
+
+fn request(router: &Router, path: &str, query: Value) -> Pending {
+    let request = http::Request::post(path).header("content-type", "application/json");
+    let response = router
+        .clone()
+        .call(request.body(query.to_string()).unwrap());
+
+    Box::pin(async {
+        let body = response.await.unwrap().into_body().collect().await;
+        serde_json::from_slice(&body.unwrap().to_bytes()).unwrap()
+    })
+}
+
+/// Runs a request until its query waits in a group.
+fn begin(router: &Router, path: &str, query: impl Into<Value>) -> Pending {
+    let mut pending = request(router, path, query.into());
+    assert_eq!((&mut pending).now_or_never(), None);
+    pending
+}
+
+/// Returns a router for node 1.
+async fn router(served: &Served, api: Api) -> Router {
+    let router = raft_http::router(served.raft(1), api, Access::new());
+    let router = router.await.unwrap();
+
+    // The first request asks the node for the id of its cluster. Later ones need not wait for that.
+    eventually(async || {
+        let refused = request(&router, STALE, json!({})).await;
+        (refused["code"] == "invalid").then_some(())
+    })
+    .await;
+    router
+}
+
+/// Returns an API that blocks the query `"wait"` until `probe` releases it.
+fn probed_api(probe: &Arc<Probe>) -> Api {
+    let probe = Arc::clone(probe);
+    Api::new().blocking_queries(
+        |counters: &Counters| Ok(counters.clone()),
+        move |counters, query: String, now_ms| answer(&probe, &counters, &query, now_ms),
+    )
+}
+
+#[tokio::test]
+async fn each_query_of_a_group_has_its_own_outcome() {
+    let served = serve(Api::new).await;
+    let api = Api::new().queries(|_: &Counters, divisor: u64| 1_000_000 / divisor);
+    let router = router(&served, api).await;
+
+    let pending = (0..200).map(|divisor| begin(&router, LINEARIZABLE, divisor));
+    let bodies = in_time(join_all(pending)).await;
+
+    assert_eq!(bodies[0]["code"], "internal");
+    for (divisor, body) in bodies.iter().enumerate().skip(1) {
+        assert_eq!(body["value"], 1_000_000 / divisor);
+    }
+}
+
+#[tokio::test]
+async fn stale_and_linearizable_queries_share_no_read() {
+    let served = lose_majority(outage::api::<()>).await;
+    let router = router(&served, outage::api::<()>()).await;
+
+    let stale_before = begin(&router, STALE, ());
+    let linearizable = begin(&router, LINEARIZABLE, ());
+    let stale_after = begin(&router, STALE, ());
+
+    assert_eq!(in_time(stale_before).await["value"], 1);
+    assert_eq!(in_time(stale_after).await["value"], 1);
+    timeout(SILENCE, linearizable).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_query_does_not_use_a_confirmation_from_before_its_arrival() {
+    let nodes = patient_cluster(2).start_with(Counters::default);
+    let mut served = Served::serve(nodes.await.unwrap(), 2, Api::of::<Counters>, |it| it).await;
+    add(&served.http(1), "a").await;
+    let probe = Arc::new(Probe::default());
+    let router = router(&served, probed_api(&probe)).await;
+
+    // This group is confirmed, but its last query waits for a permit.
+    let confirmed: Vec<_> = (0..17)
+        .map(|_| begin(&router, LINEARIZABLE, "wait"))
+        .collect();
+    eventually(async || (probe.answering.load(SeqCst) == 16).then_some(())).await;
+
+    served.nodes.kill(NodeId(2)).await.unwrap();
+    let late = begin(&router, LINEARIZABLE, "a");
+    probe.released.store(1, SeqCst);
+
+    for body in in_time(join_all(confirmed)).await {
+        assert_eq!(body["value"], 1);
+    }
+    timeout(SILENCE, late).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_dropped_or_blocked_request_affects_no_other_of_its_group() {
+    let (served, _, probe) = start(|config| config).await;
+    let router = router(&served, probed_api(&probe)).await;
+
+    let dropped = begin(&router, LINEARIZABLE, "a");
+    let blocked = begin(&router, LINEARIZABLE, "wait");
+    let quick = begin(&router, LINEARIZABLE, "a");
+    drop(dropped);
+    assert_eq!(in_time(quick).await["value"], 1);
+
+    probe.released.store(1, SeqCst);
+    assert_eq!(in_time(blocked).await["value"], 1);
+    assert_eq!(probe.answering.load(SeqCst), 2);
+}
+
+#[tokio::test]
+async fn a_runtime_that_has_stopped_holds_up_no_query_of_another() {
+    let (served, _, probe) = start(|config| config).await;
+    let router = router(&served, probed_api(&probe)).await;
+
+    let idle = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let _stuck = {
+        let _context = idle.enter();
+        begin(&router, LINEARIZABLE, "a")
+    };
+
+    let body = timeout(PATIENCE, begin(&router, LINEARIZABLE, "a")).await;
+    idle.shutdown_background();
+    assert_eq!(body.unwrap()["value"], 1);
+}
+
+#[tokio::test]
+async fn a_query_behind_slow_ones_fails_after_its_timeout() {
+    let (served, _, _) = start(|config| config.propose_timeout(Duration::from_secs(1))).await;
+    let slow = |_: &Counters, (): ()| std::thread::sleep(Duration::from_millis(100));
+    let router = router(&served, Api::new().queries(slow)).await;
+
+    let pending = (0..16).map(|_| begin(&router, STALE, ()));
+    let bodies = in_time(join_all(pending)).await;
+    assert_eq!(bodies[15]["status"], 503, "{}", bodies[15]);
+}
+
+#[tokio::test]
+async fn answers_count_towards_the_memory_limit_before_their_requests_continue() {
+    let large = Json::new(&"x".repeat(5 << 20)).unwrap();
+    let api =
+        Api::new().queries(move |_: &Counters, is_large: bool| is_large.then(|| large.clone()));
+    let served = serve(Api::new).await;
+    let router = router(&served, api).await;
+
+    // Nine answers fit into 48 MiB.
+    let _fitting: Vec<_> = (0..9).map(|_| begin(&router, STALE, true)).collect();
+    let beyond_limit = begin(&router, STALE, true);
+    let small = begin(&router, STALE, false);
+
+    assert_eq!(in_time(beyond_limit).await["code"], "busy");
+    assert_eq!(in_time(small).await.get("value"), Some(&Value::Null));
+}
