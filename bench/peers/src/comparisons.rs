@@ -70,7 +70,7 @@ pub(crate) struct Comparison {
 /// Systems run in the order of their first appearance here, so that compared measurements are close in time.
 #[rustfmt::skip]
 pub(crate) const COMPARISONS: &[Comparison] = &[
-    compare(Writes, "ours_rocksdb", "etcd_transactions", &[]),
+    compare(Writes, "ours_rocksdb", "etcd_transactions", &[(64, 1.5), (1_024, 1.2)]),
     compare(Writes, "ours_rocksdb", "etcd", &[(1, 1.2), (64, 2.5), (1_024, 5.0)]),
     compare(Writes, "ours_rocksdb_unmerged", "etcd", &[(1, 1.2), (64, 1.2), (1_024, 1.0)]),
     compare(Writes, "ours_sqlite", "etcd", &[(1, 1.0), (64, 1.5), (1_024, 2.0)]),
@@ -79,7 +79,7 @@ pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Writes, "ours_rocksdb", "nats_key_value", &[]),
     compare(Reads, "ours_rocksdb", "etcd", &[]),
     compare(Reads, "ours_sqlite", "etcd", &[]),
-    compare(Reads, "ours_rocksdb_single", "etcd", &[]),
+    compare(Reads, "ours_rocksdb_single", "etcd", &[(64, 1.4), (1_024, 0.7)]),
     compare(Reads, "ours_sqlite_single", "etcd", &[]),
     compare(Million, "ours_rocksdb", "bare_rocksdb", &[(1_024, 0.7)]),
     compare(Million, "ours_rocksdb", "etcd", &[]),

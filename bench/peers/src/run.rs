@@ -43,7 +43,7 @@ pub(crate) struct Options {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: Option<u64>,
     /// The numbers of concurrent clients [default: 1,64,1024; 1024 for `million`; 1,64 for `tpcb` and `balance`; 64 for
-    /// the other reads and for plain SQL].
+    /// plain SQL].
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
     /// The size of each command in bytes. In a key-value store, this includes the key.
@@ -133,7 +133,7 @@ impl RunPlan {
     pub(crate) fn client_counts(&self, subject: Subject) -> Vec<usize> {
         let mut counts = match subject.group {
             _ if !self.client_counts.is_empty() => self.client_counts.clone(),
-            Group::Reads | Group::Execute | Group::Query | Group::Stale => vec![64],
+            Group::Execute | Group::Query | Group::Stale => vec![64],
             Group::Million => vec![1_024],
             Group::Tpcb | Group::Balance => vec![1, 64],
             _ => vec![1, 64, 1_024],
