@@ -18,7 +18,7 @@ use tokio::task::{JoinSet, yield_now};
 
 use super::jobs::ReplyFn;
 
-/// The maximum number of single queries in a group.
+/// The maximum number of single queries in a group. Larger groups are no faster.
 const MAX_SINGLE_QUERIES: usize = 64;
 
 /// A query that has not started.
