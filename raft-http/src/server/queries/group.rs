@@ -1,7 +1,7 @@
 //! Groups of queries, which share the reads of the state machine.
 //!
-//! A read passes through two other threads, and needs a round of heartbeats. That costs more than a point query. So the
-//! queries of one request form a group, and so do single queries that arrive together.
+//! A read passes through two other threads, and often needs a round of heartbeats. That costs more than a point query.
+//! So the queries of one request form a group, and so do single queries that arrive together.
 //!
 //! Invariants:
 //! - A query joins only a group that has not sent its first read. Otherwise, its answer could lack an acknowledged command.
@@ -37,7 +37,7 @@ pub(super) struct WaitingCall<Q> {
 /// Queries that one task confirms and starts.
 pub(super) struct Group<Q> {
     pub(super) consistency: Consistency,
-    /// Whether the group consists of single queries, instead of the merged queries of one request.
+    /// Whether the group is for requests with one query each, instead of one request with several.
     pub(super) is_shared: bool,
     calls: Mutex<VecDeque<WaitingCall<Q>>>,
     /// The requests' shares of the limit on unconfirmed requests.
@@ -50,8 +50,36 @@ impl<Q> Group<Q> {
         lock(&self.calls)
     }
 
+    /// Removes the oldest query that is still wanted. A read can put a query back after its request was dropped.
+    pub(super) fn next_call(&self) -> Option<WaitingCall<Q>> {
+        let mut calls = self.calls();
+        std::iter::from_fn(|| calls.pop_front()).find(|waiting| waiting.client.strong_count() > 0)
+    }
+
+    /// Adds the queries of a request, and returns the strong reference for their `client`.
+    fn add(&self, calls: Vec<Call<Q>>, unconfirmed: Option<OwnedSemaphorePermit>) -> Arc<()> {
+        let client = Arc::new(());
+        let waiting = calls.into_iter().map(|call| WaitingCall {
+            call,
+            client: Arc::downgrade(&client),
+        });
+
+        self.calls().extend(waiting);
+        lock(&self.unconfirmed).extend(unconfirmed);
+        client
+    }
+
     pub(super) fn take_unconfirmed(&self) -> Vec<OwnedSemaphorePermit> {
         std::mem::take(&mut lock(&self.unconfirmed))
+    }
+}
+
+/// Drops the remaining queries when their task ends, for example with its runtime. Otherwise, their requests would hang.
+struct ClearOnDrop<Q>(Arc<Group<Q>>);
+
+impl<Q> Drop for ClearOnDrop<Q> {
+    fn drop(&mut self) {
+        self.0.calls().clear();
     }
 }
 
@@ -62,7 +90,22 @@ struct RunningGroup<Q> {
     _task: JoinSet<()>,
 }
 
-impl<Q> RunningGroup<Q> {
+impl<Q: Send + 'static> RunningGroup<Q> {
+    fn spawn(group: Arc<Group<Q>>, run: impl Future<Output = ()> + Send + 'static) -> Self {
+        let clear = ClearOnDrop(Arc::clone(&group));
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            run.await;
+            drop(clear);
+        });
+
+        Self {
+            group,
+            runtime: runtime::Handle::current().id(),
+            _task: task,
+        }
+    }
+
     /// Only requests on the same runtime share a task, because a runtime may stop when its own requests have ended.
     fn accepts(&self, consistency: Consistency, runtime: runtime::Id) -> bool {
         self.runtime == runtime
@@ -72,12 +115,12 @@ impl<Q> RunningGroup<Q> {
 }
 
 /// Keeps the queries of a request in their group. Dropping it cancels them.
-pub(super) struct RequestGuard<Q> {
+pub(super) struct CancelGuard<Q> {
     running: Arc<RunningGroup<Q>>,
     client: Arc<()>,
 }
 
-impl<Q> Drop for RequestGuard<Q> {
+impl<Q> Drop for CancelGuard<Q> {
     fn drop(&mut self) {
         let client = Arc::downgrade(&self.client);
         let mut calls = self.running.group.calls();
@@ -88,7 +131,7 @@ impl<Q> Drop for RequestGuard<Q> {
 /// The groups that single queries can still join.
 pub(super) struct OpenGroups<Q>(Mutex<Vec<Weak<RunningGroup<Q>>>>);
 
-impl<Q> OpenGroups<Q> {
+impl<Q: Send + 'static> OpenGroups<Q> {
     pub(super) fn new() -> Self {
         Self(Mutex::default())
     }
@@ -101,7 +144,7 @@ impl<Q> OpenGroups<Q> {
         consistency: Consistency,
         unconfirmed: Option<OwnedSemaphorePermit>,
         run: impl FnOnce(Arc<Group<Q>>) -> F,
-    ) -> RequestGuard<Q> {
+    ) -> CancelGuard<Q> {
         let runtime = runtime::Handle::current().id();
         // Merged queries get their own group, so that a single query never waits behind all of them.
         let is_shared = calls.len() == 1;
@@ -113,44 +156,28 @@ impl<Q> OpenGroups<Q> {
             .rev()
             .filter_map(Weak::upgrade)
             .find(|running| is_shared && running.accepts(consistency, runtime));
+        if let Some(running) = suitable {
+            let client = running.group.add(calls, unconfirmed);
+            return CancelGuard { running, client };
+        }
 
-        let running = match suitable {
-            Some(running) => running,
-            None => {
-                let group = Arc::new(Group {
-                    consistency,
-                    is_shared,
-                    calls: Mutex::default(),
-                    unconfirmed: Mutex::default(),
-                });
-                let mut task = JoinSet::new();
-                task.spawn(run(Arc::clone(&group)));
-
-                let running = Arc::new(RunningGroup {
-                    group,
-                    runtime,
-                    _task: task,
-                });
-                if is_shared {
-                    open.retain(|other| other.strong_count() > 0);
-                    open.push(Arc::downgrade(&running));
-                }
-                running
-            }
-        };
-
-        let client = Arc::new(());
-        let waiting = calls.into_iter().map(|call| WaitingCall {
-            call,
-            client: Arc::downgrade(&client),
+        let group = Arc::new(Group {
+            consistency,
+            is_shared,
+            calls: Mutex::default(),
+            unconfirmed: Mutex::default(),
         });
-        running.group.calls().extend(waiting);
-        lock(&running.group.unconfirmed).extend(unconfirmed);
+        let client = group.add(calls, unconfirmed);
+        let running = Arc::new(RunningGroup::spawn(Arc::clone(&group), run(group)));
 
-        RequestGuard { running, client }
+        if is_shared {
+            open.retain(|other| other.strong_count() > 0);
+            open.push(Arc::downgrade(&running));
+        }
+        CancelGuard { running, client }
     }
 
-    /// Lets the requests that have already reached the server join `group`. No query joins it after this call.
+    /// Lets the requests that have already reached the server join `group`. Once this returns, no query can join.
     pub(super) async fn close(&self, group: &Arc<Group<Q>>) {
         if group.is_shared {
             wait_while_growing(group).await;
@@ -179,4 +206,53 @@ async fn wait_while_growing<Q>(group: &Group<Q>) {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    fn join(groups: &OpenGroups<u8>, queries: &[u8]) -> CancelGuard<u8> {
+        let calls = queries.iter().map(|&query| Call {
+            query,
+            reply: Box::new(drop),
+        });
+        groups.join(calls.collect(), Consistency::Stale, None, |_| pending())
+    }
+
+    fn group_size(guard: &CancelGuard<u8>) -> usize {
+        guard.running.group.calls().len()
+    }
+
+    #[tokio::test]
+    async fn only_single_queries_share_a_group_and_only_up_to_the_limit() {
+        let groups = OpenGroups::new();
+        let merged_before = join(&groups, &[1, 2]);
+        let single: Vec<_> = (0..=MAX_SINGLE_QUERIES)
+            .map(|_| join(&groups, &[3]))
+            .collect();
+        let merged_after = join(&groups, &[4, 5]);
+
+        assert_eq!(group_size(&merged_before), 2);
+        assert_eq!(group_size(&single[0]), MAX_SINGLE_QUERIES);
+        assert_eq!(group_size(&single[MAX_SINGLE_QUERIES]), 1);
+        assert_eq!(group_size(&merged_after), 2);
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_query_is_freed_and_never_starts() {
+        let groups = OpenGroups::new();
+        let [retried, waiting, wanted] = [1, 2, 3].map(|query| join(&groups, &[query]));
+        let group = &wanted.running.group;
+
+        let call = group.next_call().unwrap();
+        drop(retried);
+        drop(waiting);
+        assert_eq!(group_size(&wanted), 1);
+
+        group.calls().push_front(call);
+        assert_eq!(group.next_call().unwrap().call.query, 3);
+    }
 }

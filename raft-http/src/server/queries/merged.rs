@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::group::Call;
 use super::jobs::Outcome;
-use super::runner::CancelGuard;
+use super::runner::AnyCancelGuard;
 use super::{client_gone, runner, to_answer};
 use crate::server::budget::{StreamBudget, out_of_memory};
 use crate::server::connection::Activity;
@@ -191,7 +191,7 @@ struct Chunks {
     finished: oneshot::Sender<()>,
     /// Makes the queries count towards the limit on memory.
     _request: Body,
-    _queries: CancelGuard,
+    _queries: AnyCancelGuard,
 }
 
 impl Chunks {

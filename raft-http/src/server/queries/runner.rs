@@ -35,8 +35,8 @@ const PIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// After this time, a read starts no further query, because commands and the queries that have started wait for it.
 const MAX_READ_TIME: Duration = Duration::from_millis(1);
 
-/// Dropping this value cancels the queries of a request.
-pub(in crate::server) type CancelGuard = Option<Box<dyn Send>>;
+/// A [`CancelGuard`](super::group::CancelGuard) without the program's types, or `None` if all queries have failed.
+pub(in crate::server) type AnyCancelGuard = Option<Box<dyn Send>>;
 
 /// A [`Runner`] without the program's types.
 pub(in crate::server) trait RunQueries: Send + Sync {
@@ -47,7 +47,7 @@ pub(in crate::server) trait RunQueries: Send + Sync {
         node: &Node,
         calls: Vec<Call<Json>>,
         consistency: Consistency,
-    ) -> CancelGuard;
+    ) -> AnyCancelGuard;
 }
 
 enum Start<Q> {
@@ -244,11 +244,10 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     ) -> Started {
         let began = Instant::now();
         let free_permit = || Arc::clone(&self.permits).try_acquire_owned().ok();
-        let next_call = || group.calls().pop_front();
         let mut started = Started::default();
 
         while let Some(permit) = permits.pop().or_else(free_permit)
-            && let Some(WaitingCall { call, client }) = next_call()
+            && let Some(WaitingCall { call, client }) = group.next_call()
         {
             let Call { query, reply } = call;
             match catch_panic(|| (self.start)(machine, query, now_ms, &client)) {
@@ -282,7 +281,7 @@ impl<S: 'static, Q: DeserializeOwned + Send + 'static> RunQueries for Runner<S, 
         node: &Node,
         calls: Vec<Call<Json>>,
         consistency: Consistency,
-    ) -> CancelGuard {
+    ) -> AnyCancelGuard {
         let mut valid = Vec::with_capacity(calls.len());
         for Call { query, reply } in calls {
             match catch_panic(|| parse_query(&query, node.api.is_strict)) {

@@ -151,7 +151,7 @@ async fn a_runtime_that_has_stopped_holds_up_no_query_of_another() {
         .enable_all()
         .build()
         .unwrap();
-    let _stuck = {
+    let stuck = {
         let _context = idle.enter();
         begin(&router, LINEARIZABLE, "a")
     };
@@ -159,6 +159,7 @@ async fn a_runtime_that_has_stopped_holds_up_no_query_of_another() {
     let body = timeout(PATIENCE, begin(&router, LINEARIZABLE, "a")).await;
     idle.shutdown_background();
     assert_eq!(body.unwrap()["value"], 1);
+    assert_eq!(in_time(stuck).await["status"], 503);
 }
 
 #[tokio::test]
