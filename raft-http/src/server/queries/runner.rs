@@ -145,20 +145,23 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         let mut acquiring = FuturesUnordered::new();
 
         while !group.calls().is_empty() {
-            // With slow queries between commands, permits can be free all the time. A request must still not wait
-            // longer than its timeout for the queries of other requests.
+            // A read may start only one slow query, so a request can wait for others even though permits are free.
             let time_left = raft
                 .propose_timeout()
                 .saturating_sub(confirmed_at.elapsed());
             if group.is_shared && time_left.is_zero() {
                 return Err(Problem::new(
                     Code::Busy,
-                    "earlier queries have taken too long",
+                    "the query could not start in time, because other queries are slow: try again later",
                 ));
             }
 
-            // With only one place in the semaphore's queue, a large group would wait much longer than a small one.
-            let wanted = group.calls().len().min(MAX_RUNNING_QUERIES);
+            // Each single query has a place in the semaphore's queue, so that later requests do not overtake it. Merged
+            // queries have several places: with one, they would wait much longer than single queries.
+            let mut wanted = group.calls().len();
+            if !group.is_shared {
+                wanted = wanted.min(MAX_RUNNING_QUERIES);
+            }
             while permits.len() + acquiring.len() < wanted {
                 acquiring.push(Arc::clone(&self.permits).acquire_owned());
             }

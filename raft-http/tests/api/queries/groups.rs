@@ -4,7 +4,7 @@
 //! arrive together.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -188,4 +188,28 @@ async fn answers_count_towards_the_memory_limit_before_their_requests_continue()
 
     assert_eq!(in_time(beyond_limit).await["code"], "busy");
     assert_eq!(in_time(small).await.get("value"), Some(&Value::Null));
+}
+
+#[tokio::test]
+async fn a_later_query_does_not_overtake_a_group_that_waits_for_permits() {
+    let (served, _, probe) = start(|config| config).await;
+    let pins = AtomicUsize::new(0);
+    let blocking = Arc::clone(&probe);
+    let api = Api::new().blocking_queries(
+        move |counters: &Counters| Ok((pins.fetch_add(1, SeqCst), counters.clone())),
+        move |(position, counters), query: String, now_ms| {
+            answer(&blocking, &counters, &query, now_ms).map(|_| position)
+        },
+    );
+    let router = router(&served, api).await;
+
+    let _earlier: Vec<_> = (0..64).map(|_| begin(&router, STALE, "wait")).collect();
+    eventually(async || (probe.answering.load(SeqCst) == 16).then_some(())).await;
+    let mut later = begin(&router, STALE, "a");
+    timeout(SILENCE, &mut later).await.unwrap_err();
+    probe.released.store(1, SeqCst);
+
+    // The 16 queries that have permits at the same time can start in any order.
+    let position = in_time(later).await["value"].as_u64().unwrap();
+    assert!(position > 64 - 16, "{position}");
 }
