@@ -9,6 +9,7 @@
 //! - A request that is dropped cancels its queries, and affects no other request.
 
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raft_actor::Consistency;
@@ -39,6 +40,8 @@ pub(super) struct Group<Q> {
     pub(super) consistency: Consistency,
     /// Whether the group is for requests with one query each, instead of one request with several.
     pub(super) is_shared: bool,
+    /// Whether encoding the group's answers has exceeded a time slice.
+    pub(super) has_slow_answers: AtomicBool,
     calls: Mutex<VecDeque<WaitingCall<Q>>>,
     /// The requests' shares of the limit on unconfirmed requests.
     unconfirmed: Mutex<Vec<OwnedSemaphorePermit>>,
@@ -164,6 +167,7 @@ impl<Q: Send + 'static> OpenGroups<Q> {
         let group = Arc::new(Group {
             consistency,
             is_shared,
+            has_slow_answers: AtomicBool::new(false),
             calls: Mutex::default(),
             unconfirmed: Mutex::default(),
         });

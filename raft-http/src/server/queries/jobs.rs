@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -49,6 +50,21 @@ pub(super) async fn run_in_task(jobs: Vec<Job>, index: LogIndex) {
         if slice_start.elapsed() > TIME_SLICE {
             yield_now().await;
             slice_start = Instant::now();
+        }
+    }
+}
+
+/// Like [`run_in_task`], for the jobs of different requests. After one time slice, this sets `is_slow`. Each further job
+/// then gets its own task, so that large answers use all threads of the server.
+pub(super) fn run_or_spawn(jobs: Vec<Job>, index: LogIndex, is_slow: &AtomicBool) {
+    let began = Instant::now();
+
+    for job in jobs {
+        if is_slow.load(Relaxed) {
+            tokio::spawn(async move { job.run(index) });
+        } else {
+            job.run(index);
+            is_slow.store(began.elapsed() > TIME_SLICE, Relaxed);
         }
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
 use super::group::{Call, Group, OpenGroups, WaitingCall};
-use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task};
+use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task, run_or_spawn};
 use crate::server::node::Node;
 use crate::server::strict;
 use crate::wire::{Code, Json, Problem};
@@ -210,6 +210,8 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
 
         if let Some(queue) = &self.queue {
             queue.push(started.jobs, index);
+        } else if group.is_shared {
+            run_or_spawn(started.jobs, index, &group.has_slow_answers);
         } else {
             run_in_task(started.jobs, index).await;
         }

@@ -3,6 +3,7 @@
 //! The tests use a router, which runs on their own thread. So the queries that a test starts without awaiting anything
 //! arrive together.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -212,4 +213,26 @@ async fn a_later_query_does_not_overtake_a_group_that_waits_for_permits() {
     // The 16 queries that have permits at the same time can start in any order.
     let position = in_time(later).await["value"].as_u64().unwrap();
     assert!(position > 64 - 16, "{position}");
+}
+
+#[tokio::test]
+async fn large_answers_of_different_requests_are_encoded_in_different_tasks() {
+    /// Encoding this answer takes a while, as for a large value. The result names the task.
+    struct Large;
+    impl serde::Serialize for Large {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            std::thread::sleep(Duration::from_millis(2));
+            to.collect_str(&tokio::task::id())
+        }
+    }
+
+    let served = serve(Api::new).await;
+    let router = router(&served, Api::new().queries(|_: &Counters, (): ()| Large)).await;
+
+    let bodies = in_time(join_all((0..20).map(|_| begin(&router, STALE, ())))).await;
+    let tasks: BTreeSet<_> = bodies
+        .iter()
+        .filter_map(|body| body["value"].as_str())
+        .collect();
+    assert_eq!(tasks.len(), 20);
 }
