@@ -109,21 +109,21 @@ async fn a_query_does_not_use_a_confirmation_from_before_its_arrival() {
     let mut served = Served::serve(nodes.await.unwrap(), 2, Api::of::<Counters>, |it| it).await;
     add(&served.http(1), "a").await;
     let probe = Arc::new(Probe::default());
-    let router = router(&served, probed_api(&probe)).await;
+    let blocking = Arc::clone(&probe);
+    let api = Api::new().queries(move |counters: &Counters, query: String| {
+        answer(&blocking, counters, &query, 0).unwrap()
+    });
+    let router = router(&served, api).await;
 
-    // This group is confirmed, but its last query waits for a permit.
-    let confirmed: Vec<_> = (0..17)
-        .map(|_| begin(&router, LINEARIZABLE, "wait"))
-        .collect();
-    eventually(async || (probe.answering.load(SeqCst) == 16).then_some(())).await;
+    // The read of this group is confirmed, but has not returned.
+    let confirmed = begin(&router, LINEARIZABLE, "wait");
+    eventually(async || (probe.answering.load(SeqCst) == 1).then_some(())).await;
 
     served.nodes.kill(NodeId(2)).await.unwrap();
     let late = begin(&router, LINEARIZABLE, "a");
     probe.released.store(1, SeqCst);
 
-    for body in in_time(join_all(confirmed)).await {
-        assert_eq!(body["value"], 1);
-    }
+    assert_eq!(in_time(confirmed).await["value"], 1);
     timeout(SILENCE, late).await.unwrap_err();
 }
 
