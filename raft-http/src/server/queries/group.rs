@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A query joins only a group that has not sent its first read. Otherwise, its answer could lack an acknowledged command.
-//! - A group waits for further queries only while they keep arriving, and never for a timer.
+//! - A group waits for further queries only while they keep arriving, and never for a timer. A lone query never waits.
 //! - A request that is dropped cancels its queries, and affects no other request.
 
 use std::collections::VecDeque;
@@ -38,7 +38,7 @@ pub(super) struct WaitingCall<Q> {
 /// Queries that one task confirms and starts.
 pub(super) struct Group<Q> {
     pub(super) consistency: Consistency,
-    /// Whether the group is for requests with one query each, instead of one request with several.
+    /// Whether the group is for several requests with one query each, instead of one request.
     pub(super) is_shared: bool,
     /// Whether encoding the group's answers has exceeded a time slice.
     pub(super) has_slow_answers: AtomicBool,
@@ -48,6 +48,16 @@ pub(super) struct Group<Q> {
 }
 
 impl<Q> Group<Q> {
+    fn new(consistency: Consistency, is_shared: bool) -> Self {
+        Self {
+            consistency,
+            is_shared,
+            has_slow_answers: AtomicBool::new(false),
+            calls: Mutex::default(),
+            unconfirmed: Mutex::default(),
+        }
+    }
+
     /// Returns the queries that have not started, oldest first.
     pub(super) fn calls(&self) -> MutexGuard<'_, VecDeque<WaitingCall<Q>>> {
         lock(&self.calls)
@@ -57,19 +67,6 @@ impl<Q> Group<Q> {
     pub(super) fn next_call(&self) -> Option<WaitingCall<Q>> {
         let mut calls = self.calls();
         std::iter::from_fn(|| calls.pop_front()).find(|waiting| waiting.client.strong_count() > 0)
-    }
-
-    /// Adds the queries of a request, and returns the strong reference for their `client`.
-    fn add(&self, calls: Vec<Call<Q>>, unconfirmed: Option<OwnedSemaphorePermit>) -> Arc<()> {
-        let client = Arc::new(());
-        let waiting = calls.into_iter().map(|call| WaitingCall {
-            call,
-            client: Arc::downgrade(&client),
-        });
-
-        self.calls().extend(waiting);
-        lock(&self.unconfirmed).extend(unconfirmed);
-        client
     }
 
     pub(super) fn take_unconfirmed(&self) -> Vec<OwnedSemaphorePermit> {
@@ -86,108 +83,151 @@ impl<Q> Drop for ClearOnDrop<Q> {
     }
 }
 
-/// A group with its task, which is aborted when the last request has left.
-struct RunningGroup<Q> {
+/// A shared group with its task, which is aborted when the last request has left.
+struct SharedGroup<Q> {
     group: Arc<Group<Q>>,
     runtime: runtime::Id,
     _task: JoinSet<()>,
 }
 
-impl<Q: Send + 'static> RunningGroup<Q> {
-    fn spawn(group: Arc<Group<Q>>, run: impl Future<Output = ()> + Send + 'static) -> Self {
-        let clear = ClearOnDrop(Arc::clone(&group));
+impl<Q> SharedGroup<Q> {
+    /// Only requests on the same runtime share a task, because a runtime may stop when its own requests have ended.
+    fn accepts(&self, consistency: Consistency) -> bool {
+        self.runtime == runtime::Handle::current().id()
+            && self.group.consistency == consistency
+            && self.group.calls().len() < MAX_SINGLE_QUERIES
+    }
+}
+
+/// The valid queries of a request.
+pub(super) struct Queries<Q> {
+    pub(super) calls: Vec<Call<Q>>,
+    pub(super) consistency: Consistency,
+    /// The request's share of the limit on unconfirmed requests.
+    pub(super) unconfirmed: Option<OwnedSemaphorePermit>,
+}
+
+/// Keeps the queries of a request in their group. Dropping it cancels them.
+pub(super) struct CancelGuard<Q> {
+    group: Arc<Group<Q>>,
+    client: Arc<()>,
+    /// Keeps the task of a shared group running.
+    shared: Option<Arc<SharedGroup<Q>>>,
+    _request: Arc<()>,
+}
+
+impl<Q> Drop for CancelGuard<Q> {
+    fn drop(&mut self) {
+        let client = Arc::downgrade(&self.client);
+        let mut calls = self.group.calls();
+        calls.retain(|waiting| !waiting.client.ptr_eq(&client));
+    }
+}
+
+/// Assigns requests to groups.
+pub(super) struct Groups<Q> {
+    /// The groups that single queries can still join.
+    open: Mutex<Vec<Weak<SharedGroup<Q>>>>,
+    /// Has a further strong reference for each pending request.
+    requests: Arc<()>,
+}
+
+impl<Q: Send + 'static> Groups<Q> {
+    pub(super) fn new() -> Self {
+        Self {
+            open: Mutex::default(),
+            requests: Arc::default(),
+        }
+    }
+
+    /// Adds `queries` to a group. For a new group, `run` returns the future that starts its queries. That future runs in
+    /// the calling task, unless the group is shared.
+    pub(super) async fn join<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        queries: Queries<Q>,
+        run: impl FnOnce(Arc<Group<Q>>) -> F,
+    ) -> CancelGuard<Q> {
+        // Merged queries get their own group, so that a single query never waits behind all of them.
+        let is_alone = Arc::strong_count(&self.requests) == 1;
+        if queries.calls.len() == 1 && !is_alone {
+            return self.join_shared(queries, run);
+        }
+
+        let group = Arc::new(Group::new(queries.consistency, false));
+        let guard = self.add(&group, queries);
+        run(group).await;
+        guard
+    }
+
+    fn join_shared<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        queries: Queries<Q>,
+        run: impl FnOnce(Arc<Group<Q>>) -> F,
+    ) -> CancelGuard<Q> {
+        // The lock keeps the chosen group from closing before it has the query, and a new group before it is listed.
+        let mut open = lock(&self.open);
+        let suitable = open
+            .iter()
+            .filter_map(Weak::upgrade)
+            .rfind(|shared| shared.accepts(queries.consistency));
+        if let Some(shared) = suitable {
+            let mut guard = self.add(&shared.group, queries);
+            guard.shared = Some(shared);
+            return guard;
+        }
+
+        let group = Arc::new(Group::new(queries.consistency, true));
+        let mut guard = self.add(&group, queries);
+        let shared = Arc::new(self.spawn(Arc::clone(&group), run(group)));
+
+        open.retain(|other| other.strong_count() > 0);
+        open.push(Arc::downgrade(&shared));
+        guard.shared = Some(shared);
+        guard
+    }
+
+    fn add(&self, group: &Arc<Group<Q>>, queries: Queries<Q>) -> CancelGuard<Q> {
+        let client = Arc::new(());
+        let waiting = queries.calls.into_iter().map(|call| WaitingCall {
+            call,
+            client: Arc::downgrade(&client),
+        });
+        group.calls().extend(waiting);
+        lock(&group.unconfirmed).extend(queries.unconfirmed);
+
+        CancelGuard {
+            group: Arc::clone(group),
+            client,
+            shared: None,
+            _request: Arc::clone(&self.requests),
+        }
+    }
+
+    fn spawn(
+        self: &Arc<Self>,
+        group: Arc<Group<Q>>,
+        run: impl Future<Output = ()> + Send + 'static,
+    ) -> SharedGroup<Q> {
+        let groups = Arc::clone(self);
+        let own = ClearOnDrop(Arc::clone(&group));
         let mut task = JoinSet::new();
         task.spawn(async move {
+            wait_while_growing(&own.0).await;
+            groups.close(&own.0);
             run.await;
-            drop(clear);
+            drop(own);
         });
 
-        Self {
+        SharedGroup {
             group,
             runtime: runtime::Handle::current().id(),
             _task: task,
         }
     }
 
-    /// Only requests on the same runtime share a task, because a runtime may stop when its own requests have ended.
-    fn accepts(&self, consistency: Consistency, runtime: runtime::Id) -> bool {
-        self.runtime == runtime
-            && self.group.consistency == consistency
-            && self.group.calls().len() < MAX_SINGLE_QUERIES
-    }
-}
-
-/// Keeps the queries of a request in their group. Dropping it cancels them.
-pub(super) struct CancelGuard<Q> {
-    running: Arc<RunningGroup<Q>>,
-    client: Arc<()>,
-}
-
-impl<Q> Drop for CancelGuard<Q> {
-    fn drop(&mut self) {
-        let client = Arc::downgrade(&self.client);
-        let mut calls = self.running.group.calls();
-        calls.retain(|waiting| !waiting.client.ptr_eq(&client));
-    }
-}
-
-/// The groups that single queries can still join.
-pub(super) struct OpenGroups<Q>(Mutex<Vec<Weak<RunningGroup<Q>>>>);
-
-impl<Q: Send + 'static> OpenGroups<Q> {
-    pub(super) fn new() -> Self {
-        Self(Mutex::default())
-    }
-
-    /// Adds the queries of a request to a group. For a new group, `run` returns the task, which must begin with
-    /// [`close`](Self::close).
-    pub(super) fn join<F: Future<Output = ()> + Send + 'static>(
-        &self,
-        calls: Vec<Call<Q>>,
-        consistency: Consistency,
-        unconfirmed: Option<OwnedSemaphorePermit>,
-        run: impl FnOnce(Arc<Group<Q>>) -> F,
-    ) -> CancelGuard<Q> {
-        let runtime = runtime::Handle::current().id();
-        // Merged queries get their own group, so that a single query never waits behind all of them.
-        let is_shared = calls.len() == 1;
-
-        // No group can close until the queries are added.
-        let mut open = lock(&self.0);
-        let suitable = open
-            .iter()
-            .rev()
-            .filter_map(Weak::upgrade)
-            .find(|running| is_shared && running.accepts(consistency, runtime));
-        if let Some(running) = suitable {
-            let client = running.group.add(calls, unconfirmed);
-            return CancelGuard { running, client };
-        }
-
-        let group = Arc::new(Group {
-            consistency,
-            is_shared,
-            has_slow_answers: AtomicBool::new(false),
-            calls: Mutex::default(),
-            unconfirmed: Mutex::default(),
-        });
-        let client = group.add(calls, unconfirmed);
-        let running = Arc::new(RunningGroup::spawn(Arc::clone(&group), run(group)));
-
-        if is_shared {
-            open.retain(|other| other.strong_count() > 0);
-            open.push(Arc::downgrade(&running));
-        }
-        CancelGuard { running, client }
-    }
-
-    /// Lets the requests that have already reached the server join `group`. Once this returns, no query can join.
-    pub(super) async fn close(&self, group: &Arc<Group<Q>>) {
-        if group.is_shared {
-            wait_while_growing(group).await;
-        }
-
-        lock(&self.0).retain(|other| {
+    /// Prevents further queries from joining `group`.
+    fn close(&self, group: &Arc<Group<Q>>) {
+        lock(&self.open).retain(|other| {
             other
                 .upgrade()
                 .is_some_and(|other| !Arc::ptr_eq(&other.group, group))
@@ -195,6 +235,7 @@ impl<Q: Send + 'static> OpenGroups<Q> {
     }
 }
 
+/// Lets the requests that have already reached the server join `group`.
 async fn wait_while_growing<Q>(group: &Group<Q>) {
     let mut before = 0;
     loop {
@@ -214,25 +255,30 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
+    use futures_util::FutureExt as _;
 
     use super::*;
 
-    fn join(groups: &OpenGroups<u8>, queries: &[u8]) -> CancelGuard<u8> {
+    fn join(groups: &Arc<Groups<u8>>, queries: &[u8]) -> CancelGuard<u8> {
         let calls = queries.iter().map(|&query| Call {
             query,
             reply: Box::new(drop),
         });
-        groups.join(calls.collect(), Consistency::Stale, None, |_| pending())
+        let queries = Queries {
+            calls: calls.collect(),
+            consistency: Consistency::Stale,
+            unconfirmed: None,
+        };
+        groups.join(queries, |_| async {}).now_or_never().unwrap()
     }
 
     fn group_size(guard: &CancelGuard<u8>) -> usize {
-        guard.running.group.calls().len()
+        guard.group.calls().len()
     }
 
     #[tokio::test]
     async fn only_single_queries_share_a_group_and_only_up_to_the_limit() {
-        let groups = OpenGroups::new();
+        let groups = Arc::new(Groups::new());
         let merged_before = join(&groups, &[1, 2]);
         let single: Vec<_> = (0..=MAX_SINGLE_QUERIES)
             .map(|_| join(&groups, &[3]))
@@ -246,10 +292,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_lone_query_runs_in_the_task_of_its_request() {
+        let groups = Arc::new(Groups::new());
+        let first = join(&groups, &[1]);
+        assert!(first.shared.is_none());
+        assert!(join(&groups, &[2]).shared.is_some());
+
+        drop(first);
+        assert!(join(&groups, &[3]).shared.is_none());
+    }
+
+    #[tokio::test]
     async fn a_cancelled_query_is_freed_and_never_starts() {
-        let groups = OpenGroups::new();
+        let groups = Arc::new(Groups::new());
+        let _lone = join(&groups, &[0]);
         let [retried, waiting, wanted] = [1, 2, 3].map(|query| join(&groups, &[query]));
-        let group = &wanted.running.group;
+        let group = &wanted.group;
 
         let call = group.next_call().unwrap();
         drop(retried);

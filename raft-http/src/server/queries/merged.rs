@@ -19,6 +19,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use raft_actor::Consistency;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::group::Call;
@@ -77,12 +78,15 @@ pub(super) async fn answer(
         }
     }
 
+    let mut task = JoinSet::new();
+    task.spawn(async move { runner.submit(&node, calls, consistency).await });
+
     let chunks = Chunks {
         lines: line_receiver,
         ready: VecDeque::new(),
         finished,
         _request: body,
-        _queries: runner.submit(&node, calls, consistency),
+        _task: task,
     };
     Ok(chunks.into_response(activity))
 }
@@ -191,7 +195,8 @@ struct Chunks {
     finished: oneshot::Sender<()>,
     /// Makes the queries count towards the limit on memory.
     _request: Body,
-    _queries: AnyCancelGuard,
+    /// Starts the queries, and then keeps their guard as its result.
+    _task: JoinSet<AnyCancelGuard>,
 }
 
 impl Chunks {

@@ -95,7 +95,8 @@ async fn answer_single(
 
     let (sender, outcome) = oneshot::channel();
     let reply = Box::new(move |outcome| drop(sender.send(count_answer(&shared, outcome))));
-    let _query = runner.submit(node, vec![Call { query, reply }], consistency);
+    let calls = vec![Call { query, reply }];
+    let _guard = runner.submit(node, calls, consistency).await;
 
     let (read, _counted) = outcome.await.map_err(|_| raft_actor::NodeEnded)??;
     Ok(to_answer(cluster, read))

@@ -10,6 +10,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use raft_actor::{Consistency, Fatal, QueryContext, Raft, Read, ReadError, ReadValue};
@@ -18,7 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::group::{Call, Group, OpenGroups, WaitingCall};
+use super::group::{Call, Group, Groups, Queries, WaitingCall};
 use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task, run_or_spawn};
 use crate::server::node::Node;
 use crate::server::strict;
@@ -40,14 +41,14 @@ pub(in crate::server) type AnyCancelGuard = Option<Box<dyn Send>>;
 
 /// A [`Runner`] without the program's types.
 pub(in crate::server) trait RunQueries: Send + Sync {
-    /// Runs the queries of a request in another task. Each of `calls` receives its outcome, unless it is cancelled.
-    #[must_use]
+    /// Starts the queries of a request, or passes them to the task of a shared group. Each of `calls` receives its outcome,
+    /// unless the future or its result is dropped first.
     fn submit(
         self: Arc<Self>,
         node: &Node,
         calls: Vec<Call<Json>>,
         consistency: Consistency,
-    ) -> AnyCancelGuard;
+    ) -> BoxFuture<'_, AnyCancelGuard>;
 }
 
 enum Start<Q> {
@@ -66,7 +67,7 @@ pub(in crate::server) struct Runner<S, Q> {
     queue: Option<Arc<JobQueue>>,
     permits: Arc<Semaphore>,
     unconfirmed: Arc<Semaphore>,
-    groups: OpenGroups<Q>,
+    groups: Arc<Groups<Q>>,
 }
 
 /// The result of one read.
@@ -90,7 +91,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
             queue: None,
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
             unconfirmed: Arc::new(Semaphore::new(MAX_UNCONFIRMED_REQUESTS)),
-            groups: OpenGroups::new(),
+            groups: Arc::new(Groups::new()),
         }
     }
 
@@ -118,14 +119,46 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
             queue: Some(Arc::default()),
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
             unconfirmed: Arc::new(Semaphore::new(MAX_UNCONFIRMED_REQUESTS)),
-            groups: OpenGroups::new(),
+            groups: Arc::new(Groups::new()),
+        }
+    }
+
+    /// Parses and counts the queries of a request. Those that are not returned have received an error.
+    fn accept(
+        &self,
+        calls: Vec<Call<Json>>,
+        consistency: Consistency,
+        is_strict: bool,
+    ) -> Option<Queries<Q>>
+    where
+        Q: DeserializeOwned,
+    {
+        let mut valid = Vec::with_capacity(calls.len());
+        for Call { query, reply } in calls {
+            match catch_panic(|| parse_query(&query, is_strict)) {
+                Ok(query) => valid.push(Call { query, reply }),
+                Err(problem) => reply(Err(problem)),
+            }
+        }
+        if valid.is_empty() {
+            return None;
+        }
+
+        match self.count_unconfirmed(consistency) {
+            Ok(unconfirmed) => Some(Queries {
+                calls: valid,
+                consistency,
+                unconfirmed,
+            }),
+            Err(problem) => {
+                fail_all(valid, &problem);
+                None
+            }
         }
     }
 
     /// Returns when all queries of `group` have started or failed.
     async fn run(self: Arc<Self>, node: Node, group: Arc<Group<Q>>) {
-        self.groups.close(&group).await;
-
         if let Err(problem) = self.start_all(&node.raft, &group).await {
             let remaining = std::mem::take(&mut *group.calls());
             fail_all(remaining.into_iter().map(|waiting| waiting.call), &problem);
@@ -286,30 +319,13 @@ impl<S: 'static, Q: DeserializeOwned + Send + 'static> RunQueries for Runner<S, 
         node: &Node,
         calls: Vec<Call<Json>>,
         consistency: Consistency,
-    ) -> AnyCancelGuard {
-        let mut valid = Vec::with_capacity(calls.len());
-        for Call { query, reply } in calls {
-            match catch_panic(|| parse_query(&query, node.api.is_strict)) {
-                Ok(query) => valid.push(Call { query, reply }),
-                Err(problem) => reply(Err(problem)),
-            }
-        }
-        if valid.is_empty() {
-            return None;
-        }
-
-        let unconfirmed = match self.count_unconfirmed(consistency) {
-            Ok(permit) => permit,
-            Err(problem) => {
-                fail_all(valid, &problem);
-                return None;
-            }
-        };
-
-        let guard = self.groups.join(valid, consistency, unconfirmed, |group| {
-            Arc::clone(&self).run(node.clone(), group)
-        });
-        Some(Box::new(guard))
+    ) -> BoxFuture<'_, AnyCancelGuard> {
+        Box::pin(async move {
+            let queries = self.accept(calls, consistency, node.api.is_strict)?;
+            let run = |group| Arc::clone(&self).run(node.clone(), group);
+            let guard: Box<dyn Send> = Box::new(self.groups.join(queries, run).await);
+            Some(guard)
+        })
     }
 }
 

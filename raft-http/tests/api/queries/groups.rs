@@ -13,13 +13,14 @@ use futures_util::future::{BoxFuture, join_all};
 use http_body_util::BodyExt as _;
 use raft_actor::NodeId;
 use raft_http::axum::Router;
+use raft_http::axum::response::Response;
 use raft_http::wire::Json;
 use raft_http::{Access, Api};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::timeout;
 use tower_service::Service as _;
 
-use super::merged::serve;
+use super::merged::{JSON_LINES, serve};
 use super::outage::{self, lose_majority};
 use super::{Probe, add, answer, start};
 use crate::support::{Counters, PATIENCE, Served, eventually, in_time, patient_cluster};
@@ -51,18 +52,17 @@ fn begin(router: &Router, path: &str, query: impl Into<Value>) -> Pending {
     pending
 }
 
-/// Returns a router for node 1.
-async fn router(served: &Served, api: Api) -> Router {
+/// Returns a router for node 1, and the unfinished response to `query`. While that response exists, no query is alone.
+async fn router(served: &Served, api: Api, query: impl Into<Value>) -> (Router, Response) {
     let router = raft_http::router(served.raft(1), api, Access::new());
-    let router = router.await.unwrap();
+    let mut router = router.await.unwrap();
 
-    // The first request asks the node for the id of its cluster. Later ones need not wait for that.
-    eventually(async || {
-        let refused = request(&router, STALE, json!({})).await;
-        (refused["code"] == "invalid").then_some(())
-    })
-    .await;
-    router
+    let request = http::Request::post(STALE).header("content-type", JSON_LINES);
+    let request = request.body(query.into().to_string()).unwrap();
+    let mut response = in_time(router.call(request)).await.unwrap();
+    assert_eq!(response.status(), 200);
+    in_time(response.body_mut().frame()).await;
+    (router, response)
 }
 
 /// Returns an API that blocks the query `"wait"` until `probe` releases it.
@@ -78,7 +78,7 @@ fn probed_api(probe: &Arc<Probe>) -> Api {
 async fn each_query_of_a_group_has_its_own_outcome() {
     let served = serve(Api::new).await;
     let api = Api::new().queries(|_: &Counters, divisor: u64| 1_000_000 / divisor);
-    let router = router(&served, api).await;
+    let (router, _other) = router(&served, api, 1).await;
 
     let pending = (0..200).map(|divisor| begin(&router, LINEARIZABLE, divisor));
     let bodies = in_time(join_all(pending)).await;
@@ -92,7 +92,7 @@ async fn each_query_of_a_group_has_its_own_outcome() {
 #[tokio::test]
 async fn stale_and_linearizable_queries_share_no_read() {
     let served = lose_majority(outage::api::<()>).await;
-    let router = router(&served, outage::api::<()>()).await;
+    let (router, _other) = router(&served, outage::api::<()>(), ()).await;
 
     let stale_before = begin(&router, STALE, ());
     let linearizable = begin(&router, LINEARIZABLE, ());
@@ -113,11 +113,11 @@ async fn a_query_does_not_use_a_confirmation_from_before_its_arrival() {
     let api = Api::new().queries(move |counters: &Counters, query: String| {
         answer(&blocking, counters, &query, 0).unwrap()
     });
-    let router = router(&served, api).await;
+    let (router, _other) = router(&served, api, "a").await;
 
     // The read of this group is confirmed, but has not returned.
     let confirmed = begin(&router, LINEARIZABLE, "wait");
-    eventually(async || (probe.answering.load(SeqCst) == 1).then_some(())).await;
+    eventually(async || (probe.answering.load(SeqCst) == 1 + 1).then_some(())).await;
 
     served.nodes.kill(NodeId(2)).await.unwrap();
     let late = begin(&router, LINEARIZABLE, "a");
@@ -130,7 +130,7 @@ async fn a_query_does_not_use_a_confirmation_from_before_its_arrival() {
 #[tokio::test]
 async fn a_dropped_or_blocked_request_affects_no_other_of_its_group() {
     let (served, _, probe) = start(|config| config).await;
-    let router = router(&served, probed_api(&probe)).await;
+    let (router, _other) = router(&served, probed_api(&probe), "a").await;
 
     let dropped = begin(&router, LINEARIZABLE, "a");
     let blocked = begin(&router, LINEARIZABLE, "wait");
@@ -140,13 +140,13 @@ async fn a_dropped_or_blocked_request_affects_no_other_of_its_group() {
 
     probe.released.store(1, SeqCst);
     assert_eq!(in_time(blocked).await["value"], 1);
-    assert_eq!(probe.answering.load(SeqCst), 2);
+    assert_eq!(probe.answering.load(SeqCst), 1 + 2);
 }
 
 #[tokio::test]
 async fn a_runtime_that_has_stopped_holds_up_no_query_of_another() {
     let (served, _, probe) = start(|config| config).await;
-    let router = router(&served, probed_api(&probe)).await;
+    let (router, _other) = router(&served, probed_api(&probe), "a").await;
 
     let idle = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -167,7 +167,7 @@ async fn a_runtime_that_has_stopped_holds_up_no_query_of_another() {
 async fn a_query_behind_slow_ones_fails_after_its_timeout() {
     let (served, _, _) = start(|config| config.propose_timeout(Duration::from_secs(1))).await;
     let slow = |_: &Counters, (): ()| std::thread::sleep(Duration::from_millis(100));
-    let router = router(&served, Api::new().queries(slow)).await;
+    let (router, _other) = router(&served, Api::new().queries(slow), ()).await;
 
     let pending = (0..16).map(|_| begin(&router, STALE, ()));
     let bodies = in_time(join_all(pending)).await;
@@ -180,7 +180,7 @@ async fn answers_count_towards_the_memory_limit_before_their_requests_continue()
     let api =
         Api::new().queries(move |_: &Counters, is_large: bool| is_large.then(|| large.clone()));
     let served = serve(Api::new).await;
-    let router = router(&served, api).await;
+    let (router, _other) = router(&served, api, false).await;
 
     // Nine answers fit into 48 MiB.
     let _fitting: Vec<_> = (0..9).map(|_| begin(&router, STALE, true)).collect();
@@ -202,10 +202,10 @@ async fn a_later_query_does_not_overtake_a_group_that_waits_for_permits() {
             answer(&blocking, &counters, &query, now_ms).map(|_| position)
         },
     );
-    let router = router(&served, api).await;
+    let (router, _other) = router(&served, api, "a").await;
 
     let _earlier: Vec<_> = (0..64).map(|_| begin(&router, STALE, "wait")).collect();
-    eventually(async || (probe.answering.load(SeqCst) == 16).then_some(())).await;
+    eventually(async || (probe.answering.load(SeqCst) == 1 + 16).then_some(())).await;
     let mut later = begin(&router, STALE, "a");
     timeout(SILENCE, &mut later).await.unwrap_err();
     probe.released.store(1, SeqCst);
@@ -227,7 +227,12 @@ async fn large_answers_of_different_requests_are_encoded_in_different_tasks() {
     }
 
     let served = serve(Api::new).await;
-    let router = router(&served, Api::new().queries(|_: &Counters, (): ()| Large)).await;
+    let (router, _other) = router(
+        &served,
+        Api::new().queries(|_: &Counters, (): ()| Large),
+        (),
+    )
+    .await;
 
     let bodies = in_time(join_all((0..20).map(|_| begin(&router, STALE, ())))).await;
     let tasks: BTreeSet<_> = bodies
