@@ -14,7 +14,7 @@ use raft_actor::{
 
 use crate::support::{
     Adder, Cluster, Command, LIMIT, NEVER, Requests, StalledSubscriber, add_command, copy_folder,
-    in_time, patient, wait_for,
+    in_time, patient, remove_folder_in_use, wait_for,
 };
 
 const MIB: usize = 1 << 20;
@@ -208,9 +208,9 @@ fn config_in_dir(dir: &Path) -> Config {
 #[cfg_attr(windows, ignore = "Windows does not rename a folder with open files")]
 async fn a_node_ends_when_its_folder_is_deleted_or_replaced() {
     let changes: [fn(&Path); 5] = [
-        |dir| fs::remove_dir_all(dir).unwrap(),
-        |dir| fs::remove_dir_all(dir.join("db")).unwrap(),
-        |dir| fs::remove_dir_all(dir.join("snapshots")).unwrap(),
+        remove_folder_in_use,
+        |dir| remove_folder_in_use(&dir.join("db")),
+        |dir| remove_folder_in_use(&dir.join("snapshots")),
         |dir| fs::remove_file(dir.join("mark")).unwrap(),
         |dir| {
             let old = dir.with_extension("old");

@@ -15,7 +15,7 @@ use raft_storage::offline;
 
 use crate::support::database::Command::{Add, AddLater};
 use crate::support::database::{Account, FileDb, Probe};
-use crate::support::{PatientConfig, patient, wait_until};
+use crate::support::{PatientConfig, patient, remove_folder_in_use, wait_until};
 
 type Disk = OnDisk<FileDb>;
 const NODE_1: NodeId = NodeId(1);
@@ -401,7 +401,7 @@ async fn the_library_notices_by_itself_that_all_files_are_gone() {
     raft.shutdown().await.unwrap();
     let raft = start().await;
     add_ones(&raft, 1).await;
-    fs::remove_dir_all(cluster.data_dir(NODE_1).join("state")).unwrap();
+    remove_folder_in_use(&cluster.data_dir(NODE_1).join("state"));
     let error = raft.take_snapshot().await.unwrap_err();
     assert!(error.to_string().contains("were deleted"), "{error}");
 }

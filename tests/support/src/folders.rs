@@ -1,9 +1,12 @@
-//! Copies data folders.
+//! Copies and deletes data folders.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+
+use crate::wait_until;
 
 /// Copies a folder with its permissions. `to` may exist, and `from` may be in use.
 pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
@@ -23,7 +26,13 @@ fn copy(from: &Path, to: &Path, links_tables: bool) -> Result<()> {
         fs::create_dir_all(to).with_context(failed)?;
         for entry in fs::read_dir(from).with_context(failed)? {
             let name = entry.with_context(failed)?.file_name();
-            copy(&from.join(&name), &to.join(&name), links_tables)?;
+            let source = from.join(&name);
+            let copied = copy(&source, &to.join(&name), links_tables);
+
+            // A running node can delete a file after it was listed.
+            if source.exists() {
+                copied?;
+            }
         }
     } else if links_tables && from.extension().is_some_and(|it| it == "sst") {
         fs::hard_link(from, to).with_context(failed)?;
@@ -36,9 +45,55 @@ fn copy(from: &Path, to: &Path, links_tables: bool) -> Result<()> {
     fs::set_permissions(to, metadata.permissions()).with_context(failed)
 }
 
+/// Deletes a folder in which a running node can still create or delete files.
+#[track_caller]
+pub fn remove_folder_in_use(folder: &Path) {
+    let what = format!("the deletion of {}", folder.display());
+    wait_until(what, || match fs::remove_dir_all(folder) {
+        Ok(()) => true,
+        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => false,
+        Err(error) => panic!("cannot delete {}: {error}", folder.display()),
+    });
+}
+
 #[cfg(test)]
 mod tests {
+    use std::thread;
+
     use super::*;
+
+    const FILES: usize = 2000;
+
+    #[test]
+    fn a_folder_is_deleted_although_files_appear_in_it() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("data");
+        let file = |number: usize| folder.join(number.to_string());
+        fs::create_dir(&folder).unwrap();
+
+        thread::scope(|scope| {
+            scope.spawn(|| (0..FILES).try_for_each(|number| fs::write(file(number), [])));
+            wait_until("the first files", || file(100).exists());
+            remove_folder_in_use(&folder);
+        });
+        assert!(!folder.exists());
+    }
+
+    #[test]
+    fn a_folder_is_copied_although_files_disappear_from_it() {
+        let original = tempfile::tempdir().unwrap();
+        let copy = tempfile::tempdir().unwrap();
+        let file = |number: usize| original.path().join(number.to_string());
+        for number in 0..=FILES {
+            fs::write(file(number), "data").unwrap();
+        }
+
+        thread::scope(|scope| {
+            scope.spawn(|| (1..=FILES).for_each(|number| fs::remove_file(file(number)).unwrap()));
+            copy_folder(original.path(), copy.path()).unwrap();
+        });
+        assert_eq!(fs::read_to_string(copy.path().join("0")).unwrap(), "data");
+    }
 
     #[test]
     fn only_linked_tables_are_shared_with_the_original() {

@@ -2,7 +2,7 @@
 //!
 //! - [`wait_for`], [`wait_until`]: wait for a condition; [`asynchronous`] does the same in a task
 //! - [`free_ports`], [`free_address`]: ports that are not in use
-//! - [`copy_folder`]: a copy of a data folder
+//! - [`copy_folder`], [`remove_folder_in_use`]: copy or delete a data folder
 //! - [`http`]: a blocking HTTP client
 
 pub mod asynchronous;
@@ -11,6 +11,6 @@ pub mod http;
 mod ports;
 mod wait;
 
-pub use folders::{copy_folder, copy_folder_linking_tables};
+pub use folders::{copy_folder, copy_folder_linking_tables, remove_folder_in_use};
 pub use ports::{free_address, free_ports, is_free};
 pub use wait::{TIMEOUT, wait_for, wait_until};

@@ -33,7 +33,7 @@ pub(crate) use node::{Node, Requests};
 pub(crate) use proxy::Proxy;
 pub(crate) use subscribers::{Collector, CompactionEvent, StalledSubscriber};
 pub(crate) use test_support::asynchronous::{in_time, wait_for, wait_until};
-pub(crate) use test_support::{TIMEOUT as LIMIT, copy_folder, free_address};
+pub(crate) use test_support::{TIMEOUT as LIMIT, copy_folder, free_address, remove_folder_in_use};
 
 /// An election timeout that is short enough to expire during a test, but longer than the delays on a busy machine.
 /// Nodes do not count a pause of the whole process towards it. A longer timeout costs CPU time, because an idle node
