@@ -1,11 +1,12 @@
 //! Groups of queries, which share the reads of the state machine.
 //!
-//! A read passes through two other threads, and often needs a round of heartbeats. That costs more than a point query.
-//! So the queries of one request form a group, and so do single queries that arrive together.
+//! A read passes through the threads of the node and the state machine, and often needs a round of heartbeats. That costs
+//! more than a point query. So the queries of one request form a group, and so do single queries that arrive together.
 //!
 //! Invariants:
 //! - A query joins only a group that has not sent its first read. Otherwise, its answer could lack an acknowledged command.
-//! - A group waits for further queries only while they keep arriving, and never for a timer. A lone query never waits.
+//! - A group waits for further queries only while they keep arriving, and never for a timer. A lone query does not wait
+//!   for further queries.
 //! - A request that is dropped cancels its queries, and affects no other request.
 
 use std::collections::VecDeque;
@@ -164,7 +165,7 @@ impl<Q: Send + 'static> Groups<Q> {
         queries: Queries<Q>,
         run: impl FnOnce(Arc<Group<Q>>) -> F,
     ) -> CancelGuard<Q> {
-        // The lock keeps the chosen group from closing before it has the query, and a new group before it is listed.
+        // A group cannot close while this lock is held. So it first receives the query and, if it is new, is listed.
         let mut open = lock(&self.open);
         let suitable = open
             .iter()

@@ -35,6 +35,9 @@ const MAX_UNCONFIRMED_REQUESTS: usize = 8000;
 const PIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// After this time, a read starts no further query, because commands and the queries that have started wait for it.
 const MAX_READ_TIME: Duration = Duration::from_millis(1);
+/// The same limit for a shared group. Its requests could otherwise use the node's whole time slice for reads, so a shorter
+/// limit would slow them down while commands wait to be applied.
+const MAX_SHARED_READ_TIME: Duration = Duration::from_millis(5);
 
 /// A [`CancelGuard`](super::group::CancelGuard) without the program's types, or `None` if all queries have failed.
 pub(in crate::server) type AnyCancelGuard = Option<Box<dyn Send>>;
@@ -123,7 +126,8 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         }
     }
 
-    /// Parses and counts the queries of a request. Those that are not returned have received an error.
+    /// Parses the queries of a request, and counts the request as unconfirmed. Each query that is not returned has received
+    /// an error.
     fn accept(
         &self,
         calls: Vec<Call<Json>>,
@@ -178,14 +182,14 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         let mut acquiring = FuturesUnordered::new();
 
         while !group.calls().is_empty() {
-            // A read may start only one slow query, so a request can wait for others even though permits are free.
+            // A read ends after one slow query, so a request can wait for others even though permits are free.
             let time_left = raft
                 .propose_timeout()
                 .saturating_sub(confirmed_at.elapsed());
             if group.is_shared && time_left.is_zero() {
                 return Err(Problem::new(
                     Code::Busy,
-                    "the query could not start in time, because other queries are slow: try again later",
+                    "the query could not start in time, because the state machine is busy: try again later",
                 ));
             }
 
@@ -281,6 +285,11 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         mut permits: Vec<OwnedSemaphorePermit>,
     ) -> Started {
         let began = Instant::now();
+        let max_time = if group.is_shared {
+            MAX_SHARED_READ_TIME
+        } else {
+            MAX_READ_TIME
+        };
         let free_permit = || Arc::clone(&self.permits).try_acquire_owned().ok();
         let mut started = Started::default();
 
@@ -303,7 +312,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
                 Err(problem) => reply(Err(problem)),
             }
 
-            if started.must_pause || began.elapsed() > MAX_READ_TIME {
+            if started.must_pause || began.elapsed() > max_time {
                 break;
             }
         }
@@ -351,4 +360,58 @@ fn answer_to_json(answer: &impl Serialize) -> Result<Json, Problem> {
 
 fn query_failed(why: Fatal) -> Problem {
     Problem::new(Code::Internal, format_args!("the query failed: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    fn single_query() -> Queries<()> {
+        Queries {
+            calls: vec![Call {
+                query: (),
+                reply: Box::new(drop),
+            }],
+            consistency: Consistency::Stale,
+            unconfirmed: None,
+        }
+    }
+
+    /// Returns how many of two single queries start in the first read of their group.
+    async fn started_in_one_read(runner: &Runner<(), ()>) -> usize {
+        let (sender, mut groups) = mpsc::unbounded_channel();
+        let report = |group| {
+            sender.send(group).unwrap();
+            async {}
+        };
+
+        let _lone = runner.groups.join(single_query(), |_| async {}).await;
+        let _first = runner.groups.join(single_query(), report).await;
+        let _second = runner.groups.join(single_query(), report).await;
+
+        let group = groups.recv().await.unwrap();
+        assert_eq!(group.calls().len(), 2);
+        runner.start_some(&(), 0, &group, Vec::new()).jobs.len()
+    }
+
+    #[tokio::test]
+    async fn a_shared_read_continues_after_the_limit_of_one_request() {
+        let runner = Runner::new(|(): &(), ()| std::thread::sleep(MAX_READ_TIME));
+
+        // On a busy machine, the first query can exceed both limits.
+        for _ in 0..1000 {
+            if started_in_one_read(&runner).await == 2 {
+                return;
+            }
+        }
+        panic!("each read has started only one query");
+    }
+
+    #[tokio::test]
+    async fn a_shared_read_ends_after_a_slow_query() {
+        let runner = Runner::new(|(): &(), ()| std::thread::sleep(2 * MAX_SHARED_READ_TIME));
+        assert_eq!(started_in_one_read(&runner).await, 1);
+    }
 }

@@ -165,8 +165,8 @@ async fn a_runtime_that_has_stopped_holds_up_no_query_of_another() {
 
 #[tokio::test]
 async fn a_query_behind_slow_ones_fails_after_its_timeout() {
-    let (served, _, _) = start(|config| config.propose_timeout(Duration::from_secs(1))).await;
-    let slow = |_: &Counters, (): ()| std::thread::sleep(Duration::from_millis(100));
+    let (served, _, _) = start(|config| config.propose_timeout(Duration::from_secs(4))).await;
+    let slow = |_: &Counters, (): ()| std::thread::sleep(Duration::from_millis(400));
     let (router, _other) = router(&served, Api::new().queries(slow), ()).await;
 
     let pending = (0..16).map(|_| begin(&router, STALE, ()));
