@@ -35,8 +35,8 @@ const MAX_UNCONFIRMED_REQUESTS: usize = 8000;
 const PIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// After this time, a read starts no further query, because commands and the queries that have started wait for it.
 const MAX_READ_TIME: Duration = Duration::from_millis(1);
-/// The same limit for a shared group. Its requests could otherwise use the node's whole time slice for reads, so a shorter
-/// limit would slow them down while commands wait to be applied.
+/// The same limit for a shared group. It equals the node's time slice for reads, because a group gets only one read in each
+/// slice while commands wait to be applied.
 const MAX_SHARED_READ_TIME: Duration = Duration::from_millis(5);
 
 /// A [`CancelGuard`](super::group::CancelGuard) without the program's types, or `None` if all queries have failed.
