@@ -143,21 +143,10 @@ settings! {
     // Ranges refer to other settings through `config`. The required settings come first.
     rows(config):
 
-    id: Option<NodeId> = None => {
-        flag: "ID", text::parse_node_id;
-        help: "The id of this node, which must be one of the ids in --peers";
-    }
-
-    peers: Vec<(NodeId, String)> = Vec::new() => {
-        flag: "ID=HOST:PORT,…", text::parse_peers;
-        help: "The ids and addresses of all nodes, including this one; the same list on every node: \
-               1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003";
-    }
-
     at: Option<String> = None => {
         flag: "HOST:PORT", text::parse_string;
-        help: "The address at which other nodes reach this one. Use it instead of --id and --peers to lead or join a \
-               cluster, or to restart a node that has done so";
+        help: "The address at which other nodes reach this one. A node needs it to create or join a cluster, and for \
+               each restart after that";
     }
 
     // Applications have flags of their own named `cluster`, `join` or `start`, and clap panics on a duplicate.
@@ -166,6 +155,11 @@ settings! {
         help: "The addresses of all nodes, the same list on every node. The node restarts if it has data, joins if a \
                cluster exists, and otherwise creates a cluster with the listed nodes. Needs --at. Instead of a list, \
                lead creates a cluster, and join=HOST:PORT,… only joins";
+    }
+
+    store as "data": Store = Store::NotConfigured => {
+        flag: "DIR", |dir| text::parse_path(dir).map(Store::Folder);
+        help: "The data folder of this node. It is created if it does not exist. No other node may use it";
     }
 
     cluster_name: String = String::new() => {
@@ -180,15 +174,10 @@ settings! {
                member ignores it";
     }
 
-    store as "data": Store = Store::NotConfigured => {
-        flag: "DIR", |dir| text::parse_path(dir).map(Store::Folder);
-        help: "The data folder of this node. It is created if it does not exist. No other node may use it";
-    }
-
     store_kind as "store": Option<StoreKind> = None => {
         flag: "rocksdb|segments", text::parse_store_kind;
-        help: "The store of a new data folder; an existing folder keeps its store. The default is rocksdb if the \
-               program includes it";
+        help: "The store of a new data folder: rocksdb or segments. The default is rocksdb if the program includes \
+               it. An existing folder keeps its store";
     }
 
     listen: Option<String> = None => {
@@ -253,7 +242,7 @@ settings! {
 
     propose_timeout: Duration = Duration::from_secs(10) => {
         flag: "TIME", text::parse_duration, default "10s";
-        help: "How long a proposal waits for its outcome, unless the caller sets another timeout";
+        help: "How long a proposal or a read waits for its outcome, unless the caller sets another timeout";
         range: Time(Duration::from_millis(1), DAY),
             "every proposal must end at some time, and none can be committed in less than a millisecond";
     }
@@ -336,7 +325,7 @@ settings! {
 
     compare_every: Option<Duration> = Some(DAY) => {
         flag: "TIME|off", text::allow_off(text::parse_duration), default "1d";
-        help: "How often the states of all replicas are compared while this node leads";
+        help: "How often the states of all replicas are compared while this node leads. off schedules no comparisons";
         range: Time(Duration::from_secs(1), 365 * DAY), "each comparison reads the whole state";
     }
 
@@ -348,7 +337,7 @@ settings! {
 
     tls_cert: Option<PathBuf> = None => {
         flag: "FILE", text::parse_pem_path;
-        help: "The certificate of this node (PEM), for the DNS name node-ID or the one in --tls-names. A changed file \
+        help: "The certificate of this node (PEM), for the DNS name in --own-tls-name or --tls-names. A changed file \
                is loaded while the node runs";
     }
 
@@ -359,12 +348,14 @@ settings! {
 
     tls_names: BTreeMap<NodeId, String> = BTreeMap::new() => {
         flag: "ID=NAME,…", text::parse_tls_names;
-        help: "The DNS names in the certificates of the nodes, where they differ from node-ID; the same on every node";
+        help: "The DNS names in the certificates of nodes that use --peers, or that were members before the cluster \
+               used TLS; the same on every node. The default is node-ID";
     }
 
     own_tls_name: Option<String> = None => {
         flag: "NAME", text::parse_string;
-        help: "When the node creates or joins a cluster: the DNS name in its certificate, if it differs from node-ID";
+        help: "The DNS name in this node's certificate, such as its host name. Each node needs a different name. With \
+               TLS and a list in --cluster-start, it is required, and must not have the form node-ID";
     }
 
     learner: bool = false => {
@@ -405,5 +396,16 @@ settings! {
     insecure: bool = false => {
         flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "off";
         help: "Listen on a non-loopback address without TLS. Use this only in a trusted network";
+    }
+
+    id: Option<NodeId> = None => {
+        flag: "ID", text::parse_node_id;
+        help: "Instead of --at and --cluster-start: the id of this node, which must be one of the ids in --peers";
+    }
+
+    peers: Vec<(NodeId, String)> = Vec::new() => {
+        flag: "ID=HOST:PORT,…", text::parse_peers;
+        help: "The ids and addresses of all nodes, including this one; the same list on every node: \
+               1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003";
     }
 }

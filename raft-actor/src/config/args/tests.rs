@@ -227,17 +227,16 @@ fn the_help_contains_the_defaults() {
 fn the_manual_lists_all_settings() {
     // The comparison ignores backticks, because the manual may format any word as code.
     let manual = include_str!("../../../fixtures/settings.md").replace('`', "");
-    let table = manual
-        .lines()
-        .skip_while(|line| !line.starts_with("| setting | default |"));
+    let (tables, _) = manual.split_once("\n## HTTP settings").unwrap();
     // A row can end with the method of `Config`, which the help does not name.
-    let mut rows = table
-        .skip(2)
-        .take_while(|line| line.starts_with('|'))
+    let mut rows: Vec<_> = tables
+        .lines()
+        .filter(|line| line.starts_with("| ") && !line.starts_with("| setting |"))
         .map(|line| match line.split_once(" Method: ") {
             Some((start, _)) => format!("{start} |"),
             None => line.to_owned(),
-        });
+        })
+        .collect();
     let ranges = Config::without_id().ranges();
     for Setting {
         name,
@@ -251,9 +250,12 @@ fn the_manual_lists_all_settings() {
             None => String::new(),
         };
         let row = format!("| {name} | {default} | {range} | {help}. |");
-        assert_eq!(rows.next(), Some(row), "update docs/settings.md");
+        let Some(position) = rows.iter().position(|listed| *listed == row) else {
+            panic!("docs/settings.md lacks the row {row}");
+        };
+        rows.remove(position);
     }
-    assert_eq!(rows.next(), None, "this setting does not exist");
+    assert!(rows.is_empty(), "these settings do not exist: {rows:?}");
 }
 
 #[test]

@@ -101,10 +101,10 @@ impl Config {
     /// certificate of this node with its chain, and the unencrypted private key of that certificate. Use TLS on all
     /// nodes or on none.
     ///
-    /// The certificate must be valid for both server and client authentication, and contain the DNS name `node-<id>` or
-    /// the one set with [`tls_name`](Self::tls_name) or [`own_tls_name`](Self::own_tls_name). If a file cannot be used,
-    /// or every user of the host can access the key, the node does not start
-    /// ([`StartError::Tls`](crate::StartError::Tls)).
+    /// The certificate must be valid for both server and client authentication, and contain the DNS name in
+    /// [`own_tls_name`](Self::own_tls_name). With [`peers`](Self::peers), the name is `node-<id>` or the one set with
+    /// [`tls_name`](Self::tls_name). If a file cannot be used, or every user of the host can access the key, the node
+    /// does not start ([`StartError::Tls`](crate::StartError::Tls)).
     ///
     /// While the node runs, changed files are loaded within seconds and apply to new connections. Existing ones end
     /// only if the CA of the other node was removed from the CA file. If a changed file is invalid, the node logs an
@@ -126,9 +126,12 @@ impl Config {
         self
     }
 
-    /// Sets the DNS name in the certificate of this node, for a node that creates or joins a cluster. The default
-    /// is `node-<id>`: without this setting, you need a certificate for the id that the cluster will assign, which
-    /// is the next free one. A node in the list of [`cluster`](Self::cluster) needs this setting.
+    /// Sets the DNS name in the certificate of this node, for a node that creates or joins a cluster. Give each node
+    /// its own name, such as its host name.
+    ///
+    /// With TLS, a node in the list of [`cluster`](Self::cluster) needs this setting, and rejects a name of the form
+    /// `node-<id>`. For other nodes, the default is `node-<id>` with the id that the cluster will assign, which is the
+    /// next free one.
     #[must_use]
     pub fn own_tls_name(mut self, name: impl Into<String>) -> Self {
         self.own_tls_name = Some(name.into());
