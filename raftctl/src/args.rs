@@ -81,6 +81,8 @@ pub(crate) enum Command {
     /// Everything is checked and copied to the folder TO. The node then runs on TO as the same member, and DIR is
     /// disabled permanently. Convert one node at a time: the nodes of a cluster can use different stores. If the
     /// command is interrupted, run it again with the same arguments. Without --yes, it only prints what it would do.
+    ///
+    /// If the state is in a database, run `raftctl snapshot` first, and stop the node within five minutes.
     Convert(ConvertArgs),
     /// Write a repaired copy of the damaged data folder of a stopped node.
     ///
@@ -95,14 +97,21 @@ pub(crate) enum Command {
     Repair(RepairArgs),
     /// Let the remaining nodes continue after the permanent loss of a majority. This is the last resort.
     ///
-    /// Stop all remaining nodes, run this on the data folder of EACH of them with the same --voters, and start them
-    /// again. Entries that only the lost nodes had are lost, even if they were acknowledged. Without --yes, the command
-    /// only prints the consequences. If a majority of the voters can still be started, start it instead.
+    /// If a majority of the voters can still be started, start it instead. Entries that only the lost nodes had are
+    /// lost, even if they were acknowledged.
+    ///
+    /// Stop all remaining nodes. On each of them, run this command with the node's own id in --voters, and without
+    /// --yes: it then only prints the consequences and the rank of the log. Add --yes ONLY on the node with the highest
+    /// rank, and start that node. The other nodes join it with empty folders.
+    ///
+    /// To keep several folders instead, list all their nodes in --voters, and recover each folder with that same list.
+    /// Folders that were recovered with different lists become separate clusters.
     Recover(RecoverArgs),
     /// Create certificates for TLS between the nodes: a CA, and a certificate for each node.
     ///
-    /// They are meant for development and small clusters. With a CA of your own, give each node a certificate for the
-    /// DNS name node-ID that allows both server and client authentication.
+    /// They are meant for development and small clusters. With a CA of your own, give each node a certificate that
+    /// allows both server and client authentication. Each node needs its own DNS name, such as its host name, and gets
+    /// that name in --own-tls-name. The name node-ID is for nodes that use --peers.
     #[command(subcommand)]
     Cert(CertCommand),
     /// Print completions for a shell, for example with `source <(raftctl completions bash)`.
@@ -116,7 +125,7 @@ pub(crate) enum Command {
 pub(crate) enum CertCommand {
     /// Create a CA: ca.pem, which every node needs, and ca.key, which signs certificates and which no node needs.
     Ca(CertCaArgs),
-    /// Create the certificate and the key of a node: node-ID.pem and node-ID.key.
+    /// Create the certificate and the key of a node: NAME.pem and NAME.key, or with --id, node-ID.pem and node-ID.key.
     ///
     /// With --force, this renews the files of a running node, which loads them within seconds.
     Node(CertNodeArgs),
@@ -140,10 +149,10 @@ pub(crate) struct CertNodeArgs {
     /// The folder with the files that `raftctl cert ca` has created.
     #[arg(long, value_name = "DIR")]
     pub(crate) ca: PathBuf,
-    /// The id of the node. For a node that has not joined yet, use --name instead.
+    /// The id of a node that uses --peers, for a certificate with the name node-ID. For other nodes, use --name.
     #[arg(long, value_name = "ID", value_parser = node, required_unless_present = "name")]
     pub(crate) id: Option<NodeId>,
-    /// The DNS name by which other nodes identify this one [default: node-ID].
+    /// The DNS name by which other nodes identify this one, as in its --own-tls-name [default: node-ID].
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// An additional DNS name or IP address, needed to use the certificate with --http-cert. Nodes ignore it.
@@ -308,8 +317,8 @@ pub(crate) struct RepairArgs {
 pub(crate) struct RecoverArgs {
     /// The data folder of a remaining node.
     pub(crate) dir: PathBuf,
-    /// The ids or addresses of the remaining nodes, which will be the only voters, for example 1,2. Use the same list
-    /// on each of them.
+    /// The ids or addresses of the nodes that will be the only voters, usually just this node's id. With a list such
+    /// as 1,2, recover the folder of each listed node with the same list.
     #[arg(long, value_name = "ID,…", value_delimiter = ',', required = true)]
     pub(crate) voters: Vec<MemberArg>,
     /// Recover the folder. Without this flag, nothing is changed.
