@@ -149,6 +149,9 @@ fn unknown(error: impl std::error::Error) -> (StatusCode, String) {
 #[derive(Parser)]
 #[command(name = "kv", next_line_help = true)]
 #[command(mut_arg("cluster_start", |flag| flag.visible_alias("cluster")))]
+// This program lets the cluster assign the ids, so its help does not offer fixed ones.
+#[command(mut_arg("id", |flag| flag.hide(true)))]
+#[command(mut_arg("peers", |flag| flag.hide(true)))]
 struct Args {
     /// Instead of --cluster-start: members of the cluster to join. Without either, a new node starts a new cluster.
     #[arg(long, value_delimiter = ',', conflicts_with = "cluster_start")]
