@@ -132,13 +132,13 @@ groups:
           summary: The leader of {{ $labels.job }} changes often. `raftctl status` shows the causes.
           runbook: docs/alerts.md#nodes-and-the-leader
 
-      # Half of election_timeout_min. A leader steps down if its disk stalls for the whole timeout.
+      # Half of the default election_timeout_min. A leader steps down if its disk stalls for the whole timeout.
       - alert: RaftSlowDisk
         expr: histogram_quantile(0.99, rate(raft_write_duration_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Node {{ $labels.node }} syncs slowly. Use a faster disk, or raise the election timeouts.
+          summary: Node {{ $labels.node }} syncs slowly. Use a faster disk, or raise the election timeouts and this rule's threshold.
           runbook: docs/alerts.md#speed-and-clients
 
       # Half of max_unapplied_bytes, at which the leader refuses proposals.

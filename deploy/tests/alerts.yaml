@@ -163,7 +163,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
-              summary: Node 1 syncs slowly. Use a faster disk, or raise the election timeouts.
+              summary: Node 1 syncs slowly. Use a faster disk, or raise the election timeouts and this rule's threshold.
               runbook: docs/alerts.md#speed-and-clients
 
   - name: 40 MB wait to be applied
