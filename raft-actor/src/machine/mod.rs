@@ -107,6 +107,14 @@ pub use simple::SimpleStateMachine;
 /// [version](Self::supported_version). The cluster switches to the new version when every member supports it, and each
 /// node then calls [`version_changed`](Self::version_changed). Before that, the new release must apply commands as the
 /// old one does. `docs/upgrade.md` shows all steps.
+///
+/// ## A new variant while a member has the old release
+/// The old member blocks the new command only while it serves clients. If it is down, does not serve, or has had no
+/// contact with the client's node since that node started, the command works if a majority of the voters runs the new
+/// release.
+///
+/// After a rollback, a node's database or snapshot may already contain the effect of such a command. That node does not
+/// have to apply the command again, so it keeps serving, and the cluster refuses further commands of the new variant.
 pub trait StateMachine: Send + 'static {
     /// The commands that clients propose. The log stores them, so newer versions must still be able to decode them.
     type Command: Serialize + DeserializeOwned;
