@@ -39,7 +39,7 @@ struct Args {
     /// The maximum number of WebSockets. Further clients receive the status 503.
     #[arg(long, default_value_t = 500)]
     max_sockets: u16,
-    /// How long a client's request waits for a majority of the nodes.
+    /// How long a client's request waits for a majority of the voters.
     #[arg(long, default_value_t = 5)]
     timeout_seconds: u64,
     #[command(flatten)]
