@@ -9,9 +9,8 @@
 //! A round ends when every node has acknowledged a message sent after the restart. One round out of six does not wait
 //! for that, so that the next kill happens during recovery.
 //!
-//! The test was shown to fail with a leader that commits unreplicated entries (`committed_index` taking the largest
-//! index instead of a majority's). On one machine the random kills missed that bug, but the rounds with an isolated
-//! leader lost thousands of acknowledged messages.
+//! Some rounds isolate the leader before they kill it. On one machine, the followers otherwise still receive what the
+//! leader has sent, so random kills would miss a leader that commits unreplicated entries.
 
 use std::thread;
 use std::time::{Duration, Instant};

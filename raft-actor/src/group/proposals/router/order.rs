@@ -16,7 +16,7 @@
 //! - A leader that steps down takes back its own proposals before it sends any others.
 //! - A proposal that cannot be repeated before its successors is not repeated at all.
 //!
-//! Released versions neither send nor check marks.
+//! Releases before bd4b8758 neither send nor check marks.
 
 use raft_core::Term;
 
