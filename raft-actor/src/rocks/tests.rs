@@ -1,4 +1,5 @@
 mod files;
+mod state;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -43,6 +43,8 @@ mod replacing;
 mod restarts;
 mod restore;
 mod retention;
+#[cfg(feature = "rocksdb")]
+mod rocks;
 mod serving;
 mod session_limit;
 mod sessions;

@@ -89,6 +89,46 @@ fn the_check_reports_each_lost_file_as_damage() {
     }
 }
 
+/// Changes a byte in the first block of a table file. A second call undoes the change.
+fn flip_bit(table: &Path) {
+    let mut bytes = fs::read(table).unwrap();
+    bytes[5] ^= 1;
+    fs::write(table, bytes).unwrap();
+}
+
+#[test]
+fn a_snapshot_finds_damage_in_the_data_and_in_the_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut machine = Machine::open(folder.path()).unwrap();
+    put(&mut machine, 1);
+    let write_snapshot = || machine.snapshot().unwrap()(&mut Vec::new());
+    write_snapshot().unwrap();
+
+    let tables = files_with_extension(folder.path(), "sst");
+    assert_eq!(tables.len(), 2);
+    for table in tables {
+        flip_bit(&table);
+        let error = write_snapshot().unwrap_err();
+        assert_eq!(Damage::of(&error), Some(Damage::File), "{error}");
+        flip_bit(&table);
+    }
+}
+
+#[test]
+fn a_damaged_database_does_not_become_a_first_state() {
+    let [old, own] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let path = old.path().join("db");
+    let db = rocksdb::DB::open_default(&path).unwrap();
+    db.put("key", "value").unwrap();
+    db.flush().unwrap();
+    drop(db);
+    flip_bit(&files_with_extension(old.path(), "sst")[0]);
+
+    let machine = Machine::open(own.path()).unwrap();
+    let error = machine.first_state(&path).map(drop).unwrap_err();
+    assert_eq!(Damage::of(&*error), Some(Damage::File), "{error}");
+}
+
 /// Imitates a power cut just after RocksDB has begun a new write-ahead log. The old log has lost its last transaction,
 /// and the new log is complete.
 #[test]
