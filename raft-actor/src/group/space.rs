@@ -248,6 +248,49 @@ mod tests {
     }
 
     #[test]
+    fn a_node_has_a_reserve_for_its_settings_while_it_warns_about_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::without_id()
+            .data_dir(dir.path())
+            .snapshot_margin_bytes(40 << 20);
+        let state = RecoveredState {
+            progress: Default::default(),
+            cluster: None,
+            has_machine: true,
+            has_fingerprints: false,
+            variants: None,
+            kind_on_disk: None,
+            snapshot_space: None,
+        };
+        let monitor = SpaceMonitor::new(&config, &state);
+        let mut folder = monitor.measure().unwrap();
+
+        for (free_mib, log_mib, snapshot_mib, expected) in [
+            (60, 0, 0, None),
+            (59, 0, 0, Some("MarginTooLarge")),
+            (60, 0, 1, Some("MarginTooLarge")),
+            (20, 60, 0, None),
+            (20, 61, 0, Some("LogFillsDisk")),
+            (21, 61, 0, None),
+        ] {
+            let case = format!("{free_mib}, {log_mib}, {snapshot_mib}");
+            folder.free_bytes = free_mib << 20;
+            folder.log_bytes = log_mib << 20;
+            monitor.update_log_room(&folder, snapshot_mib << 20);
+            monitor.update_reserve(&folder);
+
+            let warnings = monitor.log_warnings();
+            let kinds: Vec<_> = warnings.iter().flatten().map(HealthWarning::kind).collect();
+            assert_eq!(kinds, expected.as_slice(), "{case}");
+
+            // A start with the same settings makes this call.
+            FolderSpace::release_reserve(dir.path(), Some(&config.margin_settings()));
+            let has_reserve = dir.path().join("reserve").exists();
+            assert_eq!(has_reserve, expected.is_some(), "{case}");
+        }
+    }
+
+    #[test]
     fn the_reserve_returns_only_after_an_accepted_snapshot_is_applied() {
         let dir = tempfile::tempdir().unwrap();
         let monitor = SpaceMonitor {

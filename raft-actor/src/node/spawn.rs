@@ -336,3 +336,48 @@ fn open_store(config: &Config) -> Result<OpenedStore, StartError> {
         Store::Custom(open) => (open.0)(config.id)?,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raft_storage::{FolderSpace, StoreKind};
+
+    use super::*;
+    use crate::config::SnapshotPolicy;
+
+    #[test]
+    fn only_a_start_with_another_margin_releases_the_reserve() {
+        const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+        let dir = tempfile::tempdir().unwrap();
+        let first = Config::without_id()
+            .data_dir(dir.path())
+            .store(StoreKind::Segments)
+            .keep_log(30 * DAY);
+        drop(open_store(&first).unwrap());
+
+        let mut space = FolderSpace::measure(dir.path()).unwrap();
+        space.free_bytes = 6 << 20;
+        space.log_bytes = 0;
+        let few_entries = SnapshotPolicy {
+            margin_entries: 5,
+            ..SnapshotPolicy::default()
+        };
+
+        for (change, next, is_kept) in [
+            ("nothing", first.clone(), true),
+            ("keep_log", first.clone().keep_log(3 * DAY), false),
+            ("bytes", first.clone().snapshot_margin_bytes(1 << 20), false),
+            ("entries", first.clone().snapshots(few_entries), false),
+        ] {
+            let reserve = dir.path().join("reserve");
+            space
+                .create_reserve(dir.path(), &first.margin_settings())
+                .unwrap();
+            assert!(reserve.exists());
+
+            drop(open_store(&next).unwrap());
+            assert_eq!(reserve.exists(), is_kept, "{change}");
+        }
+    }
+}
