@@ -57,3 +57,22 @@ impl StopFailures {
         lock(&self.0).has_failure
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_during_a_stop_does_not_clear_a_failure() {
+        for begin_stop in [StopFailures::begin_ending, StopFailures::begin_leaving] {
+            let failures = StopFailures::default();
+            failures.record();
+            assert!(!failures.has_failure());
+
+            begin_stop(&failures);
+            failures.record();
+            failures.clear_if_running();
+            assert!(failures.has_failure());
+        }
+    }
+}

@@ -24,6 +24,43 @@ fn a_node_that_outlives_a_system_repeats_the_events_after_its_stop() {
 }
 
 #[test]
+fn each_cursor_depends_only_on_the_system_of_its_own_subscriber() {
+    // These names sort before and after `CURSOR`.
+    const OTHER_CURSORS: [&str; 2] = ["a", "z"];
+    let cluster = Cluster::without_sockets(1);
+    let raft = block_on(cluster.handle(1));
+
+    let after_stop = in_own_system(async {
+        let mut subscriptions = Vec::new();
+        for name in OTHER_CURSORS {
+            let worker = Record::default().worker(Kind::Sync).start();
+            let subscribe = Subscribe::from_cursor(name, worker.recipient::<Delivered>());
+            subscriptions.push(raft.addr().ask_ok(subscribe).await);
+        }
+        System::current().stop();
+        wait_until("the stop", async || !Arbiter::current().alive()).await;
+
+        let indexes = commit(raft.addr(), 0..1).await;
+        for subscription in subscriptions {
+            subscription.caught_up().await.unwrap();
+        }
+        indexes[0]
+    });
+
+    in_own_system(async {
+        let worker = Record::default().worker(Kind::Sync).start();
+        let subscription = raft.addr().ask_ok(with_cursor(&worker)).await;
+        subscription.caught_up().await.unwrap();
+        raft.shutdown().await.unwrap();
+    });
+
+    let saved = cluster.disk(1).open(Some(NodeId(1))).unwrap().cursors;
+    let has_passed = |name: &str| saved.get(name).is_some_and(|at| *at >= after_stop);
+    assert!(has_passed(CURSOR), "{saved:?}");
+    assert!(!OTHER_CURSORS.into_iter().any(has_passed), "{saved:?}");
+}
+
+#[test]
 fn a_stream_that_begins_after_the_end_of_a_system_keeps_its_cursor() {
     let raft = block_on(Cluster::without_sockets(1).handle(1));
     let subscribe = async || raft.updates(Position::Cursor(CURSOR.into())).await.unwrap();
