@@ -199,6 +199,44 @@ async fn an_intermediate_certificate_causes_a_warning_until_it_is_renewed() {
     }
 }
 
+/// Waits until the gauge `name` has a finite value above 0, and returns that value.
+async fn gauge(raft: &Raft, name: &str) -> f64 {
+    let series = format!("{name}{{node=\"1\"}} ");
+    eventually(async || {
+        let metrics = raft.metrics();
+        let text = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(&series))?;
+        let value: f64 = text.parse().unwrap();
+        (value.is_finite() && value > 0.0).then_some(value)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_metrics_have_the_expiry_of_the_nodes_chain_and_of_the_servers_own_certificate() {
+    let files = Files::new();
+    let intermediate = Subject::ca("intermediate");
+    let chain = [
+        files.node.certificate(&intermediate, 200 * DAY),
+        intermediate.certificate(&files.ca, 100 * DAY),
+    ];
+    files.write("node", &chain);
+    files.write("https", &chain);
+    let (raft, _server) = files.start().await;
+
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    for (name, origin, expected_days) in [
+        ("raft_tls_certificate_left_seconds", 0.0, 100),
+        ("raft_tls_certificate_expiry_timestamp_seconds", now, 100),
+        ("raft_http_certificate_expiry_timestamp_seconds", now, 200),
+    ] {
+        let days = (gauge(&raft, name).await - origin) / DAY as f64;
+        assert_eq!(days.round() as i64, expected_days, "{name}");
+    }
+    raft.shutdown().await.unwrap();
+}
+
 #[tokio::test]
 async fn a_running_node_notices_the_expiry_and_the_renewal() {
     let files = Files::new();

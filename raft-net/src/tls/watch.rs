@@ -168,3 +168,20 @@ impl Tls {
         }
     }
 }
+
+// On Windows, an `Instant` cannot lie before the start of the machine.
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    impl Tls {
+        /// Checks the files as if `elapsed` had passed since the last check. Returns whether that logs the expiry.
+        pub(crate) fn logs_expiry_after(&self, elapsed: Duration) -> bool {
+            let previous = self.watch_state().expiry_warned_at.map(|at| at - elapsed);
+            self.watch_state().expiry_warned_at = previous;
+
+            self.check_files();
+            self.watch_state().expiry_warned_at != previous
+        }
+    }
+}

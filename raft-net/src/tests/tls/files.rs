@@ -3,6 +3,7 @@
 use test_support::asynchronous::wait_until;
 
 use super::*;
+use crate::CertificateKind;
 
 #[test]
 fn files_can_be_checked_before_the_name_is_known() {
@@ -122,6 +123,61 @@ fn a_renewed_intermediate_extends_the_chain() {
         let days_left = left.as_secs() as i64 / SECONDS_PER_DAY;
         assert_eq!(days_left, days, "{intermediates:?}");
     }
+}
+
+#[test]
+fn the_lifetime_of_the_certificate_that_expires_first_decides_about_a_renewal() {
+    let pki = Pki::new();
+    let (below, _) = pki.create_intermediate(SECONDS_PER_DAY);
+
+    // The node's certificate is one day old, and the intermediate certificate one year.
+    for (own_days, intermediate_days, expected) in [
+        (365, 10, (CertificateKind::Intermediate, true)),
+        (10, 365, (CertificateKind::Node, false)),
+    ] {
+        let wanted = CertificateSpec {
+            not_after_secs: own_days * SECONDS_PER_DAY,
+            ..CertificateSpec::for_names(&["node-1"])
+        };
+        let files = below.write_files(NODE_1, &wanted);
+        let issuer = pki.certify_intermediate(
+            &below,
+            -365 * SECONDS_PER_DAY,
+            intermediate_days * SECONDS_PER_DAY,
+        );
+        let cert = fs::read_to_string(&files.cert).unwrap();
+        fs::write(&files.cert, cert + &issuer).unwrap();
+
+        let first = load_tls(NODE_1, files).unwrap().certificates()[0];
+        let is_due = first.needs_renewal(SystemTime::now());
+        assert_eq!((first.kind, is_due), expected);
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn the_expiry_is_logged_daily_in_the_last_30_days() {
+    const HOUR: Duration = Duration::from_secs(60 * 60);
+    let pki = Pki::new();
+    let issue = |days: i64| {
+        let wanted = CertificateSpec {
+            not_after_secs: days * SECONDS_PER_DAY,
+            ..CertificateSpec::for_names(&["node-1"])
+        };
+        pki.write_files(NODE_1, &wanted)
+    };
+
+    let tls = load_tls(NODE_1, issue(31)).unwrap();
+    assert!(!tls.logs_expiry_after(24 * HOUR));
+
+    issue(29);
+    assert!(tls.logs_expiry_after(Duration::ZERO));
+    assert!(!tls.logs_expiry_after(23 * HOUR));
+    assert!(tls.logs_expiry_after(HOUR));
+
+    // A new certificate that also expires soon is logged at once.
+    issue(28);
+    assert!(tls.logs_expiry_after(HOUR));
 }
 
 /// Only node 1 changes its files, so it must close the connections that it has opened and those that it has accepted.
