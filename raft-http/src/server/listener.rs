@@ -284,7 +284,7 @@ async fn accept(
         }
     }
 
-    drop(listeners);
+    listeners.into_iter().for_each(platform::close_listener);
     let _ = timeout(SHUTDOWN_TIMEOUT, async {
         while regular.join_next().await.is_some() || reserve.join_next().await.is_some() {}
     })

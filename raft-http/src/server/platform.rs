@@ -3,10 +3,10 @@
 //! Invariant: no two servers listen on the same address.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
 use std::time::SystemTime;
 
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// Returns a socket that is bound to `address`.
 pub(super) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
@@ -24,6 +24,13 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 
     socket.bind(address)?;
     Ok(socket)
+}
+
+/// Frees the address of `listener`. Dropping it is not enough, because a process that another thread is starting shares
+/// all sockets until it runs its program.
+pub(super) fn close_listener(listener: TcpListener) {
+    // Only Linux is known to support this for a listening socket. Other systems can return an error.
+    let _ = socket2::SockRef::from(&listener).shutdown(Shutdown::Read);
 }
 
 /// Returns the number of files that this process may have open, if there is a limit.
@@ -71,5 +78,20 @@ impl FileVersion {
             #[cfg(unix)]
             status_changed: (metadata.ctime(), metadata.ctime_nsec()),
         })
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_closed_listener_frees_its_address_although_another_process_shares_it() {
+        let address = test_support::free_address().parse().unwrap();
+        let listener = bind(address).unwrap().listen(1).unwrap();
+        let _inherited = socket2::SockRef::from(&listener).try_clone().unwrap();
+
+        close_listener(listener);
+        bind(address).unwrap().listen(1).unwrap();
     }
 }

@@ -3,13 +3,17 @@
 //! Invariants:
 //! - A node listens on all addresses of a name that this host has, or on none.
 //! - Connections are accepted from all sockets in turn.
+//! - When the last handle of the sockets is dropped, their addresses are free. On Linux, that holds even if a child
+//!   process shares them.
 
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Shutdown, SocketAddr, TcpListener};
+use std::sync::Arc;
 use std::task::Poll;
 
+use socket2::Socket;
 use tokio::net::TcpStream;
 
 use crate::AddressProblem;
@@ -22,7 +26,34 @@ const MAX_BIND_ATTEMPTS: usize = 8;
 
 /// One or more listening sockets that are not registered with a runtime yet.
 #[derive(Debug)]
-pub(crate) struct Sockets(Vec<TcpListener>);
+pub(crate) struct Sockets {
+    sockets: Vec<TcpListener>,
+    guard: Arc<ListenGuard>,
+}
+
+/// Makes sockets stop listening when it is dropped.
+///
+/// Closing them is not enough. A process that another thread is starting shares all sockets until it runs its program,
+/// and a node that restarts meanwhile would find its address in use.
+#[derive(Debug)]
+struct ListenGuard(Vec<Socket>);
+
+impl Drop for ListenGuard {
+    fn drop(&mut self) {
+        for socket in &self.0 {
+            // Only Linux is known to support this for a listening socket. Other systems can return an error.
+            let _ = socket.shutdown(Shutdown::Read);
+        }
+    }
+}
+
+/// Returns a second handle of each socket.
+fn duplicate_all<S: From<Socket>>(sockets: &[TcpListener]) -> io::Result<Vec<S>> {
+    sockets
+        .iter()
+        .map(|socket| duplicate(socket.into()))
+        .collect()
+}
 
 /// The host name resolves to an address at which other nodes cannot reach this node.
 #[derive(Debug, thiserror::Error)]
@@ -86,13 +117,15 @@ impl Sockets {
         if sockets.is_empty() {
             return Err(not_local.unwrap_or_else(|| io::ErrorKind::NotFound.into()));
         }
-        Ok(Self(sockets))
+
+        let guard = Arc::new(ListenGuard(duplicate_all(&sockets)?));
+        Ok(Self { sockets, guard })
     }
 
     /// Returns the address of one of the sockets, preferring an address that other hosts can reach.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         let mut addresses = Vec::new();
-        for socket in &self.0 {
+        for socket in &self.sockets {
             addresses.push(socket.local_addr()?);
         }
 
@@ -105,24 +138,23 @@ impl Sockets {
     }
 
     pub(crate) fn try_clone(&self) -> io::Result<Self> {
-        let sockets: io::Result<_> = self
-            .0
-            .iter()
-            .map(|socket| duplicate(socket.into()))
-            .collect();
-        Ok(Self(sockets?))
+        Ok(Self {
+            sockets: duplicate_all(&self.sockets)?,
+            guard: Arc::clone(&self.guard),
+        })
     }
 
     /// Adds the sockets to the runtime of this thread.
     pub(crate) fn register(self) -> io::Result<RegisteredSockets> {
         let sockets = self
-            .0
+            .sockets
             .into_iter()
             .map(tokio::net::TcpListener::from_std)
             .collect::<io::Result<_>>()?;
         Ok(RegisteredSockets {
             sockets,
             next_socket_index: Cell::new(0),
+            _guard: self.guard,
         })
     }
 }
@@ -138,6 +170,7 @@ pub(crate) struct RegisteredSockets {
     sockets: Vec<tokio::net::TcpListener>,
     /// The index of the socket that is polled first.
     next_socket_index: Cell<usize>,
+    _guard: Arc<ListenGuard>,
 }
 
 impl RegisteredSockets {
@@ -191,6 +224,23 @@ mod tests {
         let names = fixed_resolver(&[&format!("127.0.0.1:{port}"), &format!("127.0.0.2:{port}")]);
         let error = Sockets::bind("two.example:1", &names).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[actix_rt::test]
+    #[cfg(target_os = "linux")]
+    async fn the_last_handle_frees_the_address_although_another_process_shares_the_socket() {
+        let first = Sockets::bind(&test_support::free_address(), &Resolver::system()).unwrap();
+        let address = first.local_addr().unwrap();
+        let _inherited = first.sockets[0].try_clone().unwrap();
+        let last = first.try_clone().unwrap().register().unwrap();
+
+        drop(first);
+        let client = Client::connect(address).unwrap();
+        let (_, remote) = last.accept().await.unwrap();
+        assert_eq!(remote, client.local_addr().unwrap());
+
+        drop(last);
+        TcpListener::bind(address).unwrap();
     }
 
     #[test]
