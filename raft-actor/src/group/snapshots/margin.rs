@@ -29,6 +29,12 @@ impl Config {
     /// Describes the settings that decide the size of the margin.
     pub(crate) fn margin_settings(&self) -> String {
         let settings = (self.snapshots, self.snapshot_margin_bytes, self.keep_log);
+
+        // Setting the number of entries changes the default of `keep_log`, even if that number is the default.
+        let default_entries = SnapshotPolicy::default().margin_entries;
+        if self.is_margin_given && self.snapshots.margin_entries == default_entries {
+            return format!("{settings:?} with the default entries given\n");
+        }
         format!("{settings:?}\n")
     }
 }
