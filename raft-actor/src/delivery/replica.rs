@@ -5,6 +5,7 @@
 //! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
 
 mod journal;
+mod recovery;
 mod replay;
 pub(crate) mod startup;
 mod too_old;

@@ -166,6 +166,14 @@ impl Batch<'_> {
     }
 }
 
+/// How the transaction of a batch has ended, if the database itself has not failed.
+enum TransactionOutcome {
+    /// All entries of the batch are committed. The batch can be empty.
+    Applied,
+    /// The state machine has failed at one entry, and the whole batch is rolled back.
+    EntryFailed(NodeFailure),
+}
+
 impl Replica {
     /// Calls `call` with the database. A panic becomes an error.
     pub(crate) fn with_database<T>(
@@ -189,66 +197,91 @@ impl Replica {
         error.to_string()
     }
 
-    /// Returns the damage that commands, reads and checks of the files have met since the last call.
+    /// Returns the damage that commands, reads and checks of the files have found since the last call.
     pub(crate) fn take_damage(&mut self) -> Option<Damage> {
         self.journal.as_ref()?;
         let disk = self.machine.as_mut()?.disk_hook()?;
         self.found_damage.take().or(disk.take_damage())
     }
 
-    /// Implements [`apply_batch`](Self::apply_batch) for a database.
+    /// Implements [`apply_batch`](Self::apply_batch) for a database, and adds advice for the operator to its errors.
     pub(super) fn apply_in_transaction(
         &mut self,
         sync: bool,
         apply: impl FnOnce(&mut Self, &mut Batch<'_>) -> Result<(), NodeFailure>,
     ) -> Result<(), NodeFailure> {
-        let index = self.last_applied().index.next();
-        let mut record = self.empty_record();
-        let committed = self.with_database(|replica, disk| {
-            let obsolete = replica.find_obsolete_records(disk)?;
-            disk.set_version(replica.ledger.versions().machine);
-            let mut transaction = disk.begin(sync)?;
-            let mut batch = Batch::Recording {
-                transaction: transaction.as_mut(),
-                results: &mut record.results,
-                bytes: 0,
-            };
-            let applied = apply(replica, &mut batch);
+        let first = self.last_applied().index.next();
+        let ended = self.with_database(|replica, disk| replica.run_transaction(disk, sync, apply));
 
-            record.last = replica.last_applied().index.0;
-            record.digest = replica.ledger.digest();
-            if applied.is_ok() && record.last >= record.first {
-                replica.commit(transaction, &record, obsolete)?;
-                // Check now that the record can be read. The log is about to be compacted, and then it is too late.
-                if sync && read_records(disk, record.last)?.is_empty() {
-                    return Err(
-                        "`records` does not return the record that `commit` has just received"
-                            .into(),
-                    );
-                }
-            }
-            Ok(applied)
-        });
-
-        let mut result =
-            committed.unwrap_or_else(|mut message| {
-            let last = self.last_applied().index;
-            if last > index {
-                message += &format!(
-                    ". The cause can be any of the entries {index} to {last}: after a restart, the node applies them \
-                     one at a time, and names the entry that fails"
-                );
-            }
-            Err(NodeFailure::StateMachine { index, message })
-        });
-
-        if let Err(NodeFailure::StateMachine { message, .. }) = &mut result {
+        let mut failure = match ended {
+            Ok(TransactionOutcome::Applied) => return Ok(()),
+            Ok(TransactionOutcome::EntryFailed(failure)) => failure,
+            Err(message) => self.database_failure(first, message),
+        };
+        if let NodeFailure::StateMachine { message, .. } = &mut failure {
             message.push_str(
                 ". Correct the cause, and start the node again. Only if its database is damaged, first move `state` out \
                  of its data folder: the node then rebuilds the database, or says what else to do",
             );
         }
-        result
+        Err(failure)
+    }
+
+    /// Commits the effects of the entries that `apply` applies together with their record, or commits nothing.
+    ///
+    /// # Errors
+    /// The database has failed outside of any entry, for example during the commit.
+    fn run_transaction(
+        &mut self,
+        disk: &mut dyn DiskHook,
+        sync: bool,
+        apply: impl FnOnce(&mut Self, &mut Batch<'_>) -> Result<(), NodeFailure>,
+    ) -> Result<TransactionOutcome, Fatal> {
+        let mut record = self.empty_record();
+        let obsolete = self.find_obsolete_records(disk)?;
+        disk.set_version(self.ledger.versions().machine);
+
+        let mut transaction = disk.begin(sync)?;
+        let mut batch = Batch::Recording {
+            transaction: transaction.as_mut(),
+            results: &mut record.results,
+            bytes: 0,
+        };
+        if let Err(failure) = apply(self, &mut batch) {
+            // The entry may have made only some of its changes. Dropping the transaction rolls them back.
+            return Ok(TransactionOutcome::EntryFailed(failure));
+        }
+
+        record.last = self.last_applied().index.0;
+        record.digest = self.ledger.digest();
+        if record.last < record.first {
+            // A record without entries would have the key of the previous record, and would overwrite it.
+            return Ok(TransactionOutcome::Applied);
+        }
+        self.commit(transaction, &record, obsolete)?;
+
+        // Check now that the record can be read. The log is about to be compacted, and then it is too late.
+        if sync && read_records(disk, record.last)?.is_empty() {
+            return Err(
+                "`records` does not return the record that `commit` has just received".into(),
+            );
+        }
+        Ok(TransactionOutcome::Applied)
+    }
+
+    /// Returns the failure of a transaction that began at the entry `first`, if no single entry has caused it.
+    fn database_failure(&self, first: LogIndex, mut message: String) -> NodeFailure {
+        let last = self.last_applied().index;
+        if last > first {
+            message += &format!(
+                ". The cause can be any of the entries {first} to {last}: after a restart, the node applies them one at \
+                 a time, and names the entry that fails"
+            );
+        }
+        NodeFailure::StateMachine {
+            index: first,
+            message,
+        }
     }
 
     /// Makes the writing of `checkpoint` fail if the database has lost files, because the log must then keep its entries.

@@ -1,53 +1,145 @@
-//! Checks a state machine's database at the start, and rebuilds the ledger from its [records](super::journal).
+//! Rebuilds the ledger at the start, from the log and the [records](super::journal) in the state machine's database.
 //!
-//! Only records prove what a database contains, because opening a deleted database creates an empty one. The digest in
-//! a record shows whether the database belongs to another cluster.
+//! The snapshot has the ledger as of its last entry, but the database usually contains later entries. A replay passes
+//! these entries to the ledger, and takes their responses from the records.
 //!
-//! Invariants:
-//! - The state machine applies nothing during a replay: the database already has the effects.
-//! - A database that the node rejects is not changed.
+//! Invariant: a replay does not change the database. The state machine applies nothing, because the database already has
+//! the effects.
 
-use std::path::Path;
+use std::vec;
 
-use raft_core::LogIndex;
-use raft_storage::{LogReader, OpenedStore};
+use raft_core::{Entry, LogIndex};
+use raft_storage::LogReader;
 
 use super::journal::{Batch, BatchRecord, read_records};
-use super::{RecoverError, Replica, Stall};
+use super::{Replica, Stall};
 use crate::Fatal;
-use crate::delivery::replica::startup::{can_replace_damaged_snapshot, has_whole_log};
-use crate::ledger::{EntryOutcome, Ledger};
+use crate::ledger::EntryOutcome;
 use crate::machine::disk::hook::DiskHook;
-use crate::machine::snapshot_file::{self, SnapshotKind};
 
 /// The maximum number of bytes to read from the log at a time.
 pub(super) const MAX_READ_BYTES: usize = 1 << 20;
 
-/// Returns the error for a database that the node does not use.
-fn refusal(why: &str, can_rebuild: bool) -> RecoverError {
-    let remedy = if can_rebuild {
-        "move `state` out of the data folder, and the node rebuilds the database from its snapshot and log, or from \
-         other nodes. Keep the old one until you have checked the result"
-    } else {
-        "replace the node: once `raftctl status` shows a healthy majority without it, move its data folder away and \
-         let it join again. Without such a majority, restore a backup"
-    };
-
-    RecoverError::MachineStorage(format!(
-        "{why}. Nothing was deleted. Check that this is the right data folder, that its volumes are mounted, that \
-         nothing else has the database in `state` open, and that this is the right program. Only if the database itself \
-         is damaged, lost or wrong, {remedy}"
-    ))
+/// How a replay has ended, if the database does not contradict the log.
+#[derive(Clone, Copy)]
+pub(super) enum ReplayOutcome {
+    /// The ledger has reached the last record, so it matches the database.
+    Replayed,
+    /// The database contains a version that this program does not support. The ledger is behind the database, and the
+    /// replica waits for an upgrade.
+    Stalled,
+    /// No unbroken sequence of records begins at the snapshot, so the content of the database is unknown. The caller
+    /// must replace both the database and the ledger.
+    RecordsMissing,
 }
 
-/// Whether `record` is the record without entries that remains if a founding with a first state is interrupted.
-fn is_founding(record: &BatchRecord) -> bool {
-    record.first == 2 && record.last == 1
+/// How the replay of one record has ended.
+enum RecordOutcome {
+    /// `bytes` is the size of the record's entries and responses.
+    Replayed {
+        bytes: u64,
+    },
+    Stalled,
 }
 
-fn check_not_ahead(disk: &dyn DiskHook, log_end: LogIndex) -> Result<(), Fatal> {
+impl Replica {
+    /// Advances the ledger from the snapshot to the last record. `log_end` is the last entry of the log.
+    ///
+    /// # Errors
+    /// The database is ahead of the log or differs from it, or one of them cannot be read.
+    pub(super) fn replay(
+        &mut self,
+        disk: &mut dyn DiskHook,
+        log: &dyn LogReader,
+        log_end: LogIndex,
+    ) -> Result<ReplayOutcome, Fatal> {
+        check_not_ahead(disk, log_end)?;
+
+        let snapshot_index = self.last_applied().index.0;
+        let has_snapshot = snapshot_index > 0;
+        let mut records = RecordReader::new(snapshot_index);
+        let mut entries = EntryReader::new(log, log_end);
+
+        // Only a record that ends exactly at the snapshot proves that the database has the snapshot's state. A database
+        // lacks that record, for example, if the node has stopped before it restored a snapshot from the leader.
+        let mut next = records.next(disk)?;
+        let reaches_snapshot = next
+            .as_ref()
+            .is_some_and(|first| !has_snapshot || first.last == snapshot_index);
+        if !reaches_snapshot {
+            return Ok(ReplayOutcome::RecordsMissing);
+        }
+
+        let mut replayed_bytes = 0;
+        while let Some(record) = next {
+            let applied = self.last_applied().index.0;
+            let ends_at_snapshot = record.last == applied;
+            let continues_ledger = record.first == applied + 1;
+            if !ends_at_snapshot && !continues_ledger {
+                // Records are deleted only behind a snapshot. So without one, a gap means that the database does not
+                // belong to this log.
+                if !has_snapshot && !is_from_unfinished_first_state(&record) {
+                    return Err(differs_from_log(applied + 1));
+                }
+                return Ok(ReplayOutcome::RecordsMissing);
+            }
+
+            match self.replay_record(record, &mut entries)? {
+                RecordOutcome::Replayed { bytes } => replayed_bytes += bytes,
+                RecordOutcome::Stalled => return Ok(ReplayOutcome::Stalled),
+            }
+            next = records.next(disk)?;
+        }
+
+        // These bytes count towards the next checkpoint. Otherwise, a node that restarts often might never take one.
+        self.journal.get_or_insert_default().new_bytes = replayed_bytes;
+        self.read_deadline(disk)?;
+        Ok(ReplayOutcome::Replayed)
+    }
+
+    /// Advances the ledger to the last entry of `record`, and checks that the record belongs to this log.
+    fn replay_record(
+        &mut self,
+        record: BatchRecord,
+        entries: &mut EntryReader<'_>,
+    ) -> Result<RecordOutcome, Fatal> {
+        // The record also has the results of the timer, so the timer must fire at the same entries as before.
+        self.deadline_ms = record.deadline_ms;
+        let mut batch = Batch::Replaying(record.results.into_iter());
+
+        let mut bytes = 0;
+        let first = self.last_applied().index.0 + 1;
+        for index in first..=record.last {
+            let entry = entries.next(LogIndex(index))?;
+            if self.check_switch(&entry) {
+                // The database has already passed this switch, so even reads must not use it.
+                self.upgrade_stall = Stall::StateNotRestored;
+                return Ok(RecordOutcome::Stalled);
+            }
+
+            // This fails if the log has more commands than the record has results.
+            let outcome = self
+                .apply(&entry, &mut batch)
+                .map_err(|_| differs_from_log(index))?;
+            bytes += (entry.size_bytes() + response_len(outcome)) as u64;
+        }
+
+        // A database of another cluster can have the same indexes, so only the digest tells them apart.
+        if record.digest != self.ledger.digest() {
+            return Err(differs_from_log(record.last));
+        }
+        Ok(RecordOutcome::Replayed { bytes })
+    }
+}
+
+/// Fails if the database contains an entry after `log_end`. A node applies only entries that are synced in its log, so
+/// such a database belongs to another log, or the log has lost entries.
+pub(super) fn check_not_ahead(disk: &dyn DiskHook, log_end: LogIndex) -> Result<(), Fatal> {
     let beyond = read_records(disk, log_end.0 + 1)?;
-    match beyond.iter().rfind(|it| !is_founding(it)) {
+    match beyond
+        .iter()
+        .rfind(|it| !is_from_unfinished_first_state(it))
+    {
         Some(BatchRecord { last, .. }) => Err(format!(
             "the database contains entry {last}, but the log ends at entry {log_end}"
         )
@@ -56,174 +148,78 @@ fn check_not_ahead(disk: &dyn DiskHook, log_end: LogIndex) -> Result<(), Fatal> 
     }
 }
 
-impl Replica {
-    /// Continues with the database if its records reach the snapshot. Otherwise rebuilds it, if that is possible.
-    ///
-    /// # Errors
-    /// The database does not belong to this log, or is the only copy of the state and is incomplete.
-    pub(crate) fn recover_database(
-        &mut self,
-        store: &OpenedStore,
-        data_dir: Option<&Path>,
-    ) -> Result<(), RecoverError> {
-        let snapshots = store.store.snapshots();
-        let snapshot = store.recovered.snapshot.as_ref().map(|it| it.last);
-        let mut kind = SnapshotKind::Full;
-        if let Some(last) = snapshot {
-            let opened = match snapshot_file::open(snapshots.as_ref(), last) {
-                Ok(opened) => opened,
-                // The records do not reach back to entry 1. So to rebuild the ledger, the node must also rebuild the
-                // database.
-                Err(_) if can_replace_damaged_snapshot(store, last) => {
-                    self.with_database(|_, disk| {
-                        if disk.open(data_dir)? {
-                            check_not_ahead(disk, store.recovered.last.index)?;
-                        }
-                        Ok(())
-                    })
-                    .map_err(|why| refusal(&why, true))?;
-                    return self.rebuild(store, last);
-                }
-                Err(reason) => return Err(RecoverError::Snapshot { last, reason }),
-            };
-            self.ledger = opened.ledger;
-            self.snapshot_cluster_id = opened.cluster;
-            kind = opened.kind;
-        }
+/// Whether `record` is the empty record of a restored first state, which ends at entry 1.
+///
+/// A node that creates a cluster restores the first state before it stores its snapshot and log. If it stops in between,
+/// the database has this record, although the log is empty. Such a database can be replaced.
+fn is_from_unfinished_first_state(record: &BatchRecord) -> bool {
+    record.first == 2 && record.last == 1
+}
 
-        if let Some(journal) = &mut self.journal {
-            journal.snapshot_index = self.ledger.last_applied().index;
-            journal.kind_at_start = kind;
-        }
-        if !self.supported.supports(self.ledger.versions()) {
-            self.stall_until_upgrade(Stall::StateNotRestored, self.ledger.versions());
-            return Ok(());
-        }
+fn differs_from_log(index: u64) -> Fatal {
+    format!("at entry {index}, the database differs from the log, as one of another cluster would")
+        .into()
+}
 
-        let refuse =
-            |why: String| refusal(&why, kind == SnapshotKind::Full || has_whole_log(store));
-        let log = store.store.reader();
-        let log_end = store.recovered.last.index;
-        let digest = self.ledger.digest();
-        let is_complete = self
-            .with_database(|replica, disk| {
-                Ok(disk.open(data_dir)? && replica.replay(disk, log.as_ref(), log_end)?)
-            })
-            .map_err(refuse)?;
-        if is_complete {
-            return Ok(());
-        }
+fn response_len(outcome: Option<EntryOutcome>) -> usize {
+    match outcome {
+        Some(EntryOutcome::Applied {
+            response: Ok(response),
+            ..
+        }) => response.len(),
+        _ => 0,
+    }
+}
 
-        let Some(last) = snapshot else {
-            self.ledger = Ledger::new();
-            return self.clear_database().map_err(RecoverError::MachineStorage);
-        };
+/// Reads the records of a database in the order of their keys, a few at a time.
+struct RecordReader {
+    next_key: u64,
+    buffered: vec::IntoIter<BatchRecord>,
+}
 
-        let is_checkpoint = kind == SnapshotKind::Checkpoint;
-        if (is_checkpoint && has_whole_log(store)) || can_replace_damaged_snapshot(store, last) {
-            tracing::warn!(%last, "the database is missing or does not reach the snapshot");
-            self.rebuild(store, last)?;
-            if self.ledger.digest() != digest {
-                return Err(RecoverError::MachineStorage(format!(
-                    "the database was rebuilt from the log, but the commands up to entry {last} gave other \
-                     responses than before. Check that this is the right program, and that it is deterministic"
-                )));
-            }
-            Ok(())
-        } else if is_checkpoint {
-            Err(refuse(format!(
-                "the database is missing, outdated or from another node, and only it had the state up to entry {last}"
-            )))
-        } else {
-            tracing::warn!(%last, "the database is missing or does not reach the snapshot: replacing it with the snapshot");
-            self.restore(snapshots.as_ref(), last)
-                .map_err(|reason| RecoverError::Snapshot { last, reason })
+impl RecordReader {
+    fn new(first_key: u64) -> Self {
+        Self {
+            next_key: first_key,
+            buffered: Vec::new().into_iter(),
         }
     }
 
-    pub(super) fn clear_database(&mut self) -> Result<(), String> {
-        self.with_database(|replica, disk| {
-            disk.clear()?;
-            replica.read_deadline(disk)
-        })
+    fn next(&mut self, disk: &dyn DiskHook) -> Result<Option<BatchRecord>, Fatal> {
+        if self.buffered.len() == 0 {
+            self.buffered = read_records(disk, self.next_key)?.into_iter();
+        }
+
+        let record = self.buffered.next();
+        if let Some(record) = &record {
+            self.next_key = record.last.saturating_add(1);
+        }
+        Ok(record)
+    }
+}
+
+/// Reads consecutive entries of the log, up to [`MAX_READ_BYTES`] at a time.
+struct EntryReader<'a> {
+    log: &'a dyn LogReader,
+    log_end: LogIndex,
+    buffered: vec::IntoIter<Entry>,
+}
+
+impl<'a> EntryReader<'a> {
+    fn new(log: &'a dyn LogReader, log_end: LogIndex) -> Self {
+        Self {
+            log,
+            log_end,
+            buffered: Vec::new().into_iter(),
+        }
     }
 
-    /// Advances the ledger to the last record. Returns `false` if records are missing.
-    fn replay(
-        &mut self,
-        disk: &mut dyn DiskHook,
-        log: &dyn LogReader,
-        log_end: LogIndex,
-    ) -> Result<bool, Fatal> {
-        check_not_ahead(disk, log_end)?;
-        let foreign = |last| {
-            format!(
-                "at entry {last}, the database differs from the log, as one of another cluster would"
-            )
-        };
-
-        let mut from = self.last_applied().index.0;
-        let mut is_connected = false;
-        let has_snapshot = from > 0;
-        let mut entries = Vec::new().into_iter();
-        let mut bytes = 0;
-        loop {
-            let records = read_records(disk, from)?;
-            if records.is_empty() {
-                break;
-            }
-
-            for record in records {
-                let applied = self.last_applied().index.0;
-                let follows = record.first == applied + 1 && (is_connected || applied == 0);
-                if !follows && record.last != applied {
-                    // Without a snapshot, no record was ever deleted.
-                    let is_possible = has_snapshot || is_founding(&record);
-                    return if is_possible {
-                        Ok(false)
-                    } else {
-                        Err(foreign(applied + 1).into())
-                    };
-                }
-
-                from = record.last + 1;
-                is_connected = true;
-                self.deadline_ms = record.deadline_ms;
-
-                let mut batch = Batch::Replaying(record.results.into_iter());
-                for index in applied + 1..=record.last {
-                    if entries.len() == 0 {
-                        entries = log
-                            .read(LogIndex(index), log_end, MAX_READ_BYTES)?
-                            .into_iter();
-                    }
-                    let entry = entries.next().ok_or("the log has a gap")?;
-                    if self.check_switch(&entry) {
-                        self.upgrade_stall = Stall::StateNotRestored;
-                        return Ok(true);
-                    }
-
-                    let outcome = self.apply(&entry, &mut batch).map_err(|_| foreign(index))?;
-                    bytes += entry.size_bytes() as u64;
-                    if let Some(EntryOutcome::Applied {
-                        response: Ok(response),
-                        ..
-                    }) = outcome
-                    {
-                        bytes += response.len() as u64;
-                    }
-                }
-
-                if record.digest != self.ledger.digest() {
-                    return Err(foreign(record.last).into());
-                }
-            }
+    /// Returns the entry at `index`, which must follow the entry of the previous call.
+    fn next(&mut self, index: LogIndex) -> Result<Entry, Fatal> {
+        if self.buffered.len() == 0 {
+            let entries = self.log.read(index, self.log_end, MAX_READ_BYTES)?;
+            self.buffered = entries.into_iter();
         }
-
-        if is_connected {
-            self.journal.get_or_insert_default().new_bytes = bytes;
-            self.read_deadline(disk)?;
-        }
-        Ok(is_connected)
+        Ok(self.buffered.next().ok_or("the log has a gap")?)
     }
 }

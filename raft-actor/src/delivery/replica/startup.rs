@@ -3,7 +3,7 @@
 //!
 //! Invariant: only entries that this node has applied before are applied, because only those are known to be committed.
 
-use raft_core::{LogId, LogIndex};
+use raft_core::{Entry, LogId, LogIndex, Recovered, Term};
 use raft_storage::{LogReader, OpenedStore};
 
 use super::replay::MAX_READ_BYTES;
@@ -15,11 +15,21 @@ use crate::machine::stack;
 use crate::shared::message::RecoveredState;
 use crate::shared::notes::Notes;
 use crate::{Config, NodeFailure, StartError};
-use raft_core::{Recovered, Term};
 
 /// The maximum number of entries in one transaction of a replay. If a refused command rolls back the whole transaction,
 /// as SQLite's `RAISE(ROLLBACK)` does, the database must repeat the earlier commands.
 const MAX_BATCH_ENTRIES: usize = 100;
+
+/// Why the log could not be applied up to the requested entry.
+#[derive(Debug, thiserror::Error)]
+enum ApplyLogError {
+    /// The next entry cannot be read, or needs a newer program. The state is intact.
+    #[error("{0}")]
+    Blocked(String),
+    /// The state machine has failed, so the state must not be used.
+    #[error("{0}")]
+    MachineFailed(String),
+}
 
 pub(super) fn has_whole_log(store: &OpenedStore) -> bool {
     store.recovered.log_start.index == LogIndex::ZERO
@@ -83,7 +93,8 @@ impl Replica {
             self.notify_version()?;
         }
 
-        self.apply_log(store.store.reader().as_ref(), last)??;
+        self.apply_log(store.store.reader().as_ref(), last)
+            .map_err(|error| error.to_string())?;
         if let Some(journal) = &mut self.journal {
             journal.snapshot_index = last;
             journal.new_bytes = 0;
@@ -91,21 +102,27 @@ impl Replica {
         Ok(())
     }
 
-    /// Brings back the state that has differed from the other replicas. The node may be too far behind to learn from a
-    /// leader that these entries are committed, and would otherwise set an earlier state aside.
+    /// Applies the log up to the entry at which this replica has differed from the others. The node may be too far behind
+    /// to learn from a leader that these entries are committed, and would otherwise set an earlier state aside.
     ///
     /// # Errors
     /// The state machine has failed.
     pub(crate) fn apply_through_difference(&mut self, log: &dyn LogReader) -> Result<(), String> {
-        if let Some(last) = self.notes.differs_at
-            && last <= self.last_at_start.index
-            && self.has_machine()
-            && !self.is_waiting_for_upgrade()
-            && let Err(why) = self.apply_log(log, last)?
-        {
-            tracing::warn!("cannot apply the log up to entry {last} yet: {why}");
+        let Some(last) = self.notes.differs_at else {
+            return Ok(());
+        };
+        if last > self.last_at_start.index || !self.has_machine() || self.is_waiting_for_upgrade() {
+            return Ok(());
         }
-        Ok(())
+
+        match self.apply_log(log, last) {
+            Ok(()) => Ok(()),
+            Err(ApplyLogError::Blocked(why)) => {
+                tracing::warn!("cannot apply the log up to entry {last} yet: {why}");
+                Ok(())
+            }
+            Err(ApplyLogError::MachineFailed(why)) => Err(why),
+        }
     }
 
     /// Applies the log through `last`, and writes the state machine's data.
@@ -122,7 +139,7 @@ impl Replica {
         if self.is_waiting_for_upgrade() {
             return Err("this program does not support the version of the state".into());
         }
-        self.apply_log(log, last)??;
+        self.apply_log(log, last)?;
 
         let written = self.call_machine(|machine| {
             stack::with_large_stack(|| {
@@ -136,42 +153,48 @@ impl Replica {
         written?.unwrap_or(Ok(()))
     }
 
-    /// Applies the log through `last`. After the inner error, the state is intact, but has not reached `last`.
-    fn apply_log(
-        &mut self,
-        log: &dyn LogReader,
-        last: LogIndex,
-    ) -> Result<Result<(), String>, String> {
+    /// Applies the log through `last`. If that succeeds, a database has synced all of these entries.
+    fn apply_log(&mut self, log: &dyn LogReader, last: LogIndex) -> Result<(), ApplyLogError> {
         let mut entries = Vec::new().into_iter();
         while self.last_applied().index < last {
+            let applied = self.last_applied().index;
             if entries.len() == 0 {
-                entries = match log.read(self.last_applied().index.next(), last, MAX_READ_BYTES) {
-                    Ok(read) => read.into_iter(),
-                    Err(error) => return Ok(Err(error.to_string())),
-                };
+                entries = log
+                    .read(applied.next(), last, MAX_READ_BYTES)
+                    .map_err(|error| ApplyLogError::Blocked(error.to_string()))?
+                    .into_iter();
             }
 
-            // The database must be durable through the checkpoint.
-            let sync = last.0 - self.last_applied().index.0 <= MAX_BATCH_ENTRIES as u64;
-            let mut entries = entries.by_ref().take(MAX_BATCH_ENTRIES);
-            self.apply_batch(sync, |replica, batch| {
-                stack::with_machine_stack(|| {
-                    while !batch.is_full()
-                        && let Some(entry) = entries.next()
-                        && !replica.check_stall(&entry)
-                    {
-                        replica.apply(&entry, batch)?;
-                    }
-                    Ok(())
-                })
-            })
-            .map_err(|failure| failure.to_string())?;
+            // The database must be durable through the checkpoint, so each batch that can be the last one is synced.
+            let sync = last.0 - applied.0 <= MAX_BATCH_ENTRIES as u64;
+            self.apply_entries(entries.by_ref().take(MAX_BATCH_ENTRIES), sync)
+                .map_err(|failure| ApplyLogError::MachineFailed(failure.to_string()))?;
 
             if self.is_waiting_for_upgrade() {
-                return Ok(Err("this program is too old for the log".to_owned()));
+                let why = "this program is too old for the log".to_owned();
+                return Err(ApplyLogError::Blocked(why));
             }
         }
-        Ok(Ok(()))
+        Ok(())
+    }
+
+    /// Applies `entries` as one batch. It ends early if its record is full, or at an entry that needs a newer program.
+    fn apply_entries(
+        &mut self,
+        mut entries: impl Iterator<Item = Entry>,
+        sync: bool,
+    ) -> Result<(), NodeFailure> {
+        self.apply_batch(sync, |replica, batch| {
+            stack::with_machine_stack(|| {
+                while !batch.is_full()
+                    && let Some(entry) = entries.next()
+                    && !replica.check_stall(&entry)
+                {
+                    replica.apply(&entry, batch)?;
+                }
+                Ok(())
+            })
+        })
     }
 }
 
