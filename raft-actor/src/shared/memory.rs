@@ -94,6 +94,10 @@ impl SharedMemory {
         self.beginning_index.store(index.0, Ordering::Relaxed);
     }
 
+    pub(crate) fn clear_beginning_index(&self) {
+        self.set_beginning_index(LogIndex::ZERO);
+    }
+
     pub(crate) fn add_growth(&self, bytes: u64) {
         self.other_growth_bytes.fetch_add(bytes, Ordering::AcqRel);
     }

@@ -34,20 +34,7 @@ impl<P: ApplierPorts> Applier<P> {
         let began = self.ports.now();
         let mut settled = Vec::new();
         if let Err(failure) = self.apply_batch(began, &mut settled) {
-            self.memory.set_beginning_index(LogIndex::ZERO);
-            let last = self.applied_index();
-            if matches!(failure, NodeFailure::StateMachine { index, .. } if index < last) {
-                self.ports.send_to_node(FromDelivery::BatchFailed(last));
-            }
-
-            if self.report_damage() || self.replica.borrow().is_outvoted() {
-                tracing::error!(
-                    "this node applies nothing more until it is rebuilt or restarted: {failure}"
-                );
-                self.halt();
-            } else {
-                self.fail(failure);
-            }
+            self.on_batch_failed(failure);
 
             if self.is_on_disk {
                 // The transaction was rolled back, so nothing of this batch may be published.
@@ -82,7 +69,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Tells the node about the damage that the database has met since the last call. Returns whether there is any.
+    /// Tells the node about the damage that the database has reported since the last call. Returns whether there is any.
     pub(super) fn report_damage(&mut self) -> bool {
         let damage = self.replica.borrow_mut().take_damage();
         if let Some(damage) = damage {
@@ -92,57 +79,57 @@ impl<P: ApplierPorts> Applier<P> {
         damage.is_some()
     }
 
+    /// Stops applying after a failure of the state machine.
+    fn on_batch_failed(&mut self, failure: NodeFailure) {
+        self.memory.clear_beginning_index();
+
+        // If the failure names no single entry, the node notes this, so that a restart applies the entries one at a time.
+        let last = self.applied_index();
+        if matches!(failure, NodeFailure::StateMachine { index, .. } if index < last) {
+            self.ports.send_to_node(FromDelivery::BatchFailed(last));
+        }
+
+        // The running node can rebuild a damaged or outvoted state, so it only halts. Any other failure ends the node.
+        if self.report_damage() || self.replica.borrow().is_outvoted() {
+            tracing::error!(
+                "this node applies nothing more until it is rebuilt or restarted: {failure}"
+            );
+            self.halt();
+        } else {
+            self.fail(failure);
+        }
+    }
+
     /// Applies the entries of one time slice, and takes a checkpoint before them if one is wanted.
     fn apply_batch(&mut self, began: Instant, settled: &mut Outcomes) -> Result<(), NodeFailure> {
         let replica = Rc::clone(&self.replica);
         let replica = &mut *replica.borrow_mut();
-        let Some(mut run) = self.next_run(replica) else {
+        let Some(run) = self.next_run(replica) else {
             return Ok(());
         };
 
+        // The log is compacted up to the checkpoint, so the database must be durable beyond it. Syncing this batch
+        // ensures that.
         let checkpoint = self
             .is_checkpoint_wanted
             .then(|| replica.capture_checkpoint());
-        let first = replica.last_applied().index.next();
-        self.clone_watch.before_batch(replica);
-        self.memory.set_beginning_index(first);
-        replica.apply_batch(checkpoint.is_some(), |replica, batch| {
-            self.memory.set_beginning_index(LogIndex::ZERO);
-            loop {
-                // If the state machine needs a larger stack, that stack is allocated once for the whole run.
-                stack::with_machine_stack(|| self.apply(replica, batch, &run, began, settled))?;
-                let applied = replica.last_applied().index;
-                if run.last().is_none_or(|last| last.id.index <= applied) {
-                    self.committed_batches.pop_front();
-                    self.memory.record_applied(&run);
-                }
+        let sync = checkpoint.is_some();
 
-                let Some(next) = self.next_run(replica) else {
-                    break;
-                };
-                let ends_batch = batch.is_full()
-                    || self.is_at_marker
-                    || first <= replica.notes.failed_batch
-                    || self.is_time_up(began);
-                if ends_batch {
-                    self.resume_later();
-                    break;
-                }
-                run = next;
-            }
-            Ok(())
+        self.clone_watch.before_batch(replica);
+
+        // Beginning a transaction blocks this thread while another program locks the database. The node's thread then
+        // finds the index here, and warns.
+        let first = replica.last_applied().index.next();
+        self.memory.set_beginning_index(first);
+        replica.apply_batch(sync, |replica, batch| {
+            self.memory.clear_beginning_index();
+            self.apply_runs(replica, batch, run, began, settled)
         })?;
         self.clone_watch.after_batch();
 
         let was_at_marker = std::mem::take(&mut self.is_at_marker);
         if was_at_marker && replica.has_machine() {
-            // Pinning can clone the state, and no comparison waits for a marker from before this start.
-            let message = if replica.last_applied() <= replica.last_at_start {
-                FromDelivery::OldMarker(replica.ledger.log_time_ms())
-            } else {
-                FromDelivery::Pinned(Box::new(replica.pin()))
-            };
-            self.ports.send_to_node(message);
+            self.report_marker(replica);
         }
 
         if let Some(journal) = &mut replica.journal {
@@ -150,6 +137,7 @@ impl<P: ApplierPorts> Applier<P> {
                 .add_growth(std::mem::take(&mut journal.new_bytes));
         }
 
+        // A batch without entries has synced nothing, so the checkpoint then waits for the next batch.
         if let Some(checkpoint) = checkpoint
             && checkpoint.last_index() < replica.last_applied().index
         {
@@ -159,6 +147,51 @@ impl<P: ApplierPorts> Applier<P> {
                 .send_to_node(FromDelivery::CapturedState(Box::new(checkpoint)));
         }
         Ok(())
+    }
+
+    /// Applies `run` and the runs after it, until no committed entry is in memory or the batch must end.
+    fn apply_runs(
+        &mut self,
+        replica: &mut Replica,
+        batch: &mut Batch<'_>,
+        mut run: Arc<[Entry]>,
+        began: Instant,
+        settled: &mut Outcomes,
+    ) -> Result<(), NodeFailure> {
+        let first = replica.last_applied().index.next();
+        loop {
+            // If the state machine needs a larger stack, that stack is allocated once for the whole run.
+            stack::with_machine_stack(|| self.apply(replica, batch, &run, began, settled))?;
+            let applied = replica.last_applied().index;
+            if run.last().is_none_or(|last| last.id.index <= applied) {
+                self.committed_batches.pop_front();
+                self.memory.record_applied(&run);
+            }
+
+            let Some(next) = self.next_run(replica) else {
+                return Ok(());
+            };
+
+            // A comparison needs the state exactly at its marker. And each entry of a batch that has failed before gets
+            // its own transaction, so that the next failure names the entry.
+            let must_commit = self.is_at_marker || first <= replica.notes.failed_batch;
+            if must_commit || batch.is_full() || self.is_time_up(began) {
+                self.resume_later();
+                return Ok(());
+            }
+            run = next;
+        }
+    }
+
+    /// Tells the node that the last applied entry is the marker of a comparison, and pins the state for it.
+    fn report_marker(&mut self, replica: &mut Replica) {
+        // Pinning can clone the state, and no comparison waits for a marker from before this start.
+        let message = if replica.last_applied() <= replica.last_at_start {
+            FromDelivery::OldMarker(replica.ledger.log_time_ms())
+        } else {
+            FromDelivery::Pinned(Box::new(replica.pin()))
+        };
+        self.ports.send_to_node(message);
     }
 
     /// Returns the committed entries that come next, if they are in memory. Otherwise requests them from the log.

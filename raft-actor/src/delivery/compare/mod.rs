@@ -14,7 +14,6 @@ use raft_net::Frame;
 use crate::NodeFailure;
 use crate::delivery::applier::{Applier, ApplierPorts};
 use crate::delivery::compare::set_aside::SavedState;
-use crate::delivery::replica::Replica;
 use crate::machine::disk::damage::Damage;
 use crate::shared::message::FromDelivery;
 use crate::shared::message::{SetAside, SetAsideError};
@@ -146,51 +145,76 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Checks that the state machine can restore a snapshot, and saves the state that the snapshot will replace.
+    /// Checks that the state machine can restore a snapshot, and saves the state that the snapshot will replace. To save
+    /// the files of a damaged database, this halts the replica and closes the database.
+    ///
+    /// # Errors
+    /// The snapshot must then not replace the state. After [`SetAsideError::Outdated`], a later attempt can succeed.
     pub(super) fn set_state_aside(&mut self, request: &SetAside) -> Result<(), SetAsideError> {
+        // Only a snapshot that is newer than the state is restored.
         let applied = self.applied_index();
-        // The state must have reached the difference, and must not pass the snapshot afterwards.
-        let is_catching_up =
-            applied < self.commit_index && self.replica.borrow().is_before_rebuild();
-        if request.snapshot.index <= applied || is_catching_up {
+        if request.snapshot.index <= applied {
             return Err(SetAsideError::Outdated(applied));
         }
 
-        let replica = Rc::clone(&self.replica);
-        let snapshots = self.snapshots.clone();
-        let check =
-            |replica: &mut Replica| replica.check_restore(snapshots.as_ref(), request.snapshot);
-
-        if !self.is_on_disk {
-            let replica = &mut *replica.borrow_mut();
-            let mut state = Vec::new();
-            replica.write_state(&mut state)?;
-            self.save(
-                request,
-                SavedState::Snapshot(&mut |to| to.write_all(&state)),
-            )?;
-
-            let checked = check(replica);
-            if let Err(why) = replica.put_back(&state) {
-                self.fail(NodeFailure::StateMachine {
-                    index: applied,
-                    message: format!("it cannot restore its own snapshot: {why}"),
-                });
-                return Err(SetAsideError::Restore(why));
-            }
-            return checked.map_err(SetAsideError::Restore);
+        // The operator needs the state that has differed. If the replica is still applying entries to reach that state,
+        // it would save an earlier one, and could then pass the snapshot.
+        if applied < self.commit_index && self.replica.borrow().is_before_rebuild() {
+            return Err(SetAsideError::Outdated(applied));
         }
 
-        check(&mut replica.borrow_mut()).map_err(SetAsideError::RestoreDatabase)?;
+        if self.is_on_disk {
+            self.set_database_aside(request)
+        } else {
+            self.set_memory_aside(request)
+        }
+    }
+
+    /// Implements [`set_state_aside`](Self::set_state_aside) for a state in memory. The check overwrites such a state,
+    /// so the state is saved first, and put back afterwards.
+    fn set_memory_aside(&mut self, request: &SetAside) -> Result<(), SetAsideError> {
+        let applied = self.applied_index();
+        let replica = Rc::clone(&self.replica);
+        let replica = &mut *replica.borrow_mut();
+
+        let mut state = Vec::new();
+        replica.write_state(&mut state)?;
+        self.save(
+            request,
+            SavedState::Snapshot(&mut |to| to.write_all(&state)),
+        )?;
+
+        let checked = replica.check_restore(self.snapshots.as_ref(), request.snapshot);
+        if let Err(why) = replica.put_back(&state) {
+            // The state machine now has neither state, so the node cannot continue.
+            self.fail(NodeFailure::StateMachine {
+                index: applied,
+                message: format!("it cannot restore its own snapshot: {why}"),
+            });
+            return Err(SetAsideError::Restore(why));
+        }
+        checked.map_err(SetAsideError::Restore)
+    }
+
+    /// Implements [`set_state_aside`](Self::set_state_aside) for a database. It is saved as a snapshot if it can write
+    /// one, and otherwise as a copy of its files.
+    fn set_database_aside(&mut self, request: &SetAside) -> Result<(), SetAsideError> {
+        let replica = Rc::clone(&self.replica);
+        replica
+            .borrow_mut()
+            .check_restore(self.snapshots.as_ref(), request.snapshot)
+            .map_err(SetAsideError::RestoreDatabase)?;
+
         if !request.is_damaged && !replica.borrow().is_halted {
             let write = &mut |to: &mut dyn std::io::Write| replica.borrow_mut().write_state(to);
             match self.save(request, SavedState::Snapshot(write)) {
-                // A node forgets damage when it restarts.
+                // A node forgets damage when it restarts, so the database can be damaged even without `is_damaged`.
                 Err(SetAsideError::Write(error)) if Damage::of(&error).is_some() => {}
                 saved => return saved,
             }
         }
 
+        // The files are consistent only while the database is closed.
         self.halt();
         replica.borrow_mut().close();
         self.save(request, SavedState::Files)
