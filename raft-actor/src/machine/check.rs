@@ -58,7 +58,7 @@ enum Check {
     Custom(VerifyFn),
 }
 
-type VerifyFn = Box<dyn FnOnce(&mut dyn Read) -> io::Result<()> + Send>;
+pub(super) type VerifyFn = Box<dyn FnOnce(&mut dyn Read) -> io::Result<()> + Send>;
 
 impl SnapshotCheck {
     /// Accepts every snapshot without a check.

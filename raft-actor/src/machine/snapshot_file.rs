@@ -21,6 +21,7 @@ use raft_storage::{CHUNK_BYTES, SnapshotSink, SnapshotSource, Snapshots, Storage
 
 use crate::ledger::Ledger;
 use crate::machine::call_catching_panic;
+use crate::machine::check::VerifyFn;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
@@ -78,7 +79,7 @@ impl CapturedState {
         self.ledger.last_applied().index
     }
 
-    /// Writes the state to a new file, and checks the file. Blocks until that is done.
+    /// Writes the state to a new file, and reads it back if the state machine has a check. Blocks until that is done.
     ///
     /// # Errors
     /// Returns an error from the storage or the state machine, or the reason why the file cannot be read back. The file
@@ -88,80 +89,133 @@ impl CapturedState {
         snapshots: &dyn Snapshots,
         meta: &SnapshotMeta,
     ) -> Result<WrittenSnapshot, StateError> {
-        let (sink, content) = match self.kind {
-            SnapshotKind::Full => (snapshots.create(meta), u8::from(self.machine.is_some())),
-            SnapshotKind::Checkpoint => (snapshots.create_checkpoint(meta), CHECKPOINT),
-        };
-        let mut sink = sink.map_err(error_text)?;
+        let mut sink = self.create_file(snapshots, meta).map_err(error_text)?;
 
         let library = self.ledger.versions().library;
+        let written = match self.machine {
+            Some(machine) => machine.write(sink.as_mut(), library, self.tolerated_damage)?,
+            None => WrittenMachine::default(),
+        };
+        let bytes = sink.finish().map_err(error_text)?.bytes;
+
+        // The log is compacted after this call. A snapshot that cannot be read would then be the only copy of the state.
+        if let Some(verify) = written.verify
+            && let Err(why) = read_back(snapshots, meta.last, library, verify)
+        {
+            snapshots.remove(meta.last).map_err(error_text)?;
+            return Err(format!(
+                "{UNREADABLE_SNAPSHOT_ERROR}: {why}. The log keeps its entries. Correct the code that serializes the state"
+            ).into());
+        }
+
+        Ok(WrittenSnapshot {
+            bytes,
+            finding: written.finding,
+        })
+    }
+
+    /// Creates the file, and writes the header and the ledger. Dropping the sink before it is finished removes the file.
+    fn create_file(
+        &self,
+        snapshots: &dyn Snapshots,
+        meta: &SnapshotMeta,
+    ) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        let (mut sink, content) = match self.kind {
+            SnapshotKind::Full => (snapshots.create(meta)?, u8::from(self.machine.is_some())),
+            SnapshotKind::Checkpoint => (snapshots.create_checkpoint(meta)?, CHECKPOINT),
+        };
+
         let ledger = self.ledger.encode();
         let cluster = self.cluster.map_or(0, |cluster| cluster.0);
         let mut header = vec![FORMAT_VERSION, content];
         header.extend(cluster.to_be_bytes());
         header.extend((ledger.len() as u64).to_be_bytes());
-        sink.write(&header).map_err(error_text)?;
-        sink.write(&ledger).map_err(error_text)?;
 
-        let mut read_back = None;
-        let mut finding = None;
-        if let Some(CapturedMachine {
-            writer: mut state,
-            check,
-        }) = self.machine
-            && let Some(state) = state.0.take()
-        {
-            let mut writer = SinkWriter {
-                sink: sink.as_mut(),
-                bytes_written: 0,
-            };
-            let write = || {
-                if let Err(mut error) = state(&mut writer).map_err(StateError::from) {
-                    if writer.bytes_written == 0 && error.damage.is_some() {
-                        // Damage that prevents a copy is never tolerated.
-                        error.damage = Some(Damage::File);
-                    }
-
-                    let is_tolerated = match (error.damage, self.tolerated_damage) {
-                        (Some(damage), Some(tolerated)) => damage <= tolerated,
-                        _ => false,
-                    };
-                    if !is_tolerated {
-                        return Err(error);
-                    }
-                    finding = Some(error);
-                }
-                Ok(writer.bytes_written)
-            };
-
-            let written = stack::with_large_stack(|| {
-                codec::with_library_version(library, || write_and_check(check, write))
-            });
-            read_back = written.map_err(|error| StateError {
-                message: format!("the state machine reported an error: {error}"),
-                ..error
-            })?;
-        }
-        let bytes = sink.finish().map_err(error_text)?.bytes;
-
-        if let Some(read_back) = read_back {
-            let checked = open(snapshots, meta.last).and_then(|opened| {
-                let mut machine = opened.machine_reader.ok_or("it has no state machine")?;
-                call_catching_panic(|| {
-                    codec::with_library_version(library, || read_back(&mut machine))
-                })?
-                .map_err(|error| error.to_string())
-            });
-            if let Err(why) = checked {
-                snapshots.remove(meta.last).map_err(error_text)?;
-                return Err(format!(
-                    "{UNREADABLE_SNAPSHOT_ERROR}: {why}. The log keeps its entries. Correct the code that serializes the state"
-                ).into());
-            }
-        }
-
-        Ok(WrittenSnapshot { bytes, finding })
+        sink.write(&header)?;
+        sink.write(&ledger)?;
+        Ok(sink)
     }
+}
+
+/// What remains to do and to report after the state machine has written its data.
+#[derive(Default)]
+struct WrittenMachine {
+    /// Reads the data back, if the state machine has a check.
+    verify: Option<VerifyFn>,
+    /// The tolerated damage that the data contains.
+    finding: Option<StateError>,
+}
+
+impl CapturedMachine {
+    /// Appends the state machine's data to `sink`, in the encoding of the library version `library`.
+    ///
+    /// # Errors
+    /// The state machine has failed, or has found worse damage in its database than `tolerated`.
+    fn write(
+        mut self,
+        sink: &mut dyn SnapshotSink,
+        library: u32,
+        tolerated: Option<Damage>,
+    ) -> Result<WrittenMachine, StateError> {
+        let Some(write_state) = self.writer.0.take() else {
+            return Ok(WrittenMachine::default());
+        };
+
+        let mut output = SinkWriter {
+            sink,
+            bytes_written: 0,
+        };
+        let mut finding = None;
+        let result = stack::with_large_stack(|| {
+            codec::with_library_version(library, || {
+                write_and_check(self.check, || {
+                    if let Err(error) = write_state(&mut output) {
+                        finding = Some(tolerate(error.into(), output.bytes_written, tolerated)?);
+                    }
+                    Ok(output.bytes_written)
+                })
+            })
+        });
+
+        let verify = result.map_err(|error: StateError| StateError {
+            message: format!("the state machine reported an error: {error}"),
+            ..error
+        })?;
+        Ok(WrittenMachine { verify, finding })
+    }
+}
+
+/// Decides whether a snapshot is kept although its writer has returned `error` after `bytes_written`. That is the case
+/// only if the error reports damage that is no worse than `tolerated`. Returns the error as a finding then.
+fn tolerate(
+    mut error: StateError,
+    bytes_written: u64,
+    tolerated: Option<Damage>,
+) -> Result<StateError, StateError> {
+    if bytes_written == 0 && error.damage.is_some() {
+        // Damage that prevents a copy is never tolerated.
+        error.damage = Some(Damage::File);
+    }
+
+    match (error.damage, tolerated) {
+        (Some(damage), Some(tolerated)) if damage <= tolerated => Ok(error),
+        _ => Err(error),
+    }
+}
+
+/// Passes the state machine's data in the snapshot that ends at `last` to `verify`. A panic becomes an error.
+fn read_back(
+    snapshots: &dyn Snapshots,
+    last: LogId,
+    library: u32,
+    verify: VerifyFn,
+) -> Result<(), String> {
+    let mut data = open(snapshots, last)?
+        .machine_reader
+        .ok_or("it has no state machine")?;
+
+    call_catching_panic(|| codec::with_library_version(library, || verify(&mut data)))?
+        .map_err(|error| error.to_string())
 }
 
 /// The error for a snapshot that was written and cannot be read.

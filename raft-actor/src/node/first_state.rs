@@ -4,10 +4,11 @@
 //! Invariant: the members are stored last. Until then, the folder belongs to no cluster, and the next start with `lead`
 //! completes the founding.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use raft_core::membership::Configuration;
-use raft_core::{ClusterId, Entry, EntryKind, HardState, SnapshotMeta, SnapshotWrite};
+use raft_core::{ClusterId, Entry, EntryKind, HardState, LogId, SnapshotMeta, SnapshotWrite};
 use raft_storage::Batch;
 use raft_storage::offline::FileKind;
 
@@ -17,7 +18,7 @@ use crate::ledger::Ledger;
 use crate::machine::snapshot_file::FIRST_ENTRY;
 use crate::machine::snapshot_file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
-use crate::{ClusterFormation, NodeFailure, SnapshotCheck, StartError};
+use crate::{ClusterFormation, NodeFailure, SnapshotCheck, SnapshotWriter, StartError};
 
 const RENAME_ADVICE: &str =
     "rename the first state, or a start without the data folder imports its old data again";
@@ -60,71 +61,99 @@ impl PreparedNode {
         }
     }
 
-    /// Stores and restores the first state, if there is one, and returns the id of its cluster.
+    /// Makes the first state, if there is one, the snapshot and the state of this node. Returns the id of the cluster
+    /// that this snapshot belongs to. The caller then stores the `members`.
+    ///
+    /// # Errors
+    /// The state machine cannot read the first state, or a write fails. The next start reads the file again, unless
+    /// the failed write has reached the log.
     pub(super) fn store_first_state(
         &mut self,
         members: &Configuration,
     ) -> Result<Option<ClusterId>, StartError> {
+        // An earlier start has stored the snapshot, but not the members. This start has already restored that snapshot.
         if self.store.recovered.snapshot.is_some() {
             tracing::warn!(
                 "completing an interrupted cluster creation with the first state that is already in the data folder"
             );
             return Ok(self.replica.snapshot_cluster_id);
         }
-        let Some(path) = &self.config.first_state else {
+        let Some(path) = self.config.first_state.clone() else {
             return Ok(self.replica.snapshot_cluster_id);
         };
 
-        let advice = match FileKind::of(path) {
-            Some(FileKind::Backup) => {
-                ". This file is a backup: run `raftctl restore FILE DIR`, and start a node on DIR"
-            }
-            Some(FileKind::Snapshot) if self.replica.has_machine() => {
-                ". This file is a snapshot: run `raftctl extract FILE STATE`, and use STATE instead"
-            }
-            _ => "",
-        };
+        let advice = advice_for_file(&path, self.replica.has_machine());
         let failed = |why| first_state_error(format!("{}: {why}{advice}", path.display()));
         if !self.replica.has_machine() {
             return Err(failed("this program has no state machine".to_owned()));
         }
-        let writer = self.replica.first_state(path).map_err(failed)?;
 
+        let writer = self.replica.first_state(&path).map_err(failed)?;
         let cluster = random_cluster_id()?;
-        let last = FIRST_ENTRY;
+        let snapshot = SnapshotMeta {
+            last: FIRST_ENTRY,
+            configuration: Arc::new(members.clone()),
+        };
+        let snapshots = self.store.store.snapshots();
+        self.state_after_first_entry(cluster, members, writer)
+            .write(snapshots.as_ref(), &snapshot)
+            .map_err(|error| failed(error.message))?;
+
+        // Restore the snapshot before the log refers to it. Otherwise, a file that the state machine rejects would
+        // prevent every later start.
+        self.replica
+            .restore(snapshots.as_ref(), FIRST_ENTRY)
+            .map_err(failed)?;
+        self.begin_log_after(snapshot)?;
+
+        tracing::warn!(
+            %cluster,
+            "formed a new cluster with the state in {}. If this node has run before, its data folder is missing: stop it, \
+             and check the volume or restore a backup. Otherwise, {RENAME_ADVICE}",
+            path.display()
+        );
+        Ok(Some(cluster))
+    }
+
+    /// Returns the state of a new cluster that has applied only its first entry, with the data that `writer` writes.
+    fn state_after_first_entry(
+        &self,
+        cluster: ClusterId,
+        members: &Configuration,
+        writer: SnapshotWriter,
+    ) -> CapturedState {
         let formation = ClusterFormation {
             cluster,
             members: members.folders(),
         };
-        let entry = Entry::new(last.term, last.index, EntryKind::Birth, formation.encode());
-        let state = CapturedState {
+        let LogId { term, index } = FIRST_ENTRY;
+        let entry = Entry::new(term, index, EntryKind::Birth, formation.encode());
+
+        // The data is meant for this program, so the cluster uses this program's versions from the start.
+        let versions = self.replica.progress().supported;
+        CapturedState {
             kind: SnapshotKind::Full,
             cluster: Some(cluster),
-            ledger: Ledger::after_first_entry(&entry, self.replica.progress().supported),
+            ledger: Ledger::after_first_entry(&entry, versions),
             machine: Some(CapturedMachine {
                 writer: DropOnLargeStack(Some(writer)),
                 check: SnapshotCheck::none(),
             }),
             tolerated_damage: None,
-        };
+        }
+    }
 
-        let snapshot = SnapshotMeta {
-            last,
-            configuration: Arc::new(members.clone()),
-        };
-        let snapshots = self.store.store.snapshots();
-        state
-            .write(snapshots.as_ref(), &snapshot)
-            .map_err(|error| failed(error.message))?;
-        self.replica
-            .restore(snapshots.as_ref(), last)
-            .map_err(failed)?;
-
-        let recovered = &mut self.store.recovered;
-        recovered.hard_state = HardState {
+    /// Records `snapshot` as the start of the empty log, and raises the term to that of its last entry, in one write.
+    fn begin_log_after(&mut self, snapshot: SnapshotMeta) -> Result<(), NodeFailure> {
+        let last = snapshot.last;
+        let hard_state = HardState {
             term: last.term,
             voted_for: None,
         };
+
+        // Raft starts from these values, which were read before this write.
+        let recovered = &mut self.store.recovered;
+        recovered.hard_state = hard_state;
         recovered.snapshot = Some(snapshot.clone());
         recovered.log_start = last;
         recovered.last = last;
@@ -135,15 +164,20 @@ impl PreparedNode {
             log_start: last,
             replaces_log: true,
         });
-        batch.push(Some(recovered.hard_state), None, [].into());
-        self.store.store.write(&batch).map_err(NodeFailure::from)?;
+        batch.push(Some(hard_state), None, [].into());
+        Ok(self.store.store.write(&batch)?)
+    }
+}
 
-        tracing::warn!(
-            %cluster,
-            "formed a new cluster with the state in {}. If this node has run before, its data folder is missing: stop it, \
-             and check the volume or restore a backup. Otherwise, {RENAME_ADVICE}",
-            path.display()
-        );
-        Ok(Some(cluster))
+/// Returns the end of an error message if `path` is a kind of file that is easy to mistake for a first state.
+fn advice_for_file(path: &Path, has_machine: bool) -> &'static str {
+    match FileKind::of(path) {
+        Some(FileKind::Backup) => {
+            ". This file is a backup: run `raftctl restore FILE DIR`, and start a node on DIR"
+        }
+        Some(FileKind::Snapshot) if has_machine => {
+            ". This file is a snapshot: run `raftctl extract FILE STATE`, and use STATE instead"
+        }
+        _ => "",
     }
 }

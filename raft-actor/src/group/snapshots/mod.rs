@@ -12,6 +12,7 @@
 //! - If a snapshot cannot be written or read back, the node logs this and tries again later. The log keeps its entries.
 
 pub(crate) mod checkpoints;
+mod due;
 pub(crate) mod incoming;
 pub(crate) mod margin;
 pub(crate) mod retention;
@@ -244,6 +245,17 @@ impl SnapshotSchedule {
         self.finish(&Err(SnapshotError::Write(STALLED.into())));
     }
 
+    /// Records that the file of the current snapshot, which ends at `index`, is complete.
+    fn on_written(&mut self, index: LogIndex, took: Duration, now: Instant) {
+        if let Some(retention) = &mut self.retention {
+            retention.on_snapshot_taken(took, now);
+        } else if self.is_taking_checkpoint() {
+            self.checkpoints.newest = Some(index);
+        } else {
+            self.checkpoints.last_used_at = Some(now);
+        }
+    }
+
     /// Handles a snapshot that could not be written, and schedules a retry.
     fn on_write_failed(&mut self, why: String, now: Instant) {
         let (retry_at, failures) = &mut self.retries[self.kind as usize];
@@ -279,66 +291,6 @@ impl SnapshotSchedule {
 }
 
 impl<P: Ports> Group<P> {
-    /// Takes a snapshot or a checkpoint if one is due.
-    pub(crate) fn take_due_snapshot(&mut self) {
-        if self.view.life.running().is_none() {
-            return;
-        }
-
-        let is_paused = self.serve_snapshot_requests() && self.snapshots.is_on_disk;
-        let progress = self.ports.applied();
-        let bytes = self.memory.applied_bytes();
-        let schedule = &self.snapshots;
-        let now = self.view.now.instant;
-
-        // A checkpoint needs a further commit, which may depend on the follower that waits.
-        let is_awaited =
-            self.healing.is_follower_waiting(now) && schedule.may_try(SnapshotKind::Full, now);
-        // A full snapshot checks a damaged database again.
-        let must_check = self.healing.database.stops_checkpoints()
-            || (self.needs_database_check() && schedule.may_try(SnapshotKind::Full, now));
-        let kind = if schedule.is_on_disk && !is_awaited && !must_check {
-            SnapshotKind::Checkpoint
-        } else {
-            SnapshotKind::Full
-        };
-
-        if progress.is_waiting_for_upgrade
-            || self.view.serving.is_outvoted
-            || !schedule.may_try(kind, now)
-        {
-            return;
-        }
-
-        // In two cases, the node does not wait for a threshold: it has found damage, or an unused full snapshot of its
-        // database wastes space.
-        let is_unused = schedule.is_on_disk && !is_paused && schedule.is_full_through(LogIndex(1));
-        let target = match self.healing.snapshot_target(progress.index, now) {
-            None if is_unused || must_check => Some(LogIndex::ZERO),
-            target => target,
-        };
-        let is_due = match target {
-            Some(_) if is_awaited && self.healing.needs_substitute(progress.index) => true,
-            Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
-            None if !is_paused && schedule.is_due(progress.index, bytes, now) => true,
-            None => progress.index > schedule.snapshot_index && self.is_log_too_large(is_paused),
-        };
-
-        match (&schedule.stage, schedule.kind) {
-            (SnapshotStage::Idle, _) if is_due => self.capture_state(kind),
-            (SnapshotStage::Capturing, SnapshotKind::Checkpoint) if is_due && is_awaited => {
-                self.capture_state(kind);
-            }
-            // A snapshot must be newer than the current one, and a checkpoint needs a further batch for its sync.
-            (SnapshotStage::Idle, _) | (SnapshotStage::Capturing, SnapshotKind::Checkpoint)
-                if target.is_some() =>
-            {
-                self.propose_empty_entry();
-            }
-            _ => {}
-        }
-    }
-
     /// Takes a full snapshot at a caller's request, and sends the result to `answer`.
     pub(crate) fn take_snapshot(&mut self, answer: Reply<Result<LogId, SnapshotError>>) {
         let progress = self.ports.applied();
@@ -420,9 +372,7 @@ impl<P: Ports> Group<P> {
         took: Duration,
     ) {
         let last = meta.last;
-        let now = self.view.now.instant;
         let kind = self.snapshots.kind;
-        let older_checkpoint = self.snapshots.checkpoints.newest;
         let WrittenSnapshot { bytes, finding } = match result {
             Ok(written) => written,
             Err(error) => {
@@ -431,6 +381,7 @@ impl<P: Ports> Group<P> {
             }
         };
 
+        // Writing a full snapshot also checks the whole database.
         if kind == SnapshotKind::Full {
             self.snapshots.failed_with = None;
             self.on_database_checked(last.index, finding.as_ref().and_then(|it| it.damage));
@@ -440,6 +391,8 @@ impl<P: Ports> Group<P> {
             self.healing.database.in_snapshot = Some(last.index);
         }
 
+        // A substitute has the same state as a damaged snapshot, and is only sent to followers. Raft accepts no second
+        // snapshot at that index, so the log is not compacted, and there is no new snapshot to report to callers.
         if last == substitute_id(last.index) {
             tracing::info!(
                 bytes,
@@ -450,20 +403,16 @@ impl<P: Ports> Group<P> {
             return;
         }
 
-        self.observer.on_snapshot_taken(took);
-        if let Some(retention) = &mut self.snapshots.retention {
-            retention.on_snapshot_taken(took, now);
-            tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
-        } else if kind == SnapshotKind::Checkpoint {
-            self.snapshots.checkpoints.newest = Some(last.index);
-            tracing::info!(%last, bytes, "took a checkpoint in {took:?}");
-        } else {
-            self.snapshots.checkpoints.last_used_at = Some(now);
-            tracing::info!(%last, bytes, "took a snapshot in {took:?}");
-        }
-
-        let retry_at = finding.map(|_| now + RETRY_DELAY);
+        // A damaged database asks for another check at once, so the next attempt must wait.
+        let retry_at = finding.map(|_| self.view.now.instant + RETRY_DELAY);
         self.snapshots.retries[kind as usize] = (retry_at, 0);
+        self.log_snapshot(last, bytes, took);
+
+        // Raft can send the snapshot as soon as it has it, so a checkpoint must be known as such before that.
+        let older_checkpoint = self.snapshots.checkpoints.newest;
+        self.snapshots
+            .on_written(last.index, took, self.view.now.instant);
+
         self.snapshots.stage = SnapshotStage::Recording(last);
         self.limit_log(last.index, bytes);
         self.step(Input::SnapshotTaken(meta));
@@ -471,9 +420,23 @@ impl<P: Ports> Group<P> {
         if self.snapshots.is_recording(last) {
             self.snapshots.snapshot_bytes = bytes;
         } else {
+            // Raft has ignored the snapshot, for example because a newer one has arrived from the leader meanwhile.
             self.snapshots.checkpoints.newest = older_checkpoint;
             self.snapshots.finish(&Err(SnapshotError::NothingNew));
             self.remove_if_unused(last);
+        }
+    }
+
+    /// Adds the snapshot that ends at `last` to the metrics and to the node's log output.
+    fn log_snapshot(&mut self, last: LogId, bytes: u64, took: Duration) {
+        self.observer.on_snapshot_taken(took);
+
+        if self.snapshots.retention.is_some() {
+            tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
+        } else if self.snapshots.is_taking_checkpoint() {
+            tracing::info!(%last, bytes, "took a checkpoint in {took:?}");
+        } else {
+            tracing::info!(%last, bytes, "took a snapshot in {took:?}");
         }
     }
 
