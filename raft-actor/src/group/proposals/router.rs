@@ -12,6 +12,7 @@
 
 mod append;
 mod forwarding;
+mod ids;
 mod order;
 mod outcomes;
 
@@ -151,118 +152,6 @@ impl ProposalRouter {
             self.is_waiting_unsorted = true;
         }
         self.waiting.push_back(proposal);
-    }
-
-    /// Keeps a proposal until the node has a session.
-    fn wait_for_id(&mut self, proposal: Proposal) {
-        self.track_deadline(proposal.waiter.deadline);
-        self.awaiting_id.push_back(proposal);
-    }
-
-    /// Assigns ids to the proposals that need them, oldest first. A proposal that cannot get an id waits for a new
-    /// session, and so do all proposals after it.
-    ///
-    /// `library` is the library version of new entries. While it is not known, a command whose encoding depends on it
-    /// waits in the same way.
-    pub(crate) fn assign_ids(
-        &mut self,
-        gathered: &mut Vec<Proposal>,
-        library: Option<u32>,
-        now: Instant,
-    ) {
-        if let Some(first) = self.awaiting_id.front() {
-            if first.needs_id && self.own_session.is_opening() {
-                for proposal in gathered.drain(..) {
-                    self.wait_for_id(proposal);
-                }
-                return;
-            }
-            move_to_front(&mut self.awaiting_id, gathered);
-            gathered.sort_unstable_by_key(|proposal| proposal.position);
-        }
-
-        if let Some(first) = gathered.iter().position(|p| p.nested_encoding.is_some()) {
-            if let Some(library) = library {
-                for proposal in gathered.iter_mut() {
-                    proposal.choose_encoding(library);
-                }
-            } else {
-                for proposal in gathered.drain(first..) {
-                    self.wait_for_id(proposal);
-                }
-            }
-        }
-
-        let count = gathered.iter().filter(|proposal| proposal.needs_id).count();
-        if count < gathered.len() {
-            self.protect_own_session(gathered, now);
-        }
-
-        // If the cluster has no room for a session, the proposals get no ids and are sent only once.
-        let uses_session = count > 0 && self.own_session.cluster_has_room(now);
-        let mut next_ids = if uses_session {
-            self.own_session.next_ids(now, count)
-        } else {
-            None
-        };
-
-        let mut ready = 0;
-        for proposal in gathered.iter_mut() {
-            match &mut proposal.request {
-                Request::Plain { command } if proposal.needs_id && uses_session => {
-                    let Some(named) = next_ids.as_mut().and_then(Iterator::next) else {
-                        break;
-                    };
-                    proposal.request = Request::InSession {
-                        id: named.id,
-                        lowest_pending: 0,
-                        command: std::mem::take(command),
-                    };
-                    proposal.ticket = Some(named.tracker);
-                    self.last_id_session = Some(named.id.session);
-                }
-                Request::Plain { .. } | Request::InSession { .. } => {
-                    self.last_other_position = self.last_other_position.max(proposal.position);
-                }
-                Request::OpenSession { .. } | Request::Close { .. } | Request::Cancel { .. } => {}
-            }
-            proposal.needs_id = false;
-            ready += 1;
-        }
-
-        if ready < gathered.len() {
-            for proposal in gathered.drain(ready..) {
-                self.wait_for_id(proposal);
-            }
-        }
-    }
-
-    /// Protects the node's own session from callers. Errors reveal proposal ids of that session, so that callers can
-    /// retry with them. This method rejects sequence numbers that the node has not issued, and keeps callers from
-    /// declaring other sequence numbers done.
-    fn protect_own_session(&self, gathered: &mut Vec<Proposal>, now: Instant) {
-        let is_unissued = |proposal: &mut Proposal| {
-            let (Request::InSession {
-                id, lowest_pending, ..
-            }
-            | Request::Cancel { id, lowest_pending }) = &mut proposal.request
-            else {
-                return false;
-            };
-            let Some(next) = self.own_session.next_sequence(id.session) else {
-                return false;
-            };
-
-            *lowest_pending = 0;
-            id.sequence >= next
-        };
-
-        for proposal in gathered.extract_if(.., is_unissued) {
-            let error = proposal
-                .id()
-                .map_or(ProposeError::Malformed, ProposeError::BeyondWindow);
-            proposal.answer(Err(error), now);
-        }
     }
 
     /// Marks the node's session as opening if proposals need one. Returns true if the caller must now open the session.

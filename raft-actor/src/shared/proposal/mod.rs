@@ -4,7 +4,7 @@
 //! - Every proposal holds a [`Permit`] from a [`Budget`] until it is answered, so no queue of proposals needs a limit
 //!   of its own. When the budget is used up, callers receive `Busy`.
 //! - Every proposal has a deadline. When it passes, whichever component holds the proposal answers the caller.
-//! - A proposal without an id is sent to a log at most once. A proposal with an id can be sent repeatedly. The caller
+//! - A command without an id has at most one copy in the logs. A proposal with an id can be sent repeatedly. The caller
 //!   is told that the proposal was not applied only if no copy was ever sent, or if the ledger of proposal outcomes
 //!   confirms this.
 //! - An outcome that this node has found in its ledger is never reported as unknown; see [`local_outcome`].
@@ -276,40 +276,11 @@ impl Proposal {
     /// Like [`answer`](Self::answer), but uses a clock reading that several proposals share.
     pub(crate) fn answer_with_clock(
         mut self,
-        mut outcome: ProposalOutcome,
+        outcome: ProposalOutcome,
         clock: &mut BatchClock,
     ) -> Option<PeerReply> {
         let id = self.id();
-        let did_nothing = |outcome: &ProposalOutcome| match outcome {
-            Ok(settled) => matches!(
-                settled.outcome,
-                EntryOutcome::SequenceTooHigh { .. } | EntryOutcome::Malformed
-            ),
-            Err(error) => matches!(error, ProposeError::TooLarge { .. }),
-        };
-        if self.copy_count > 1 && did_nothing(&outcome) {
-            // This copy of the proposal had no effect, but another copy may still be applied.
-            outcome = Err(self.unknown_outcome_error(UnknownCause::OtherCopy));
-        }
-
-        if let Err(ProposeError::Unknown { .. }) = outcome
-            && let Some(watch) = &self.watch
-            && let Some((settled, is_duplicate)) = watch.outcome()
-        {
-            outcome = Ok(settled);
-            self.is_duplicate |= is_duplicate;
-        }
-
-        if self.copy_count == 1 {
-            let is_done = |settled: &Settled| settled.outcome == EntryOutcome::AlreadyAcknowledged;
-            if self.ticket.is_some() && (self.is_duplicate || outcome.as_ref().is_ok_and(is_done)) {
-                // A client has used this sequence number of this node's session through another node. So the outcome
-                // belongs to that client's command.
-                outcome = Err(ProposeError::Superseded);
-            } else if let Some(flag) = &self.repeat_flag {
-                flag.store(self.is_duplicate, Ordering::Release);
-            }
-        }
+        let outcome = self.final_outcome(outcome);
 
         if outcome.is_err() {
             self.waiter.permit.budget.stop_failures.record();
@@ -318,6 +289,8 @@ impl Proposal {
             let outcome = outcome.as_ref().map(|settled| &settled.outcome);
             metrics.record_outcome(outcome, clock.elapsed_since(self.waiter.start));
         }
+
+        // After an unknown outcome, the caller can retry with the same id. So the ledger must keep that id's outcome.
         if let Some(ticket) = self.ticket
             && !matches!(outcome, Err(ProposeError::Unknown { .. }))
         {
@@ -347,5 +320,52 @@ impl Proposal {
             }
         }
         None
+    }
+
+    /// Turns the outcome of one copy of this proposal into the outcome for the caller.
+    #[inline]
+    fn final_outcome(&mut self, mut outcome: ProposalOutcome) -> ProposalOutcome {
+        if self.copy_count > 1 && says_nothing_about_other_copies(&outcome) {
+            outcome = Err(self.unknown_outcome_error(UnknownCause::OtherCopy));
+        }
+
+        // This node's ledger can know the outcome although the leader's answer is missing.
+        if let Err(ProposeError::Unknown { .. }) = outcome
+            && let Some(watch) = &self.watch
+            && let Some((settled, is_duplicate)) = watch.outcome()
+        {
+            outcome = Ok(settled);
+            self.is_duplicate |= is_duplicate;
+        }
+
+        // With several copies, a duplicate can come from this node's own resend, and so proves nothing.
+        if self.copy_count != 1 {
+            return outcome;
+        }
+
+        let is_acknowledged = outcome
+            .as_ref()
+            .is_ok_and(|settled| settled.outcome == EntryOutcome::AlreadyAcknowledged);
+        if self.ticket.is_some() && (self.is_duplicate || is_acknowledged) {
+            // A client has used this sequence number of this node's session through another node. So the outcome
+            // belongs to that client's command.
+            return Err(ProposeError::Superseded);
+        }
+
+        if let Some(flag) = &self.repeat_flag {
+            flag.store(self.is_duplicate, Ordering::Release);
+        }
+        outcome
+    }
+}
+
+/// Whether one copy of a proposal had no effect, for a reason that need not apply to another copy.
+fn says_nothing_about_other_copies(outcome: &ProposalOutcome) -> bool {
+    match outcome {
+        Ok(settled) => matches!(
+            settled.outcome,
+            EntryOutcome::SequenceTooHigh { .. } | EntryOutcome::Malformed
+        ),
+        Err(error) => matches!(error, ProposeError::TooLarge { .. }),
     }
 }

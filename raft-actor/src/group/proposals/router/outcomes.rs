@@ -52,83 +52,99 @@ impl ProposalRouter {
         None
     }
 
-    /// Handles the leader's answers to forwarded proposals.
+    /// Handles the leader's answers to forwarded proposals. Each proposal is answered, or is kept for another attempt if
+    /// that cannot change the order of the commands.
+    ///
+    /// Proposals are forwarded in [runs](super::order): sequences of which the leader appends a prefix.
     pub(crate) fn on_leader_answers<L>(
         &mut self,
         from: NodeId,
         answers: Vec<PeerAnswer>,
         view: &GroupView<L>,
     ) {
-        let now = view.now.instant;
         for PeerAnswer { request, outcome } in answers {
-            let Some(mut proposal) = self.take_answered(request, from) else {
+            let Some(proposal) = self.take_answered(request, from) else {
+                // This is either the notice of a duplicate, which precedes the real answer, or an answer that is too late.
                 if let Some(sent) = self.forwarded.get_mut(&(request ^ DUPLICATE_BIT)) {
                     sent.proposal.is_duplicate = true;
                 }
                 continue;
             };
 
-            let is_in_run = request >= self.run.first_request;
-            let is_committed = matches!(
-                outcome,
-                ForwardOutcome::Committed { .. }
-                    | ForwardOutcome::Refused { .. }
-                    | ForwardOutcome::NotApplied { .. }
-            );
-            if is_in_run && !is_committed {
+            // If the leader's log may lack this proposal, further proposals of its run could overtake it.
+            let is_in_current_run = request >= self.run.first_request;
+            if is_in_current_run && !is_committed(&outcome) {
                 self.end_run();
             }
 
-            match outcome {
-                ForwardOutcome::Committed {
-                    index,
-                    term,
-                    response,
-                } => {
-                    let settled = from_response(&proposal.request, LogId { term, index }, response);
-                    self.on_commit(proposal, settled, view);
-                }
-                ForwardOutcome::Refused {
-                    index,
-                    term,
-                    reason,
-                } => {
-                    let at = LogId { term, index };
-                    let outcome = EntryOutcome::Applied {
-                        applied_at: at,
-                        response: Err(String::from_utf8_lossy(&reason).into()),
-                    };
-                    self.on_commit(proposal, Settled { at, outcome }, view);
-                }
-                ForwardOutcome::NotApplied { why } => {
-                    self.on_commit(proposal, from_not_applied(why), view)
-                }
-                ForwardOutcome::TooLarge { max } => {
-                    let len = proposal.command_len();
-                    let max = usize::try_from(max).unwrap_or(usize::MAX);
-                    proposal.answer(Err(ProposeError::TooLarge { len, max }), now);
-                }
-                // Later commands may have been applied since. Only proposals without an id outlast their run.
-                ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. } if !is_in_run => {
-                    self.on_superseded(proposal, view)
-                }
-                ForwardOutcome::Busy => {
-                    proposal.copy_count -= 1;
-                    self.refuse_as_busy(proposal, from, now);
-                }
-                // This copy of the proposal is definitely not in the leader's log.
-                ForwardOutcome::NotLeader { .. } => {
-                    proposal.copy_count -= 1;
-                    self.back_off_from(from, now);
-                    self.wait_for_leader(proposal);
-                }
-                ForwardOutcome::Superseded => self.on_superseded(proposal, view),
-                // Either the leader's queue of answers was full, or the leader is outvoted. An outvoted leader knows no
-                // outcome, so without a pause, the copies would fill its log.
-                ForwardOutcome::Unknown => {
-                    self.back_off_from(from, now);
-                    self.resend_if_safe(proposal, UnknownCause::LeaderUnsure(from), view)
-                }
+            // A new run begins with all proposals that have ids, so a proposal of an earlier run has none. Later commands
+            // may have been applied since, so that proposal must not be sent again.
+            let is_not_appended = matches!(
+                outcome,
+                ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. }
+            );
+            if is_not_appended && !is_in_current_run {
+                self.on_superseded(proposal, view);
+            } else {
+                self.on_leader_answer(proposal, outcome, from, view);
+            }
+        }
+    }
+
+    /// Answers `proposal`, or keeps it for another attempt, depending on the `outcome` that `leader` has reported.
+    fn on_leader_answer<L>(
+        &mut self,
+        mut proposal: Proposal,
+        outcome: ForwardOutcome,
+        leader: NodeId,
+        view: &GroupView<L>,
+    ) {
+        let now = view.now.instant;
+        match outcome {
+            ForwardOutcome::Committed {
+                index,
+                term,
+                response,
+            } => {
+                let settled = from_response(&proposal.request, LogId { term, index }, response);
+                self.on_commit(proposal, settled, view);
+            }
+            ForwardOutcome::Refused {
+                index,
+                term,
+                reason,
+            } => {
+                let at = LogId { term, index };
+                let outcome = EntryOutcome::Applied {
+                    applied_at: at,
+                    response: Err(String::from_utf8_lossy(&reason).into()),
+                };
+                self.on_commit(proposal, Settled { at, outcome }, view);
+            }
+            ForwardOutcome::NotApplied { why } => {
+                self.on_commit(proposal, from_not_applied(why), view);
+            }
+            ForwardOutcome::TooLarge { max } => {
+                let len = proposal.command_len();
+                let max = usize::try_from(max).unwrap_or(usize::MAX);
+                proposal.answer(Err(ProposeError::TooLarge { len, max }), now);
+            }
+            // After these two answers, this copy of the proposal is definitely not in the leader's log.
+            ForwardOutcome::Busy => {
+                proposal.copy_count -= 1;
+                self.refuse_as_busy(proposal, leader, now);
+            }
+            ForwardOutcome::NotLeader { .. } => {
+                proposal.copy_count -= 1;
+                self.back_off_from(leader, now);
+                self.wait_for_leader(proposal);
+            }
+            ForwardOutcome::Superseded => self.on_superseded(proposal, view),
+            // Either the leader's queue of answers was full, or the leader is outvoted. An outvoted leader knows no
+            // outcome, so without a pause, the copies would fill its log.
+            ForwardOutcome::Unknown => {
+                self.back_off_from(leader, now);
+                self.resend_if_safe(proposal, UnknownCause::LeaderUnsure(leader), view);
             }
         }
     }
@@ -240,6 +256,16 @@ impl ProposalRouter {
         }
         may_send
     }
+}
+
+/// Whether the proposal has a committed entry, even if its command was refused or skipped.
+fn is_committed(outcome: &ForwardOutcome) -> bool {
+    matches!(
+        outcome,
+        ForwardOutcome::Committed { .. }
+            | ForwardOutcome::Refused { .. }
+            | ForwardOutcome::NotApplied { .. }
+    )
 }
 
 fn accepts_proposals<L>(view: &GroupView<L>) -> bool {
