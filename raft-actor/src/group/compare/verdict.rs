@@ -4,7 +4,7 @@
 //! - Copies, learners and members without a fingerprint have no vote in a comparison.
 //! - A majority needs at least two votes, so one edited database never puts another node in the minority.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
@@ -14,6 +14,19 @@ use super::status::ReplicaStatus;
 use crate::machine::fingerprint::Parts;
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
 
+/// The fewest votes that form a majority. A cluster's only voter may itself have the edited database.
+const MIN_VOTES: usize = 2;
+
+/// What one member contributes to a comparison.
+struct Ballot<'a> {
+    /// The member's fingerprint, or the reason why the member cannot be compared.
+    fingerprint: Result<&'a Parts, &'a str>,
+    /// Whether the member's state came from another node, and no comparison has confirmed it since.
+    is_copy: bool,
+}
+
+type Ballots<'a> = BTreeMap<NodeId, Ballot<'a>>;
+
 impl Comparison {
     /// Compares what the members have reported for the marker at `index`.
     pub(super) fn of<'a>(
@@ -22,98 +35,42 @@ impl Comparison {
         status_of: impl Fn(NodeId) -> Option<&'a ReplicaStatus>,
     ) -> Self {
         let ids = configuration.members();
-        let current = |id: &NodeId| status_of(*id).filter(|it| it.marker == index);
+        let statuses = ids.iter().filter_map(|id| status_of(*id));
+        let version = most_common_version(statuses, index);
+        let ballots: Ballots<'_> = ids
+            .iter()
+            .map(|&id| (id, Ballot::new(status_of(id), index, version)))
+            .collect();
 
-        let versions = ids.iter().filter_map(current).map(|it| it.version);
-        let version = versions
-            .clone()
-            .max_by_key(|version| {
-                let count = versions.clone().filter(|other| other == version).count();
-                (count, *version)
-            })
-            .flatten();
+        let fingerprints: Vec<&Parts> = ballots
+            .values()
+            .filter_map(|ballot| ballot.fingerprint.ok())
+            .collect();
+        let differing = differing_parts(&fingerprints);
+        let winner = fingerprints
+            .iter()
+            .copied()
+            .find(|fingerprint| has_majority(fingerprint, configuration, &ballots));
 
-        let result_of = |id: &NodeId| {
-            let status = current(id)?;
-            Some((status.version, status.parts.as_ref()?))
-        };
-        let parts_of = |id: &NodeId| match result_of(id) {
-            Some((_, Err(why))) => Err(why.as_str()),
-            Some((own, Ok(parts))) if own == version => Ok(parts),
-            Some(_) => Err("its program has another version"),
-            None if status_of(*id).is_some_and(|it| it.is_damaged) => {
-                Err("its database is damaged")
-            }
-            None if status_of(*id).is_some_and(|it| it.waits_at_variant) => {
-                Err("it waits at a command that its program lacks")
-            }
-            None if status_of(*id).is_some_and(ReplicaStatus::is_paused) => {
-                Err("it is outvoted, and applies nothing")
-            }
-            None if status_of(*id).is_some_and(|it| it.is_outvoted) => Err(
-                "it is outvoted, and is unreachable or behind. If it is too far behind to catch up from the log, \
-                     trust another node, and read this node's state in `set-aside`",
-            ),
-            None => {
-                Err("it is unreachable, is behind, has just restarted, or has an older release")
-            }
-        };
-
-        let is_copy = |id: &NodeId| current(id).is_some_and(|it| it.is_copy);
-        let groups = [&configuration.voters, &configuration.voters_outgoing];
-        let has_majority = |parts: &&Parts| {
-            groups.iter().all(|voters| {
-                let votes = voters
-                    .iter()
-                    .filter(|id| !is_copy(id) && parts_of(id) == Ok(parts));
-                voters.is_empty() || votes.count() >= majority(voters.len()).max(2)
-            })
-        };
-        let all: Vec<_> = ids.iter().filter_map(|id| parts_of(id).ok()).collect();
-        let right = all.iter().copied().find(has_majority);
-
-        let names: BTreeSet<_> = all.iter().flat_map(|parts| parts.keys()).collect();
-        let differs = |name: &&String| {
-            all.iter()
-                .any(|parts| parts.get(*name) != all[0].get(*name))
-        };
-        let names: Vec<_> = names.into_iter().filter(differs).collect();
-
-        let select = |parts: &Parts| {
-            names
-                .iter()
-                .map(|&name| (name.clone(), parts.get(name).copied().unwrap_or_default()))
-                .collect()
-        };
-        let members = ids.iter().map(|id| ComparedMember {
-            id: *id,
-            missing: parts_of(id).err().map(str::to_owned),
-            is_copy: is_copy(id),
-            is_in_minority: match (parts_of(id), right) {
-                (Ok(own), Some(right)) => own != right,
-                _ => false,
-            },
-            parts: parts_of(id).map(select).unwrap_or_default(),
-        });
-
-        let verdict = if names.is_empty() {
-            let is_complete = groups.into_iter().flatten().all(|id| parts_of(id).is_ok());
-            if is_complete {
-                Verdict::Equal
-            } else {
-                Verdict::Incomplete
-            }
-        } else if right.is_some() {
-            Verdict::MinorityDiffers
-        } else {
-            Verdict::Tie
+        // A voter that was not compared may differ, so the replicas count as equal only if no voter is missing.
+        let covers_all_voters = ballots
+            .iter()
+            .all(|(id, ballot)| ballot.fingerprint.is_ok() || !configuration.votes(*id));
+        let verdict = match winner {
+            _ if differing.is_empty() && covers_all_voters => Verdict::Equal,
+            _ if differing.is_empty() => Verdict::Incomplete,
+            Some(_) => Verdict::MinorityDiffers,
+            None => Verdict::Tie,
         };
 
         Self {
             index,
             verdict,
             covers_state: version.is_some(),
-            members: members.collect(),
+            members: ballots
+                .iter()
+                .map(|(&id, ballot)| ballot.to_member(id, winner, &differing))
+                .collect(),
         }
     }
 
@@ -138,10 +95,116 @@ impl Comparison {
     }
 }
 
+impl<'a> Ballot<'a> {
+    /// Reads a member's last `status`, for the comparison at `marker` among the programs with `version`.
+    fn new(status: Option<&'a ReplicaStatus>, marker: LogIndex, version: Option<u32>) -> Self {
+        // A fingerprint from another marker describes the state at another entry.
+        let current = status.filter(|status| status.marker == marker);
+
+        let fingerprint = match current.map(|status| (&status.parts, status.version)) {
+            Some((Some(Ok(parts)), own)) if own == version => Ok(parts),
+            Some((Some(Ok(_)), _)) => Err("its program has another version"),
+            Some((Some(Err(why)), _)) => Err(why.as_str()),
+            Some((None, _)) | None => Err(explain_missing_fingerprint(status)),
+        };
+        Self {
+            fingerprint,
+            is_copy: current.is_some_and(|status| status.is_copy),
+        }
+    }
+
+    /// A copy has no vote, because it only repeats its source. One edited database could otherwise form a majority
+    /// with its own copies.
+    fn votes_for(&self, fingerprint: &Parts) -> bool {
+        !self.is_copy && self.fingerprint == Ok(fingerprint)
+    }
+
+    /// Describes the member `id` for the operator. `winner` is the fingerprint of the majority, and `differing` has the
+    /// names of the parts to list.
+    fn to_member(
+        &self,
+        id: NodeId,
+        winner: Option<&Parts>,
+        differing: &[&String],
+    ) -> ComparedMember {
+        let mut member = ComparedMember {
+            id,
+            missing: self.fingerprint.err().map(str::to_owned),
+            is_copy: self.is_copy,
+            is_in_minority: false,
+            parts: Default::default(),
+        };
+
+        if let Ok(own) = self.fingerprint {
+            member.is_in_minority = winner.is_some_and(|winner| own != winner);
+            member.parts = differing
+                .iter()
+                .map(|&name| (name.clone(), own.get(name).copied().unwrap_or_default()))
+                .collect();
+        }
+        member
+    }
+}
+
+fn explain_missing_fingerprint(status: Option<&ReplicaStatus>) -> &'static str {
+    match status {
+        Some(status) if status.is_damaged => "its database is damaged",
+        Some(status) if status.waits_at_variant => "it waits at a command that its program lacks",
+        Some(status) if status.is_paused() => "it is outvoted, and applies nothing",
+        Some(status) if status.is_outvoted => {
+            "it is outvoted, and is unreachable or behind. If it is too far behind to catch up from the log, trust \
+             another node, and read this node's state in `set-aside`"
+        }
+        _ => "it is unreachable, is behind, has just restarted, or has an older release",
+    }
+}
+
+/// Returns the version of the state machine that most members have reported for `marker`, and the newest one in a tie.
+/// Only programs with this version are compared, because another version may hash the same state differently.
+fn most_common_version<'a>(
+    statuses: impl Iterator<Item = &'a ReplicaStatus>,
+    marker: LogIndex,
+) -> Option<u32> {
+    let mut counts = BTreeMap::<Option<u32>, usize>::new();
+    for status in statuses.filter(|status| status.marker == marker) {
+        *counts.entry(status.version).or_default() += 1;
+    }
+
+    let (version, _) = counts
+        .into_iter()
+        .max_by_key(|&(version, count)| (count, version))?;
+    version
+}
+
+/// Whether a majority of the voters has voted for `fingerprint`. During a change of the voters, that must hold for both
+/// the old and the new ones, as in an election.
+fn has_majority(fingerprint: &Parts, configuration: &Configuration, ballots: &Ballots<'_>) -> bool {
+    [&configuration.voters, &configuration.voters_outgoing]
+        .into_iter()
+        .filter(|voters| !voters.is_empty())
+        .all(|voters| {
+            let votes = ballots
+                .iter()
+                .filter(|(id, ballot)| voters.contains(id) && ballot.votes_for(fingerprint))
+                .count();
+            votes >= majority(voters.len()).max(MIN_VOTES)
+        })
+}
+
+/// Returns the names of the parts, such as tables, that differ between the fingerprints or that only some of them have.
+fn differing_parts<'a>(fingerprints: &[&'a Parts]) -> Vec<&'a String> {
+    let names: BTreeSet<_> = fingerprints.iter().flat_map(|parts| parts.keys()).collect();
+    names
+        .into_iter()
+        .filter(|&name| {
+            let first = fingerprints[0].get(name);
+            fingerprints.iter().any(|parts| parts.get(name) != first)
+        })
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
     use crate::PartHash;
 
