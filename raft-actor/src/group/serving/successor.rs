@@ -184,29 +184,34 @@ impl<P: Ports> Group<P> {
         self.transfer_leadership_if_snapshot_failed();
         self.transfer_leadership_if_clock_is_wrong();
         self.transfer_leadership_if_disk_is_slow();
+        self.restrict_transfer_by_priority();
+    }
 
-        // Raft decides when a voter with a higher priority takes over. Exclude all peers except the successor that this
-        // node has chosen.
-        let has_priorities = self
-            .view
-            .raft()
-            .is_some_and(|it| !it.configuration().priorities.is_empty());
-        let preferred = if has_priorities {
-            self.successor(Reason::Priority)
-        } else {
-            None
-        };
-
+    /// Tells Raft which peer may take over because of its higher priority, if any.
+    ///
+    /// Raft begins such a transfer by itself, but knows nothing about damage, clocks and snapshots. It could choose a
+    /// peer that must pass the leadership on again. So all peers except this node's own choice are excluded.
+    fn restrict_transfer_by_priority(&mut self) {
+        let allowed = self.successor_by_priority();
         let excluded = self
             .view
             .peers
             .keys()
             .copied()
-            .filter(|id| Some(*id) != preferred)
+            .filter(|id| Some(*id) != allowed)
             .collect();
+
         if let Lifecycle::Running(raft) = &mut self.view.life {
             raft.set_unreliable(excluded);
         }
+    }
+
+    fn successor_by_priority(&self) -> Option<NodeId> {
+        // Most clusters have no priorities, and need not rank their voters on every tick.
+        if self.view.raft()?.configuration().priorities.is_empty() {
+            return None;
+        }
+        self.successor(Reason::Priority)
     }
 
     fn transfer_leadership_if_snapshot_failed(&mut self) {

@@ -14,8 +14,16 @@ use crate::group::event_loop::ports::Ports;
 use crate::group::membership::requests::Response;
 use crate::shared::proposal::Proposed;
 
-/// `Ok(true)` if the request has begun or ended, and `Ok(false)` if it has to wait for a later event.
-type BeginResult = Result<bool, MembershipError>;
+/// What an attempt to begin the first request has achieved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// The request has begun, has ended, or can be tried again at once.
+    Progressed,
+    /// The request stays first in the queue, and is tried again after a later event.
+    MustWait,
+}
+
+type BeginResult = Result<Attempt, MembershipError>;
 
 impl<P: Ports> Group<P> {
     /// Begins or ends the first request of the queue. Returns `false` if there is none, or if it has to wait.
@@ -47,7 +55,7 @@ impl<P: Ports> Group<P> {
         };
 
         match result {
-            Ok(has_progressed) => has_progressed,
+            Ok(attempt) => attempt == Attempt::Progressed,
             Err(error) => {
                 self.changes.end_first_request(Err(error.into()));
                 true
@@ -55,7 +63,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Begins a change. With `skip_handover`, this leader gives up its vote without transferring the leadership first.
+    /// Begins a change. Unless it is `forced`, a change is refused if it leaves no healthy majority. With
+    /// `skip_handover`, this leader gives up its vote without transferring the leadership first.
     fn begin_change(
         &mut self,
         steps: Vec<MemberChange>,
@@ -65,7 +74,7 @@ impl<P: Ports> Group<P> {
         let view = &self.view;
         let change = Change::Auto(steps);
         let Some(raft) = view.raft() else {
-            return Ok(false);
+            return Ok(Attempt::MustWait);
         };
         let current = raft.configuration();
 
@@ -74,43 +83,34 @@ impl<P: Ports> Group<P> {
             !view.knows_peer_health() && current.joining.iter().any(|id| !raft.has_caught_up(*id));
         let target = match apply(current, &change) {
             Ok(target) if learners_unknown && target.voters.len() < current.voters.len() => {
-                return Ok(false);
+                return Ok(Attempt::MustWait);
             }
-            Err(ChangeError::NoVoters) if learners_unknown => return Ok(false),
+            Err(ChangeError::NoVoters) if learners_unknown => return Ok(Attempt::MustWait),
             Err(ChangeError::NoVoters) if current.voters.len() == 1 => {
                 if let Some(promotion) = replace_only_voter(raft)? {
                     self.step(Input::ChangeMembership(promotion));
                 }
-                return Ok(false);
+                return Ok(Attempt::MustWait);
             }
             target => target?,
         };
-
         if target == *current {
-            // The configuration does not change, so no log entry is needed. Raft must still record that a learner is to
-            // be promoted.
-            let answer = self.step(Input::ChangeMembership(change));
-            if !matches!(answer, Some(Proposed::Appended { .. })) {
-                return Ok(false);
-            }
-            let Some(raft) = self.view.raft() else {
-                return Ok(false);
-            };
-            self.changes
-                .end_first_request(Ok(change_response(None, &target, raft)));
-            return Ok(true);
+            return Ok(self.complete_without_entry(change, &target));
         }
 
+        // Without a healthy majority, the new voters could commit nothing, not even a change that undoes this one.
         let status = raft.status();
         let is_healthy = |id| view.unhealthy_reason(id, &status).is_none();
         if !forced && let Some(error) = healthy_majority_error(current, &target, is_healthy) {
+            // A new leader may not have heard from its peers yet.
             if !view.knows_peer_health() {
-                return Ok(false);
+                return Ok(Attempt::MustWait);
             }
             tracing::warn!("refused to change the membership to {target}: {error}");
             return Err(error);
         }
 
+        // A transfer before the change spares the cluster an election timeout without a leader.
         let loses_vote = current.votes(view.id) && !target.voters.contains(&view.id);
         if loses_vote
             && !skip_handover
@@ -119,12 +119,30 @@ impl<P: Ports> Group<P> {
             return Ok(self.transfer_before_change(to));
         }
 
-        let removes = current.members().iter().any(|id| !target.contains(*id));
+        let removes_member = current.members().iter().any(|id| !target.contains(*id));
+        self.append_change(change, removes_member)
+    }
+
+    /// Ends the first request, whose `change` leaves the `configuration` as it is and so needs no log entry.
+    fn complete_without_entry(&mut self, change: Change, configuration: &Configuration) -> Attempt {
+        // Raft must still record that a learner is to be promoted.
+        let answer = self.step(Input::ChangeMembership(change));
+        let (Some(Proposed::Appended { .. }), Some(raft)) = (answer, self.view.raft()) else {
+            return Attempt::MustWait;
+        };
+
+        let response = change_response(None, configuration, raft);
+        self.changes.end_first_request(Ok(response));
+        Attempt::Progressed
+    }
+
+    /// Passes the `change` of the first request to Raft. If Raft appends it, the request is in progress.
+    fn append_change(&mut self, change: Change, removes_member: bool) -> BeginResult {
         match self.step(Input::ChangeMembership(change)) {
             Some(Proposed::Appended {
                 first_index, term, ..
             }) => {
-                if removes {
+                if removes_member {
                     self.view.config.steps.reach(Step::LeaveAppended);
                 }
 
@@ -134,17 +152,16 @@ impl<P: Ports> Group<P> {
                     first_index,
                     term,
                 });
-                Ok(true)
+                Ok(Attempt::Progressed)
             }
             Some(Proposed::Rejected(Rejection::Change(error))) => Err(error.into()),
-            // The request has to wait, for example because a transfer is in progress.
-            _ => Ok(false),
+            // Raft accepts no change at the moment, for example because a transfer is in progress.
+            _ => Ok(Attempt::MustWait),
         }
     }
 
-    /// Transfers the leadership before a change that removes this leader as a voter. Returns `false` if the change must
-    /// wait.
-    fn transfer_before_change(&mut self, to: NodeId) -> bool {
+    /// Transfers the leadership before a change that removes this leader as a voter.
+    fn transfer_before_change(&mut self, to: NodeId) -> Attempt {
         tracing::info!(%to, "transferring the leadership to node {to}, because this node will no longer be a voter");
         let answer = self.step(Input::TransferLeadership { to: Some(to) });
         match (answer, self.changes.queue.front_mut()) {
@@ -152,9 +169,9 @@ impl<P: Ports> Group<P> {
             (Some(Proposed::Rejected(Rejection::NoCandidate(_))), Some(first)) => {
                 first.skip_handover = true
             }
-            _ => return false,
+            _ => return Attempt::MustWait,
         }
-        true
+        Attempt::Progressed
     }
 
     /// Begins a transfer that was requested at `since`. If the target is still catching up, it gets some time to
@@ -162,12 +179,18 @@ impl<P: Ports> Group<P> {
     fn begin_transfer(&mut self, to: Option<NodeId>, since: Instant) -> BeginResult {
         let view = &self.view;
         let Some(raft) = view.raft() else {
-            return Ok(false);
+            return Ok(Attempt::MustWait);
         };
 
         let voters = &raft.configuration().voters;
         let may_wait = voters.len() > 1 && view.now.instant < since + view.offline_timeout();
-        let wait_or_fail = |error| if may_wait { Ok(false) } else { Err(error) };
+        let wait_or_fail = |error| {
+            if may_wait {
+                Ok(Attempt::MustWait)
+            } else {
+                Err(error)
+            }
+        };
         let Some(to) = to.or_else(|| view.best_successor(raft, |_| true)) else {
             return wait_or_fail(MembershipError::NoCandidate);
         };
@@ -175,7 +198,7 @@ impl<P: Ports> Group<P> {
         if to == view.id {
             self.changes
                 .end_first_request(Ok(Response::Transferred(to)));
-            return Ok(true);
+            return Ok(Attempt::Progressed);
         }
 
         let is_connected = view.peers.get(&to).is_some_and(|peer| peer.connected);
@@ -187,12 +210,12 @@ impl<P: Ports> Group<P> {
             None => {
                 let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
                 self.changes.in_progress = origin.map(|origin| InProgress::Transfer { origin });
-                Ok(true)
+                Ok(Attempt::Progressed)
             }
             Some(Proposed::Rejected(Rejection::NoCandidate(_))) => {
                 Err(MembershipError::NoCandidate)
             }
-            Some(_) => Ok(false),
+            Some(_) => Ok(Attempt::MustWait),
         }
     }
 }
