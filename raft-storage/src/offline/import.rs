@@ -6,12 +6,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use raft_core::{HardState, LogId, SnapshotWrite, Term};
+use raft_core::{HardState, LogId, LogIndex, SnapshotWrite, Term};
 
 use super::{OfflineError, consistent::read_stopped};
 use crate::{
-    Batch, Damage, MetadataUpdate, OpenError, SnapshotInfo, SnapshotSource as _, StorageError,
-    StoreKind,
+    Batch, Damage, MetadataUpdate, OpenError, SnapshotInfo, SnapshotSource as _, Snapshots,
+    StorageError, StoreKind,
     folder::state::set_state_aside,
     notes::{COPY, OUTVOTED, TIE},
     open_folder,
@@ -66,18 +66,9 @@ impl Import {
             return Err(OfflineError::Empty { dir });
         };
 
-        let source = SnapshotReader::open(file).map_err(|error| import_error(file, error))?;
-        if source.is_checkpoint {
-            let path = file.to_owned();
-            return Err(OfflineError::Checkpoint { path });
-        }
-        for number in 0..source.info().chunks() {
-            source
-                .read_chunk(number)
-                .map_err(|error| import_error(file, error))?;
-        }
+        let info = read_whole_snapshot(file)?;
 
-        let info = source.info().clone();
+        // Another cluster can have different entries with the same indexes and terms.
         let dir = dir.to_owned();
         let file = file.to_owned();
         let Some(theirs) = info.cluster else {
@@ -95,6 +86,7 @@ impl Import {
             });
         }
 
+        // The log may be compacted up to the folder's snapshot, so an older snapshot could lose entries.
         let last = info.meta.last;
         let covered = found.outline.snapshot_last();
         if last.index <= covered.index {
@@ -106,6 +98,7 @@ impl Import {
             });
         }
 
+        // The later entries continue the snapshot only if the log has the snapshot's last entry (§7).
         let log_last = found.outline.last();
         let effect = if found.outline.id_at(last.index) == Some(last) {
             let keeps = log_last.index.0 - last.index.0;
@@ -131,7 +124,7 @@ impl Import {
     }
 
     /// Carries out the import. The file is copied durably into the folder, and then a single write records the snapshot
-    /// and updates the log. After a crash, the import has either happened completely or not at all.
+    /// and updates the log. After a crash, the folder has either its old snapshot and log or the new ones.
     ///
     /// In comparisons of the replicas, the node's state then counts as a copy of another node's state. A database that
     /// has differed from other replicas moves to `set-aside`.
@@ -144,51 +137,86 @@ impl Import {
     pub fn carry_out(&self) -> Result<(), OfflineError> {
         let opened = open_folder(&self.dir, self.owner, StoreKind::default())?;
         let mut store = opened.store;
-        let same = opened.recovered.last == self.last
+
+        // The operator has agreed to the plan. If the node has run since, the import could delete other entries.
+        let is_unchanged = opened.recovered.last == self.last
             && opened.recovered.hard_state == self.hard_state
             && opened.identity.cluster == self.info.cluster;
-        if !same {
+        if !is_unchanged {
             return Err(OfflineError::Moving {
                 dir: self.dir.clone(),
                 tries: 1,
             });
         }
 
-        let import_error = |error| import_error(&self.file, error);
-        let source = SnapshotReader::open(&self.file).map_err(import_error)?;
-        let mut sink = store.snapshots().create(&self.info.meta)?;
+        self.copy_file(store.snapshots().as_ref())?;
+
+        // The note comes first, so that the imported state has no vote in comparisons, even after a crash.
+        let last = self.info.meta.last.index;
+        store.record(&note_update(COPY, Some(last)))?;
+        store.write(&self.to_batch())?;
+
+        // The node could otherwise continue with a database that has differed. It stays outvoted until that database is
+        // gone. The note `TIE` remains, because only a comparison can show that the replicas agree again.
+        if self.is_disputed {
+            set_state_aside(&self.dir, last)?;
+            store.record(&note_update(OUTVOTED, None))?;
+        }
+        store.close()?;
+        Ok(())
+    }
+
+    /// Copies the snapshot into the folder. Until a write records the copy, it has no effect.
+    fn copy_file(&self, snapshots: &dyn Snapshots) -> Result<(), OfflineError> {
+        let unreadable = |error| import_error(&self.file, error);
+        let source = SnapshotReader::open(&self.file).map_err(unreadable)?;
+
+        let mut sink = snapshots.create(&self.info.meta)?;
         for number in 0..self.info.chunks() {
-            sink.write(&source.read_chunk(number).map_err(import_error)?)?;
+            sink.write(&source.read_chunk(number).map_err(unreadable)?)?;
         }
         sink.finish()?;
+        Ok(())
+    }
 
-        let last = self.info.meta.last;
+    /// Returns the write that records the snapshot, updates the log and raises the term.
+    fn to_batch(&self) -> Batch {
         let mut batch = Batch::new();
         batch.push_snapshot(SnapshotWrite {
             snapshot: self.info.meta.clone(),
-            log_start: last,
+            log_start: self.info.meta.last,
             replaces_log: matches!(self.effect, ImportEffect::Replaces { .. }),
         });
+
         let raised = self.raises_term.map(|term| HardState {
             term,
             voted_for: None,
         });
         batch.push(raised, None, [].into());
+        batch
+    }
+}
 
-        let note = |name: &str, index| MetadataUpdate {
-            cursors: [(name.to_owned(), index)].into(),
-            ..MetadataUpdate::default()
-        };
-        // This order ensures that, after a crash, neither a copied state nor an outvoted state has a vote in
-        // comparisons.
-        store.record(&note(COPY, Some(last.index)))?;
-        store.write(&batch)?;
-        if self.is_disputed {
-            set_state_aside(&self.dir, last.index)?;
-            store.record(&note(OUTVOTED, None))?;
-        }
-        store.close()?;
-        Ok(())
+/// Checks that `file` is an intact snapshot with a state, and returns its description.
+fn read_whole_snapshot(file: &Path) -> Result<SnapshotInfo, OfflineError> {
+    let unreadable = |error| import_error(file, error);
+    let source = SnapshotReader::open(file).map_err(unreadable)?;
+    if source.is_checkpoint {
+        let path = file.to_owned();
+        return Err(OfflineError::Checkpoint { path });
+    }
+
+    for number in 0..source.info().chunks() {
+        source.read_chunk(number).map_err(unreadable)?;
+    }
+    Ok(source.info().clone())
+}
+
+/// Returns the update that sets the note `name` to `index`, or deletes it.
+fn note_update(name: &str, index: Option<LogIndex>) -> MetadataUpdate {
+    MetadataUpdate {
+        cursors: [(name.to_owned(), index)].into(),
+        ..MetadataUpdate::default()
     }
 }
 

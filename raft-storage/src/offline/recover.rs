@@ -1,7 +1,8 @@
 //! Recovers a cluster that has permanently lost its majority.
 //!
-//! This has to be done on the folder of each remaining node, with the same voters. No entry is added to the log,
-//! because two nodes must never have different entries with the same term and index. A single batch writes:
+//! A recovery keeps one node or several as the voters, and must run on the folder of each of them, with the same list.
+//! No entry is added to the log, because two nodes must never have different entries with the same term and index. A
+//! single batch writes:
 //!
 //! - the record `forced`, which makes these nodes the voters, regardless of the configurations now in the log.
 //! - the same configuration as the known members, and as the configuration of the snapshot, if there is one. It
@@ -9,8 +10,8 @@
 //! - a new cluster id, which is computed from the old one and the voters. Nodes that were recovered with the same list
 //!   have the same id. A node that was not recovered, or that returns later, belongs to another cluster. A single
 //!   voter draws a random id instead, so that two restores of one backup are different clusters.
-//! - a much higher term. The lost nodes may have reached higher terms than this one, and programs use terms as fencing
-//!   tokens.
+//! - a much higher term, up to [`MAX_RAISED_TERM`]. The lost nodes may have reached higher terms than this one, and
+//!   programs use terms as fencing tokens.
 //! - if the folder is a backup, its first start, so that the folder is no longer treated as a backup.
 //!
 //! A folder that a conversion or an incomplete repair has disabled is enabled once it belongs to the new cluster.
@@ -34,12 +35,13 @@ use super::{
     consistent::{inspect_data, open_snapshot, read_stopped},
 };
 use crate::{
-    OpenError, SnapshotSource as _, StorageError,
+    DurableState, OpenError, SnapshotSource as _, StorageError,
     database::{Change, OpenMode},
     folder::{
         Folder,
-        mark::Mark,
+        mark::{Mark, MarkRecord},
         store::{
+            content::DatabaseContent,
             open::{FolderView, make_writable},
             state::{self, NodeRecords},
         },
@@ -139,29 +141,8 @@ impl Recovery {
             return Err(OfflineError::Departed { dir, node });
         }
 
-        let in_snapshot = state
-            .pointer
-            .as_ref()
-            .map(|pointer| &*pointer.meta.configuration)
-            .filter(|configuration| !configuration.voters.is_empty());
-        let in_effect = found
-            .configurations
-            .last()
-            .map(|(_, last)| last)
-            .or(in_snapshot);
-
-        // Nodes that joined after the members were last stored appear only in the log. A log that is behind may not
-        // list its own node yet.
-        let mut members = known.members();
-        let in_log = in_effect.iter().flat_map(|c| c.members());
-        members.extend(in_log.filter(|id| !known.has_departed(*id)));
-
-        if voters.is_empty() {
-            return Err(OfflineError::NoVoters);
-        }
-        if let Some(&node) = voters.iter().find(|node| !members.contains(node)) {
-            return Err(OfflineError::NotAMember { node, members });
-        }
+        let in_effect = configuration_in_effect(found);
+        check_are_members(voters, &known, in_effect)?;
         if !voters.contains(&node) {
             let voters = voters.clone();
             return Err(OfflineError::NotAVoter { dir, node, voters });
@@ -175,26 +156,18 @@ impl Recovery {
             .collect();
         let configuration = reduce_to_voters(before, &known, voters);
 
-        let forced = state.forced.as_ref();
-        let through = forced.map_or(LogIndex::ZERO, |forced| forced.through);
-        let changes = found.configurations.iter().map(|(at, _)| *at);
-        let in_force = forced.map(|forced| &forced.configuration);
-
-        // A disabled folder must leave its cluster even if it was recovered earlier. The folder has already left if an
-        // interrupted recovery has raised the stored term beyond the term in the mark file.
+        // Even if the store has this recovery, two kinds of folder need it again. A backup must become another cluster
+        // than its original, which may still be in use. And only a recovery enables a disabled folder.
+        let is_recorded = records_recovery(found, view.mark, &known, voters);
+        let is_backup = owner.start_count == 0;
         let is_disabled = view.mark.is_retired();
-        let raised_term = view.mark.required.hard_state.term.0 + TERM_STEP;
-        let is_in_force = in_force.is_some_and(|forced| forced.voters == *voters)
-            && (!is_disabled || found.hard_state().term.0 >= raised_term)
-            && in_effect == in_force
-            && known.members() == *voters;
+        let done = is_recorded && !is_backup && !is_disabled;
 
-        // A backup, which has no starts, never counts as already recovered: it has the same records as the recovered
-        // folder, which may still be in use.
-        let done = is_in_force && owner.start_count > 0 && !is_disabled;
+        // Several voters must arrive at the same id without contact, so they derive it. A single voter need not.
         let cluster = if voters.len() == 1 && !done {
             random
-        } else if is_in_force {
+        } else if is_recorded {
+            // An earlier recovery has stored this id. Deriving another one would separate this node from the other voters.
             cluster_before
         } else {
             cluster_after(cluster_before, voters)
@@ -208,9 +181,7 @@ impl Recovery {
             configuration,
             last: found.outline.last(),
             covered: found.outline.snapshot_last(),
-            // The configuration that an earlier recovery forced is listed at the index `through`. Skip it, because it
-            // is not a membership change.
-            changes: changes.filter(|at| *at > through).collect(),
+            changes: membership_changes(found),
             cluster_before,
             cluster,
             done,
@@ -253,60 +224,32 @@ impl Recovery {
         };
         let db = make_writable(db, &found)?;
 
-        let forced = ForcedConfiguration {
-            through: self.last.index,
-            configuration: self.configuration.clone(),
-        };
-        let mut state = NodeRecords {
-            cluster: Some(self.cluster),
-            forced: Some(forced.clone()),
-            ..found.records.clone()
-        };
-
         let mut change = Change::new();
+        // With a start count of 0, the folder would count as a backup.
         owner.start_count = owner.start_count.max(1);
         state::put(&mut change, "identity", &owner);
-        state.set_known_members(&mut change, &self.configuration);
-        state::put(&mut change, "cluster", &self.cluster);
-        if let Some(mut pointer) = found.records.pointer.clone() {
-            pointer.meta.configuration = Arc::new(self.configuration.clone());
-            state::put(&mut change, "snapshot", &pointer);
-        }
-        state::put(&mut change, "forced", &forced);
 
-        let term = Term(found.hard_state().term.0 + TERM_STEP);
-        if term.0 <= MAX_RAISED_TERM {
-            state.hard_state = HardState {
-                term,
-                voted_for: None,
-            };
-            state::put(&mut change, "hard_state", &state.hard_state);
-        }
-
+        let mut records = self.put_new_cluster(&found.records, &mut change);
+        raise_term(&mut records, &mut change);
         if purpose == Purpose::Restore {
-            for (name, at) in &found.records.cursors {
-                let at = if name.starts_with(notes::PREFIX) {
-                    None
-                } else {
-                    Some(self.last.index.min(*at))
-                };
-                state.set_cursor(&mut change, name, at);
-            }
+            reset_cursors(&mut records, self.last.index, &mut change);
         }
-
-        state.count_change(&mut change);
+        records.count_change(&mut change);
         let written = db.write(&mut change)?;
 
+        // The mark file comes last: it must never claim more than the store has, and a disabled folder must stay disabled
+        // until it belongs to the new cluster.
         if let Some(mut mark) = Mark::open(folder.path())? {
             if mark.record().is_retired() {
                 mark.write_conversion(None)?;
             }
             mark.set_frame(written.frame);
-            let mut claim = mark.record().required;
-            claim.starts = owner.start_count;
-            claim.records = state.revision;
-            claim.hard_state = state.hard_state;
-            mark.write_synced(claim)?;
+            mark.write_synced(DurableState {
+                starts: owner.start_count,
+                records: records.revision,
+                hard_state: records.hard_state,
+                ..mark.record().required
+            })?;
         }
 
         // The database has to be closed before the folder is unlocked.
@@ -314,6 +257,120 @@ impl Recovery {
         drop(folder);
         Ok(())
     }
+
+    /// Adds the new cluster id and the new members to `change`, and returns the records with them.
+    fn put_new_cluster(&self, before: &NodeRecords, change: &mut Change) -> NodeRecords {
+        let forced = ForcedConfiguration {
+            through: self.last.index,
+            configuration: self.configuration.clone(),
+        };
+        let mut records = NodeRecords {
+            cluster: Some(self.cluster),
+            forced: Some(forced.clone()),
+            ..before.clone()
+        };
+
+        records.set_known_members(change, &self.configuration);
+        state::put(change, "cluster", &self.cluster);
+        // A node that receives the snapshot would otherwise adopt the lost voters from it.
+        if let Some(mut pointer) = before.pointer.clone() {
+            pointer.meta.configuration = Arc::new(self.configuration.clone());
+            state::put(change, "snapshot", &pointer);
+        }
+        state::put(change, "forced", &forced);
+        records
+    }
+}
+
+/// Raises the term by [`TERM_STEP`], unless that would exceed [`MAX_RAISED_TERM`].
+fn raise_term(records: &mut NodeRecords, change: &mut Change) {
+    let term = Term(records.hard_state.term.0 + TERM_STEP);
+    if term.0 <= MAX_RAISED_TERM {
+        records.hard_state = HardState {
+            term,
+            voted_for: None,
+        };
+        state::put(change, "hard_state", &records.hard_state);
+    }
+}
+
+/// Deletes the notes, and moves the cursors back to at most `last`. The new cluster assigns the later indexes again, and
+/// a cursor beyond `last` would skip their new entries.
+fn reset_cursors(records: &mut NodeRecords, last: LogIndex, change: &mut Change) {
+    for (name, at) in records.cursors.clone() {
+        let at = if name.starts_with(notes::PREFIX) {
+            None
+        } else {
+            Some(at.min(last))
+        };
+        records.set_cursor(change, &name, at);
+    }
+}
+
+/// Returns the newest configuration in the log or in the snapshot, if there is one.
+fn configuration_in_effect(found: &DatabaseContent) -> Option<&Configuration> {
+    if let Some((_, newest)) = found.configurations.last() {
+        return Some(newest);
+    }
+
+    let pointer = found.records.pointer.as_ref()?;
+    let in_snapshot = &*pointer.meta.configuration;
+    (!in_snapshot.voters.is_empty()).then_some(in_snapshot)
+}
+
+/// Returns the indexes of the membership changes in the log.
+fn membership_changes(found: &DatabaseContent) -> Vec<LogIndex> {
+    // The configuration that an earlier recovery forced is listed at the index `through`, and is no membership change.
+    let forced = found.records.forced.as_ref();
+    let through = forced.map_or(LogIndex::ZERO, |forced| forced.through);
+
+    let indexes = found.configurations.iter().map(|(index, _)| *index);
+    indexes.filter(|index| *index > through).collect()
+}
+
+/// Checks that there are `voters`, and that all of them are members.
+fn check_are_members(
+    voters: &BTreeSet<NodeId>,
+    known: &Configuration,
+    in_effect: Option<&Configuration>,
+) -> Result<(), OfflineError> {
+    if voters.is_empty() {
+        return Err(OfflineError::NoVoters);
+    }
+
+    // Nodes that joined after the members were last stored appear only in the log. A log that is behind may not list its
+    // own node yet.
+    let mut members = known.members();
+    let in_log = in_effect.into_iter().flat_map(Configuration::members);
+    members.extend(in_log.filter(|id| !known.has_departed(*id)));
+
+    match voters.iter().find(|node| !members.contains(node)) {
+        Some(&node) => Err(OfflineError::NotAMember { node, members }),
+        None => Ok(()),
+    }
+}
+
+/// Whether the store already has a recovery with these `voters`, and the members have not changed since.
+fn records_recovery(
+    found: &DatabaseContent,
+    mark: MarkRecord,
+    known: &Configuration,
+    voters: &BTreeSet<NodeId>,
+) -> bool {
+    let Some(forced) = &found.records.forced else {
+        return false;
+    };
+
+    // A disabled folder must leave its cluster even if it was recovered earlier. The folder has already left if an
+    // interrupted recovery has raised the stored term beyond the term in the mark file.
+    let raised_term = mark.required.hard_state.term.0 + TERM_STEP;
+    if mark.is_retired() && found.hard_state().term.0 < raised_term {
+        return false;
+    }
+
+    forced.configuration.voters == *voters
+        && configuration_in_effect(found) == Some(&forced.configuration)
+        && known.members() == *voters
 }
 
 /// Returns the configuration `before`, reduced to these voters. If `before` has no details about the voters, because

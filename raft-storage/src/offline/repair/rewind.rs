@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 use raft_core::{Entry, HardState, LogId, LogIndex};
 
 use super::{
-    copy_records, copy_state,
-    sources::{ProvenLog, Source},
+    copy::copy_records,
+    sources::{ProvenLog, Snapshot, Source},
 };
 use crate::{
     DurableState,
     database::Change,
     folder::{
         mark::{Mark, MarkRecord},
-        state::STATE_FOLDER,
+        state::{STATE_FOLDER, copy_state},
         store::state::{self, NodeRecords},
     },
     format::records::{FolderOwner, ForcedConfiguration},
@@ -69,78 +69,43 @@ pub fn restore_before(
     let temporary = TemporaryFolder::create(to)?;
     let unpacked = TemporaryFolder::create(&temporary.dir.join("backups"))?;
 
-    let mut sources = Vec::new();
-    let mut marks = Vec::new();
-    for path in std::iter::once(from).chain(logs.iter().map(PathBuf::as_path)) {
-        let mut folder = path.to_owned();
-        if path.is_file() {
-            folder = unpacked.dir.join(sources.len().to_string());
-            unpack(path, &folder)?;
-        }
-
-        // This rejects a damaged log, because a lost write may have overwritten the last intact entry of such a log.
-        marks.push(read_folder(&folder)?.mark);
-        let source = Source::open(&folder, path)?
-            .map_err(|why| refuse(format!("{}: {why}", path.display())))?;
+    let (own, own_mark) = open_source(from, unpacked.dir.join("0"), before)?;
+    let mut sources = vec![own];
+    for path in logs {
+        let scratch = unpacked.dir.join(sources.len().to_string());
+        let (source, _) = open_source(path, scratch, before)?;
         sources.push(source);
     }
 
     let records = NodeRecords::load(&*sources[0].db)?;
-    let dir = from.to_owned();
-    let owner = match records.owner {
-        Some(owner) if records.cluster.is_some() => owner,
-        _ => return Err(OfflineError::NoCluster { dir }),
-    };
-    let Some(node) = owner.node else {
-        return Err(OfflineError::NoCluster { dir });
-    };
-    if was_removed(owner.node, records.last_known_members().as_ref()) {
-        return Err(OfflineError::Departed { dir, node });
-    }
-
+    let owner = check_is_member(from, &records)?;
     check_sources(&sources, before).map_err(refuse)?;
     let (log, next) = choose_log(&sources, before).map_err(refuse)?;
-    let has_copied_database = log.snapshot.is_some_and(|(_, file)| file.is_checkpoint);
+    let has_copied_database = log.has_checkpoint();
+    let mut notes = describe_snapshot(&log, &sources[0]);
 
-    let mut notes = Vec::new();
-    if let Some(donor) = log.donor {
-        notes.push(format!("took the snapshot from {}", donor.name.display()));
-    }
-    if log.snapshot.is_some() && log.donor.unwrap_or(&sources[0]).is_tied() {
-        notes.push(
-            "warning: this state is from a time when the replicas differed, so it may be wrong"
-                .to_owned(),
-        );
-    }
-
+    // The folder is first written as a backup, with a start count of 0. `finish_restore` then gives it a new cluster.
     let mut change = Change::new();
-    let votes = sources
-        .iter()
-        .filter_map(|it| it.record::<HardState>("hard_state"));
-    let mut mark = MarkRecord::new(owner.node, owner.incarnation, marks[0].store);
-    mark.required = DurableState {
-        starts: 0,
-        records: copy_records(&sources[0], Some(records), &mut change).revision,
-        hard_state: votes.max_by_key(|it| it.term).unwrap_or_default(),
-        position: log.last,
-    };
+    let records = copy_records(&sources[0], Some(records), &mut change);
     let identity = FolderOwner {
         start_count: 0,
         ..owner
     };
+    let hard_state = highest_term(&sources);
     state::put(&mut change, "identity", &identity);
-    state::put(&mut change, "hard_state", &mark.required.hard_state);
+    state::put(&mut change, "hard_state", &hard_state);
 
+    let mut mark = MarkRecord::new(owner.node, owner.incarnation, own_mark.store);
+    mark.required = DurableState {
+        starts: 0,
+        records: records.revision,
+        hard_state,
+        position: log.last,
+    };
     let copy = create_folder(&temporary.dir, mark, |db, to| {
         if has_copied_database {
-            check_is_stopped(from)?;
-            copy_state(&from.join(STATE_FOLDER), &to.join(STATE_FOLDER))?;
-            check_is_stopped(from)?;
-            if Mark::read(from)? != Some(marks[0]) {
-                return Err(OfflineError::Moving { dir, tries: 1 });
-            }
+            copy_database(from, own_mark, to)?;
         }
-
         log.copy_snapshot(to, &mut change)?;
         log.copy_entries(db, &mut change, &mut notes)?;
         Ok(db.write(&mut change)?.frame)
@@ -148,6 +113,7 @@ pub fn restore_before(
 
     let left_out = next.and_then(|id| sources.iter().find_map(|it| it.entry(id)));
     let newest = sources.iter().map(Source::last).max().unwrap_or_default();
+    // The unpacked backups are inside the new folder, and must not stay there.
     drop((sources, unpacked));
 
     let copy = finish_restore(from, temporary, to, copy)?;
@@ -160,6 +126,89 @@ pub fn restore_before(
     })
 }
 
+/// Reads an intact data folder or backup file, and its mark file. A backup is unpacked into `scratch`.
+fn open_source(
+    path: &Path,
+    scratch: PathBuf,
+    before: LogIndex,
+) -> Result<(Source, MarkRecord), OfflineError> {
+    let folder = if path.is_file() {
+        unpack(path, &scratch)?;
+        scratch
+    } else {
+        path.to_owned()
+    };
+
+    // This rejects a damaged log, because a lost write may have overwritten the last intact entry of such a log.
+    let mark = read_folder(&folder)?.mark;
+    match Source::open(&folder, path)? {
+        Ok(source) => Ok((source, mark)),
+        Err(why) => {
+            let why = format!("{}: {why}", path.display());
+            Err(OfflineError::CannotRestore { before, why })
+        }
+    }
+}
+
+/// Returns the owner of the folder `dir`, which becomes the only voter and must therefore be a member of a cluster.
+fn check_is_member(dir: &Path, records: &NodeRecords) -> Result<FolderOwner, OfflineError> {
+    let dir = dir.to_owned();
+    let owner = match records.owner {
+        Some(owner) if records.cluster.is_some() => owner,
+        _ => return Err(OfflineError::NoCluster { dir }),
+    };
+    let Some(node) = owner.node else {
+        return Err(OfflineError::NoCluster { dir });
+    };
+
+    if was_removed(owner.node, records.last_known_members().as_ref()) {
+        return Err(OfflineError::Departed { dir, node });
+    }
+    Ok(owner)
+}
+
+/// Returns the notes that tell the operator where the snapshot comes from, and whether it is doubtful.
+fn describe_snapshot(log: &ProvenLog<'_>, own: &Source) -> Vec<String> {
+    let mut notes = Vec::new();
+    if let Some(donor) = log.donor {
+        notes.push(format!("took the snapshot from {}", donor.name.display()));
+    }
+    if log.snapshot.is_some() && log.donor.unwrap_or(own).is_tied() {
+        notes.push(
+            "warning: this state is from a time when the replicas differed, so it may be wrong"
+                .to_owned(),
+        );
+    }
+    notes
+}
+
+/// Returns the vote with the highest term. The new log can have entries from any source, and a node's term must not be
+/// lower than those of its entries.
+fn highest_term(sources: &[Source]) -> HardState {
+    sources
+        .iter()
+        .filter_map(|source| source.record::<HardState>("hard_state"))
+        .max_by_key(|state| state.term)
+        .unwrap_or_default()
+}
+
+/// Copies the state machine's database from the data folder `from`, whose mark file was `mark` when its log was read.
+///
+/// The files are consistent with each other and with that log only if the node has not run since. Each start changes the
+/// mark file, so this also detects a node that has started and stopped again.
+fn copy_database(from: &Path, mark: MarkRecord, to: &Path) -> Result<(), OfflineError> {
+    check_is_stopped(from)?;
+    copy_state(&from.join(STATE_FOLDER), &to.join(STATE_FOLDER))?;
+
+    check_is_stopped(from)?;
+    if Mark::read(from)? != Some(mark) {
+        let dir = from.to_owned();
+        return Err(OfflineError::Moving { dir, tries: 1 });
+    }
+    Ok(())
+}
+
+/// Checks that all sources describe one cluster that already existed at the index `before`.
 fn check_sources(sources: &[Source], before: LogIndex) -> Result<(), String> {
     if before.0 < 2 {
         return Err("a cluster needs its first entry, so the lowest index is 2".to_owned());
@@ -189,6 +238,32 @@ fn choose_log(
     sources: &[Source],
     before: LogIndex,
 ) -> Result<(ProvenLog<'_>, Option<LogId>), String> {
+    let (last, next) = find_cut(sources, before)?;
+    let mut log = ProvenLog::prove(sources, last);
+
+    // A stored run can still begin with compacted entries, so the proof can reach further back than the log of any
+    // source. The new log has only entries that some source has not compacted.
+    let earliest_start = sources
+        .iter()
+        .map(|source| source.pointer().log_start)
+        .min()
+        .unwrap_or_default();
+    log.start_after(earliest_start);
+
+    match best_snapshot(sources, &log) {
+        Some(candidate) => {
+            log.snapshot = Some(candidate.snapshot);
+            log.donor = (!candidate.is_own).then_some(candidate.source);
+        }
+        // A log that begins at entry 1 needs no snapshot.
+        None if log.start == LogId::ZERO => {}
+        None => return Err(describe_gap(sources, before, log.start.index)),
+    }
+    Ok((log, next))
+}
+
+/// Returns the ids of the last entry to keep, and of the entry at `before`, if a source has one.
+fn find_cut(sources: &[Source], before: LogIndex) -> Result<(LogId, Option<LogId>), String> {
     // The end of a log may be uncommitted, so the sources can have different entries at this index. The newest log that
     // reaches back to the index decides which entry is used.
     let mut ends: Vec<_> = sources.iter().map(Source::last).collect();
@@ -199,6 +274,7 @@ fn choose_log(
     });
     let (last, next) = found.ok_or_else(|| describe_gap(sources, before, before.prev()))?;
 
+    // The newest log has replaced the entries beyond its end, so no source shows that they are committed.
     if let Some(&LogId { index, .. }) = ends.last()
         && index < last.index
     {
@@ -206,41 +282,48 @@ fn choose_log(
             "the newest log ends at entry {index}, and has replaced the later entries of the other sources"
         ));
     }
+    Ok((last, next))
+}
 
-    let mut log = ProvenLog::prove(sources, last);
-    // A run can still contain compacted entries.
-    let earliest_start = sources
-        .iter()
-        .map(|source| source.pointer().log_start)
-        .min()
-        .unwrap_or_default();
-    log.start_after(earliest_start);
+/// A snapshot with which the restored log could begin.
+struct Candidate<'s> {
+    source: &'s Source,
+    /// Whether `source` is the folder of the node that is restored.
+    is_own: bool,
+    snapshot: &'s Snapshot,
+}
 
-    let is_whole = log.start == LogId::ZERO;
-    let is_doubtful = |source: &Source| source.is_outvoted() || (source.is_tied() && is_whole);
-    let best = sources
-        .iter()
-        .enumerate()
-        .filter(|(_, source)| !is_doubtful(source))
-        .flat_map(|(number, source)| {
-            source
-                .snapshots
-                .iter()
-                .map(move |snapshot| (number, snapshot))
-        })
-        .filter(|(_, (meta, _))| log.id_at(meta.last.index) == Some(meta.last))
-        .filter(|(number, (_, file))| !file.is_checkpoint || (*number == 0 && !is_whole))
-        .min_by_key(|(number, (_, file))| (file.is_checkpoint, sources[*number].is_tied()));
+/// Returns the most trustworthy snapshot that ends at an entry of `log`. A full snapshot is better than a checkpoint,
+/// whose database cannot be checked. Among those, a state that no comparison has disputed is better.
+fn best_snapshot<'s>(sources: &'s [Source], log: &ProvenLog<'_>) -> Option<Candidate<'s>> {
+    // The whole log can rebuild the state, which is better than using a disputed state or an unchecked database.
+    let has_whole_log = log.start == LogId::ZERO;
 
-    match best {
-        Some((number, snapshot)) => {
-            log.snapshot = Some(snapshot);
-            log.donor = (number > 0).then(|| &sources[number]);
+    let mut candidates = Vec::new();
+    for (number, source) in sources.iter().enumerate() {
+        if source.is_outvoted() || (source.is_tied() && has_whole_log) {
+            continue;
         }
-        None if is_whole => {}
-        None => return Err(describe_gap(sources, before, log.start.index)),
+
+        let is_own = number == 0;
+        for snapshot @ (meta, file) in &source.snapshots {
+            let ends_in_log = log.id_at(meta.last.index) == Some(meta.last);
+            // A checkpoint needs its database, and only that of the node's own folder is copied.
+            let provides_state = !file.is_checkpoint || (is_own && !has_whole_log);
+            if ends_in_log && provides_state {
+                candidates.push(Candidate {
+                    source,
+                    is_own,
+                    snapshot,
+                });
+            }
+        }
     }
-    Ok((log, next))
+
+    candidates.into_iter().min_by_key(|candidate| {
+        let (_, file) = candidate.snapshot;
+        (file.is_checkpoint, candidate.source.is_tied())
+    })
 }
 
 /// Names the missing entries, which end at `through`, and says why no later state replaces them.

@@ -35,7 +35,7 @@ use crate::{
     snapshot::{files::SnapshotFiles, reader::SnapshotReader},
 };
 
-type Snapshot = (SnapshotMeta, Arc<SnapshotReader>);
+pub(super) type Snapshot = (SnapshotMeta, Arc<SnapshotReader>);
 
 /// The readable parts of a data folder.
 pub(super) struct Source {
@@ -172,6 +172,17 @@ impl Source {
         id.index <= self.pointer().meta.last.index || self.run_with(id).is_some()
     }
 
+    /// Whether another node, whose own snapshot is described by `replaced`, can use this source's `snapshot`.
+    fn can_donate(&self, (meta, file): &Snapshot, replaced: &SnapshotPointer) -> bool {
+        // An older snapshot can be followed by configurations that a recovery has overridden. Only the source's own
+        // records say so.
+        let is_overridden = meta.last.index < replaced.meta.last.index
+            && self.record::<ForcedConfiguration>("forced").is_some();
+
+        // A checkpoint is useless without its own node's database.
+        !file.is_checkpoint && !is_overridden
+    }
+
     fn run_with(&self, id: LogId) -> Option<Run> {
         let before = self.runs.partition_point(|run| run.last_index() < id.index);
         let run = *self.runs.get(before)?;
@@ -297,13 +308,17 @@ impl<'s> ProvenLog<'s> {
     fn choose_snapshot(&mut self, notes: &mut Vec<String>) -> bool {
         let own = &self.sources[0];
         let pointer = own.pointer();
+
+        // A node that has never had a snapshot needs none as long as its log is whole.
         let had_snapshot = pointer.meta.last != LogId::ZERO || own.has_snapshot_files;
         if self.start == LogId::ZERO && !had_snapshot {
             return true;
         }
 
+        // The node's own snapshot comes first, because another node's state has no vote in comparisons.
         for (number, source) in self.sources.iter().enumerate() {
-            if number > 0 && source.is_outvoted() {
+            let donor = (number > 0).then_some(source);
+            if donor.is_some_and(Source::is_outvoted) {
                 notes.push(format!(
                     "ignored the state of {}, which was outvoted",
                     source.name.display()
@@ -311,54 +326,85 @@ impl<'s> ProvenLog<'s> {
                 continue;
             }
 
-            for snapshot @ (SnapshotMeta { last, .. }, file) in &source.snapshots {
-                let start = std::cmp::min_by_key(pointer.log_start, *last, index);
-                let drops_entries = self.start.index > start.index;
-                let has_last = |piece: &Piece| contains(piece.run.first, piece.through, *last);
-                let fits_log = *last == self.start || self.pieces.iter().any(has_last);
-
-                // An older snapshot can be followed by configurations that a recovery has overridden. Only the source's
-                // own records say so.
-                let is_overridden = last.index < pointer.meta.last.index
-                    && source.record::<ForcedConfiguration>("forced").is_some();
-                let is_transferable = !file.is_checkpoint && !is_overridden;
-                let is_usable = fits_log
-                    && (number == 0 || is_transferable)
-                    && (!drops_entries || has_state_machine(file))
-                    && (0..file.info().chunks()).all(|chunk| file.read_chunk(chunk).is_ok());
-                if !is_usable {
-                    continue;
+            for snapshot in &source.snapshots {
+                // If possible, the copy begins where the damaged log began. It must not begin after its snapshot.
+                let wanted_start = std::cmp::min_by_key(pointer.log_start, snapshot.0.last, index);
+                let may_use = donor.is_none_or(|donor| donor.can_donate(snapshot, &pointer));
+                if may_use && self.can_begin_with(snapshot, wanted_start) {
+                    self.begin_with(snapshot, donor, wanted_start, notes);
+                    return true;
                 }
-
-                if number > 0 && source.is_tied() {
-                    let name = source.name.display();
-                    notes.push(format!(
-                        "the replicas differed when {name} last ran, so its state may be wrong"
-                    ));
-                }
-                if number > 0 {
-                    self.donor = Some(source);
-                    notes.push(format!("took the snapshot from {}", source.name.display()));
-                }
-                if drops_entries {
-                    let first = start.index.next();
-                    let through = self.start.index;
-                    notes.push(format!(
-                        "dropped the entries from {first} through {through}, which the snapshot covers"
-                    ));
-                }
-
-                self.start_after(start);
-                self.snapshot = Some(snapshot);
-                return true;
             }
         }
 
+        // Without a usable snapshot, the node can apply the log from entry 1, unless it has compacted some entries.
         let is_whole = self.start == LogId::ZERO && pointer.log_start == LogId::ZERO;
         if is_whole {
             notes.push("dropped the snapshot, because the log has all its entries".to_owned());
         }
         is_whole
+    }
+
+    /// Whether `snapshot` is intact and belongs to this log, which should begin after `wanted_start`.
+    fn can_begin_with(&self, (meta, file): &Snapshot, wanted_start: LogId) -> bool {
+        // A snapshot that ends at no proven entry could belong to a log with other entries, or leave a gap.
+        let ends_at_proven_entry = meta.last == self.start
+            || self
+                .pieces
+                .iter()
+                .any(|piece| contains(piece.run.first, piece.through, meta.last));
+        if !ends_at_proven_entry {
+            return false;
+        }
+
+        // Without a state machine, the entries are the application's data, so no snapshot can replace them.
+        let lacks_entries = self.start.index > wanted_start.index;
+        if lacks_entries && !has_state_machine(file) {
+            return false;
+        }
+
+        (0..file.info().chunks()).all(|chunk| file.read_chunk(chunk).is_ok())
+    }
+
+    /// Adopts `snapshot`, and lets the log begin after `wanted_start`, or as early as its proven entries allow.
+    fn begin_with(
+        &mut self,
+        snapshot: &'s Snapshot,
+        donor: Option<&'s Source>,
+        wanted_start: LogId,
+        notes: &mut Vec<String>,
+    ) {
+        if let Some(donor) = donor {
+            let name = donor.name.display();
+            if donor.is_tied() {
+                notes.push(format!(
+                    "the replicas differed when {name} last ran, so its state may be wrong"
+                ));
+            }
+            notes.push(format!("took the snapshot from {name}"));
+        }
+        if self.start.index > wanted_start.index {
+            let first = wanted_start.index.next();
+            let through = self.start.index;
+            notes.push(format!(
+                "dropped the entries from {first} through {through}, which the snapshot covers"
+            ));
+        }
+
+        self.start_after(wanted_start);
+        self.snapshot = Some(snapshot);
+        self.donor = donor;
+    }
+
+    /// Whether the snapshot is a checkpoint, so that only the state machine's database has the state.
+    pub(super) fn has_checkpoint(&self) -> bool {
+        self.snapshot.is_some_and(|(_, file)| file.is_checkpoint)
+    }
+
+    /// Returns the last index of the snapshot, if it comes from another source.
+    pub(super) fn copied_snapshot_index(&self) -> Option<LogIndex> {
+        let (meta, _) = self.snapshot?;
+        self.donor.map(|_| meta.last.index)
     }
 
     /// Writes the snapshot into the data folder `to`, and adds its record to `change`.
