@@ -17,7 +17,7 @@ pub(crate) mod index;
 pub(crate) mod replay;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, ErrorKind, Read as _},
     path::Path,
@@ -111,9 +111,46 @@ pub(super) fn has_segments(dir: &Path) -> Result<bool, StorageError> {
     Ok(!SegmentFiles::new(dir).list_segments()?.is_empty())
 }
 
+/// Opens the `segments` of a running node, which can delete them at any time. Returns the newest ones that still exist.
+fn open_remaining(
+    files: &SegmentFiles,
+    segments: &BTreeSet<u64>,
+) -> Result<BTreeMap<u64, File>, StorageError> {
+    let mut opened = BTreeMap::new();
+    for &segment in segments {
+        let path = files.path(segment);
+        match File::open(&path) {
+            Ok(file) => {
+                opened.insert(segment, file);
+            }
+            // The node has just removed this segment, and all older segments. Keeping those would leave a gap.
+            Err(error) if error.kind() == ErrorKind::NotFound => opened.clear(),
+            Err(error) => return Err(StorageError::io("open", &path)(error)),
+        }
+    }
+    Ok(opened)
+}
+
+/// Replaces `bytes` with the content of the file at `path`, which is read through `kept_open` if that is given.
+fn read_whole_file(
+    path: &Path,
+    kept_open: Option<&File>,
+    bytes: &mut Vec<u8>,
+) -> Result<(), StorageError> {
+    bytes.clear();
+    let read = match kept_open {
+        Some(mut file) => file.read_to_end(bytes),
+        None => File::open(path).and_then(|mut file| file.read_to_end(bytes)),
+    };
+    read.map_err(StorageError::io("read", path))?;
+    Ok(())
+}
+
 impl SegmentDatabase {
     /// Opens the database by replaying all segment files in `dir`. A running node may still be writing the frames after
     /// the last frame that `mark` records as durable, so in that case, invalid data there does not count as damage.
+    ///
+    /// Damage is not an error here. The caller finds it in [`Database::damage`].
     pub(super) fn open(
         dir: &Path,
         mark: &MarkRecord,
@@ -125,45 +162,24 @@ impl SegmentDatabase {
         } else {
             files.lock_for_reading()
         };
+
         let mut segments = files.list_segments()?;
-
-        let mut replay = ReplayState::default();
-        // While a snapshot replaces the log, the mark file claims no entry. The mark file then cannot prove that no
-        // entry is missing.
-        if mark.required.position.index > LogIndex::ZERO {
-            replay.last_durable_frame = mark.frame.frame_number;
-        }
-
         let mut open_segments = BTreeMap::new();
         if purpose == OpenMode::ReadWhileInUse {
-            replay.last_complete_frame = Some(mark.frame.frame_number);
-            for &segment in &segments {
-                let path = files.path(segment);
-                match File::open(&path) {
-                    Ok(file) => {
-                        open_segments.insert(segment, file);
-                    }
-                    // The running node has just removed this segment, and all older segments.
-                    Err(error) if error.kind() == ErrorKind::NotFound => open_segments.clear(),
-                    Err(error) => return Err(StorageError::io("open", &path)(error)),
-                }
-            }
+            open_segments = open_remaining(&files, &segments)?;
             segments = open_segments.keys().copied().collect();
         }
 
+        let mut replay = ReplayState::new(mark, purpose);
         let mut bytes = Vec::new();
         for segment in segments {
-            let path = files.path(segment);
-            bytes.clear();
-            let read = match open_segments.get(&segment) {
-                Some(mut file) => file.read_to_end(&mut bytes),
-                None => File::open(&path).and_then(|mut file| file.read_to_end(&mut bytes)),
-            };
-            read.map_err(StorageError::io("read", &path))?;
+            let kept_open = open_segments.get(&segment);
+            read_whole_file(&files.path(segment), kept_open, &mut bytes)?;
             replay.read_segment(segment, &bytes);
         }
         replay.finish(mark.frame, mark.required.position.index);
 
+        // Only a log without any frame has no id yet.
         let log_uid = match replay.log_uid {
             Some(log_uid) => log_uid,
             None => random_id()? as u64,
@@ -179,6 +195,7 @@ impl SegmentDatabase {
             last_requested_segment: 0,
         };
 
+        // The sync of a frame that the mark file does not record may have failed, so `into_writable` writes it again.
         let unconfirmed_frame = if replay.last_frame_number > mark.frame.frame_number {
             replay.last_frame
         } else {

@@ -23,7 +23,8 @@ use super::{
 };
 use crate::{
     Damage,
-    database::{Item, Records},
+    database::{Item, OpenMode, Records},
+    folder::mark::MarkRecord,
     format::{
         checksummed::VERSION_3,
         records::{self, SnapshotPointer},
@@ -47,7 +48,7 @@ pub(crate) struct ReplayState {
     pub(crate) damage: Vec<(u64, Damage)>,
     /// If a running node is writing to the segments, the number of the last frame that is known to be complete. Later
     /// frames are used up to the first gap.
-    pub(crate) last_complete_frame: Option<u64>,
+    pub(crate) live_writer_frame: Option<u64>,
     /// The number of the last frame that is replayed even if one of its runs is damaged. In a later frame, a damaged
     /// run can be the result of an incomplete write.
     pub(crate) last_durable_frame: u64,
@@ -70,6 +71,21 @@ struct Gap {
 }
 
 impl ReplayState {
+    /// Prepares the replay of a folder with the mark file `mark`.
+    pub(super) fn new(mark: &MarkRecord, purpose: OpenMode) -> Self {
+        let mut replay = Self::default();
+
+        // While a snapshot replaces the log, the mark file claims no entry. The mark file then cannot prove that no
+        // entry is missing.
+        if mark.required.position.index > LogIndex::ZERO {
+            replay.last_durable_frame = mark.frame.frame_number;
+        }
+        if purpose == OpenMode::ReadWhileInUse {
+            replay.live_writer_frame = Some(mark.frame.frame_number);
+        }
+        replay
+    }
+
     /// Replays the frames in `bytes`, the content of the next segment file.
     pub(crate) fn read_segment(&mut self, segment: u64, bytes: &[u8]) {
         if self.segment_numbers.is_empty() {
@@ -97,7 +113,8 @@ impl ReplayState {
         }
     }
 
-    /// Replays the frame that begins with `header`, and returns the frame's bytes if it is intact.
+    /// Replays the frame that begins with `header`, and returns its bytes. Returns `None` if the frame is skipped, because
+    /// it is incomplete or does not belong to this log.
     fn read_frame<'b>(&mut self, header: Header, rest: &'b [u8], at: Position) -> Option<&'b [u8]> {
         let log_uid = *self.log_uid.get_or_insert(header.log_uid);
         if header.log_uid != log_uid {
@@ -108,49 +125,77 @@ impl ReplayState {
             }
             return None;
         }
-        if !(self.last_frame_number + 1..u64::MAX).contains(&header.frame_number) {
+
+        // Frame numbers only increase, and the number after this one must not overflow.
+        let is_new = (self.last_frame_number + 1..u64::MAX).contains(&header.frame_number);
+        if !is_new {
             return None;
         }
 
-        // The oldest segment can begin with any frame number.
-        let is_oldest = self.last_frame_number == 0 && at == self.end_position;
-        let is_next = header.frame_number == self.last_frame_number + 1 || is_oldest;
-        let begins_segment = self.end_position.offset > 0 && at == self.next_segment_start();
-        let is_adjacent = at == self.end_position || begins_segment;
-        if !is_next || !is_adjacent {
-            if self
-                .last_complete_frame
-                .is_some_and(|last| last <= self.last_frame_number)
-            {
+        if !self.follows_last_frame(header.frame_number, at) {
+            // A running node may have written the missing frame after this process has read its place.
+            let may_be_in_progress = self
+                .live_writer_frame
+                .is_some_and(|last| last <= self.last_frame_number);
+            if may_be_in_progress {
                 return None;
             }
-
-            self.gaps.push(Gap {
-                report: self.damage.len(),
-                end: at,
-                records_frame: None,
-            });
-            self.report_gap(at);
-            self.index.last_is_closed = true;
+            self.record_gap(at);
         }
 
-        // The writer started this frame, so the previous frame must have been synced.
+        // The writer started this frame, so the previous frame must have been synced. The log therefore reaches this
+        // position even if the rest of this frame is incomplete.
         self.last_frame_number = header.frame_number - 1;
         self.end_position = at;
         if header.format_version > VERSION_3 {
             self.report_newer_version(at, header.format_version);
         }
 
+        // Unless the frame is known to be durable, a damaged run can be an interrupted write, which has no effect at all.
         let mut damaged_run = None;
         let frame = header.frame(rest, |first| damaged_run = Some(first))?;
         if damaged_run.is_some() && header.frame_number > self.last_durable_frame {
             return None;
         }
 
+        self.apply_frame(frame, header.frame_number, at, damaged_run);
+        Some(frame)
+    }
+
+    /// Whether a frame has both the number and the position that come after the last frame.
+    fn follows_last_frame(&self, frame_number: u64, at: Position) -> bool {
+        // The oldest segment can begin with any frame number.
+        let is_oldest = self.last_frame_number == 0 && at == self.end_position;
+        let has_next_number = frame_number == self.last_frame_number + 1 || is_oldest;
+
+        let begins_next_segment = self.end_position.offset > 0 && at == self.next_segment_start();
+        has_next_number && (at == self.end_position || begins_next_segment)
+    }
+
+    /// Reports the frames before `end` as damaged. [`finish`](Self::finish) decides whether the node needs them.
+    fn record_gap(&mut self, end: Position) {
+        self.gaps.push(Gap {
+            report: self.damage.len(),
+            end,
+            records_frame: None,
+        });
+        self.report_gap(end);
+        self.index.last_is_closed = true;
+    }
+
+    /// Applies the items of a complete frame. `damaged_run` is the first index of a run whose data is damaged.
+    fn apply_frame(
+        &mut self,
+        frame: &[u8],
+        frame_number: u64,
+        at: Position,
+        damaged_run: Option<LogIndex>,
+    ) {
+        // The first frame of a segment has all records, so it replaces those that the earlier gaps may have changed.
         if at.offset == 0 {
             self.records.clear();
             for gap in &mut self.gaps {
-                gap.records_frame.get_or_insert(header.frame_number);
+                gap.records_frame.get_or_insert(frame_number);
             }
         }
 
@@ -166,9 +211,8 @@ impl ReplayState {
         }
 
         self.index.apply_frame(frame, at);
-        self.last_frame_number = header.frame_number;
+        self.last_frame_number = frame_number;
         self.end_position = at.plus(frame.len());
-        Some(frame)
     }
 
     /// After all segments were read, checks that nothing is missing at the start or the end of the log. `frame` and

@@ -20,7 +20,7 @@ pub(crate) mod state;
 
 use std::sync::Arc;
 
-use raft_core::{Entry, HardState, LogId, LogIndex, SnapshotMeta, Term};
+use raft_core::{Entry, HardState, LogId, LogIndex, NodeId, SnapshotMeta, Term};
 
 use super::{
     Folder,
@@ -31,10 +31,7 @@ use crate::{
     Batch, Damage, DurableState, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError,
     StoredItem,
     database::{Change, Database},
-    format::{
-        records::{FolderOwner, SnapshotPointer},
-        run,
-    },
+    format::{records::SnapshotPointer, run},
     outline::LogSummary,
     snapshot::files::SnapshotFiles,
 };
@@ -271,82 +268,98 @@ impl FolderStore {
             && self.outline == LogSummary::default()
     }
 
-    fn try_update_metadata(&mut self, record: &MetadataUpdate) -> Result<(), StorageError> {
-        let owner = self.records.owner;
-        let node = owner.and_then(|owner| owner.node);
-        let bound = if self.is_unused() { None } else { node };
-        record
-            .check_allowed(bound, self.records.cluster)
+    /// Stores `update` with one synced write, and then records that write in the mark file.
+    fn try_update_metadata(&mut self, update: &MetadataUpdate) -> Result<(), StorageError> {
+        // Nothing depends on the id of an unused folder, so only such a folder can get another one.
+        let old_id = self.records.owner.and_then(|owner| owner.node);
+        let fixed_id = if self.is_unused() { None } else { old_id };
+        update
+            .check_allowed(fixed_id, self.records.cluster)
             .map_err(StorageError::Refused)?;
-
-        let given = record.node.filter(|asked| node != Some(*asked));
-        let cursors = record
+        let cursors = update
             .updated_cursors(&self.records.cursors)
             .map_err(StorageError::Refused)?;
-        let mut state = NodeRecords {
-            cursors,
-            ..self.records.clone()
-        };
+        let new_id = update.node.filter(|id| old_id != Some(*id));
 
         let shared = self.shared_db.clone();
         let guard = shared.read_lock();
         let db = guard.as_deref().ok_or(StorageError::Closed)?;
 
-        if given.is_some() && node.is_some() {
+        if new_id.is_some() && old_id.is_some() {
             // Remove the old id from the mark file first. After a crash, a restart fills in a missing id, but refuses
             // a mark file whose id differs from the database's.
             self.mark.write_both(None, self.mark.record().required)?;
             crash_point::crash_if_requested(CrashPoint::MarkPositionLowered)?;
         }
 
-        let change = &mut self.pending_change;
-        if let Some(owner) = owner
-            && given.is_some()
-        {
-            let owner = FolderOwner {
-                node: given,
-                ..owner
-            };
-            state::put(change, "identity", &owner);
-            state.owner = Some(owner);
-        }
-        if let Some(known) = &record.known {
-            state.set_known_members(change, known);
-        }
-        if let Some(cluster) = record.cluster {
-            state::put(change, "cluster", &cluster);
-            state.cluster = Some(cluster);
-        }
-        for (name, at) in &record.cursors {
-            state::put_cursor(change, name, *at);
-        }
-
-        state.count_change(change);
+        let mut records = NodeRecords {
+            cursors,
+            ..self.records.clone()
+        };
+        put_metadata(update, new_id, &mut records, &mut self.pending_change);
         self.write_change(db)?;
         drop(guard);
         crash_point::crash_if_requested(CrashPoint::BatchWritten)?;
 
-        if given.is_some() {
+        self.mark_metadata(update, new_id, records.revision)?;
+        self.snapshots.set_cluster(records.cluster);
+        self.records = records;
+        Ok(())
+    }
+
+    /// Records in the mark file that the records are durable up to `revision`, which includes `update`.
+    fn mark_metadata(
+        &mut self,
+        update: &MetadataUpdate,
+        new_id: Option<NodeId>,
+        revision: u64,
+    ) -> Result<(), StorageError> {
+        if new_id.is_some() {
             crash_point::crash_if_requested(CrashPoint::OwnerWritten)?;
             let claim = DurableState {
-                records: state.revision,
+                records: revision,
                 ..self.mark.record().required
             };
-            self.mark.write_both(given, claim)?;
+            self.mark.write_both(new_id, claim)?;
         } else {
-            self.mark.write_records(state.revision)?;
+            self.mark.write_records(revision)?;
         }
 
-        if record.known.is_some() || record.cluster.is_some() {
+        if update.known.is_some() || update.cluster.is_some() {
             // Sync the mark file at once: the node reports the members and the cluster id to its peers, so a later loss
             // of this write must be detected. For a cursor, losing the updates of the last second may go unnoticed.
             self.mark.sync_if_dirty()?;
         }
-
-        self.snapshots.set_cluster(state.cluster);
-        self.records = state;
         Ok(())
     }
+}
+
+/// Adds `update` to `change`, and to `records`, which must already have the updated cursors. `new_id` is the node's id if
+/// the update changes it.
+fn put_metadata(
+    update: &MetadataUpdate,
+    new_id: Option<NodeId>,
+    records: &mut NodeRecords,
+    change: &mut Change,
+) {
+    if let Some(owner) = &mut records.owner
+        && new_id.is_some()
+    {
+        owner.node = new_id;
+        state::put(change, "identity", owner);
+    }
+    if let Some(known) = &update.known {
+        records.set_known_members(change, known);
+    }
+    if let Some(cluster) = update.cluster {
+        state::put(change, "cluster", &cluster);
+        records.cluster = Some(cluster);
+    }
+    for (name, at) in &update.cursors {
+        state::put_cursor(change, name, *at);
+    }
+
+    records.count_change(change);
 }
 
 /// Returns the first index of the run that will contain the first log entry once `batch` has moved the start of the log
