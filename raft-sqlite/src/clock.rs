@@ -56,6 +56,21 @@ impl Clock {
         self.unix_time_ms.saturating_add(elapsed_ms)
     }
 
+    /// Returns the clock for a command. If the log has the time of day, a stamp is used only until the clock has a secret.
+    pub(crate) fn for_command(
+        self,
+        stamp: Option<&Stamp>,
+        log_has_time: bool,
+        log_time_ms: u64,
+    ) -> Self {
+        match stamp {
+            Some(stamp) if !log_has_time || self.secret.is_none() => {
+                self.corrected(stamp, log_time_ms)
+            }
+            _ => self,
+        }
+    }
+
     /// Returns the clock after a command with this stamp.
     pub(crate) fn corrected(self, stamp: &Stamp, log_time_ms: u64) -> Self {
         let error_ms = self.unix_time_ms(log_time_ms).abs_diff(stamp.unix_time_ms);

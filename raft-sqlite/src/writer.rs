@@ -1,6 +1,8 @@
 //! The only connection that writes. It runs each command in a savepoint, under the [guard](crate::guard).
-//! Without the savepoint, each refusal would repeat its whole batch. SQLite keeps its default allocator settings: a
-//! larger lookaside, no memory statistics and smaller chunks for the savepoints' journal do not make writes faster.
+//! Without the savepoint, each refusal would repeat its whole batch.
+//!
+//! SQLite keeps its default allocator settings: a larger lookaside, no memory statistics and smaller chunks for the
+//! savepoints' journal do not make writes faster.
 //!
 //! Invariant: at the start of a command, the connection is in the same state on every node. That state does not depend
 //! on how the commands were divided into batches, or on when the node last started.
@@ -56,6 +58,13 @@ pub(crate) enum Outcome<T> {
         /// the transaction, and repeat the earlier commands of the batch.
         lost_transaction: bool,
     },
+}
+
+/// Whether SQLite can load the stored schema.
+#[derive(PartialEq, Eq)]
+enum SchemaState {
+    Valid,
+    Invalid,
 }
 
 pub(crate) struct Writer {
@@ -219,8 +228,8 @@ impl Writer {
         self.begin(self.syncs)
     }
 
-    /// Runs a command, and undoes it if it is refused. `code` receives `at` with the time of day. An entry
-    /// without `unix_time_ms` gets its time from the [stamps](crate::clock).
+    /// Runs a command in a savepoint, and undoes it if it is refused, or says that it cannot be undone alone. `code`
+    /// receives `at` with the time of day.
     pub(crate) fn run<T>(
         &mut self,
         mut at: Context,
@@ -229,25 +238,18 @@ impl Writer {
         access: Access,
         code: impl FnOnce(&Connection, Context) -> Result<T, Error>,
     ) -> Result<Outcome<T>, Fatal> {
-        let db = &self.db;
+        // The clock holds the secret that seeds the random numbers, and the time of a recent stamp.
         let old_clock = self.clock;
-        let uses_stamp = unix_time_ms.is_none() || old_clock.secret.is_none();
-        let clock = match stamp {
-            Some(stamp) if uses_stamp => old_clock.corrected(stamp, at.log_time_ms),
-            _ => old_clock,
-        };
+        let clock = old_clock.for_command(stamp, unix_time_ms.is_some(), at.log_time_ms);
+
+        // From library version 3 on, the log has the time of day. Before that, a command has the time of its proposer's
+        // stamp. Without a stamp, it has the time of the clock.
         at.unix_time_ms = unix_time_ms
             .or(stamp.map(|stamp| stamp.unix_time_ms))
             .unwrap_or_else(|| clock.unix_time_ms(at.log_time_ms));
 
-        own!(db, "SAVEPOINT raft_command")?.raw_execute()?;
-        if clock != old_clock {
-            clock.store(db)?;
-        }
-        // This sets `changes()` to 0, and loads the schema if a rollback has discarded it.
-        own!(db, "DELETE FROM main.raft_records WHERE 0")?.raw_execute()?;
-        ffi::clear_last_insert_rowid(db);
-
+        self.begin_command(clock)?;
+        let db = &self.db;
         let inputs = Inputs {
             access,
             unix_time_ms: at.unix_time_ms,
@@ -282,39 +284,63 @@ impl Writer {
             }
         };
 
-        if effects.may_have_changed_schema
+        // The command that stores the secret also creates the table for it.
+        let may_have_changed_schema = effects.may_have_changed_schema
             || clock.secret != old_clock.secret
-            || access == Access::Migration
-        {
-            db.set_db_config(DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, false)?;
-            match schema::reload(db) {
-                Err(error) if error.to_string().contains(guard::INVALID_SCHEMA) => {
-                    let refusal = match outcome {
-                        Outcome::Applied(_) => guard::invalid_schema(),
-                        Outcome::Refused { refusal, .. } => refusal,
-                    };
-                    return Ok(Outcome::Refused {
-                        refusal,
-                        lost_transaction: true,
-                    });
-                }
-                reloaded => reloaded?,
-            }
-
-            if schema::may_defer_keys(db)? {
-                self.may_defer_keys = true;
-            }
-            self.may_have_new_schema = true;
+            || access == Access::Migration;
+        if may_have_changed_schema && self.reload_schema()? == SchemaState::Invalid {
+            // No node could open a database with this schema, so the command must not be committed.
+            let refusal = match outcome {
+                Outcome::Applied(_) => guard::invalid_schema(),
+                Outcome::Refused { refusal, .. } => refusal,
+            };
+            return Ok(Outcome::Refused {
+                refusal,
+                lost_transaction: true,
+            });
         }
 
         if self.may_defer_keys || effects.may_have_changed_schema {
             // A command that repairs an old violation of a foreign key can make SQLite's count of violations negative,
             // and the commit would fail. Preparing this statement resets the count. Running it would expire all other
             // statements.
-            db.prepare("PRAGMA defer_foreign_keys = OFF")?;
+            self.db.prepare("PRAGMA defer_foreign_keys = OFF")?;
         }
 
         Ok(outcome)
+    }
+
+    /// Opens the savepoint of a command, and stores `clock` inside it, so that a refusal also undoes that.
+    fn begin_command(&self, clock: Clock) -> Result<(), Fatal> {
+        let db = &self.db;
+        own!(db, "SAVEPOINT raft_command")?.raw_execute()?;
+        if clock != self.clock {
+            clock.store(db)?;
+        }
+
+        // A command must not see the previous command's `changes()` and `last_insert_rowid()`, which a node that has just
+        // started lacks. This statement sets `changes()` to 0, and loads the schema if a rollback has discarded it.
+        own!(db, "DELETE FROM main.raft_records WHERE 0")?.raw_execute()?;
+        ffi::clear_last_insert_rowid(db);
+        Ok(())
+    }
+
+    /// Reads the schema again after a command that may have changed it, as a node that has just started would.
+    fn reload_schema(&mut self) -> Result<SchemaState, Fatal> {
+        let db = &self.db;
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, false)?;
+        match schema::reload(db) {
+            Err(error) if error.to_string().contains(guard::INVALID_SCHEMA) => {
+                return Ok(SchemaState::Invalid);
+            }
+            reloaded => reloaded?,
+        }
+
+        if schema::may_defer_keys(db)? {
+            self.may_defer_keys = true;
+        }
+        self.may_have_new_schema = true;
+        Ok(SchemaState::Valid)
     }
 
     /// Runs code that must not write. There is no savepoint, so if the code does write, the whole transaction must be

@@ -33,6 +33,67 @@ pub(crate) struct Part {
     pub(crate) new_count: usize,
 }
 
+/// A migration in the program's list.
+struct Listed<'a> {
+    position: usize,
+    migration: &'a Migration,
+    /// The row that `raft_migrations` has once the migration is applied.
+    row: ProposedMigration,
+}
+
+/// What remains after each row of `raft_migrations` was paired with a migration of the list.
+struct Matching<'a, 'r> {
+    /// The migrations without a row.
+    unapplied: Vec<Listed<'a>>,
+    /// The rows without a migration.
+    unlisted: Vec<&'r ProposedMigration>,
+    /// The highest position in the list of a migration that has a row.
+    last_applied: Option<usize>,
+}
+
+impl<'a, 'r> Matching<'a, 'r> {
+    fn new(migrations: &'a [Migration], applied: &'r [ProposedMigration]) -> Self {
+        let listed = migrations
+            .iter()
+            .enumerate()
+            .map(|(position, migration)| Listed {
+                position,
+                migration,
+                row: migration.proposed(true),
+            });
+        let mut matching = Self {
+            unapplied: listed.collect(),
+            unlisted: applied.iter().collect(),
+            last_applied: None,
+        };
+
+        // A migration that was only renamed is still applied. But two migrations can have the same text, so those that
+        // have kept their names are paired first.
+        matching.remove_pairs(|a, b| a.checksum == b.checksum && a.name == b.name);
+        matching.remove_pairs(|a, b| a.checksum == b.checksum);
+        matching
+    }
+
+    /// Pairs each remaining row with the first remaining migration for which `is_same` returns true.
+    fn remove_pairs(&mut self, is_same: fn(&ProposedMigration, &ProposedMigration) -> bool) {
+        for row in std::mem::take(&mut self.unlisted) {
+            let found = self
+                .unapplied
+                .iter()
+                .position(|listed| is_same(&listed.row, row));
+            let Some(at) = found else {
+                self.unlisted.push(row);
+                continue;
+            };
+
+            let position = self.unapplied.remove(at).position;
+            if self.last_applied.is_none_or(|last| last < position) {
+                self.last_applied = Some(position);
+            }
+        }
+    }
+}
+
 impl History {
     pub(crate) fn read(db: &Connection) -> Result<Self, Error> {
         let mut applied = Vec::new();
@@ -120,56 +181,31 @@ impl History {
         }
     }
 
-    /// Returns the migrations that `raft_migrations` lacks.
+    /// Returns the migrations that `raft_migrations` lacks and that are not ignored, in the order of the list.
+    ///
+    /// # Errors
+    /// The list has a new migration, and also lacks an applied one. The new one may then be an edit of the applied one,
+    /// and must not run on top of it.
     fn unrecorded<'a>(&self, migrations: &'a [Migration]) -> Result<Vec<&'a Migration>, Error> {
-        let mut files: Vec<_> = migrations
-            .iter()
-            .enumerate()
-            .map(|(position, file)| (position, file.proposed(true), file))
-            .collect();
-        let mut rows: Vec<_> = self.applied.iter().collect();
-        let mut last_applied: Option<usize> = None;
+        let Matching {
+            mut unapplied,
+            unlisted,
+            last_applied,
+        } = Matching::new(migrations, &self.applied);
 
-        // A migration that was only renamed is still applied.
-        for compares_names in [true, false] {
-            rows.retain(|row| {
-                let found = files.iter().position(|(_, file, _)| {
-                    file.checksum == row.checksum && (!compares_names || file.name == row.name)
-                });
-                let Some(at) = found else {
-                    return true;
-                };
+        if let Some(last_applied) = last_applied {
+            self.drop_ignored_code(&mut unapplied, last_applied);
+        }
+        let new: Vec<_> = unapplied.iter().map(|listed| listed.migration).collect();
 
-                let (position, ..) = files.remove(at);
-                if last_applied.is_none_or(|last| last < position) {
-                    last_applied = Some(position);
-                }
-                false
-            });
+        // An older program lacks the newest migrations, and can start as long as it has none of its own.
+        if unlisted.is_empty() || new.is_empty() {
+            return Ok(new);
         }
 
-        // Earlier releases ignored migrations that are programs, and such a cluster must keep starting.
-        let has_new_sql = files.iter().any(|(.., file)| !is_code(file));
-        files.retain(|(position, _, file)| {
-            let is_ignored =
-                is_code(file) && last_applied.is_some_and(|last| *position < last || !has_new_sql);
-            if is_ignored && !self.others.contains(&file.name) {
-                tracing::warn!(
-                    "migration {} is not applied, because it is a program: replace it with a SQL file",
-                    file.name
-                );
-            }
-            !is_ignored
-        });
-
-        let files: Vec<_> = files.into_iter().map(|(.., file)| file).collect();
-        if rows.is_empty() || files.is_empty() {
-            return Ok(files);
-        }
-
-        let edited = rows
+        let edited = unlisted
             .iter()
-            .find(|row| files.iter().any(|file| file.name == row.name));
+            .find(|row| new.iter().any(|file| file.name == row.name));
         let reason = match edited {
             Some(row) => format!(
                 "{} differs from what was applied. Restore the earlier text, and add changes as a new migration",
@@ -178,10 +214,28 @@ impl History {
             None => format!(
                 "the list differs from what was applied: it lacks the applied migration {}, and has the new migration \
                  {}. Restore the applied migration",
-                rows[0].name, files[0].name
+                unlisted[0].name, new[0].name
             ),
         };
         Err(Error::refuse(reason))
+    }
+
+    /// Earlier releases ignored migrations in Rust or Go, and such a cluster must keep starting. So this drops such code
+    /// from `unapplied` if a later migration is applied, or if there is no new SQL that could depend on it.
+    fn drop_ignored_code(&self, unapplied: &mut Vec<Listed<'_>>, last_applied: usize) {
+        let has_new_sql = unapplied.iter().any(|listed| !is_code(listed.migration));
+
+        unapplied.retain(|listed| {
+            let name = &listed.migration.name;
+            let is_ignored =
+                is_code(listed.migration) && (listed.position < last_applied || !has_new_sql);
+            if is_ignored && !self.others.contains(name) {
+                tracing::warn!(
+                    "migration {name} is not applied, because it is a program: replace it with a SQL file"
+                );
+            }
+            !is_ignored
+        });
     }
 
     /// Fails unless the records of other tools show for certain that `adopted` is applied, and `new` is not.
