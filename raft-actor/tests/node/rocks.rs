@@ -69,7 +69,12 @@ async fn the_snapshot_of_an_earlier_cluster_becomes_a_first_state() {
     let earlier = Raft::start_with(config_in("earlier"), Machine::new())
         .await
         .unwrap();
-    earlier.apply::<Machine>(&1).await.unwrap();
+    // The earlier cluster gets records with higher indexes than the later cluster will reach.
+    let mut expected = Vec::new();
+    for byte in 0..20 {
+        earlier.apply::<Machine>(&byte).await.unwrap();
+        expected.push(byte);
+    }
     let snapshot = earlier.read(|db: &Rocks<Append>| db.snapshot().unwrap());
     let write = snapshot.await.unwrap().value;
     write(&mut File::create(&file).unwrap()).unwrap();
@@ -77,12 +82,15 @@ async fn the_snapshot_of_an_earlier_cluster_becomes_a_first_state() {
 
     // The second start reads the records, which must not include those of the earlier cluster.
     let config = config_in("later").first_state(&file);
-    for (byte, expected) in [(2, vec![1, 2]), (3, vec![1, 2, 3])] {
+    for byte in [100, 101] {
         let raft = Raft::start_with(config.clone(), Machine::new())
             .await
             .unwrap();
         raft.apply::<Machine>(&byte).await.unwrap();
-        assert_eq!(read(&raft, Consistency::Linearizable).await, Ok(expected));
+        expected.push(byte);
+
+        let found = read(&raft, Consistency::Linearizable).await.unwrap();
+        assert_eq!(found, expected);
         raft.shutdown().await.unwrap();
     }
 }
