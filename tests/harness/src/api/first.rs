@@ -15,7 +15,9 @@ use test_support::{free_ports, wait_for};
 
 use crate::report::{Report, create_empty_folder};
 
-const MAX_BUILD_CPU_SECONDS: u64 = 150;
+/// The limit for the CPU time of the whole build, in multiples of the time for actix, which every such program needs.
+/// Unlike a limit in seconds, it holds on a slow processor too.
+const MAX_BUILD_CPU_OVER_ACTIX: f64 = 9.0;
 const NODE_COUNT: usize = 3;
 /// The first port of the README's program, and its replacement, which is taken from the second argument.
 const PORT: [&str; 2] = [
@@ -60,14 +62,11 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
     fs::write(project.join("src/main.rs"), program)?;
     fs::copy(root.join("Cargo.lock"), project.join("Cargo.lock"))?;
 
-    let printed = typed("TIMEFORMAT='%0U %0S'; time cargo build", &project)?;
-    // Build scripts can find libclang even if it is not in PATH, so check that none of them needs it.
-    ensure!(!printed.contains("clang-sys"), "the build needs libclang");
-    let times = printed.lines().last().unwrap_or_default().split(' ');
-    let seconds = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
-    report
-        .metrics
-        .add_at_most("first_build_cpu", seconds, "s", MAX_BUILD_CPU_SECONDS);
+    // The second build reuses actix and its dependencies, so the two together take as long as a single one.
+    let timed = |script| typed(&format!("TIMEFORMAT='%U %S'; time {script}"), &project);
+    let actix_output = timed("cargo build --package actix")?;
+    let rest_output = timed("cargo build")?;
+    report_builds(&actix_output, &rest_output, report)?;
 
     let cargo_run = || {
         let mut cargo = isolated_command("cargo", &tools);
@@ -77,6 +76,39 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
     greet_and_restart(&project, cargo_run)?;
     report.print_progress("three nodes committed, were killed, and restarted with everything");
     fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))
+}
+
+/// Checks what the timed builds of actix and of the rest of the program have printed, and reports their CPU times.
+fn report_builds(actix_output: &str, rest_output: &str, report: &mut Report) -> Result<()> {
+    // Build scripts can find libclang even if it is not in PATH, so check that none of them needs it.
+    for output in [actix_output, rest_output] {
+        ensure!(!output.contains("clang-sys"), "the build needs libclang");
+    }
+    ensure!(
+        !rest_output.contains("Compiling actix v"),
+        "the build has compiled actix twice:\n{rest_output}"
+    );
+
+    let actix_seconds = parse_cpu_seconds(actix_output)?;
+    let total_seconds = actix_seconds + parse_cpu_seconds(rest_output)?;
+    let ratio = (total_seconds / actix_seconds * 10.0).round() / 10.0;
+
+    let metrics = &mut report.metrics;
+    metrics.add_without_limit("first_build_cpu", total_seconds.round(), "s");
+    metrics.add_at_most(
+        "first_build_cpu_over_actix",
+        ratio,
+        "ratio",
+        MAX_BUILD_CPU_OVER_ACTIX,
+    );
+    Ok(())
+}
+
+/// Adds up the user time and the system time in the last line of `output`. The locale can select a decimal comma.
+fn parse_cpu_seconds(output: &str) -> Result<f64> {
+    let line = output.lines().last().unwrap_or_default().replace(',', ".");
+    let seconds: Result<f64, _> = line.split(' ').map(str::parse::<f64>).sum();
+    seconds.with_context(|| format!("`time` has printed {line:?}"))
 }
 
 /// Fills `tools` with links to all programs in PATH, except for C++ compilers and LLVM.
@@ -196,6 +228,13 @@ fn start_cluster(folder: &Path, program: impl Fn() -> Command, base: u16) -> Res
 #[cfg(test)]
 mod test {
     use super::*;
+
+    #[test]
+    fn the_cpu_time_is_the_sum_of_user_and_system_time() {
+        assert_eq!(parse_cpu_seconds("Finished\n40.5 1.25\n").unwrap(), 41.75);
+        assert_eq!(parse_cpu_seconds("40,5 1,25").unwrap(), 41.75);
+        assert!(parse_cpu_seconds("Finished").is_err());
+    }
 
     #[test]
     fn the_first_code_block_containing_a_word_is_found() {
