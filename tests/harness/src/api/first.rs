@@ -17,7 +17,7 @@ use crate::report::{Report, create_empty_folder};
 
 /// The limit for the CPU time of the whole build, in multiples of the time for actix, which every such program needs.
 /// Unlike a limit in seconds, it holds on a slow processor too.
-const MAX_BUILD_CPU_OVER_ACTIX: f64 = 9.0;
+const MAX_BUILD_CPU_OVER_ACTIX: f64 = 5.0;
 const NODE_COUNT: usize = 3;
 /// The first port of the README's program, and its replacement, which is taken from the second argument.
 const PORT: [&str; 2] = [
