@@ -99,7 +99,13 @@ impl World {
                     && !outvoted.contains(at)
                     && preferred.contains(at) >= preferred.contains(&leader)
             };
-            if changes > preferred.len() + slow.len() + failing.len() + outvoted.len() {
+
+            // If its successors cannot take a snapshot, a node with a wrong clock leads again to send one. It then hands
+            // over for a second time.
+            let changes_per_clock = if failing.is_empty() { 1 } else { 2 };
+            let max_changes =
+                preferred.len() + slow.len() + failing.len() + changes_per_clock * outvoted.len();
+            if changes > max_changes {
                 world.fail(format!("stable: the leader has changed {changes} times"));
             } else if !has_caught_up && !all_fail {
                 world.fail(format!(
