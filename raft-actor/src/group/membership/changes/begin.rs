@@ -127,7 +127,10 @@ impl<P: Ports> Group<P> {
     fn complete_without_entry(&mut self, change: Change, configuration: &Configuration) -> Attempt {
         // Raft must still record that a learner is to be promoted.
         let answer = self.step(Input::ChangeMembership(change));
-        let (Some(Proposed::Appended { .. }), Some(raft)) = (answer, self.view.raft()) else {
+        if !matches!(answer, Some(Proposed::Appended { .. })) {
+            return Attempt::MustWait;
+        }
+        let Some(raft) = self.view.raft() else {
             return Attempt::MustWait;
         };
 
