@@ -275,11 +275,15 @@ impl Writer {
             Err(refusal) => {
                 // A virtual table can keep a changed setting until the transaction ends, so a change of the schema
                 // requires a restart of the transaction. If the undo fails because of the disk, that restart fails too.
-                let needs_restart = effects.lost_transaction || effects.may_have_changed_schema;
-                let lost_transaction = needs_restart || undo(db).is_err();
+                let mut needs_restart = effects.lost_transaction || effects.may_have_changed_schema;
+                if !needs_restart {
+                    let undone = undo(db);
+                    needs_restart = undone.is_err();
+                }
+
                 Outcome::Refused {
                     refusal,
-                    lost_transaction,
+                    lost_transaction: needs_restart,
                 }
             }
         };

@@ -170,7 +170,11 @@ impl CapturedMachine {
             codec::with_library_version(library, || {
                 write_and_check(self.check, || {
                     if let Err(error) = write_state(&mut output) {
-                        finding = Some(tolerate(error.into(), output.bytes_written, tolerated)?);
+                        let error = classify_write_error(error.into(), output.bytes_written);
+                        if !is_tolerated(&error, tolerated) {
+                            return Err(error);
+                        }
+                        finding = Some(error);
                     }
                     Ok(output.bytes_written)
                 })
@@ -185,21 +189,20 @@ impl CapturedMachine {
     }
 }
 
-/// Decides whether a snapshot is kept although its writer has returned `error` after `bytes_written`. That is the case
-/// only if the error reports damage that is no worse than `tolerated`. Returns the error as a finding then.
-fn tolerate(
-    mut error: StateError,
-    bytes_written: u64,
-    tolerated: Option<Damage>,
-) -> Result<StateError, StateError> {
+/// Treats damage that has prevented a copy as [`Damage::File`], which is never tolerated.
+fn classify_write_error(mut error: StateError, bytes_written: u64) -> StateError {
     if bytes_written == 0 && error.damage.is_some() {
-        // Damage that prevents a copy is never tolerated.
         error.damage = Some(Damage::File);
     }
+    error
+}
 
+/// Whether a snapshot is kept although its writer has returned `error`. That is the case only if the error reports
+/// damage that is no worse than `tolerated`.
+fn is_tolerated(error: &StateError, tolerated: Option<Damage>) -> bool {
     match (error.damage, tolerated) {
-        (Some(damage), Some(tolerated)) if damage <= tolerated => Ok(error),
-        _ => Err(error),
+        (Some(damage), Some(tolerated)) => damage <= tolerated,
+        _ => false,
     }
 }
 

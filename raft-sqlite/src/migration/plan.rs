@@ -271,19 +271,19 @@ impl History {
         // Older files may have been deleted. Anything else suggests that the list has other numbers than the records.
         let recorded = &self.others.versions;
         let listed: BTreeSet<_> = all.iter().filter_map(|file| version(&file.name)).collect();
-        let Some(unknown) = recorded.difference(&listed).last() else {
+        let Some(highest_unlisted) = recorded.difference(&listed).last() else {
             return Ok(());
         };
 
-        let lacks_latest = !all.is_empty() && recorded.last() == Some(unknown);
+        let lacks_latest = !all.is_empty() && recorded.last() == Some(highest_unlisted);
         let has_older_new_migration = new
             .iter()
-            .any(|file| version(&file.name).is_none_or(|number| number < *unknown));
+            .any(|file| version(&file.name).is_none_or(|number| number < *highest_unlisted));
         if lacks_latest || has_older_new_migration {
             return Err(Error::refuse(format!(
-                "according to {tables}, the database has migration {unknown}, but no name in the list begins with \
-                 that number. Pass all migrations with their original names. If none in the list is applied, drop \
-                 {tables} first"
+                "according to {tables}, the database has migration {highest_unlisted}, but no name in the list \
+                 begins with that number. Pass all migrations with their original names. If none in the list is \
+                 applied, drop {tables} first"
             )));
         }
         Ok(())

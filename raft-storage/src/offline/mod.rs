@@ -7,7 +7,7 @@
 //! | [`status`], [`entries`], [`verify`], [`export`], [`BackupStream`] | yes | no |
 //! | [`backup`], [`restore`], [`restore_before`] | yes | no; it creates another one |
 //! | [`Import::plan`], [`Recovery::plan`] | yes | no |
-//! | [`Import::carry_out`], [`Recovery::carry_out`] | no | in a single synced write, or not at all |
+//! | [`Import::carry_out`], [`Recovery::carry_out`] | no | yes; the log, the snapshot and the members change in a single synced write |
 //! | [`repair`] | no | no; it creates another one |
 //! | [`convert`] | no | disables it, and creates another one |
 //!

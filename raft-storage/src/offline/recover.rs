@@ -158,13 +158,15 @@ impl Recovery {
 
         // Even if the store has this recovery, two kinds of folder need it again. A backup must become another cluster
         // than its original, which may still be in use. And only a recovery enables a disabled folder.
-        let is_recorded = records_recovery(found, view.mark, &known, voters);
+        let is_recorded = is_recovery_recorded(found, view.mark, &known, voters);
         let is_backup = owner.start_count == 0;
         let is_disabled = view.mark.is_retired();
         let done = is_recorded && !is_backup && !is_disabled;
 
         // Several voters must arrive at the same id without contact, so they derive it. A single voter need not.
-        let cluster = if voters.len() == 1 && !done {
+        let cluster = if done {
+            cluster_before
+        } else if voters.len() == 1 {
             random
         } else if is_recorded {
             // An earlier recovery has stored this id. Deriving another one would separate this node from the other voters.
@@ -351,7 +353,7 @@ fn check_are_members(
 }
 
 /// Whether the store already has a recovery with these `voters`, and the members have not changed since.
-fn records_recovery(
+fn is_recovery_recorded(
     found: &DatabaseContent,
     mark: MarkRecord,
     known: &Configuration,

@@ -364,12 +364,14 @@ impl Replica {
             journal.lowest_key = 0;
         }
 
+        let is_first_state = empty.last == 1;
         self.with_database(|replica, disk| {
             match read_records(disk, empty.last)?.as_slice() {
                 [] => replica.commit(disk.begin(true)?, &empty, Vec::new())?,
                 [own] if own.last == empty.last && own.digest == empty.digest => {}
-                _ if empty.last == 1 => replica.replace_records(disk, &empty)?,
+                _ if is_first_state => replica.replace_records(disk, &empty)?,
                 _ => {
+                    // The next start must not continue with this database.
                     disk.clear()?;
                     return Err("it contains later transactions: `snapshot` must pin the state before it returns".into());
                 }

@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - A database is replaced only if there is a full snapshot, or the log begins at entry 1.
-//! - A database that contradicts the log, or that has the only copy of the state, is rejected and not changed.
+//! - A database is rejected and not changed if it is ahead of the log, if its replayed records differ from the log, or
+//!   if it is incomplete and has the only copy of the state.
 
 use std::path::Path;
 
@@ -52,7 +53,8 @@ impl Replica {
     /// Opens the database, and brings the ledger to the same entry. A database that is missing, or whose records do not
     /// reach the snapshot, is replaced.
     ///
-    /// If the program is too old for the stored state, this succeeds, and the replica waits for an upgrade.
+    /// If the program is too old for the stored state, this succeeds, and the replica waits for an upgrade. A rebuild
+    /// from the log fails instead, and a newer program must repeat it.
     ///
     /// # Errors
     /// The database does not belong to this log, or is the only copy of the state and is incomplete. Or the snapshot
@@ -137,7 +139,7 @@ impl Replica {
         data_dir: Option<&Path>,
         last: LogId,
     ) -> Result<(), RecoverError> {
-        // The rebuild clears the database, which must therefore contain nothing that the log lacks.
+        // The rebuild clears the database, which must therefore not be ahead of the log.
         self.with_database(|_, disk| {
             let exists = disk.open(data_dir)?;
             if exists {

@@ -106,7 +106,7 @@ impl<P: Ports> Group<P> {
         let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
         !self.healing.is_damaged()
             && self.healing.database.in_snapshot != Some(self.snapshots.snapshot_index)
-            && (self.snapshots.is_full_through(LogIndex(1)) || log_start == Some(LogIndex::ZERO))
+            && (self.snapshots.has_full_snapshot() || log_start == Some(LogIndex::ZERO))
     }
 
     /// Returns the worst damage that a snapshot for a follower or a backup may contain now.

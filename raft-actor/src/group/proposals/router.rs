@@ -192,7 +192,7 @@ impl ProposalRouter {
         (count, Frame::Forward(proposals))
     }
 
-    /// The number of proposals in the router that are ready to be appended or forwarded.
+    /// The number of proposals in the router that are not yet appended or forwarded.
     pub(crate) fn len(&self) -> usize {
         self.from_peers.len() + self.waiting.len() + self.awaiting_id.len()
     }

@@ -178,7 +178,8 @@ impl<P: Ports> Group<P> {
         true
     }
 
-    /// Checks the reasons for a transfer, the most urgent one first. Called on every tick.
+    /// Checks the reasons for a transfer, the most urgent one first. Called on every tick. The modules `damage` and
+    /// `compare` check their own reasons.
     pub(crate) fn review_leadership(&mut self) {
         self.transfer_leadership_if_stalled();
         self.transfer_leadership_if_snapshot_failed();

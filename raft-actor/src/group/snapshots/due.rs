@@ -82,7 +82,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// If the node needs a snapshot regardless of the thresholds, returns the index that the snapshot must cover.
+    /// If the node needs a snapshot regardless of the thresholds, returns the index that the snapshot must cover. The
+    /// index 0 means that any new snapshot is enough.
     ///
     /// There are three reasons: a snapshot would repair damage, the database must be checked, or an unused full snapshot
     /// of the database wastes space.
@@ -92,7 +93,7 @@ impl<P: Ports> Group<P> {
         }
 
         let schedule = &self.snapshots;
-        let has_full_copy = schedule.is_on_disk && schedule.is_full_through(LogIndex(1));
+        let has_full_copy = schedule.is_on_disk && schedule.has_full_snapshot();
         let wastes_space = has_full_copy && !needs.are_checkpoints_paused;
         (wastes_space || needs.must_check_database).then_some(LogIndex::ZERO)
     }

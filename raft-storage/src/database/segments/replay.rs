@@ -225,6 +225,7 @@ impl ReplayState {
             });
         }
 
+        // Without this record, the start of the log is unknown. Loading the records reports that damage.
         let Ok(pointer) = records::find::<SnapshotPointer>(&self.records, "snapshot") else {
             return;
         };
@@ -252,11 +253,19 @@ impl ReplayState {
             return;
         }
 
+        let log_start = found.map(|extent| extent.start());
+        self.reclassify_harmless_gaps(log_start);
+    }
+
+    /// Moves the reports of harmless gaps to `harmless_damage`. A gap is harmless if it ends before `log_start`, the
+    /// position of the first entry, and a later durable frame contains all records.
+    fn reclassify_harmless_gaps(&mut self, log_start: Option<Position>) {
+        // In reverse order, removing a report does not move the reports of the remaining gaps.
         for gap in self.gaps.iter().rev() {
             let has_records = gap
                 .records_frame
                 .is_some_and(|n| n <= self.last_durable_frame);
-            if has_records && found.is_none_or(|extent| extent.start() > gap.end) {
+            if has_records && log_start.is_none_or(|start| start > gap.end) {
                 let report = self.damage.remove(gap.report);
                 self.harmless_damage.insert(0, report);
             }

@@ -87,6 +87,7 @@ impl<P: Ports> Group<P> {
             }
             Err(ChangeError::NoVoters) if learners_unknown => return Ok(Attempt::MustWait),
             Err(ChangeError::NoVoters) if current.voters.len() == 1 => {
+                // A learner must be promoted first. The request stays queued, and is tried again afterwards.
                 if let Some(promotion) = replace_only_voter(raft)? {
                     self.step(Input::ChangeMembership(promotion));
                 }

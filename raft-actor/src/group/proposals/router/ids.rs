@@ -15,8 +15,8 @@ impl ProposalRouter {
         library: Option<u32>,
         now: Instant,
     ) {
-        if let Some(oldest) = self.awaiting_id.front() {
-            if oldest.needs_id && self.own_session.is_opening() {
+        if let Some(first) = self.awaiting_id.front() {
+            if first.needs_id && self.own_session.is_opening() {
                 self.hold_back(gathered, 0);
                 return;
             }
@@ -26,7 +26,7 @@ impl ProposalRouter {
             gathered.sort_unstable_by_key(|proposal| proposal.position);
         }
 
-        self.choose_encodings(gathered, library);
+        self.choose_encodings_or_hold_back(gathered, library);
 
         let wanted = gathered.iter().filter(|proposal| proposal.needs_id).count();
         let may_have_ids_from_callers = wanted < gathered.len();
@@ -40,7 +40,11 @@ impl ProposalRouter {
 
     /// Chooses the encoding of the commands that have two. While the library version is unknown, the first such command
     /// waits, because the nodes could decode the wrong encoding to another value.
-    fn choose_encodings(&mut self, gathered: &mut Vec<Proposal>, library: Option<u32>) {
+    fn choose_encodings_or_hold_back(
+        &mut self,
+        gathered: &mut Vec<Proposal>,
+        library: Option<u32>,
+    ) {
         let Some(first) = gathered.iter().position(|p| p.nested_encoding.is_some()) else {
             return;
         };
@@ -126,7 +130,7 @@ impl ProposalRouter {
         }
     }
 
-    /// Keeps a proposal until the node has a session.
+    /// Keeps a proposal for a later call of [`assign_ids`](Self::assign_ids).
     pub(super) fn wait_for_id(&mut self, proposal: Proposal) {
         self.track_deadline(proposal.waiter.deadline);
         self.awaiting_id.push_back(proposal);

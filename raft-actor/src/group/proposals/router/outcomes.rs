@@ -77,8 +77,8 @@ impl ProposalRouter {
                 self.end_run();
             }
 
-            // A new run begins with all proposals that have ids, so a proposal of an earlier run has none. Later commands
-            // may have been applied since, so that proposal must not be sent again.
+            // All proposals with ids move to a new run, so a proposal that is left in an earlier run has no id. Later
+            // commands may have been applied since, so that proposal must not be sent again.
             let is_not_appended = matches!(
                 outcome,
                 ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. }
@@ -209,7 +209,7 @@ impl ProposalRouter {
         proposal.answer(Ok(settled), view.now.instant);
     }
 
-    /// Handles a proposal after one of its copies was overwritten in the log.
+    /// Handles a proposal after one of its copies was overwritten in the log, or was rejected in an earlier run.
     pub(crate) fn on_superseded<L>(&mut self, mut proposal: Proposal, view: &GroupView<L>) {
         proposal.copy_count -= 1;
 
