@@ -247,6 +247,13 @@ pub enum OfflineError {
         /// The reason, which names any missing entries.
         why: String,
     },
+    /// The file contains another snapshot than when its import was planned.
+    #[error("{} was replaced after it was checked, so nothing was imported: try again", file.display())]
+    #[non_exhaustive]
+    SnapshotReplaced {
+        /// The path of the file.
+        file: PathBuf,
+    },
 }
 
 impl From<OpenError> for OfflineError {

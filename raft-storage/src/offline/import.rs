@@ -133,7 +133,8 @@ impl Import {
     /// because that number only has to increase.
     ///
     /// # Errors
-    /// The errors of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since the plan.
+    /// The errors of [`plan`](Self::plan). [`OfflineError::Moving`] if the folder has changed since the plan, and
+    /// [`OfflineError::SnapshotReplaced`] if the file has.
     pub fn carry_out(&self) -> Result<(), OfflineError> {
         let opened = open_folder(&self.dir, self.owner, StoreKind::default())?;
         let mut store = opened.store;
@@ -170,6 +171,12 @@ impl Import {
     fn copy_file(&self, snapshots: &dyn Snapshots) -> Result<(), OfflineError> {
         let unreadable = |error| import_error(&self.file, error);
         let source = SnapshotReader::open(&self.file).map_err(unreadable)?;
+
+        // The copy gets the planned index, which would be wrong for the state of another snapshot.
+        if *source.info() != self.info {
+            let file = self.file.clone();
+            return Err(OfflineError::SnapshotReplaced { file });
+        }
 
         let mut sink = snapshots.create(&self.info.meta)?;
         for number in 0..self.info.chunks() {

@@ -148,6 +148,27 @@ fn an_import_replaces_a_log_without_the_snapshots_last_entry() {
 }
 
 #[test]
+fn an_import_refuses_a_file_that_was_replaced_after_the_plan() {
+    for _ in each_store_kind() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = export_to_file(folder_with_snapshot().path(), temp.path());
+        let dir = lagging_member_folder(120, 1000);
+        let import = Import::plan(dir.path(), &file).unwrap();
+
+        export_to_file(folder_with_snapshot().path(), temp.path());
+        let error = import.carry_out().unwrap_err();
+        assert!(
+            matches!(error, OfflineError::SnapshotReplaced { .. }),
+            "{error}"
+        );
+
+        let recovered = open_store(dir.path()).recovered;
+        assert_eq!(recovered.snapshot, None);
+        assert_eq!(recovered.last, log_id(3, 120));
+    }
+}
+
+#[test]
 fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
     for _ in each_store_kind() {
         let temp = tempfile::tempdir().unwrap();
