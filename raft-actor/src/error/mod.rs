@@ -205,6 +205,9 @@ pub enum ProposeError {
     Cancelled,
     /// The session has expired, was closed or never existed, so the command was not applied now. If it was proposed
     /// before with the same id, it may have been applied then.
+    ///
+    /// In rare cases, a proposal without a session also gets this error: the node's own session has expired, and a
+    /// retry could change the order of the commands.
     #[error("session {0} has expired, or was closed")]
     SessionExpired(SessionId),
     /// The sequence number is too high: more than 65,535 above the lowest one that is not
