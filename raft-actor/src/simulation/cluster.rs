@@ -46,6 +46,10 @@ pub(super) struct Cluster {
     pub(super) blocked_appliers: BTreeSet<u64>,
     /// The nodes whose system clocks are an hour ahead.
     pub(super) wrong_clocks: BTreeSet<u64>,
+    /// The nodes whose processes are paused. The frames for them are lost.
+    pub(super) paused: BTreeSet<u64>,
+    /// The pairs of nodes in which the first cannot open a connection to the second.
+    pub(super) unreachable: BTreeSet<(u64, u64)>,
     base: Instant,
     disks: Vec<MemoryDisk>,
     nodes: BTreeMap<u64, Node>,
@@ -63,6 +67,8 @@ impl Cluster {
             held_disks: BTreeSet::new(),
             blocked_appliers: BTreeSet::new(),
             wrong_clocks: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            unreachable: BTreeSet::new(),
             base: Instant::now(),
             disks: (1..=size).map(new_disk).collect(),
             nodes: BTreeMap::new(),
@@ -207,6 +213,10 @@ impl Cluster {
     fn tick(&mut self) {
         self.now += TICK;
         for (id, node) in &mut self.nodes {
+            if self.paused.contains(id) {
+                continue;
+            }
+
             let error_ms = if self.wrong_clocks.contains(id) {
                 3_600_000
             } else {
@@ -222,7 +232,9 @@ impl Cluster {
     /// Connects each node to the running peers that it dials.
     fn connect(&mut self) {
         for ((from, to), link) in &mut self.links {
-            if link.is_some() || !self.nodes.contains_key(to) {
+            let is_reachable =
+                self.nodes.contains_key(to) && !self.unreachable.contains(&(*from, *to));
+            if link.is_some() || !is_reachable {
                 continue;
             }
 
@@ -279,6 +291,7 @@ impl Cluster {
                 Output::Dial(to) => {
                     self.links.entry((id, to.0)).or_default();
                 }
+                Output::Frame { to, .. } if self.paused.contains(&to.0) => {}
                 Output::Frame { to, frame } if self.links[&(id, to.0)].is_some() => {
                     let starts = self[id].starts();
                     self[to.0].receive(now, NodeId(id), starts, vec![frame]);
@@ -291,7 +304,7 @@ impl Cluster {
 
     fn is_due(&self, id: u64, work: Work) -> bool {
         let node = &self[id];
-        if !node.has(work) {
+        if !node.has(work) || self.paused.contains(&id) {
             return false;
         }
         match work {
