@@ -55,9 +55,7 @@ impl TickClock {
 
     /// Returns the ticks since the last call. Each tick is counted either as a normal tick or as a paused tick.
     pub(crate) fn elapsed_ticks(&mut self, now: Duration) -> ElapsedTicks {
-        let elapsed_ticks = now.saturating_sub(self.counted_until);
-        let all = u32::try_from(elapsed_ticks.as_nanos() / self.tick_interval.as_nanos())
-            .unwrap_or(u32::MAX);
+        let all = self.uncounted_ticks(now);
         self.counted_until += self.tick_interval * all;
 
         let ticks = all.min(self.max_ticks_per_event);
@@ -65,6 +63,17 @@ impl TickClock {
             ticks,
             paused_ticks: all - ticks,
         }
+    }
+
+    /// Returns the time that the next call of [`elapsed_ticks`](Self::elapsed_ticks) counts as a pause.
+    pub(super) fn paused_time(&self, now: Duration) -> Duration {
+        let all = self.uncounted_ticks(now);
+        self.tick_interval * all.saturating_sub(self.max_ticks_per_event)
+    }
+
+    fn uncounted_ticks(&self, now: Duration) -> u32 {
+        let elapsed = now.saturating_sub(self.counted_until);
+        u32::try_from(elapsed.as_nanos() / self.tick_interval.as_nanos()).unwrap_or(u32::MAX)
     }
 }
 

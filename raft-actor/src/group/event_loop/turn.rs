@@ -64,12 +64,20 @@ impl<P: Ports> Group<P> {
     /// skip the pause, because it stays the leader while it is paused.
     fn exclude_pause_from_log_time(&mut self, now: Now) {
         let view = &mut self.view;
-        // A low-priority follower's log clock keeps running for up to two election timeouts, and must not get ahead of
-        // the leader's clock.
-        let election = 2 * TICK * view.core_config.election_timeout_ticks_max;
-        let replaced_at = view.now.instant + election;
-        if now.instant > replaced_at && !view.raft().is_some_and(Raft::is_only_voter) {
-            view.log_clock.skip(now.instant - replaced_at, now.instant);
+        let elapsed = now.instant.saturating_duration_since(view.now.instant);
+
+        // No follower's log clock may get ahead of the leader's, or the log time would jump at the next election. So a
+        // follower counts only what its election timer counts. With a low priority, that timer runs for up to two
+        // election timeouts, so a leader counts that much of a pause.
+        let excluded = if view.as_leader().is_some() {
+            elapsed.saturating_sub(2 * TICK * view.core_config.election_timeout_ticks_max)
+        } else {
+            // Unlike the tick clock, `elapsed` may already exclude a suspension of the operating system.
+            self.clock.paused_time(now.since_boot).min(elapsed)
+        };
+
+        if !excluded.is_zero() && !view.raft().is_some_and(Raft::is_only_voter) {
+            view.log_clock.skip(excluded, now.instant);
         }
     }
 

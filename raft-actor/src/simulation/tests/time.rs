@@ -50,10 +50,35 @@ fn a_pause_counts_as_log_time_only_for_the_only_voter() {
             .log_clock
             .on_leader_changed(true, None, now.instant);
         now.instant += PAUSE;
+        now.since_boot += PAUSE;
         node.group.handle(now, Event::WriteCompleted);
         Duration::from_millis(node.group.view.log_clock.read(now.instant).ms) > PAUSE / 2
     });
     assert_eq!(counts, [true, false]);
+}
+
+#[test]
+fn a_paused_followers_log_time_does_not_pass_that_of_a_paused_leader() {
+    let _runtime = enter_runtime();
+    let mut cluster = Cluster::new(3);
+    let log_time_ms = |node: &Node| {
+        let view = &node.group.view;
+        view.log_clock.read(view.now.instant).ms
+    };
+
+    cluster.paused = [1, 2, 3].into();
+    cluster.run_for(Duration::from_secs(10));
+
+    cluster.paused = [1, 2].into();
+    cluster.run_until("the election timeout", |cluster| {
+        cluster[3].group.view.leader().is_none()
+    });
+    let follower_ms = log_time_ms(&cluster[3]);
+
+    // The leader continues in its term, so the next leader would take the higher of the two times.
+    cluster.paused = [3].into();
+    let leader_ms: u64 = cluster.commit(1).response_as().unwrap();
+    assert!(follower_ms <= leader_ms, "{follower_ms} ms, {leader_ms} ms");
 }
 
 #[test]
