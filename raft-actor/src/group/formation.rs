@@ -4,6 +4,11 @@
 //! own folder. Then the list of these ids is recorded, and never changes. Otherwise, two nodes with empty folders could
 //! elect each other although a third one has committed entries, and one of the empty folders is a disk that was lost.
 //! The first leader writes the list and a random cluster id into the first entry of the log.
+//!
+//! A majority can commit that entry while a listed node is offline, and the members can change before that node
+//! returns. It would then wait for a peer that no longer exists, or refuse a leader that is not in its list. So the other
+//! first members send it the content of the entry, which replaces the answers of its peers. If none of them remains, the
+//! node must join again.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +21,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeFailure;
 use crate::group::Group;
+use crate::group::event_loop::manage::FORMATION_TAG;
 use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
-use crate::group::view::Lifecycle;
 use crate::group::view::members::initial_configuration;
+use crate::group::view::{Lifecycle, Peer};
 use crate::shared::link::Link;
 
 /// The version of the encoding of [`ClusterFormation`].
@@ -155,7 +161,12 @@ impl<P: Ports> Group<P> {
             return;
         };
         forming.is_saving = true;
+        tracing::info!(nodes = members.len(), "all listed nodes have answered");
+        self.record_first_members(members);
+    }
 
+    /// Writes the first members to disk. Raft starts when they are durable.
+    fn record_first_members(&mut self, members: BTreeMap<NodeId, Incarnation>) {
         let known = initial_configuration(members, &self.view.known_members.configured_addresses);
         let highest = known.highest_id();
         self.view.known_members.recorded = known.clone();
@@ -173,6 +184,63 @@ impl<P: Ports> Group<P> {
         });
     }
 
+    /// Sends the cluster's id and first members to the first members that may have missed them. Called once a second.
+    pub(crate) fn send_formation(&mut self) {
+        let Some(cluster) = self.view.cluster else {
+            return;
+        };
+
+        // Two kinds of node have recorded later members. One that has joined is a learner in its record. After a
+        // recovery, the record also reserves the ids of the lost members.
+        let recorded = &self.view.known_members.recorded;
+        if !recorded.votes(self.view.id) || !recorded.votes(recorded.highest_id()) {
+            return;
+        }
+
+        let formation = ClusterFormation {
+            cluster,
+            members: recorded.folders(),
+        };
+        for id in formation.members.keys() {
+            if self.view.peers.get(id).is_some_and(may_need_formation) {
+                let data = [&FORMATION_TAG[..], &formation.encode()].concat();
+                self.send_without_answer(*id, Ok(data.into()));
+            }
+        }
+    }
+
+    /// Takes the cluster's id and first members from a peer, if this node has missed them.
+    pub(crate) fn receive_formation(&mut self, data: &[u8]) {
+        if self.view.cluster.is_some() {
+            return;
+        }
+        let encoded = data.strip_prefix(&FORMATION_TAG);
+        let Some(formation) = encoded.and_then(ClusterFormation::decode) else {
+            return;
+        };
+
+        // If the cluster was formed with another folder of this node, that folder may have voted.
+        if formation.members.get(&self.view.id) != Some(&self.view.incarnation) {
+            return;
+        }
+
+        if let Lifecycle::Forming { forming, .. } = &mut self.view.life
+            && !forming.is_saving
+            && formation.members.keys().eq(&forming.listed_nodes)
+        {
+            forming.is_saving = true;
+            self.record_first_members(formation.members.clone());
+        }
+
+        // A node with other first members fails when it receives the first entry. With a cluster id, it would skip that
+        // check.
+        if self.view.known_members.recorded.folders() == formation.members {
+            let cluster = formation.cluster;
+            tracing::info!(%cluster, "the other nodes have already formed a new cluster with this node");
+            self.set_cluster_id(cluster);
+        }
+    }
+
     /// Starts Raft, now that the list of members is durable. From now on, this node votes and acknowledges entries.
     fn start_protocol(&mut self) {
         let Lifecycle::Forming {
@@ -185,7 +253,6 @@ impl<P: Ports> Group<P> {
         let recovered = std::mem::take(recovered);
         let cluster = *cluster;
         let known = &self.view.known_members.recorded;
-        tracing::info!(nodes = known.voters.len(), "all listed nodes have answered");
         self.clock.start();
 
         match create_protocol(&mut self.view.core_config, known, recovered, cluster) {
@@ -290,6 +357,13 @@ impl<P: Ports> Group<P> {
             Err(error) => self.fail(error.into()),
         }
     }
+}
+
+/// Whether `peer` can receive a [`ClusterFormation`], and is not known to have applied the first entry.
+fn may_need_formation<L>(peer: &Peer<L>) -> bool {
+    let reported = peer.reported.as_ref();
+    let has_applied = reported.is_some_and(|state| state.report.applied > LogIndex::ZERO);
+    peer.connected && peer.abilities.has(Abilities::LEARNS_FORMATION) && !has_applied
 }
 
 /// Creates the protocol for a node with the recorded members `known`. If the cluster is new and this node becomes its

@@ -318,7 +318,8 @@ impl Versions {
             | Abilities::ORDERED_FORWARDING
             | Abilities::REPORTS
             | Abilities::COMPARISONS
-            | Abilities::KEEPS_DISPUTED_STATE;
+            | Abilities::KEEPS_DISPUTED_STATE
+            | Abilities::LEARNS_FORMATION;
         abilities.library_version = self.library;
         abilities.machine_version = self.machine;
     }

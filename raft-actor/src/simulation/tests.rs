@@ -2,6 +2,7 @@
 //! cluster step by step, in situations that random faults rarely reach.
 
 mod database;
+mod formation;
 mod outnumbered;
 mod reads;
 mod replay;

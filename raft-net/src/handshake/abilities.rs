@@ -59,6 +59,10 @@ impl Abilities {
     /// In [`features`](Self::features): the node replaces a disputed state only after an operator's decision, and
     /// understands digests that are no votes.
     pub const KEEPS_DISPUTED_STATE: u64 = 1 << 5;
+    /// In [`features`](Self::features): if the node has missed the formation of its cluster, it accepts the cluster's
+    /// id and first members from a peer.
+    #[doc(hidden)]
+    pub const LEARNS_FORMATION: u64 = 1 << 6;
 
     /// Whether the node has all of `features`.
     #[must_use]

@@ -5,7 +5,7 @@ use super::{Bug, Options, run_seed};
 #[test]
 fn seeds_that_have_failed_before_pass() {
     for seed in [
-        4956, 6748, 9371, 5_002_338, 5_002_502, 7_002_189, 13_000_724, 28_365_142,
+        4956, 5356, 6748, 6831, 9371, 5_002_338, 5_002_502, 7_002_189, 13_000_724, 28_365_142,
     ] {
         assert_eq!(
             run_seed(seed, &Options::default()).violation,

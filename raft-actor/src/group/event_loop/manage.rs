@@ -12,6 +12,7 @@ pub(crate) const STATUS_REPORT_TAG: [u8; 2] = [1, 6];
 pub(crate) const SUMMARY_TAG: [u8; 2] = [1, 16];
 pub(crate) const COMPARISON_TAG: [u8; 2] = [1, 17];
 pub(crate) const DIGEST_WITHOUT_VOTE_TAG: [u8; 2] = [1, 18];
+pub(crate) const FORMATION_TAG: [u8; 2] = [1, 19];
 
 impl<P: Ports> Group<P> {
     pub(super) fn handle_manage(&mut self, from: NodeId, request: u64, data: &bytes::Bytes) {
@@ -20,6 +21,7 @@ impl<P: Ports> Group<P> {
             Some(&SUMMARY_TAG) => self.send_summary(from),
             Some(&COMPARISON_TAG) => self.receive_replica_status(from, data),
             Some(&DIGEST_WITHOUT_VOTE_TAG) => self.receive_digest_without_vote(from, data),
+            Some(&FORMATION_TAG) => self.receive_formation(data),
             _ => self.handle_request_frame(from, request, data),
         }
     }

@@ -25,14 +25,15 @@ const ROUNDS_PER_WARNING: u32 = 10;
 const MAX_SILENT_LEARNERS: usize = 8;
 
 impl<P: Ports> Group<P> {
-    /// Once a second, searches for unreachable members, and queues the leader's own changes. If such a change fails,
-    /// the next check repeats it.
+    /// Once a second, informs members that have missed the formation, searches for unreachable members, and queues the
+    /// leader's own changes. If such a change fails, the next check repeats it.
     pub(crate) fn maintain_members(&mut self) {
         if self.view.now.instant - self.admissions.last_member_check < MEMBER_CHECK_INTERVAL {
             return;
         }
         self.admissions.last_member_check = self.view.now.instant;
 
+        self.send_formation();
         self.search_members();
         for (what, steps) in self.admissions.maintenance_changes(&self.view) {
             self.changes.enqueue(
