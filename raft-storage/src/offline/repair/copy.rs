@@ -81,9 +81,10 @@ pub(super) fn write_copy(
         log.copy_snapshot(to, &mut change)?;
         copy_state(&dir.join(SET_ASIDE_FOLDER), &to.join(SET_ASIDE_FOLDER))?;
 
-        // A node rejects a state that is ahead of its log. So an incomplete copy gets the state machine's database only
-        // if the node could not rebuild that database from the snapshot.
-        if is_complete || log.has_checkpoint() {
+        // A node rejects a database that is ahead of its log, or whose snapshot was dropped. So such a copy gets the
+        // state machine's database only if the node could not rebuild that database from the snapshot and the log.
+        let accepts_database = is_complete && !log.has_dropped_snapshot();
+        if accepts_database || log.has_checkpoint() {
             copy_state(&dir.join(STATE_FOLDER), &to.join(STATE_FOLDER))?;
         }
         // The note `OUTVOTED` is gone, so the node must not continue with the outvoted database.

@@ -401,6 +401,12 @@ impl<'s> ProvenLog<'s> {
         self.snapshot.is_some_and(|(_, file)| file.is_checkpoint)
     }
 
+    /// Whether the node had a snapshot, but this log has none, so that the node must apply it from entry 1.
+    pub(super) fn has_dropped_snapshot(&self) -> bool {
+        let had_snapshot = self.sources[0].pointer().meta.last != LogId::ZERO;
+        had_snapshot && self.snapshot.is_none()
+    }
+
     /// Returns the last index of the snapshot, if it comes from another source.
     pub(super) fn copied_snapshot_index(&self) -> Option<LogIndex> {
         let (meta, _) = self.snapshot?;

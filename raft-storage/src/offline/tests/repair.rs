@@ -349,6 +349,28 @@ fn only_a_state_machine_allows_dropping_entries_and_its_database_is_copied() {
     }
 }
 
+/// A database deletes its records behind a snapshot, and a node without a snapshot rejects it for that gap.
+#[test]
+fn the_database_is_left_out_if_its_snapshot_is_dropped() {
+    let cases = [
+        (Checkpoint, "state of", false),
+        (Snapshot, "state of", false),
+        (Restart, "<5>", true),
+    ];
+    for (step, damaged, is_copied) in cases {
+        let dir = folder_of(1, &[Append(3), step, Append(3), Append(3)]);
+        fs::create_dir_all(dir.path().join("state/1")).unwrap();
+        fs::write(dir.path().join("state/1/db"), "rows").unwrap();
+        damage(&dir, damaged);
+
+        let donor = folder_of(1, &[Append(9)]);
+        let (to, report) = repaired(&dir, &[&donor]);
+        assert!(report.missing.is_empty(), "{report:?}");
+        assert_eq!(report.copy.unwrap().snapshot, None);
+        assert_eq!(to.path().join("state").exists(), is_copied, "{step:?}");
+    }
+}
+
 #[test]
 fn a_damaged_snapshot_is_only_replaced_by_a_full_one_that_fits() {
     let dir = folder_of(1, &[Append(3), Checkpoint, Append(3), Append(3)]);
