@@ -289,10 +289,10 @@ impl Writer {
         };
 
         // The command that stores the secret also creates the table for it.
-        let may_have_changed_schema = effects.may_have_changed_schema
+        let must_reload_schema = effects.may_have_changed_schema
             || clock.secret != old_clock.secret
             || access == Access::Migration;
-        if may_have_changed_schema && self.reload_schema()? == SchemaState::Invalid {
+        if must_reload_schema && self.reload_schema()? == SchemaState::Invalid {
             // No node could open a database with this schema, so the command must not be committed.
             let refusal = match outcome {
                 Outcome::Applied(_) => guard::invalid_schema(),

@@ -166,7 +166,7 @@ impl StateFolders {
     }
 }
 
-/// Moves an outvoted database to the folder `set-aside`. The node could otherwise prefer that database to the new
+/// Moves a disputed database to the folder `set-aside`. The node could otherwise prefer that database to the new
 /// snapshot, which ends at `index`.
 pub(crate) fn set_state_aside(data_dir: &Path, index: LogIndex) -> Result<(), StorageError> {
     let state = data_dir.join(STATE_FOLDER);

@@ -80,7 +80,8 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
 
     // The operator may have copied a leftover folder elsewhere, and both could then be enabled. With a new id, only this
     // folder matches the disabled original.
-    if original.conversion_id.is_none() {
+    let is_original_enabled = original.conversion_id.is_none();
+    if is_original_enabled {
         new.write_conversion(Some(copy_id))?;
     }
 

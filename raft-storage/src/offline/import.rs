@@ -157,8 +157,8 @@ impl Import {
         store.record(&note_update(COPY, Some(last)))?;
         store.write(&self.to_batch())?;
 
-        // The node could otherwise continue with a database that has differed. It stays outvoted until that database is
-        // gone. The note `TIE` remains, because only a comparison can show that the replicas agree again.
+        // The node could otherwise continue with a database that has differed. An outvoted node keeps its note until that
+        // database is gone. The note `TIE` remains, because only a comparison can show that the replicas agree again.
         if self.is_disputed {
             set_state_aside(&self.dir, last)?;
             store.record(&note_update(OUTVOTED, None))?;

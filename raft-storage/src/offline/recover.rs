@@ -156,14 +156,14 @@ impl Recovery {
             .collect();
         let configuration = reduce_to_voters(before, &known, voters);
 
-        // Even if the store has this recovery, two kinds of folder need it again. A backup must become another cluster
-        // than its original, which may still be in use. And only a recovery enables a disabled folder.
+        // Even if the store has this recovery, a backup or a retired folder needs it again, because no node can start on
+        // such a folder.
         let is_recorded = is_recovery_recorded(found, view.mark, &known, voters);
         let is_backup = owner.start_count == 0;
-        let is_disabled = view.mark.is_retired();
-        let done = is_recorded && !is_backup && !is_disabled;
+        let done = is_recorded && !is_backup && !view.mark.is_retired();
 
-        // Several voters must arrive at the same id without contact, so they derive it. A single voter need not.
+        // Several voters must arrive at the same id without contact, so they derive it. A single voter draws a random id,
+        // which also separates a backup from its original.
         let cluster = if done {
             cluster_before
         } else if voters.len() == 1 {

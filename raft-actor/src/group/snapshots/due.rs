@@ -59,10 +59,12 @@ impl<P: Ports> Group<P> {
 
         // A checkpoint is captured only with the next batch. If that batch depends on the waiting follower, a full
         // snapshot takes the checkpoint's place.
-        let is_idle = matches!(self.snapshots.stage, SnapshotStage::Idle);
         let awaits_batch = matches!(self.snapshots.stage, SnapshotStage::Capturing)
             && self.snapshots.is_taking_checkpoint();
-        if is_due && (is_idle || (awaits_batch && needs.is_follower_waiting)) {
+        let replaces_checkpoint = awaits_batch && needs.is_follower_waiting;
+
+        let is_idle = matches!(self.snapshots.stage, SnapshotStage::Idle);
+        if is_due && (is_idle || replaces_checkpoint) {
             self.capture_state(kind);
         } else if urgent_target.is_some() && (is_idle || awaits_batch) {
             // A snapshot must be newer than the current one, and a checkpoint needs a further batch for its sync.

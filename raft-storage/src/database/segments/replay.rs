@@ -114,7 +114,7 @@ impl ReplayState {
     }
 
     /// Replays the frame that begins with `header`, and returns its bytes. Returns `None` if the frame is skipped, because
-    /// it is incomplete or does not belong to this log.
+    /// it is incomplete, old or from another log, or follows a gap that a running node may have filled since.
     fn read_frame<'b>(&mut self, header: Header, rest: &'b [u8], at: Position) -> Option<&'b [u8]> {
         let log_uid = *self.log_uid.get_or_insert(header.log_uid);
         if header.log_uid != log_uid {

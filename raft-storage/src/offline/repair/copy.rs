@@ -57,8 +57,8 @@ pub(super) fn write_copy(
         return Ok(None);
     };
 
-    // Another node's snapshot replaces a state that was outvoted. But it only repeats that node's state, so it must have
-    // no vote in comparisons.
+    // If the snapshot comes from another node, this node no longer has an outvoted state. But it only repeats that node's
+    // state, so it must have no vote in comparisons.
     let copied_at = log.copied_snapshot_index();
     if copied_at.is_some() {
         records.set_cursor(&mut change, COPY, copied_at);
@@ -69,7 +69,10 @@ pub(super) fn write_copy(
     let is_complete = report.missing.is_empty();
     let store = mark.map_or(StoreKind::Segments, |mark| mark.store);
     let mut new_mark = MarkRecord::new(owner.node, owner.incarnation, store);
-    new_mark.conversion_id = (!is_complete).then_some(INCOMPLETE_REPAIR);
+    if !is_complete {
+        // A node does not start on a folder that has a conversion id.
+        new_mark.conversion_id = Some(INCOMPLETE_REPAIR);
+    }
     new_mark.required = DurableState {
         starts: owner.start_count,
         records: records.revision,

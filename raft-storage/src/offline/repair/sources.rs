@@ -337,7 +337,8 @@ impl<'s> ProvenLog<'s> {
             }
         }
 
-        // Without a usable snapshot, the node can apply the log from entry 1, unless it has compacted some entries.
+        // Without a usable snapshot, the node can apply the log from entry 1. The rule is the same as at a node's start:
+        // its own log must never have been compacted.
         let is_whole = self.start == LogId::ZERO && pointer.log_start == LogId::ZERO;
         if is_whole {
             notes.push("dropped the snapshot, because the log has all its entries".to_owned());

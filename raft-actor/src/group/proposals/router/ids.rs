@@ -6,7 +6,7 @@ use super::*;
 
 impl ProposalRouter {
     /// Prepares the new proposals in `gathered`, and those that have waited here, for the log. Afterwards, `gathered` has
-    /// the proposals that are ready, oldest first. The others wait for a later call.
+    /// the proposals that are ready, oldest first. The others wait for a later call, or fail if their ids are invalid.
     ///
     /// `library` is the library version of new entries, if it is known.
     pub(crate) fn assign_ids(
@@ -16,6 +16,7 @@ impl ProposalRouter {
         now: Instant,
     ) {
         if let Some(first) = self.awaiting_id.front() {
+            // The new proposals must not overtake one that still waits for the session, so sorting would be wasted.
             if first.needs_id && self.own_session.is_opening() {
                 self.hold_back(gathered, 0);
                 return;

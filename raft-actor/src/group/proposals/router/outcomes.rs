@@ -77,8 +77,8 @@ impl ProposalRouter {
                 self.end_run();
             }
 
-            // All proposals with ids move to a new run, so a proposal that is left in an earlier run has no id. Later
-            // commands may have been applied since, so that proposal must not be sent again.
+            // `abandon_run` moves all proposals with ids to a new run, so a proposal that is left in an earlier run has no
+            // id. Later commands may have been applied since, so that proposal must not be sent again.
             let is_not_appended = matches!(
                 outcome,
                 ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. }
