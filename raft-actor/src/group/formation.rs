@@ -191,9 +191,11 @@ impl<P: Ports> Group<P> {
         };
 
         // Two kinds of node have recorded later members. One that has joined is a learner in its record. After a
-        // recovery, the record also reserves the ids of the lost members.
+        // recovery, the record has the highest id of the lost members.
         let recorded = &self.view.known_members.recorded;
-        if !recorded.votes(self.view.id) || !recorded.votes(recorded.highest_id()) {
+        let has_joined = !recorded.votes(self.view.id);
+        let was_recovered = recorded.last_id != NodeId(0);
+        if has_joined || was_recovered {
             return;
         }
 

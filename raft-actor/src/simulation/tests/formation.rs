@@ -6,7 +6,8 @@ use super::cluster::Cluster;
 use super::*;
 use crate::Phase;
 use crate::group::event_loop::manage::FORMATION_TAG;
-use crate::group::formation::ClusterFormation;
+use crate::group::formation::{ClusterFormation, FormationState};
+use crate::group::view::Lifecycle;
 
 /// Starts three nodes, and returns before the first election. Nodes 1 and 2 have then recorded the first members.
 fn start_cluster(unreachable: &[(u64, u64)]) -> Cluster {
@@ -97,26 +98,45 @@ fn a_node_learns_the_cluster_id_from_a_follower() {
 }
 
 #[test]
-fn a_node_that_has_joined_or_was_recovered_sends_no_formation() {
+fn a_node_that_has_joined_sends_no_formation() {
     let _runtime = enter_runtime();
-    for has_joined in [true, false] {
-        let mut cluster = start_cluster(&[(3, 2)]);
-        cluster.stop(3);
-        cluster.commit(1);
-        cluster.stop(2);
+    let mut cluster = start_cluster(&[(3, 2)]);
+    cluster.stop(3);
+    cluster.commit(1);
+    cluster.stop(2);
 
-        let recorded = &mut cluster[1].group.view.known_members.recorded;
-        if has_joined {
-            recorded.voters.remove(&NodeId(1));
-            recorded.learners.insert(NodeId(1));
-        } else {
-            recorded.last_id = NodeId(6);
-        }
+    let recorded = &mut cluster[1].group.view.known_members.recorded;
+    recorded.voters.remove(&NodeId(1));
+    recorded.learners.insert(NodeId(1));
 
-        cluster.start(3);
-        cluster.run_for(Duration::from_secs(2));
-        assert!(is_forming(&cluster[3]), "has joined: {has_joined}");
-    }
+    cluster.start(3);
+    cluster.run_for(Duration::from_secs(2));
+    assert!(is_forming(&cluster[3]));
+}
+
+/// Otherwise, a folder that was not recovered would get the id of the recovered cluster.
+#[test]
+fn a_recovered_node_sends_no_formation() {
+    let _runtime = enter_runtime();
+    let mut cluster = start_cluster(&[(3, 2)]);
+    cluster.stop(3);
+    cluster.commit(1);
+    cluster.stop(2);
+
+    let remaining = [NodeId(1), NodeId(3)];
+    let recorded = &mut cluster[1].group.view.known_members.recorded;
+    *recorded = recorded.reduced_to(remaining);
+
+    // Node 3 lists the remaining nodes, and only node 1 can open a connection.
+    cluster.unreachable.insert((3, 1));
+    cluster.start(3);
+    let Lifecycle::Forming { forming, .. } = &mut cluster[3].group.view.life else {
+        panic!("node 3 has recorded the first members");
+    };
+    *forming = FormationState::new(NodeId(3), Incarnation(3), remaining.into());
+
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(cluster[3].cluster(), None);
 }
 
 #[test]
