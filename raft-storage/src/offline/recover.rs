@@ -156,8 +156,8 @@ impl Recovery {
             .collect();
         let configuration = reduce_to_voters(before, &known, voters);
 
-        // Even if the store has this recovery, a backup or a retired folder needs it again, because no node can start on
-        // such a folder.
+        // Even if the store has this recovery, two kinds of folder need it again. A backup would otherwise start as its
+        // original, which may still be in use. And only a recovery enables a retired folder.
         let is_recorded = is_recovery_recorded(found, view.mark, &known, voters);
         let is_backup = owner.start_count == 0;
         let done = is_recorded && !is_backup && !view.mark.is_retired();
