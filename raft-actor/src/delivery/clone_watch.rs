@@ -1,10 +1,12 @@
 //! Warns of a `SimpleStateMachine` whose clones share mutable state, before its first snapshot is wrong.
 //!
-//! The watch keeps a clone during the first batches of entries, and checks whether they change it.
+//! If the state has a lock or an atomic, the watch clones it before each of the first batches of entries, and checks
+//! whether the batch changes the clone.
 //!
 //! Invariants:
 //! - Neither a finding nor a panic in cloning or encoding the state stops the node.
-//! - It makes a fixed number of clones and checks. Only a restored snapshot makes it begin again.
+//! - No clone outlives its batch, so a value that a command removes is dropped before the command is answered.
+//! - It makes a limited number of clones and checks. Only a restored snapshot makes it begin again.
 
 use raft_core::NodeId;
 
@@ -13,10 +15,8 @@ use crate::HealthWarning;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{CloneSample, call_catching_panic};
 
-/// The batches before which the state is cloned. A later clone also has the shared values that commands have added.
-const CLONED_BATCHES: [u32; 5] = [1, 5, 17, 65, 257];
-/// Up to this batch, each batch is checked. After it, only the powers of two are.
-const LAST_CONSECUTIVE_CHECK: u32 = 64;
+/// The batches before which the watch looks for a lock or an atomic. Commands can add such a value later.
+const SEARCHED_BATCHES: [u32; 5] = [1, 5, 17, 65, 257];
 const LAST_BATCH: u32 = 1024;
 
 const CAUSE: &str = "clones of its `SimpleStateMachine` share mutable state, such as an `Arc<RwLock>`. Implement \
@@ -27,7 +27,8 @@ pub(super) struct CloneWatch {
     node: NodeId,
     /// The number of the current batch, from 1 on.
     batch: u32,
-    sample: DropOnLargeStack<CloneSample>,
+    /// Whether the state was cloned for the previous batch.
+    was_cloned: bool,
     pub(super) warning: Option<HealthWarning>,
 }
 
@@ -36,7 +37,7 @@ impl CloneWatch {
         Self {
             node,
             batch: 1,
-            sample: DropOnLargeStack(None),
+            was_cloned: false,
             warning: None,
         }
     }
@@ -50,42 +51,31 @@ impl CloneWatch {
         self.batch > LAST_BATCH || self.warning.is_some()
     }
 
-    pub(super) fn before_batch(&mut self, replica: &Replica) {
-        if self.is_finished() || !CLONED_BATCHES.contains(&self.batch) {
-            return;
-        }
-
-        // If the state has become too large, the earlier clone stays in use.
-        if let Some(machine) = replica.read_state().machine
-            && let Ok(Some(sample)) = call_catching_panic(|| machine.clone_sample())
+    /// Returns the clone, if any, that the caller must pass to [`after_batch`](Self::after_batch).
+    pub(super) fn before_batch(&self, replica: &Replica) -> DropOnLargeStack<CloneSample> {
+        let is_due = self.was_cloned || SEARCHED_BATCHES.contains(&self.batch);
+        if is_due
+            && !self.is_finished()
+            && let Some(machine) = replica.read_state().machine
+            && let Ok(sample) = call_catching_panic(|| machine.clone_sample())
         {
-            self.replace_sample(Some(sample));
+            return DropOnLargeStack(sample);
         }
+        DropOnLargeStack(None)
     }
 
-    pub(super) fn after_batch(&mut self) {
-        if self.is_finished() {
+    pub(super) fn after_batch(&mut self, sample: DropOnLargeStack<CloneSample>) {
+        self.batch = self.batch.saturating_add(1);
+        self.was_cloned = sample.0.is_some();
+        let Some(clone) = &sample.0 else {
             return;
-        }
+        };
 
-        let is_due = self.batch <= LAST_CONSECUTIVE_CHECK || self.batch.is_power_of_two();
-        if is_due
-            && let Some(sample) = &self.sample.0
-            && call_catching_panic(|| sample.has_changed()) == Ok(true)
-        {
+        if call_catching_panic(|| clone.has_changed()) == Ok(true) {
             let warning = HealthWarning::replicas_may_differ(CAUSE);
             tracing::warn!(node = %self.node, "{warning}");
             self.warning = Some(warning);
         }
-
-        self.batch += 1;
-        if self.is_finished() {
-            self.replace_sample(None);
-        }
-    }
-
-    fn replace_sample(&mut self, sample: Option<CloneSample>) {
-        let previous = std::mem::replace(&mut self.sample, DropOnLargeStack(sample));
-        let _ = call_catching_panic(|| drop(previous));
+        let _ = call_catching_panic(|| drop(sample));
     }
 }

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 
 use self::compare::have_same_somes;
 use self::decode::NestedSomeMode;
-use self::encode::Nils;
+use self::encode::{Nils, TypeObserver};
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
 use crate::{CodecError, Propose};
@@ -107,7 +107,7 @@ impl Encoded {
             // Copying the result from a reused buffer takes one allocation. Growing a new `Vec` and converting it to
             // `Bytes` takes several.
             let mut buffer = ENCODE_BUFFER.take();
-            let nils = encode::serialize(value, &mut buffer, true, depth)
+            let nils = encode::serialize(value, &mut buffer, true, depth, None)
                 .map_err(|error| CodecError::Encode(error.to_string()))?;
             let bytes = if buffer.capacity() <= MAX_ENCODE_BUFFER_BYTES {
                 let copy = Bytes::copy_from_slice(&buffer);
@@ -241,9 +241,28 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
 /// # Errors
 /// The value cannot be encoded or written, or is nested too deeply.
 pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<()> {
-    let write = |depth: &Depth| {
-        encode::serialize(value, to, lib_version() >= NESTED_OPTIONS_VERSION, depth)
-    };
+    write_state(value, to, None)
+}
+
+/// Like [`write()`], but also passes the name of each value's type to `observer`.
+///
+/// # Errors
+/// The same as those of [`write()`].
+pub(crate) fn write_observing_types<T: Serialize>(
+    value: &T,
+    to: &mut dyn Write,
+    observer: impl Fn(&'static str),
+) -> io::Result<()> {
+    write_state(value, to, Some(&observer))
+}
+
+fn write_state<T: Serialize>(
+    value: &T,
+    to: &mut dyn Write,
+    type_observer: Option<TypeObserver<'_>>,
+) -> io::Result<()> {
+    let uses_extension = lib_version() >= NESTED_OPTIONS_VERSION;
+    let write = |depth: &Depth| encode::serialize(value, to, uses_extension, depth, type_observer);
 
     match Depth::run_on_large_stack(MAX_NESTING, write) {
         Ok(_) => Ok(()),

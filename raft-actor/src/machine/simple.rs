@@ -16,10 +16,13 @@ use crate::{Fatal, FingerprintWriter, fingerprint_of};
 ///
 /// **A clone must not change along with the original**, as an `Arc<RwLock<_>>` does. A snapshot would then contain later
 /// commands, and a restart would apply them twice. For such a state, implement [`StateMachine`], as `docs/migrating.md`
-/// shows. A node looks for this mistake during its first commands, if the encoded state has at most 64 KiB, and
-/// [warns](crate::HealthWarning::ReplicasMayDiffer). [`testing::check`](crate::testing::check) finds it too.
+/// shows. A node looks for this mistake during its first commands, and [warns](crate::HealthWarning::ReplicasMayDiffer).
+/// It does so only if the encoded state has at most 64 KiB, and if a lock or an atomic is among the serialized fields.
+/// Your own `Serialize`, `serialize_with` and `transparent` hide such a field. [`testing::check`](crate::testing::check)
+/// finds the mistake in those cases too.
 ///
-/// A clone can exist during any command. So change the value in an `Arc` with `Arc::make_mut`, and not with `get_mut`.
+/// A snapshot's clone can exist during any command. So change the value in an `Arc` with `Arc::make_mut`, and not with
+/// `get_mut`.
 ///
 /// ```
 /// use std::collections::BTreeMap;

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use actix::{Addr, Arbiter};
 use raft_actor::*;
 use serde::{Deserialize, Serialize, Serializer};
+use tokio::sync::watch;
 
 use crate::support::{
     CapturedLogs, Cluster, MANUAL_SNAPSHOTS, Requests, test_cluster, wait_for, wait_until,
@@ -159,6 +160,7 @@ async fn harmless_sharing_is_not_reported() {
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Store {
         immutable: HashMap<u64, Arc<str>>,
+        unchanged_lock: Arc<Mutex<u64>>,
         copied_on_write: Arc<Vec<u64>>,
         #[serde(serialize_with = "in_random_order")]
         unordered: BTreeMap<u64, u64>,
@@ -182,16 +184,88 @@ async fn a_large_state_is_not_cloned() {
     static CLONES: AtomicU64 = AtomicU64::new(0);
 
     #[derive(Default, Serialize, Deserialize)]
-    struct Large(Vec<u64>);
+    struct Large(Vec<u64>, AtomicU64);
     machine!(Large, |large, number| large.0.push(number));
 
     impl Clone for Large {
         fn clone(&self) -> Self {
             CLONES.fetch_add(1, Ordering::Relaxed);
-            Self(self.0.clone())
+            Self(self.0.clone(), AtomicU64::new(0))
         }
     }
 
-    assert_eq!(count_warnings(Large(vec![u64::MAX; 10_000]), 20).await, 0);
+    let large = Large(vec![u64::MAX; 10_000], AtomicU64::new(0));
+    assert_eq!(count_warnings(large, 20).await, 0);
     assert_eq!(CLONES.load(Ordering::Relaxed), 0);
+}
+
+#[actix::test]
+async fn a_state_without_a_lock_stays_the_only_owner_of_its_values() {
+    /// Unlike the lock of the same name, this cannot change behind a shared reference.
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Mutex {
+        owner: Option<String>,
+    }
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Counter {
+        count: Arc<u64>,
+        mutex: Mutex,
+        #[serde(skip)]
+        calls: Arc<AtomicU64>,
+    }
+    machine!(Counter, |counter, _| {
+        counter.calls.fetch_add(1, Ordering::Relaxed);
+        if let Some(count) = Arc::get_mut(&mut counter.count) {
+            *count += 1;
+        }
+    });
+
+    let (node, _) = run(Counter::default(), 10).await;
+    let read = Read::new(|counter: &Counter| *counter.count);
+    assert_eq!(node.ask_ok(read).await.value, 10);
+    node.stop().await;
+}
+
+#[actix::test]
+async fn a_channel_closes_at_the_command_that_removes_its_sender() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Rooms {
+        /// With a lock, the node clones the state.
+        lock: Option<Box<Locked>>,
+        #[serde(skip)]
+        senders: BTreeMap<u64, watch::Sender<()>>,
+    }
+    machine!(Rooms, |rooms, room| drop(rooms.senders.remove(&room)));
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Locked(Arc<Mutex<()>>);
+
+    for lock in [None, Some(Box::default())] {
+        let senders: BTreeMap<_, _> = (0..30).map(|room| (room, watch::Sender::new(()))).collect();
+        let receivers: Vec<_> = senders.values().map(watch::Sender::subscribe).collect();
+        let (node, _) = run(Rooms { lock, senders }, 0).await;
+
+        for (room, receiver) in receivers.iter().enumerate() {
+            node.commit(Propose::of(&room).unwrap()).await;
+            assert!(receiver.has_changed().is_err(), "room {room} is open");
+        }
+        node.stop().await;
+    }
+}
+
+#[actix::test]
+async fn a_lock_that_a_command_has_added_deep_in_the_state_is_reported() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Account {
+        balance: Arc<Mutex<u64>>,
+    }
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Bank(BTreeMap<u64, Account>);
+    machine!(Bank, |bank, number| if number >= 8 {
+        *bank.0.entry(0).or_default().balance.lock().unwrap() += 1;
+    });
+
+    assert_eq!(count_warnings(Bank::default(), 30).await, 1);
 }

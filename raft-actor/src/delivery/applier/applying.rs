@@ -115,7 +115,7 @@ impl<P: ApplierPorts> Applier<P> {
             .then(|| replica.capture_checkpoint());
         let sync = checkpoint.is_some();
 
-        self.clone_watch.before_batch(replica);
+        let clone = self.clone_watch.before_batch(replica);
 
         // Beginning a transaction blocks this thread while another program locks the database. The node's thread then
         // finds the index here, and warns.
@@ -125,7 +125,7 @@ impl<P: ApplierPorts> Applier<P> {
             self.memory.clear_beginning_index();
             self.apply_runs(replica, batch, run, began, settled)
         })?;
-        self.clone_watch.after_batch();
+        self.clone_watch.after_batch(clone);
 
         let was_at_marker = std::mem::take(&mut self.is_at_marker);
         if was_at_marker && replica.has_machine() {
