@@ -20,6 +20,7 @@ mod replica;
 pub(crate) mod subscriber;
 pub(crate) mod subscription;
 mod system_watch;
+mod task_thread;
 mod timer_watch;
 
 use std::cell::{Cell, RefCell};
@@ -54,6 +55,7 @@ use registry::Subscriptions;
 pub(crate) use replica::startup::recover_replica;
 pub(crate) use replica::{RecoverError, Replica};
 pub(crate) use system_watch::SystemWatch;
+pub(crate) use task_thread::TaskThread;
 pub(crate) use timer_watch::TimerProblem;
 
 /// The maximum total size of the applied entries that are kept in memory for subscribers, in bytes.
@@ -86,6 +88,8 @@ pub(crate) struct DeliveryArgs {
     pub(crate) id: NodeId,
     pub(crate) metrics: Registry,
     pub(crate) replica: Replica,
+    /// `None` if there is no state machine.
+    pub(crate) task_thread: Option<TaskThread>,
     pub(crate) progress: watch::Sender<ApplyProgress>,
     pub(crate) memory: Arc<SharedMemory>,
     pub(crate) log_reader: Addr<LogReads>,
@@ -122,6 +126,7 @@ struct ActorPorts {
     failure_recipient: Recipient<ComponentFailed>,
     encoder: FrameEncoder,
     deferred_actions: DeferredActions,
+    task_thread: Option<TaskThread>,
 }
 
 /// Actions that need the actor's context, and are therefore run after the applier has handled a message.
@@ -174,6 +179,11 @@ impl ApplierPorts for ActorPorts {
     fn publish(&mut self, progress: ApplyProgress) {
         self.progress.send_replace(progress);
     }
+
+    fn with_task_thread<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _context = self.task_thread.as_ref().map(|it| it.runtime.enter());
+        call()
+    }
 }
 
 impl Delivery {
@@ -199,6 +209,7 @@ impl Delivery {
             failure_recipient: parts.failure_recipient,
             encoder: parts.encoder,
             deferred_actions: DeferredActions::default(),
+            task_thread: parts.task_thread,
         };
 
         let shares_caller_thread = thread == Thread::SharedWithNode;

@@ -1,12 +1,17 @@
 //! Runs the steps of a start that call the state machine on the thread that later applies the commands.
 //!
-//! The caller's thread stays free, so the state machine can wait for an actor there. And a task that the state machine
-//! spawns during the start lives as long as the node, which it would not on a temporary thread.
+//! The caller's thread stays free, so the state machine can wait for an actor there. It can also wait for the tasks and
+//! actors that it has created during the start, which live as long as the node:
+//!
+//! - A tokio task runs on the [`TaskThread`](crate::delivery::TaskThread).
+//! - An actor cannot move to another thread. So it keeps this thread, and the state machine gets a new one.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use actix::ArbiterHandle;
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
+use tokio::task::LocalSet;
 
 use super::spawn::PreparedNode;
 use crate::{NodeFailure, StartError};
@@ -47,7 +52,7 @@ impl PreparedNode {
         let (sender, finished) = oneshot::channel();
         thread.spawn_fn(move || {
             let result = catch_unwind(AssertUnwindSafe(move || {
-                let value = step(&mut self)?;
+                let value = self.run_step(step)?;
                 Ok((self, value))
             }));
             let _ = sender.send(result);
@@ -58,6 +63,38 @@ impl PreparedNode {
             Ok(Err(panic)) => resume_unwind(panic),
             Err(_) => Err(NodeFailure::PartStopped("delivery").into()),
         }
+    }
+
+    fn run_step<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, StartError>,
+    ) -> Result<T, StartError> {
+        let runtime = self.task_thread.as_ref().map(|it| it.runtime.clone());
+        let mut actors = LocalSet::new();
+        let value = {
+            let _runtime = runtime.as_ref().map(|runtime| runtime.enter());
+            let _actors = actors.enter();
+            step(self)?
+        };
+
+        let has_actors = (&mut actors).now_or_never().is_none();
+        if has_actors {
+            actix_rt::spawn(actors);
+            self.replace_machine_thread()?;
+        }
+        Ok(value)
+    }
+
+    /// Leaves the current thread to the state machine's actors, unless the application has chosen that thread.
+    fn replace_machine_thread(&mut self) -> Result<(), StartError> {
+        if let Some(task_thread) = &mut self.task_thread
+            && let Some(current) = self.machine_thread.0.take()
+        {
+            task_thread.adopt(current);
+            let thread = self.threads.start("raft-apply");
+            self.machine_thread.0 = Some(thread.map_err(StartError::System)?);
+        }
+        Ok(())
     }
 
     /// Returns `None` if the steps can run on the current thread.

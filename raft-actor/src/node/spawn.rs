@@ -9,7 +9,7 @@ use raft_net::{BoundListener, Listener, Tls, TlsFiles, TlsName};
 use raft_storage::{MetadataUpdate, OpenedStore, offline, open_folder};
 
 use crate::config::{StartMode, Store};
-use crate::delivery::{Replica, SystemWatch, recover_replica};
+use crate::delivery::{Replica, SystemWatch, TaskThread, recover_replica};
 use crate::group::event_loop::start::RecoveredGroup;
 use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
@@ -79,7 +79,9 @@ pub(crate) struct PreparedNode {
     pub(crate) listener: Option<BoundListener>,
     pub(super) has_machine: bool,
     pub(super) machine_thread: MachineThread,
-    threads: Threads,
+    /// `None` if there is no state machine.
+    pub(super) task_thread: Option<TaskThread>,
+    pub(super) threads: Threads,
     /// It exists from the beginning, so that the node notices a `System::stop` during its start.
     system_watch: Option<SystemWatch>,
     /// `None` if the start cannot be interrupted. This field is declared last, so that it is dropped last.
@@ -166,6 +168,13 @@ impl PreparedNode {
         } else {
             None
         };
+        let machine_thread = MachineThread(machine_thread);
+        let task_thread = if has_machine {
+            let started = threads.start("raft-tasks").and_then(TaskThread::new);
+            Some(started.map_err(StartError::System)?)
+        } else {
+            None
+        };
 
         Ok(Self {
             replica: Replica::new(None),
@@ -178,7 +187,8 @@ impl PreparedNode {
             store,
             listener: Some(bound),
             has_machine,
-            machine_thread: MachineThread(machine_thread),
+            machine_thread,
+            task_thread,
             threads,
             system_watch,
             guard,
@@ -290,7 +300,7 @@ impl PreparedNode {
             let started = create_actors(
                 is_api_running,
                 recovery,
-                (self.replica, self.machine_thread),
+                (self.replica, self.machine_thread, self.task_thread),
                 local,
                 bound,
                 tls,

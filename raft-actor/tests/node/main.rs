@@ -42,6 +42,7 @@ mod outvoted;
 mod replacing;
 mod restarts;
 mod restore;
+mod restore_tasks;
 mod retention;
 #[cfg(feature = "rocksdb")]
 mod rocks;

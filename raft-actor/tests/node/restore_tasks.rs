@@ -1,0 +1,168 @@
+//! State machines whose `restore` starts a task or an actor, for which `apply` then waits.
+
+use std::io;
+use std::sync::{Arc, mpsc as blocking};
+
+use actix::prelude::*;
+use raft_actor::*;
+use tokio::sync::mpsc;
+
+use crate::support::{Cluster, LIMIT, MANUAL_SNAPSHOTS, Requests, test_cluster, wait_until};
+
+/// Asks the helper for an answer.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Ping(blocking::Sender<()>);
+
+/// Sends a request to the helper.
+type Helper = Box<dyn Fn(Ping) + Send>;
+
+/// Starts a helper, which keeps its argument until it ends. It does not end when the `Helper` is dropped.
+type StartHelper = fn(Arc<()>) -> Helper;
+
+fn start_task(alive: Arc<()>) -> Helper {
+    let (sender, mut requests) = mpsc::unbounded_channel();
+    let own_sender = sender.clone();
+    tokio::spawn(async move {
+        let _kept = (alive, own_sender);
+        while let Some(Ping(reply)) = requests.recv().await {
+            assert!(System::is_registered());
+            reply.send(()).unwrap();
+        }
+    });
+    Box::new(move |ping| sender.send(ping).unwrap())
+}
+
+fn start_actor(alive: Arc<()>) -> Helper {
+    let actor = Responder::create(|ctx| Responder {
+        _alive: alive,
+        _own_address: ctx.address(),
+    });
+    Box::new(move |ping| actor.do_send(ping))
+}
+
+struct Responder {
+    _alive: Arc<()>,
+    _own_address: Addr<Self>,
+}
+
+impl Actor for Responder {
+    type Context = Context<Self>;
+}
+
+impl Handler<Ping> for Responder {
+    type Result = ();
+
+    fn handle(&mut self, Ping(reply): Ping, _: &mut Context<Self>) {
+        reply.send(()).unwrap();
+    }
+}
+
+struct WithHelper {
+    start: StartHelper,
+    helper: Option<Helper>,
+    alive: Arc<()>,
+}
+
+impl WithHelper {
+    fn new(start: StartHelper, alive: &Arc<()>) -> Self {
+        Self {
+            start,
+            helper: None,
+            alive: Arc::clone(alive),
+        }
+    }
+}
+
+impl StateMachine for WithHelper {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
+        if let Some(helper) = &self.helper {
+            let (reply, answer) = blocking::channel();
+            helper(Ping(reply));
+            answer.recv_timeout(LIMIT / 4).map_err(ApplyError::fatal)?;
+        }
+        Ok(())
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        write_snapshot(())
+    }
+
+    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
+        self.helper = Some((self.start)(Arc::clone(&self.alive)));
+        Ok(())
+    }
+}
+
+async fn assert_helper_answers(node: &Addr<RaftActor>) {
+    node.commit(Propose::of(&()).unwrap()).await;
+    let read = Read::new(|machine: &WithHelper| machine.helper.is_some());
+    assert!(node.ask_ok(read).await.value);
+}
+
+async fn wait_until_dropped(alive: &Arc<()>) {
+    wait_until("the helper's end", async || Arc::strong_count(alive) == 1).await;
+}
+
+async fn restart_with_helper(config: Config, start: StartHelper) {
+    let alive = Arc::default();
+    let machine = || WithHelper::new(start, &alive);
+
+    let raft = Raft::start_with(config.clone(), machine()).await.unwrap();
+    raft.apply::<WithHelper>(&()).await.unwrap();
+    raft.take_snapshot().await.unwrap();
+    raft.shutdown().await.unwrap();
+
+    let node = RaftActor::start_with(config, machine()).await.unwrap();
+    assert_helper_answers(&node).await;
+
+    node.stop().await;
+    wait_until_dropped(&alive).await;
+}
+
+#[actix::test]
+async fn a_task_from_the_start_answers_and_ends_with_its_node() {
+    let config = || Cluster::without_sockets(1).config(1);
+    restart_with_helper(config(), start_task).await;
+
+    let arbiter = Arbiter::new().handle();
+    restart_with_helper(config().delivery_arbiter(arbiter), start_task).await;
+}
+
+#[actix::test]
+async fn an_actor_from_the_start_answers_and_ends_with_its_node() {
+    restart_with_helper(Cluster::without_sockets(1).config(1), start_actor).await;
+}
+
+#[actix::test]
+async fn a_task_from_the_leaders_snapshot_answers_and_ends_with_its_node() {
+    let alive = Arc::default();
+    let shared = Arc::clone(&alive);
+    let mut cluster = test_cluster(3)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS))
+        .start_with(move || WithHelper::new(start_task, &shared))
+        .await
+        .unwrap();
+    let leader_id = cluster.leader().await.unwrap();
+    let follower_id = NodeId(leader_id.0 % 3 + 1);
+    let leader = cluster.node(leader_id);
+
+    cluster.disconnect(follower_id);
+    let missed = leader.addr().commit(Propose::of(&()).unwrap()).await.index;
+    wait_until("the compaction", async || {
+        leader.apply::<WithHelper>(&()).await.unwrap();
+        leader.take_snapshot().await.unwrap();
+        leader.status().await.unwrap().log_start > missed
+    })
+    .await;
+
+    cluster.reconnect(follower_id);
+    assert_helper_answers(cluster.node(follower_id).addr()).await;
+
+    drop(leader);
+    drop(cluster);
+    wait_until_dropped(&alive).await;
+}
