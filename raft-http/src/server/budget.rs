@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::Right;
 use super::node::Shared;
@@ -22,9 +22,6 @@ use crate::wire::{Code, Problem};
 pub(super) const MAX_BUFFERED_BYTES: usize = 48 << 20;
 /// The bytes at the start of each body that do not count towards [`MAX_BUFFERED_BYTES`].
 const UNCOUNTED_BYTES: usize = 16 << 10;
-/// The limit for the unsent parts of one response, so that a slow reader leaves memory for other clients. A larger part
-/// is accepted if no other part is waiting.
-const MAX_STREAM_BYTES: usize = 8 << 20;
 
 pub(super) fn out_of_memory() -> Problem {
     Problem::new(
@@ -75,8 +72,6 @@ pub(super) struct StreamBudget {
     shared: Arc<Shared>,
     /// What is left of [`UNCOUNTED_BYTES`], which all parts share.
     uncounted: AtomicUsize,
-    /// What is left of [`MAX_STREAM_BYTES`].
-    room: Arc<Semaphore>,
 }
 
 impl StreamBudget {
@@ -84,11 +79,15 @@ impl StreamBudget {
         Self {
             shared,
             uncounted: AtomicUsize::new(UNCOUNTED_BYTES),
-            room: Arc::new(Semaphore::new(MAX_STREAM_BYTES)),
         }
     }
 
-    /// Returns `part` as bytes that count until they are dropped, or `None` if a limit is reached.
+    /// Whether half of the server's limit would still be free after a further part of this size.
+    pub(super) fn is_plentiful(&self, bytes: usize) -> bool {
+        self.shared.body_budget.available_permits() >= MAX_BUFFERED_BYTES / 2 + bytes
+    }
+
+    /// Returns `part` as bytes that count until they are dropped, or `None` if the limit is reached.
     pub(super) fn count(&self, mut part: Vec<u8>) -> Option<Bytes> {
         let subtract = |left: usize| left.checked_sub(part.len());
         if self
@@ -99,9 +98,6 @@ impl StreamBudget {
             return Some(part.into());
         }
 
-        let share_of_stream = Arc::clone(&self.room)
-            .try_acquire_many_owned(part.len().min(MAX_STREAM_BYTES) as u32)
-            .ok()?;
         let mut counted = Counted::default();
         counted
             .grow_to(&self.shared, UNCOUNTED_BYTES + part.len())
@@ -109,7 +105,7 @@ impl StreamBudget {
         part.shrink_to_fit();
         Some(Bytes::from_owner(CountedBytes {
             bytes: part.into(),
-            _counted: (counted, share_of_stream),
+            _counted: counted,
         }))
     }
 }

@@ -7,18 +7,20 @@
 //! - A query joins only a group that has not sent its first read. Otherwise, its answer could lack an acknowledged command.
 //! - A group waits for further queries only while they keep arriving, and never for a timer. A lone query does not wait
 //!   for further queries.
+//! - The task of a shared group runs none of the program's code, and can always move to a free thread.
 //! - A request that is dropped cancels its queries, and affects no other request.
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicBool;
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::Poll;
 
 use raft_actor::Consistency;
 use tokio::runtime;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::JoinSet;
 
-use super::jobs::ReplyFn;
+use super::jobs::{JobSender, ReplyFn};
 
 /// The maximum number of single queries in a group. Larger groups are no faster.
 const MAX_SINGLE_QUERIES: usize = 64;
@@ -34,6 +36,7 @@ pub(super) struct WaitingCall<Q> {
     pub(super) call: Call<Q>,
     /// Has a strong reference as long as the query's request exists.
     pub(super) client: Weak<()>,
+    pub(super) request_task: Option<JobSender>,
 }
 
 /// Queries that one task confirms and starts.
@@ -41,8 +44,6 @@ pub(super) struct Group<Q> {
     pub(super) consistency: Consistency,
     /// Whether the group is for several requests with one query each, instead of one request.
     pub(super) is_shared: bool,
-    /// Whether encoding the group's answers has exceeded a time slice.
-    pub(super) has_slow_answers: AtomicBool,
     calls: Mutex<VecDeque<WaitingCall<Q>>>,
     /// The requests' shares of the limit on unconfirmed requests.
     unconfirmed: Mutex<Vec<OwnedSemaphorePermit>>,
@@ -53,7 +54,6 @@ impl<Q> Group<Q> {
         Self {
             consistency,
             is_shared,
-            has_slow_answers: AtomicBool::new(false),
             calls: Mutex::default(),
             unconfirmed: Mutex::default(),
         }
@@ -106,6 +106,8 @@ pub(super) struct Queries<Q> {
     pub(super) consistency: Consistency,
     /// The request's share of the limit on unconfirmed requests.
     pub(super) unconfirmed: Option<OwnedSemaphorePermit>,
+    /// Set if there is only one query, and the request's task encodes its answer.
+    pub(super) request_task: Option<JobSender>,
 }
 
 /// Keeps the queries of a request in their group. Dropping it cancels them.
@@ -189,9 +191,11 @@ impl<Q: Send + 'static> Groups<Q> {
 
     fn add(&self, group: &Arc<Group<Q>>, queries: Queries<Q>) -> CancelGuard<Q> {
         let client = Arc::new(());
+        let mut request_task = queries.request_task;
         let waiting = queries.calls.into_iter().map(|call| WaitingCall {
             call,
             client: Arc::downgrade(&client),
+            request_task: request_task.take(),
         });
         group.calls().extend(waiting);
         lock(&group.unconfirmed).extend(queries.unconfirmed);
@@ -246,8 +250,24 @@ async fn wait_while_growing<Q>(group: &Group<Q>) {
         }
 
         before = count;
-        yield_now().await;
+        let_queued_tasks_run().await;
     }
+}
+
+/// Moves this task to the end of its thread's queue, where other threads can take it. After tokio's `yield_now`, only
+/// the same thread can resume a task, and a slow answer may block that thread first.
+pub(super) async fn let_queued_tasks_run() {
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        if has_yielded {
+            return Poll::Ready(());
+        }
+
+        has_yielded = true;
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -269,6 +289,7 @@ mod tests {
             calls: calls.collect(),
             consistency: Consistency::Stale,
             unconfirmed: None,
+            request_task: None,
         };
         groups.join(queries, |_| async {}).now_or_never().unwrap()
     }

@@ -4,12 +4,11 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use raft_actor::{LogIndex, ReadValue};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::task::{spawn_blocking, yield_now};
 
 use crate::server::panics::panic_message;
@@ -23,48 +22,43 @@ pub(super) type Outcome = Result<ReadValue<Json>, Problem>;
 pub(super) type ReplyFn = Box<dyn FnOnce(Outcome) + Send>;
 /// The part of a query that no longer needs the state machine.
 pub(super) type FinishFn = Box<dyn FnOnce() -> Result<Json, Problem> + Send>;
+/// Passes a job, and the index of the state that it has seen, to the task of its request.
+pub(super) type JobSender = oneshot::Sender<(Job, LogIndex)>;
 
 /// A running query.
 pub(super) struct Job {
     pub(super) finish: FinishFn,
     pub(super) reply: ReplyFn,
     pub(super) permit: OwnedSemaphorePermit,
+    /// Set if the task of the query's request waits to run this job.
+    pub(super) request_task: Option<JobSender>,
 }
 
 impl Job {
     /// Finishes a query that has seen the state at `index`.
-    fn run(self, index: LogIndex) {
+    pub(super) fn run(self, index: LogIndex) {
         let outcome = catch_panic(self.finish).map(|value| ReadValue { value, index });
         (self.reply)(outcome);
         drop(self.permit);
     }
 }
 
-/// Runs jobs that only encode their answers.
+/// Runs jobs that only encode their answers. A task that serves several requests must not encode, because one slow
+/// answer would delay the others. So the job of a single query goes to the task of its request.
 pub(super) async fn run_in_task(jobs: Vec<Job>, index: LogIndex) {
     let mut slice_start = Instant::now();
 
-    for job in jobs {
-        job.run(index);
+    for mut job in jobs {
+        if let Some(request_task) = job.request_task.take() {
+            // This fails if the request was dropped.
+            let _ = request_task.send((job, index));
+            continue;
+        }
 
+        job.run(index);
         if slice_start.elapsed() > TIME_SLICE {
             yield_now().await;
             slice_start = Instant::now();
-        }
-    }
-}
-
-/// Like [`run_in_task`], for the jobs of different requests. After one time slice, this sets `is_slow`. Each further job
-/// then gets its own task, so that large answers use all threads of the server.
-pub(super) fn run_or_spawn(jobs: Vec<Job>, index: LogIndex, is_slow: &AtomicBool) {
-    let began = Instant::now();
-
-    for job in jobs {
-        if is_slow.load(Relaxed) {
-            tokio::spawn(async move { job.run(index) });
-        } else {
-            job.run(index);
-            is_slow.store(began.elapsed() > TIME_SLICE, Relaxed);
         }
     }
 }

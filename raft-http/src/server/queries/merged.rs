@@ -1,9 +1,10 @@
 //! A request with several queries, whose outcomes are sent as they become ready.
 //!
 //! Invariants:
-//! - The queries run whether or not the client reads. So a client that stalls holds no permit and no pinned state.
-//! - An outcome counts towards the limits on the memory of its response and of the server until it is sent. Beyond either
-//!   limit, it becomes `busy`.
+//! - No query starts while the response's [`Backlog`] is full. A client that stalls holds no permit and no pinned state.
+//! - The size of an answer is not known in advance, so running queries can exceed the backlog. If the server is short of
+//!   memory, their answers are dropped, and they run again when the client has caught up.
+//! - An outcome counts towards the server's limit on memory until it is sent. Beyond that limit, it becomes `busy`.
 //! - The metrics count each query as a request, so merging hides no error from an alert.
 
 use std::collections::VecDeque;
@@ -22,9 +23,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::backlog::Backlog;
 use super::group::Call;
-use super::jobs::Outcome;
-use super::runner::AnyCancelGuard;
+use super::jobs::{Outcome, ReplyFn};
+use super::runner::{AnyCancelGuard, RunQueries};
 use super::{client_gone, runner, to_answer};
 use crate::server::budget::{StreamBudget, out_of_memory};
 use crate::server::connection::Activity;
@@ -50,13 +52,15 @@ pub(super) async fn answer(
 ) -> Result<Response, Problem> {
     let started = Instant::now();
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let body = Body::receive(request, &shared, true).await?;
+    let body = Arc::new(Body::receive(request, &shared, true).await?);
     let runner = runner(&node)?;
     let queries = split_lines(body.text()?)?;
 
-    // This channel gets at most one line for each query, and the budget limits their size.
+    // These channels hold at most one item for each query, and the budget limits the size of the lines.
     let (line_sender, line_receiver) = mpsc::unbounded_channel();
+    let (postponed_sender, postponed) = mpsc::unbounded_channel();
     let (finished, guard) = oneshot::channel();
+    let backlog = Arc::<Backlog>::default();
     let writer = Arc::new(Writer {
         node: node.clone(),
         cluster: node.cluster().await?.clone(),
@@ -64,31 +68,97 @@ pub(super) async fn answer(
         started,
         unanswered: AtomicUsize::new(queries.len()),
         budget: StreamBudget::new(shared),
+        backlog: Arc::clone(&backlog),
         lines: line_sender,
+        postponed: postponed_sender,
         _guard: guard,
     });
 
     let mut calls = Vec::with_capacity(queries.len());
     for (number, text) in queries.into_iter().enumerate() {
         let writer = Arc::clone(&writer);
-        let reply = Box::new(move |outcome| writer.write(number, outcome));
+        let reply: ReplyFn = Box::new(move |outcome| writer.write(number, outcome));
         match parse_line(text) {
             Ok(query) => calls.push(Call { query, reply }),
             Err(problem) => reply(Err(problem)),
         }
     }
 
+    let request = MergedRequest {
+        node,
+        runner,
+        body: Arc::clone(&body),
+        backlog: Arc::clone(&backlog),
+    };
     let mut task = JoinSet::new();
-    task.spawn(async move { runner.submit(&node, calls, consistency).await });
+    task.spawn(request.run(calls, consistency, postponed));
 
     let chunks = Chunks {
         lines: line_receiver,
         ready: VecDeque::new(),
+        backlog,
         finished,
         _request: body,
         _task: task,
     };
     Ok(chunks.into_response(activity))
+}
+
+/// What the task of a request needs to run its queries.
+struct MergedRequest {
+    node: Node,
+    runner: Arc<dyn RunQueries>,
+    body: Arc<Body>,
+    backlog: Arc<Backlog>,
+}
+
+/// A query whose answer was dropped, because its client is behind.
+struct Postponed {
+    number: usize,
+    writer: Arc<Writer>,
+}
+
+impl MergedRequest {
+    /// Returns when all queries have their outcomes. Dropping the future cancels them.
+    async fn run(
+        self,
+        calls: Vec<Call<Json>>,
+        consistency: Consistency,
+        mut postponed: mpsc::UnboundedReceiver<Postponed>,
+    ) -> AnyCancelGuard {
+        let backlog = Some(Arc::clone(&self.backlog));
+        let runner = Arc::clone(&self.runner);
+        let guard = runner.submit(&self.node, calls, consistency, backlog).await;
+
+        // One query is repeated at a time, so that its answer fits.
+        while let Some(query) = postponed.recv().await {
+            self.backlog.wait_for_room().await;
+            self.repeat(query).await;
+        }
+        guard
+    }
+
+    async fn repeat(&self, Postponed { number, writer }: Postponed) {
+        let lines = self.body.text().and_then(split_lines);
+        let query = match lines.and_then(|lines| parse_line(lines[number])) {
+            Ok(query) => query,
+            Err(problem) => return writer.write(number, Err(problem)),
+        };
+
+        let (done, finished) = oneshot::channel();
+        let reply = Box::new(move |outcome| {
+            writer.write(number, outcome);
+            let _ = done.send(());
+        });
+
+        // The first run was confirmed, and the node's state has only become newer since.
+        let calls = vec![Call { query, reply }];
+        let runner = Arc::clone(&self.runner);
+        let _guard = runner
+            .submit(&self.node, calls, Consistency::Stale, None)
+            .await;
+        let _ = finished.await;
+    }
 }
 
 /// Returns the lines that are not blank.
@@ -117,21 +187,34 @@ struct Writer {
     started: Instant,
     unanswered: AtomicUsize,
     budget: StreamBudget,
+    backlog: Arc<Backlog>,
     lines: mpsc::UnboundedSender<Line>,
+    postponed: mpsc::UnboundedSender<Postponed>,
     _guard: oneshot::Receiver<()>,
 }
 
 impl Writer {
-    fn write(&self, number: usize, outcome: Outcome) {
+    fn write(self: Arc<Self>, number: usize, outcome: Outcome) {
         if self.lines.is_closed() {
             return;
         }
 
         let status = outcome.as_ref().err().map_or(200, |problem| problem.status);
         let answer = outcome.map(|read| to_answer(&self.cluster, read));
-        let line = match self.budget.count(encode(number, answer)) {
+        // Only a query with an answer is known to have been confirmed.
+        let can_repeat = answer.is_ok();
+        let encoded = encode(number, answer);
+
+        if can_repeat && self.backlog.is_full() && !self.budget.is_plentiful(encoded.len()) {
+            let writer = Arc::clone(&self);
+            let _ = self.postponed.send(Postponed { number, writer });
+            return;
+        }
+
+        let line = match self.budget.count(encoded) {
             Some(bytes) => {
                 self.record(status);
+                self.backlog.add(bytes.len());
                 Line::Encoded(bytes)
             }
             None => {
@@ -191,11 +274,13 @@ struct Chunks {
     lines: mpsc::UnboundedReceiver<Line>,
     /// The lines that are sent without further delay.
     ready: VecDeque<Line>,
+    /// Counts both `lines` and `ready`.
+    backlog: Arc<Backlog>,
     /// Closes when the [`Writer`] drops its guard.
     finished: oneshot::Sender<()>,
     /// Makes the queries count towards the limit on memory.
-    _request: Body,
-    /// Starts the queries, and then keeps their guard as its result.
+    _request: Arc<Body>,
+    /// Runs the queries, and then keeps their guard as its result.
     _task: JoinSet<AnyCancelGuard>,
 }
 
@@ -228,20 +313,23 @@ impl Chunks {
 
         let mut chunk = Vec::new();
         while let Some(line) = self.ready.pop_front() {
-            let bytes = match line {
-                Line::Encoded(bytes) => bytes,
-                Line::Dropped { number } => encode(number, Err(out_of_memory())).into(),
+            let (bytes, backlog_bytes) = match &line {
+                Line::Encoded(bytes) => (bytes.clone(), bytes.len()),
+                Line::Dropped { number } => (encode(*number, Err(out_of_memory())).into(), 0),
             };
 
-            if chunk.len() + bytes.len() <= CHUNK_BYTES {
-                chunk.extend_from_slice(&bytes);
-            } else if chunk.is_empty() {
-                // A copy of a long line would not count towards the limit on memory.
-                return Some(bytes);
-            } else {
-                self.ready.push_front(Line::Encoded(bytes));
+            let fits = chunk.len() + bytes.len() <= CHUNK_BYTES;
+            if !fits && !chunk.is_empty() {
+                self.ready.push_front(line);
                 break;
             }
+
+            self.backlog.remove(backlog_bytes);
+            if !fits {
+                // A copy of a long line would not count towards the limit on memory.
+                return Some(bytes);
+            }
+            chunk.extend_from_slice(&bytes);
         }
         Some(chunk.into())
     }

@@ -1,8 +1,9 @@
 //! The route for queries.
 //!
-//! `merged.rs` answers a request with several queries. `group.rs` decides which queries share a read, `runner.rs` confirms
-//! them and starts them on the node, and `jobs.rs` finishes them.
+//! `merged.rs` answers a request with several queries, and `backlog.rs` makes them wait for a slow client. `group.rs`
+//! decides which queries share a read, `runner.rs` confirms them and starts them on the node, and `jobs.rs` finishes them.
 
+mod backlog;
 mod group;
 mod jobs;
 mod merged;
@@ -96,7 +97,7 @@ async fn answer_single(
     let (sender, outcome) = oneshot::channel();
     let reply = Box::new(move |outcome| drop(sender.send(count_answer(&shared, outcome))));
     let calls = vec![Call { query, reply }];
-    let _guard = runner.submit(node, calls, consistency).await;
+    let _guard = runner.submit(node, calls, consistency, None).await;
 
     let (read, _counted) = outcome.await.map_err(|_| raft_actor::NodeEnded)??;
     Ok(to_answer(cluster, read))

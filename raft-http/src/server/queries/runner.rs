@@ -16,11 +16,12 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use raft_actor::{Consistency, Fatal, QueryContext, Raft, Read, ReadError, ReadValue};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::group::{Call, Group, Groups, Queries, WaitingCall};
-use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task, run_or_spawn};
+use super::backlog::Backlog;
+use super::group::{Call, Group, Groups, Queries, WaitingCall, let_queued_tasks_run};
+use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task};
 use crate::server::node::Node;
 use crate::server::strict;
 use crate::wire::{Code, Json, Problem};
@@ -45,12 +46,13 @@ pub(in crate::server) type AnyCancelGuard = Option<Box<dyn Send>>;
 /// A [`Runner`] without the program's types.
 pub(in crate::server) trait RunQueries: Send + Sync {
     /// Starts the queries of a request, or passes them to the task of a shared group. Each of `calls` receives its outcome,
-    /// unless the future or its result is dropped first.
+    /// unless the future or its result is dropped first. No further query starts while `backlog` is full.
     fn submit(
         self: Arc<Self>,
         node: &Node,
         calls: Vec<Call<Json>>,
         consistency: Consistency,
+        backlog: Option<Arc<Backlog>>,
     ) -> BoxFuture<'_, AnyCancelGuard>;
 }
 
@@ -153,6 +155,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
                 calls: valid,
                 consistency,
                 unconfirmed,
+                request_task: None,
             }),
             Err(problem) => {
                 fail_all(valid, &problem);
@@ -162,8 +165,10 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     }
 
     /// Returns when all queries of `group` have started or failed.
-    async fn run(self: Arc<Self>, node: Node, group: Arc<Group<Q>>) {
-        if let Err(problem) = self.start_all(&node.raft, &group).await {
+    async fn run(self: Arc<Self>, node: Node, group: Arc<Group<Q>>, backlog: Option<Arc<Backlog>>) {
+        // The queries of other requests must not wait for this request's client.
+        let backlog = if group.is_shared { None } else { backlog };
+        if let Err(problem) = self.start_all(&node.raft, &group, backlog.as_deref()).await {
             let remaining = std::mem::take(&mut *group.calls());
             fail_all(remaining.into_iter().map(|waiting| waiting.call), &problem);
         }
@@ -174,18 +179,29 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         self: &Arc<Self>,
         raft: &Raft,
         group: &Arc<Group<Q>>,
+        backlog: Option<&Backlog>,
     ) -> Result<(), Problem> {
         let mut permits = self
             .read(raft, group, group.consistency, Vec::new())
             .await?;
-        let confirmed_at = Instant::now();
+        let mut waiting_since = Instant::now();
         let mut acquiring = FuturesUnordered::new();
 
         while !group.calls().is_empty() {
+            if let Some(backlog) = backlog
+                && backlog.is_full()
+            {
+                // The client may never read again, so its permits go to other requests.
+                permits.clear();
+                acquiring.clear();
+                backlog.wait_for_room().await;
+                waiting_since = Instant::now();
+            }
+
             // A read ends after one slow query, so a request can wait for others even though permits are free.
             let time_left = raft
                 .propose_timeout()
-                .saturating_sub(confirmed_at.elapsed());
+                .saturating_sub(waiting_since.elapsed());
             if group.is_shared && time_left.is_zero() {
                 return Err(Problem::new(
                     Code::Busy,
@@ -209,6 +225,11 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
                     return Err(Problem::new(Code::Busy, detail));
                 };
                 permits.push(permit);
+
+                // The requests that have just received their jobs free further permits, which one read can then use.
+                if group.is_shared {
+                    let_queued_tasks_run().await;
+                }
             }
             while let Some(Some(Ok(permit))) = acquiring.next().now_or_never() {
                 permits.push(permit);
@@ -247,8 +268,6 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
 
         if let Some(queue) = &self.queue {
             queue.push(started.jobs, index);
-        } else if group.is_shared {
-            run_or_spawn(started.jobs, index, &group.has_slow_answers);
         } else {
             run_in_task(started.jobs, index).await;
         }
@@ -294,18 +313,28 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         let mut started = Started::default();
 
         while let Some(permit) = permits.pop().or_else(free_permit)
-            && let Some(WaitingCall { call, client }) = group.next_call()
+            && let Some(waiting) = group.next_call()
         {
+            let WaitingCall {
+                call,
+                client,
+                request_task,
+            } = waiting;
             let Call { query, reply } = call;
             match catch_panic(|| (self.start)(machine, query, now_ms, &client)) {
                 Ok(Start::Running(finish)) => started.jobs.push(Job {
                     finish,
                     reply,
                     permit,
+                    request_task,
                 }),
                 Ok(Start::Retry(query)) => {
                     let call = Call { query, reply };
-                    group.calls().push_front(WaitingCall { call, client });
+                    group.calls().push_front(WaitingCall {
+                        call,
+                        client,
+                        request_task,
+                    });
                     permits.push(permit);
                     started.must_pause = true;
                 }
@@ -328,11 +357,26 @@ impl<S: 'static, Q: DeserializeOwned + Send + 'static> RunQueries for Runner<S, 
         node: &Node,
         calls: Vec<Call<Json>>,
         consistency: Consistency,
+        backlog: Option<Arc<Backlog>>,
     ) -> BoxFuture<'_, AnyCancelGuard> {
         Box::pin(async move {
-            let queries = self.accept(calls, consistency, node.api.is_strict)?;
-            let run = |group| Arc::clone(&self).run(node.clone(), group);
+            let mut queries = self.accept(calls, consistency, node.api.is_strict)?;
+            let mut own_job = None;
+            if queries.calls.len() == 1 && self.queue.is_none() {
+                let (sender, receiver) = oneshot::channel();
+                queries.request_task = Some(sender);
+                own_job = Some(receiver);
+            }
+
+            let run = |group| Arc::clone(&self).run(node.clone(), group, backlog);
             let guard: Box<dyn Send> = Box::new(self.groups.join(queries, run).await);
+
+            // A query that has failed has no job.
+            if let Some(own_job) = own_job
+                && let Ok((job, index)) = own_job.await
+            {
+                job.run(index);
+            }
             Some(guard)
         })
     }
@@ -376,6 +420,7 @@ mod tests {
             }],
             consistency: Consistency::Stale,
             unconfirmed: None,
+            request_task: None,
         }
     }
 

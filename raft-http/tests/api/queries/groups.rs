@@ -3,7 +3,6 @@
 //! The tests use a router, which runs on their own thread. So the queries that a test starts without awaiting anything
 //! arrive together.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -177,17 +176,22 @@ async fn a_query_behind_slow_ones_fails_after_its_timeout() {
 #[tokio::test]
 async fn answers_count_towards_the_memory_limit_before_their_requests_continue() {
     let large = Json::new(&"x".repeat(5 << 20)).unwrap();
-    let api =
-        Api::new().queries(move |_: &Counters, is_large: bool| is_large.then(|| large.clone()));
+    let api = Api::new().blocking_queries(
+        |_: &Counters| Ok(()),
+        move |(), is_large: bool, _| Ok(is_large.then(|| large.clone())),
+    );
     let served = serve(Api::new).await;
     let (router, _other) = router(&served, api, false).await;
 
-    // Nine answers fit into 48 MiB.
-    let _fitting: Vec<_> = (0..9).map(|_| begin(&router, STALE, true)).collect();
-    let beyond_limit = begin(&router, STALE, true);
-    let small = begin(&router, STALE, false);
+    // Nine answers fit into 48 MiB. The queries run on other threads, so a further one can overtake some of them.
+    let mut waiting: Vec<_> = (0..9).map(|_| begin(&router, STALE, true)).collect();
+    eventually(async || {
+        waiting.push(begin(&router, STALE, true));
+        (begin(&router, STALE, true).await["code"] == "busy").then_some(())
+    })
+    .await;
 
-    assert_eq!(in_time(beyond_limit).await["code"], "busy");
+    let small = begin(&router, STALE, false);
     assert_eq!(in_time(small).await.get("value"), Some(&Value::Null));
 }
 
@@ -215,29 +219,73 @@ async fn a_later_query_does_not_overtake_a_group_that_waits_for_permits() {
     assert!(position > 64 - 16, "{position}");
 }
 
-#[tokio::test]
-async fn large_answers_of_different_requests_are_encoded_in_different_tasks() {
-    /// Encoding this answer takes a while, as for a large value. The result names the task.
-    struct Large;
-    impl serde::Serialize for Large {
-        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-            std::thread::sleep(Duration::from_millis(2));
-            to.collect_str(&tokio::task::id())
+/// An answer whose encoding waits until the probe releases it, if there is a probe.
+struct Encoded(Option<Arc<Probe>>);
+
+impl serde::Serialize for Encoded {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        if let Some(probe) = &self.0 {
+            let counters = Counters([("a".to_owned(), 1)].into());
+            answer(probe, &counters, "wait", 0).unwrap();
         }
+        to.serialize_u8(1)
     }
+}
 
+fn api_with_slow_answers(probe: &Arc<Probe>) -> Api {
+    let probe = Arc::clone(probe);
+    Api::new()
+        .queries(move |_: &Counters, is_slow: bool| Encoded(is_slow.then(|| Arc::clone(&probe))))
+}
+
+#[tokio::test]
+async fn an_answer_that_is_slow_to_encode_delays_no_other_of_its_group() {
     let served = serve(Api::new).await;
-    let (router, _other) = router(
-        &served,
-        Api::new().queries(|_: &Counters, (): ()| Large),
-        (),
-    )
-    .await;
+    let probe = Arc::new(Probe::default());
+    let (router, _other) = router(&served, api_with_slow_answers(&probe), false).await;
 
-    let bodies = in_time(join_all((0..20).map(|_| begin(&router, STALE, ())))).await;
-    let tasks: BTreeSet<_> = bodies
-        .iter()
-        .filter_map(|body| body["value"].as_str())
+    let slow = begin(&router, LINEARIZABLE, true);
+    let quick: Vec<_> = (0..40)
+        .map(|_| begin(&router, LINEARIZABLE, false))
         .collect();
-    assert_eq!(tasks.len(), 20);
+    let slow = std::thread::spawn(|| raft_actor::block_on(slow));
+
+    let began = std::time::Instant::now();
+    for body in join_all(quick).await {
+        assert_eq!(body["value"], 1);
+    }
+    assert!(began.elapsed() < PATIENCE, "the quick answers have waited");
+
+    probe.released.store(1, SeqCst);
+    assert_eq!(slow.join().unwrap()["value"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_leaves_a_thread_that_another_task_blocks() {
+    let served = serve(Api::new).await;
+    let api = Api::new().queries(|_: &Counters, (): ()| 1);
+    let (router, _other) = router(&served, api, ()).await;
+
+    // One thread is occupied until the other is blocked, so that it takes no task earlier.
+    let (blocking, is_blocked) = std::sync::mpsc::channel::<()>();
+    let (occupying, is_occupied) = tokio::sync::oneshot::channel();
+    tokio::spawn(async move {
+        occupying.send(()).unwrap();
+        let _ = is_blocked.recv();
+    });
+    is_occupied.await.unwrap();
+
+    // The task of the group runs first, because it was spawned last. It then waits for further queries.
+    let (release, is_released) = std::sync::mpsc::channel::<()>();
+    let (sender, pending) = tokio::sync::oneshot::channel();
+    tokio::spawn(async move {
+        tokio::spawn(async move {
+            drop(blocking);
+            let _ = is_released.recv();
+        });
+        let _ = sender.send(begin(&router, STALE, ()));
+    });
+
+    assert_eq!(in_time(pending.await.unwrap()).await["value"], 1);
+    drop(release);
 }

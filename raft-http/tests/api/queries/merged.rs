@@ -203,40 +203,89 @@ async fn the_error_for_another_content_type_names_the_right_one() {
     assert!(problem["detail"].as_str().unwrap().contains(JSON_LINES));
 }
 
-#[tokio::test]
-async fn a_client_that_reads_nothing_holds_limited_memory_and_no_permit() {
-    let large = Json::new(&"x".repeat(MIB)).unwrap();
-    let answered = Arc::new(AtomicUsize::new(0));
-    let api = || {
-        let large = large.clone();
-        let answered = Arc::clone(&answered);
-        Api::new().queries(move |_: &Counters, is_large: bool| {
-            answered.fetch_add(1, SeqCst);
-            is_large.then(|| large.clone())
-        })
+/// Returns an API whose queries are the sizes of their answers. `count` counts the queries that have run.
+fn sized_answers(is_blocking: bool, count: &Arc<AtomicUsize>) -> Api {
+    let count = Arc::clone(count);
+    let answer = move |bytes: usize| {
+        count.fetch_add(1, SeqCst);
+        serde_json::from_str::<Json>(&format!("\"{}\"", "x".repeat(bytes))).unwrap()
     };
-    let served = serve(api).await;
-    let http = served.http(1);
 
-    let stalled = Lines::open(&http, "", &["true"; 100]).await;
-    eventually(async || (answered.load(SeqCst) == 100).then_some(())).await;
-    for line in Lines::open(&http, "", &["false"; 100]).await.all().await {
-        assert!(line["result"].is_object(), "{line}");
+    if is_blocking {
+        Api::new().blocking_queries(|_: &Counters| Ok(()), move |(), bytes, _| Ok(answer(bytes)))
+    } else {
+        Api::new().queries(move |_: &Counters, bytes| answer(bytes))
     }
+}
 
-    http.post("/v1/queries", true.into()).await.ok();
+/// Sends `count` queries for answers of this size.
+async fn ask_for(http: &Http, count: usize, bytes: usize) -> Lines {
+    Lines::open(http, "", &vec![bytes.to_string().as_str(); count]).await
+}
 
-    // The limit is 8 MiB. The buffers of the connection hold a few more answers.
-    let lines = stalled.all().await;
-    let refused = lines
-        .iter()
-        .filter(|line| line["error"]["code"] == "busy")
-        .count();
-    assert!((65..=93).contains(&refused), "{refused}");
-
-    for line in Lines::open(&http, "", &["true"; 4]).await.all().await {
-        assert!(line["result"].is_object(), "{line}");
+async fn assert_answered(lines: Lines, bytes: usize) {
+    for line in lines.all().await {
+        let length = line["result"]["value"].as_str().map(str::len);
+        assert_eq!(length, Some(bytes), "{}", line["error"]);
     }
+}
+
+/// Waits until no query has started for a while, and returns how many have.
+async fn wait_until_paused(count: &AtomicUsize) -> usize {
+    eventually(async || {
+        let before = count.load(SeqCst);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        (before > 0 && count.load(SeqCst) == before).then_some(before)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_queries_of_a_slow_reader_wait_for_it_and_hold_no_permit() {
+    for is_blocking in [false, true] {
+        let count = Arc::default();
+        let served = serve(|| sized_answers(is_blocking, &count)).await;
+        let http = served.http(1);
+
+        // The limit is 8 MiB. The buffers of the connection and the running queries add some answers.
+        let stalled = ask_for(&http, 250, 100_000).await;
+        let started = wait_until_paused(&count).await;
+        assert_answered(ask_for(&http, 100, 1).await, 1).await;
+
+        assert_answered(stalled, 100_000).await;
+        assert!(started < 200, "{started}");
+        assert_eq!(count.load(SeqCst), 250 + 100);
+    }
+}
+
+#[tokio::test]
+async fn a_slow_reader_of_large_answers_gets_them_all_and_leaves_memory_for_others() {
+    for is_blocking in [false, true] {
+        let count = Arc::default();
+        let served = serve(|| sized_answers(is_blocking, &count)).await;
+        let http = served.http(1);
+
+        // The queries that start together would need more than the server's 48 MiB.
+        let stalled = ask_for(&http, 18, 3 * MIB).await;
+        wait_until_paused(&count).await;
+        http.post("/v1/queries", (16 * MIB).into()).await.ok();
+
+        assert_answered(stalled, 3 * MIB).await;
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_collects_the_body_gets_all_answers() {
+    let served = serve(Api::new).await;
+    let api = sized_answers(false, &Arc::default());
+    let router = raft_http::router(served.raft(1), api, Access::new());
+    let request = http::Request::post("/v1/queries")
+        .header("content-type", JSON_LINES)
+        .body("100000\n".repeat(200));
+
+    let response = router.await.unwrap().call(request.unwrap()).await.unwrap();
+    let body = in_time(response.into_body().collect()).await.unwrap();
+    assert!(body.to_bytes().len() > 200 * 100_000);
 }
 
 #[tokio::test]
