@@ -173,6 +173,11 @@ impl SubscriberState {
     /// subscription's task must not continue afterwards. Only the first `reason` is kept.
     pub(super) fn end(&self, reason: SubscriptionEnd) {
         let _ = tokio::task::unconstrained(self.wait_until_handled()).now_or_never();
+        let closed_at = self.control.closed_at();
+        if closed_at > self.position() {
+            self.set_position(closed_at);
+        }
+
         if reason == SubscriptionEnd::SubscriberGone && self.has_cursor() && self.has_unfinished() {
             self.was_cursor_interrupted.set(true);
         }

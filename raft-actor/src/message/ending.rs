@@ -2,7 +2,7 @@
 //! subscription has ended.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use raft_core::LogIndex;
 use tokio::sync::{Notify, watch};
@@ -23,6 +23,8 @@ pub(crate) struct SubscriptionControl {
     /// Notified when a caller begins to wait for `handled`.
     pub(crate) new_waiter: Arc<Notify>,
     has_actor: Arc<AtomicBool>,
+    /// The last entry that the reader of a stream had handled when it closed the stream, or 0.
+    closed_at: Arc<AtomicU64>,
 }
 
 impl SubscriptionControl {
@@ -33,6 +35,7 @@ impl SubscriptionControl {
             handled: watch::Sender::new(LogIndex::ZERO),
             new_waiter: Arc::default(),
             has_actor: Arc::new(AtomicBool::new(true)),
+            closed_at: Arc::default(),
         }
     }
 
@@ -71,6 +74,16 @@ impl SubscriptionControl {
 
     pub(crate) fn cancel(&self) {
         self.cancellation.cancel();
+    }
+
+    /// Cancels the subscription of a stream whose reader has handled the entries up to `handled`.
+    pub(crate) fn close_at(&self, handled: LogIndex) {
+        self.closed_at.store(handled.0, Ordering::Release);
+        self.cancel();
+    }
+
+    pub(crate) fn closed_at(&self) -> LogIndex {
+        LogIndex(self.closed_at.load(Ordering::Acquire))
     }
 
     pub(crate) async fn wait_for_end(&self) -> SubscriptionEnd {

@@ -8,6 +8,7 @@ mod requests;
 mod resources;
 mod shutdown;
 mod stops;
+mod streams;
 mod subscriber_systems;
 mod system_stop;
 mod warnings;

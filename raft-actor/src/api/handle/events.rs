@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - At most one batch is in transit between the subscription and the application.
-//! - A batch that is dropped before the application asks for more does not count as handled.
+//! - A batch that is dropped before the application asks for more does not count as handled. Only `close` and `finish`
+//!   can move a cursor into a batch, and never between the events of one entry.
 //! - The stream ends with a reason when the subscription or the system ends.
 
 use std::future::{Future, pending, poll_fn};
@@ -54,13 +55,43 @@ pub enum Event {
 /// which ends after its first error.
 ///
 /// The node delivers events in batches, and a batch counts as handled once you have received all of its events and ask
-/// for another event. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. If the application stops in
-/// the middle of a batch, the next subscription with this cursor receives the whole batch again. Without a cursor, a
-/// batch has up to 16,384 events or 4 MiB. Batches can be smaller if there are many subscriptions; see [`Subscribe`].
+/// for another event. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. Without a cursor, a batch has
+/// up to 16,384 events or 4 MiB. Batches can be smaller if there are many subscriptions; see [`Subscribe`].
+///
+/// If you stop in the middle of a batch, the next subscription with the same cursor begins here:
+///
+/// | how you stop | the first event of the next subscription |
+/// |---|---|
+/// | [`finish`](Self::finish) | the first one that you have not received |
+/// | [`close`](Self::close) | the last one that you have received, unless you have asked for a later one |
+/// | `close` after using the [`Stream`], whose adapters can read ahead | the first one of the batch |
+/// | dropping this value, or a crash | the first one of the batch |
 ///
 /// At most one batch is in memory, and a slow application does not delay the node or other subscribers. Dropping this
 /// value ends the subscription. The node keeps running as long as this value exists.
 pub struct Events(BatchReceiver<Event>);
+
+/// An item of a [`BatchReceiver`].
+pub(super) trait Indexed {
+    /// Returns the index of the item's entry, or of the last entry that the item replaces.
+    fn index(&self) -> LogIndex;
+}
+
+impl Indexed for Event {
+    fn index(&self) -> LogIndex {
+        match self {
+            Self::Delivered(delivered) => delivered.index,
+            Self::Snapshot(snapshot) => snapshot.last().index,
+            Self::Gap { first, .. } => first.prev(),
+        }
+    }
+}
+
+impl Indexed for Update {
+    fn index(&self) -> LogIndex {
+        Self::index(self)
+    }
+}
 
 /// The application's end of a subscription whose events have the type `T`.
 pub(super) struct BatchReceiver<T> {
@@ -68,6 +99,12 @@ pub(super) struct BatchReceiver<T> {
     _cancel_on_drop: DropGuard,
     batches: mpsc::Receiver<Batch<T>>,
     current_batch: Option<Batch<T>>,
+    /// The entry of the last event that the application has received from the current batch.
+    last_received: Option<LogIndex>,
+    /// The application has asked for an event after all events up to this entry.
+    handled: LogIndex,
+    /// Whether this was polled as a [`Stream`]. An adapter may then hold events that the application has not seen.
+    may_read_ahead: bool,
     /// This sender is dropped to signal that the application has asked for the first event. A node with many
     /// subscriptions reads no entries for this subscription until then.
     first_request_signal: Option<oneshot::Sender<()>>,
@@ -116,9 +153,17 @@ impl Events {
         self.0.subscription.clone()
     }
 
-    /// Ends the subscription and waits until its cursor is free for another subscription.
+    /// Ends the subscription and waits until its cursor is free for another subscription. The cursor moves past each
+    /// event after which you have called [`recv`](Self::recv) again. So the last event that you have received can
+    /// arrive again.
     pub async fn close(self) {
         self.0.close().await;
+    }
+
+    /// Like [`close`](Self::close), but the cursor moves past all events that you have received. Call it only if you
+    /// have handled them all, including those that an adapter of the [`Stream`] has read.
+    pub async fn finish(self) {
+        self.0.finish().await;
     }
 
     /// Ends the subscription. All further calls to `recv` return `end` as their error.
@@ -127,7 +172,7 @@ impl Events {
     }
 }
 
-impl<T: Send + Sync + 'static> BatchReceiver<T> {
+impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
     /// Starts a relay, and sends the message that `subscribe` creates for it.
     pub(super) async fn subscribe(
         raft: &Raft,
@@ -156,6 +201,9 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
             _cancel_on_drop: cancel_on_drop,
             batches,
             current_batch: None,
+            last_received: None,
+            handled: LogIndex::ZERO,
+            may_read_ahead: false,
             first_request_signal: Some(first_request),
             end_reason_future: None,
             end_reason: None,
@@ -165,7 +213,18 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
     }
 
     pub(super) async fn close(self) {
-        self.subscription.cancel();
+        if self.may_read_ahead {
+            self.subscription.cancel();
+        } else {
+            self.subscription.ending.close_at(self.handled);
+        }
+        self.subscription.ended().await;
+    }
+
+    pub(super) async fn finish(mut self) {
+        // Asking for another event marks the earlier ones as handled.
+        drop(self.next_in_batch());
+        self.subscription.ending.close_at(self.handled);
         self.subscription.ended().await;
     }
 
@@ -183,6 +242,7 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
         if self.has_returned_end {
             return Poll::Ready(None);
         }
+        self.may_read_ahead = true;
 
         // An actor polls its streams until it stops, so a shutdown can wait for it. A caller of `recv` may never ask
         // for another event.
@@ -202,20 +262,8 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
 
         self.first_request_signal = None;
         loop {
-            if let Some(batch) = &mut self.current_batch {
-                if let Some(event) = batch.events.next() {
-                    if batch.events.len() == 0 {
-                        // Free the batch's memory now, because the application may not ask for another event for a long
-                        // time.
-                        batch.events = Box::new(empty());
-                    }
-                    return Poll::Ready(Ok(event));
-                }
-
-                // The application has handled the last event of this batch.
-                if let Some(batch) = self.current_batch.take() {
-                    let _ = batch.handled.send(());
-                }
+            if let Some(event) = self.next_in_batch() {
+                return Poll::Ready(Ok(event));
             }
 
             if let Some(batch) = ready!(self.batches.poll_recv(cx)) {
@@ -227,6 +275,33 @@ impl<T: Send + Sync + 'static> BatchReceiver<T> {
             self.end_reason = Some(end);
             return Poll::Ready(Err(end));
         }
+    }
+
+    /// Marks the events that the application has received as handled, and returns the next event of the current batch.
+    fn next_in_batch(&mut self) -> Option<T> {
+        let batch = self.current_batch.as_mut()?;
+        let previous = self.last_received.take();
+
+        let Some(event) = batch.events.next() else {
+            // All events of an entry are in the same batch.
+            self.handled = previous.unwrap_or(self.handled);
+            let _ = self.current_batch.take()?.handled.send(());
+            return None;
+        };
+
+        // A timer and a command can share an entry, which then is not handled yet.
+        if let Some(previous) = previous
+            && previous < event.index()
+        {
+            self.handled = previous;
+        }
+        self.last_received = Some(event.index());
+
+        // Free the batch's memory now, because the application may not ask for another event for a long time.
+        if batch.events.len() == 0 {
+            batch.events = Box::new(empty());
+        }
+        Some(event)
     }
 
     /// Waits for the reason why the subscription has ended. No reason is sent if the actix system's thread has exited.

@@ -174,9 +174,18 @@ impl<C> Updates<C> {
         self.receiver.subscription.clone()
     }
 
-    /// Ends the subscription and waits until its cursor is free for another subscription.
+    /// Ends the subscription and waits until its cursor is free for another subscription. The cursor moves past each
+    /// entry after whose updates you have called [`recv`](Self::recv) or [`recv_applied`](Self::recv_applied) again. So
+    /// the last entry that you have received can arrive again. With the [`Stream`], the whole batch can.
     pub async fn close(self) {
         self.receiver.close().await;
+    }
+
+    /// Like [`close`](Self::close), but the cursor moves past all updates that you have received. Call it only if you
+    /// have handled them all, including those that an adapter of the [`Stream`] has read. A timer still arrives again
+    /// if you have not received the command of the same entry.
+    pub async fn finish(self) {
+        self.receiver.finish().await;
     }
 }
 

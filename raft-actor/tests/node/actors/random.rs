@@ -174,6 +174,7 @@ async fn random_actors_receive_events_in_order_and_skip_none() {
         let scenarios = async {
             run(seed, &arbiters).await;
             stops::stop_at_random(seed).await;
+            streams::end_at_random(seed).await;
         };
         let result = AssertUnwindSafe(scenarios).catch_unwind().await;
         assert!(result.is_ok(), "failed with SEED={seed}");
