@@ -7,7 +7,7 @@
 //!   position. `System::stop` ends some actors before others, so a handler can return without having done its work.
 //!   An address does not reveal its system, so the system in which `Subscribe` was created stands in for it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
@@ -15,15 +15,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
-use raft_core::LogIndex;
+use raft_core::{LogIndex, NodeId};
 use raft_net::lock;
 use raft_storage::LogStorage;
 use tokio::sync::watch;
 
 use super::SystemWatch;
 use super::cursor_store::{CursorId, CursorStore};
-use crate::SubscribeError;
+use super::cursor_watch::LostSubscriber;
+use super::subscription::SubscriptionLog;
 use crate::shared::memory::SharedMemory;
+use crate::{HealthWarning, SubscribeError};
 
 /// How often cursors are saved. Each save needs a disk sync.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,6 +53,8 @@ pub(crate) struct Cursor {
     pub(super) position: Cell<LogIndex>,
     /// The position and the time at which the latest subscription sent its first batch.
     last_attempt: Cell<Option<(LogIndex, tokio::time::Instant)>>,
+    /// Set from the failure of a subscription until the next one begins.
+    pub(super) lost_subscriber: RefCell<Option<LostSubscriber>>,
 }
 
 impl Cursor {
@@ -201,6 +205,22 @@ impl Cursors {
                 Err(_) => Err(SubscribeError::NodeEnded),
             }
         })
+    }
+
+    /// Returns a warning if events have waited too long for a cursor that has lost its subscriber.
+    pub(super) fn check_subscribers(
+        &self,
+        node: NodeId,
+        log: &SubscriptionLog,
+        now: Instant,
+    ) -> Option<HealthWarning> {
+        let waiting_events = self.cursors.iter().filter_map(|(name, state)| {
+            let mut lost = state.cursor.lost_subscriber.borrow_mut();
+            lost.as_mut()?.check(node, name, log, now)
+        });
+
+        let index = waiting_events.min()?;
+        Some(HealthWarning::SubscriberGone { index })
     }
 
     /// Returns the cursors that have moved since they were last saved.

@@ -10,6 +10,7 @@ mod batches;
 mod clone_watch;
 pub(crate) mod compare;
 mod cursor_store;
+mod cursor_watch;
 mod cursors;
 mod handlers;
 pub(crate) mod reads;
@@ -45,7 +46,7 @@ use crate::metrics::Registry;
 use crate::platform::time_since_boot;
 use crate::shared::link::send_frame;
 use crate::shared::link::{SendFailure, Urgency};
-use crate::shared::memory::SharedMemory;
+use crate::shared::memory::{SharedMemory, WarningSource};
 use crate::shared::scan::ScanLimiter;
 
 use crate::shared::message::{ComponentFailed, FromDelivery, StopDelivery, ToDelivery};
@@ -109,8 +110,10 @@ pub(crate) struct DeliveryArgs {
 
 /// The actor that applies committed entries, answers callers and serves subscribers. See the [module](self).
 pub(crate) struct Delivery {
+    id: NodeId,
     applier: Applier<ActorPorts>,
     cursors: Cursors,
+    cursor_warnings: WarningSource,
     subscriptions: Subscriptions,
     scan_limiter: ScanLimiter,
     thread: Thread,
@@ -212,8 +215,13 @@ impl Delivery {
             task_thread: parts.task_thread,
         };
 
+        let cursor_warnings = WarningSource::default();
+        parts.memory.add_warning_source(&cursor_warnings);
+
         let shares_caller_thread = thread == Thread::SharedWithNode;
         Self {
+            id: parts.id,
+            cursor_warnings,
             cursors: Cursors::new(parts.cursors, parts.storage, Arc::clone(&parts.memory)),
             applier: Applier::new(
                 parts.id,
@@ -275,7 +283,13 @@ impl Delivery {
         }
         if !self.applier.has_ended {
             self.cursors.save_if_due(now);
+            self.update_cursor_warning(now);
         }
+    }
+
+    fn update_cursor_warning(&self, now: Instant) {
+        let warning = self.cursors.check_subscribers(self.id, self.log(), now);
+        *raft_net::lock(&self.cursor_warnings) = warning.into_iter().collect();
     }
 
     /// Whether the node's actor has been gone for [`NODE_GONE_TIMEOUT`], for example because its thread has ended.

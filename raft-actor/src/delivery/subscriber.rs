@@ -20,6 +20,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, MaybeDone, maybe_done};
 use raft_core::LogIndex;
 
+use super::cursor_watch::LostSubscriber;
 use super::cursors::Cursor;
 use super::records::{UpdateRecord, to_update_batch};
 use crate::message::ending::SubscriptionControl;
@@ -43,6 +44,8 @@ pub(crate) struct SubscriberState {
 /// A message whose result the node waits for. Actix skips the message if its request is dropped.
 struct Request {
     result: MaybeDone<LocalBoxFuture<'static, Result<(), MailboxError>>>,
+    /// The entry of the message's first event.
+    first: LogIndex,
     /// The subscriber's position once the result is ready.
     position: LogIndex,
 }
@@ -55,6 +58,10 @@ impl SubscriberState {
         next: LogIndex,
         cursor: Option<Rc<Cursor>>,
     ) -> Rc<Self> {
+        if let Some(cursor) = &cursor {
+            cursor.lost_subscriber.take();
+        }
+
         control.set_handled(next.prev());
         Rc::new(Self {
             destination,
@@ -108,24 +115,26 @@ impl SubscriberState {
         match &self.destination {
             Destination::Updates(to) => match records {
                 Some(records) if !records.is_empty() => {
-                    self.send(to, to_update_batch(records, events), last)
+                    let first = records[0].at.index;
+                    self.send(to, to_update_batch(records, events), first, last);
                 }
                 _ => self.set_position(last),
             },
             Destination::Commands(_) if events.is_empty() => self.set_position(last),
             Destination::Commands(Subscriber::Batched(to)) => {
-                self.send(to, DeliveredBatch(events), last);
+                let first = events[0].index;
+                self.send(to, DeliveredBatch(events), first, last);
             }
             Destination::Commands(Subscriber::Single(to)) => {
                 let count = events.len();
                 let has_cursor = self.has_cursor();
                 for (number, event) in (1..).zip(Arc::unwrap_or_clone(events)) {
+                    let index = event.index;
                     if number == count {
-                        self.send(to, event, last);
+                        self.send(to, event, index, last);
                     } else if has_cursor {
                         // The cursor stays one event behind, because the handler may call `ctx.stop` or `ctx.wait`.
-                        let before = event.index.prev();
-                        self.send(to, event, before);
+                        self.send(to, event, index, index.prev());
                     } else {
                         // This is cheaper than a request, and the last event's request still limits the mailbox.
                         to.do_send(event);
@@ -135,17 +144,20 @@ impl SubscriberState {
         }
     }
 
-    /// Puts a message into the mailbox of `to`. When it is handled, the subscriber is at `position`.
-    pub(super) fn send<M>(&self, to: &Recipient<M>, message: M, position: LogIndex)
+    /// Puts a message, whose events begin at the entry `first`, into the mailbox of `to`. When it is handled, the
+    /// subscriber is at `position`.
+    pub(super) fn send<M>(&self, to: &Recipient<M>, message: M, first: LogIndex, position: LogIndex)
     where
         M: Message<Result = ()> + Send + 'static,
     {
         let mut result = maybe_done(to.send(message).boxed_local());
         // If the mailbox is full, actix adds the message at the first poll. Later messages could overtake it until then.
         let _ = (&mut result).now_or_never();
-        self.unfinished
-            .borrow_mut()
-            .push_back(Request { result, position });
+        self.unfinished.borrow_mut().push_back(Request {
+            result,
+            first,
+            position,
+        });
     }
 
     pub(super) fn has_unfinished(&self) -> bool {
@@ -181,6 +193,12 @@ impl SubscriberState {
         if reason == SubscriptionEnd::SubscriberGone && self.has_cursor() && self.has_unfinished() {
             self.was_cursor_interrupted.set(true);
         }
+        if matches!(
+            reason,
+            SubscriptionEnd::SubscriberGone | SubscriptionEnd::Compacted { .. }
+        ) {
+            self.report_loss_to_cursor();
+        }
 
         // Oldest first, an actor on another thread could skip one event and still handle the next.
         for request in self.unfinished.take().into_iter().rev() {
@@ -188,5 +206,19 @@ impl SubscriberState {
         }
         self.cursor.take();
         self.control.set_end_reason(reason);
+    }
+
+    fn report_loss_to_cursor(&self) {
+        let Some(cursor) = &*self.cursor.borrow() else {
+            return;
+        };
+
+        let next = match self.unfinished.borrow().front() {
+            Some(request) => request.first,
+            None => self.position().next(),
+        };
+        let wants_updates = matches!(self.destination, Destination::Updates(_));
+        let lost = LostSubscriber::new(self.control.cancellation.clone(), wants_updates, next);
+        cursor.lost_subscriber.replace(Some(lost));
     }
 }

@@ -21,6 +21,7 @@ use crate::{
 
 mod cursors;
 pub(crate) mod folder;
+mod lost_subscribers;
 mod persisted;
 mod subscribers;
 

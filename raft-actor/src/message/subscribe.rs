@@ -246,6 +246,9 @@ impl Subscribe {
     /// - `System::stop` was called on the node's actix system, or during the subscription on the system in which this
     ///   message was created. So create the message in the subscriber's system.
     ///
+    /// If the actor stops or panics, and no other one takes its place, the node
+    /// [warns](crate::HealthWarning::SubscriberGone). To stop on purpose, [cancel](Subscription::cancel) the subscription.
+    ///
     /// Do not use a cursor for a state that is kept in memory: after a restart, the state is empty, but the cursor
     /// skips the commands that had built it. Use [`from_start`](Self::from_start) instead.
     ///

@@ -302,6 +302,25 @@ warnings! {
         /// The file, and why it cannot be used.
         error: ErrorText,
     },
+    /// The subscription of a [cursor](crate::Subscribe::from_cursor) has ended without being
+    /// [cancelled](crate::Subscription::cancel), and an event has waited for 30 seconds since. Usually, the handler has
+    /// panicked. The node logs the name of the cursor. A new subscriber, [`ForgetCursor`](crate::ForgetCursor) or a
+    /// restart ends the warning.
+    ///
+    /// These failures cause no warning:
+    ///
+    /// - a subscription without a cursor ends, or a stream is dropped
+    /// - a handler never finishes, which the metric `raft_subscriber_lag_entries` shows
+    /// - a supervised actor subscribes again and again, and always fails at the same event
+    /// - the program does not subscribe after a restart, or its `Subscribe` is refused
+    #[error(
+        "a cursor has lost its subscriber, so the events from entry {index} on are not handled: this node's log names \
+         the cursor. Look there for a panic, correct it, and restart the program"
+    )]
+    SubscriberGone: Today {
+        /// The entry of the first event that waits. With several such cursors, it is the lowest one.
+        index: LogIndex,
+    },
 }
 
 impl HealthWarning {

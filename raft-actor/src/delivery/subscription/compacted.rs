@@ -76,12 +76,14 @@ impl Subscription {
 
     /// Sends `compacted` in place of the entries up to `last`.
     fn send_compacted(&mut self, compacted: Compacted, last: LogIndex) {
+        let first = self.next_index;
         self.next_index = last.next();
+
         let subscriber = &self.subscriber;
         match (&self.compaction_recipient, &subscriber.destination) {
-            (Some(to), _) => subscriber.send(to, compacted, last),
+            (Some(to), _) => subscriber.send(to, compacted, first, last),
             (None, Destination::Updates(to)) => {
-                subscriber.send(to, UpdateBatch::from_compacted(compacted), last)
+                subscriber.send(to, UpdateBatch::from_compacted(compacted), first, last)
             }
             (None, Destination::Commands(_)) => {
                 unreachable!("`skip_compacted` ends such a subscription")

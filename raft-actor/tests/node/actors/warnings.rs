@@ -112,3 +112,68 @@ async fn a_cursors_actor_that_ends_with_unhandled_events_is_logged() {
         assert_eq!(count_lines(&logs, "cursor \"worker\" has ended"), 1);
     }
 }
+
+#[actix::test]
+async fn a_subscription_that_needs_removed_commands_names_the_remedy() {
+    let cluster = Cluster::without_sockets(1)
+        .configure(|config| config.retention(1))
+        .start();
+    commit(&cluster[1], 0..300).await;
+    cluster[1]
+        .wait_for("a compaction", |status| status.log_start.0 > 1)
+        .await;
+
+    let worker = Record::default().worker(Kind::Sync).start();
+    let error = cluster[1].ask(with_cursor(&worker)).await.unwrap_err();
+    assert!(error.to_string().contains("`or_compacted`"), "{error}");
+}
+
+mod slow {
+    use super::*;
+
+    #[actix::test]
+    #[ignore = "waits for 30 s"]
+    async fn a_panic_with_a_cursor_causes_a_health_warning_and_other_ends_do_not() {
+        let (logs, _guard) = CapturedLogs::capture("warn");
+        let mut cluster = local_node();
+        let panicking = || {
+            Record::with_faults([(1, Fault::Panic)])
+                .worker(Kind::Sync)
+                .start()
+        };
+
+        // These end first, so they would also warn first.
+        let without_cursor = cluster[1].ask_ok(from_start(&panicking())).await;
+        let indexes = commit(&cluster[1], 0..20).await;
+        in_time(without_cursor.ended()).await;
+        let raft = Raft::from_addr(cluster[1].clone()).await.unwrap();
+        let mut stream = raft
+            .updates(Position::Cursor("stream".into()))
+            .await
+            .unwrap();
+        stream.recv().await.unwrap();
+        drop(stream);
+
+        let began = std::time::Instant::now();
+        cluster[1].ask_ok(with_cursor(&panicking())).await;
+        sleep(Duration::from_secs(25)).await;
+        let warning = wait_for("the warning", async || {
+            cluster[1].ask(GetHealthWarnings).await.pop()
+        })
+        .await;
+        assert!(began.elapsed() >= Duration::from_secs(30));
+        assert_eq!(warning.kind(), "SubscriberGone");
+        assert!(cluster[1].ask(GetHealth).await.ready);
+
+        let event = indexes[1];
+        let line = format!(
+            "the cursor \"worker\" has no subscriber, and the event of entry {event} has waited"
+        );
+        assert_eq!(count_lines(&logs, &line), 1);
+        assert_eq!(count_lines(&logs, "has no subscriber"), 1);
+
+        cluster.restart(1).await;
+        commit(&cluster[1], 20..21).await;
+        assert_eq!(cluster[1].ask(GetHealthWarnings).await, []);
+    }
+}
