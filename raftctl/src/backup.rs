@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use raft_storage::offline::{self, BackupSummary};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::out::{Exit, Out};
 use crate::text;
@@ -25,18 +25,29 @@ pub(crate) fn print_summary(
     purpose: &str,
     out: &mut Out,
 ) -> anyhow::Result<Exit> {
-    out.json(|| {
-        json!({
-            "to": to.display().to_string(),
-            "node": copied.node.map(|node| node.0),
-            "cluster": copied.cluster.map(|cluster| cluster.to_string()),
-            "entries": copied.entries,
-            "last": text::json_id(copied.last),
-            "snapshot": copied.snapshot.map(text::json_id),
-            "purpose": purpose,
-        })
-    })?;
+    out.json(|| summary_json(to, copied, purpose))?;
+    print_content(to, copied, out)?;
+    out.line(purpose)?;
+    Ok(Exit::Good)
+}
 
+pub(crate) fn summary_json(to: &Path, copied: &BackupSummary, purpose: &str) -> Value {
+    json!({
+        "to": to.display().to_string(),
+        "node": copied.node.map(|node| node.0),
+        "cluster": copied.cluster.map(|cluster| cluster.to_string()),
+        "entries": copied.entries,
+        "last": text::json_id(copied.last),
+        "snapshot": copied.snapshot.map(text::json_id),
+        "purpose": purpose,
+    })
+}
+
+pub(crate) fn print_content(
+    to: &Path,
+    copied: &BackupSummary,
+    out: &mut Out,
+) -> anyhow::Result<()> {
     let snapshot = match copied.snapshot {
         Some(last) => format!("the snapshot through {} and ", text::entry(last)),
         None => String::new(),
@@ -57,6 +68,5 @@ pub(crate) fn print_summary(
         "{} contains {snapshot}{entries}. Its checksums are correct",
         to.display()
     ))?;
-    out.line(purpose)?;
-    Ok(Exit::Good)
+    Ok(())
 }

@@ -1,16 +1,29 @@
 //! `raftctl restore`.
 
+use std::collections::BTreeMap;
+use std::path::Path;
+
 use raft_actor::times;
-use raft_storage::offline::{self, OfflineError, RestoreReport};
+use raft_core::NodeId;
+use raft_storage::offline::{self, OfflineError, RestoreReport, RestoredCursors};
+use serde_json::json;
 
 use crate::args::RestoreArgs;
-use crate::backup::print_summary;
-use crate::entries;
+use crate::backup::{print_content, summary_json};
 use crate::out::{Exit, Out};
+use crate::{entries, text};
 
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit> {
+    let choice = if args.forget_cursors {
+        RestoredCursors::Forget
+    } else {
+        RestoredCursors::Keep
+    };
     let (details, restored) = match args.before {
-        None => (String::new(), offline::restore(&args.file, &args.dir)?),
+        None => (
+            String::new(),
+            offline::restore_with(&args.file, &args.dir, choice)?,
+        ),
         Some(before) => {
             let sources: Vec<_> = std::iter::once(&args.file)
                 .chain(&args.log)
@@ -22,7 +35,13 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
                     Err(error) => anyhow::anyhow!(error),
                 }
             })?;
-            let report = offline::restore_before(&args.file, &args.dir, found.index, &args.log)?;
+            let report = offline::restore_before_with(
+                &args.file,
+                &args.dir,
+                found.index,
+                &args.log,
+                choice,
+            )?;
             (describe(&report, &found)?, report.copy)
         }
     };
@@ -32,9 +51,11 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
         .cluster
         .map(|id| id.to_string())
         .unwrap_or_default();
+    let cursors = read_cursors(&args.dir)?;
+    let cursor_notice = describe_cursors(&cursors, node);
     let dir = args.dir.display();
     let steps = format!(
-        "{details}Node {node} is now the only voter of the new cluster {cluster}.
+        "{details}{cursor_notice}Node {node} is now the only voter of the new cluster {cluster}.
 If only a minority has lost its data, do not use this folder: start those nodes with empty folders, and they rejoin.
 To replace the old cluster:
 1. Stop the other nodes of its list, and empty their data folders. Keep a copy of each: later writes are only there.
@@ -43,7 +64,38 @@ To replace the old cluster:
 3. Start the other nodes. They join it. Wait until `raftctl status` shows all voters.
 4. Make a new backup. Restoring another backup of the old cluster would repeat this cluster's terms and fencing tokens."
     );
-    print_summary(&args.dir, &restored, &steps, out)
+
+    out.json(|| {
+        let mut summary = summary_json(&args.dir, &restored, &steps);
+        summary["cursors"] = json!(cursors);
+        summary
+    })?;
+    print_content(&args.dir, &restored, out)?;
+    out.line(steps)?;
+    Ok(Exit::Good)
+}
+
+/// Returns the last handled entry of each cursor in the data folder `dir`.
+fn read_cursors(dir: &Path) -> anyhow::Result<BTreeMap<String, u64>> {
+    let content = offline::status(dir)?.content;
+    let cursors = content.iter().flat_map(|content| content.readers());
+    Ok(cursors.map(|(name, at)| (name.clone(), at.0)).collect())
+}
+
+fn describe_cursors(cursors: &BTreeMap<String, u64>, node: NodeId) -> String {
+    if cursors.is_empty() {
+        return String::new();
+    }
+
+    let mut lines = format!(
+        "The folder has the cursors of node {node}, so subscribers skip what that node had handled:\n"
+    );
+    for (name, position) in cursors {
+        let name = text::preview(name.as_bytes(), None);
+        lines += &format!("- \"{name}\" continues after entry {position}\n");
+    }
+    lines
+        + "If this machine lacks the output of those subscribers, restore into an empty folder again, with --forget-cursors.\n"
 }
 
 /// Returns lines that say what was taken and what was left out.

@@ -687,6 +687,37 @@ fn each_restore_of_a_backup_is_another_cluster_unless_several_nodes_remain() {
 }
 
 #[test]
+fn a_restore_lists_the_cursors_and_can_leave_them_out() {
+    for (kind, before) in stores().flat_map(|kind| [(kind, &[][..]), (kind, &["--before", "50"])]) {
+        let source = member_with(kind);
+        let temp = tempfile::tempdir().unwrap();
+        let restore = |name: &str, flags: &[&str]| {
+            let dir = temp.path().join(name);
+            let (code, text, error) =
+                told(&[&["restore", path(source.path()), path(&dir)], before, flags].concat());
+            assert_eq!(code, 0, "{error}");
+            (text, open(&dir, Some(NODE)).unwrap().cursors)
+        };
+
+        let (text, cursors) = restore("kept", &[]);
+        assert!(
+            text.contains("- \"printer\" continues after entry 9\n"),
+            "{text}"
+        );
+        assert!(text.contains("--forget-cursors"), "{text}");
+        assert_eq!(cursors, [("printer".to_owned(), LogIndex(9))].into());
+
+        let (text, _) = restore("json", &["--json"]);
+        let summary: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(summary["cursors"], serde_json::json!({"printer": 9}));
+
+        let (text, cursors) = restore("forgotten", &["--forget-cursors"]);
+        assert!(!text.contains("printer"), "{text}");
+        assert!(cursors.is_empty(), "{cursors:?}");
+    }
+}
+
+#[test]
 fn commands_in_messagepack_are_shown_as_json_and_text_as_text() {
     let cases: [(&[u8], &str); 10] = [
         (

@@ -26,7 +26,7 @@ use super::{
     backup_file::{is_backup_file, unpack},
     consistent::{FolderWithSnapshot, read_folder_with_snapshot},
     export::{ExportFormat, temporary_path, write},
-    recover::Purpose,
+    recover::{Purpose, RestoredCursors},
 };
 use crate::{
     Damage, OpenError, SnapshotSource as _, StorageError, StoredItem,
@@ -110,6 +110,16 @@ pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
 /// # Errors
 /// The errors of [`backup`] and [`Recovery::plan`]. After an error, there is nothing at `to`.
 pub fn restore(from: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
+    restore_with(from, to, RestoredCursors::Keep)
+}
+
+/// Like [`restore`], but the caller chooses what happens to the cursors. For internal use only.
+#[doc(hidden)]
+pub fn restore_with(
+    from: &Path,
+    to: &Path,
+    cursors: RestoredCursors,
+) -> Result<BackupSummary, OfflineError> {
     check_backup_target(from, to)?;
 
     // Until it is recovered, the folder would start as a member of the old cluster.
@@ -119,7 +129,7 @@ pub fn restore(from: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     } else {
         unpack(from, &temporary.dir)?
     };
-    finish_restore(from, temporary, to, summary)
+    finish_restore(from, temporary, to, summary, cursors)
 }
 
 /// Turns the copy of `from`, which is in `temporary`, into a new cluster. Then moves the copy to `to`.
@@ -128,6 +138,7 @@ pub(super) fn finish_restore(
     temporary: TemporaryFolder,
     to: &Path,
     mut summary: BackupSummary,
+    cursors: RestoredCursors,
 ) -> Result<BackupSummary, OfflineError> {
     let node = match summary.node {
         Some(node) if summary.cluster.is_some() => node,
@@ -138,7 +149,7 @@ pub(super) fn finish_restore(
     };
 
     let recovery = Recovery::plan(&temporary.dir, &[node].into())?;
-    recovery.carry_out_as(Purpose::Restore)?;
+    recovery.carry_out_as(Purpose::Restore(cursors))?;
     summary.cluster = Some(recovery.cluster);
 
     temporary.rename_to(to)?;

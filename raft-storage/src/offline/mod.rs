@@ -67,6 +67,8 @@ pub use status::{
     status, store_kind,
 };
 pub use verify::{CheckedCounts, Problem, VerificationReport, verify};
+#[doc(hidden)]
+pub use {backup::restore_with, recover::RestoredCursors, repair::restore_before_with};
 
 #[cfg(test)]
 mod tests;

@@ -95,9 +95,19 @@ pub enum RecoveryResult {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     LostMajority,
-    /// A restore also drops the notes, which describe the old cluster. Cursors beyond the end of the log are moved back
-    /// to the end.
-    Restore,
+    /// A restore also drops the notes, which describe the old cluster.
+    Restore(RestoredCursors),
+}
+
+/// What a restore does with the cursors of its source. For internal use only.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestoredCursors {
+    /// The cursors are kept. Those beyond the end of the log are moved back to the end.
+    Keep,
+    /// The cursors are deleted.
+    Forget,
 }
 
 impl Recovery {
@@ -233,8 +243,8 @@ impl Recovery {
 
         let mut records = self.put_new_cluster(&found.records, &mut change);
         raise_term(&mut records, &mut change);
-        if purpose == Purpose::Restore {
-            reset_cursors(&mut records, self.last.index, &mut change);
+        if let Purpose::Restore(cursors) = purpose {
+            reset_cursors(&mut records, cursors, self.last.index, &mut change);
         }
         records.count_change(&mut change);
         let written = db.write(&mut change)?;
@@ -296,11 +306,16 @@ fn raise_term(records: &mut NodeRecords, change: &mut Change) {
     }
 }
 
-/// Deletes the notes, and moves the cursors back to at most `last`. The new cluster assigns the later indexes again, and
-/// a cursor beyond `last` would skip their new entries.
-fn reset_cursors(records: &mut NodeRecords, last: LogIndex, change: &mut Change) {
+/// Deletes the notes, and moves the cursors that are kept back to at most `last`. The new cluster assigns the later
+/// indexes again, and a cursor beyond `last` would skip their new entries.
+fn reset_cursors(
+    records: &mut NodeRecords,
+    cursors: RestoredCursors,
+    last: LogIndex,
+    change: &mut Change,
+) {
     for (name, at) in records.cursors.clone() {
-        let at = if name.starts_with(notes::PREFIX) {
+        let at = if name.starts_with(notes::PREFIX) || cursors == RestoredCursors::Forget {
             None
         } else {
             Some(at.min(last))

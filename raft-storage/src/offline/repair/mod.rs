@@ -31,7 +31,7 @@ use crate::{
     folder::{mark::Mark, store::open::inspect},
 };
 use copy::write_copy;
-pub use rewind::{RestoreReport, restore_before};
+pub use rewind::{RestoreReport, restore_before, restore_before_with};
 use sources::Source;
 
 /// The result of a [`repair`].

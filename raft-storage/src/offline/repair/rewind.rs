@@ -29,6 +29,7 @@ use crate::{
         backup::{TemporaryFolder, check_backup_target, create_folder, finish_restore},
         backup_file::unpack,
         consistent::{check_is_stopped, read_folder},
+        recover::RestoredCursors,
     },
     store::was_removed,
 };
@@ -63,6 +64,18 @@ pub fn restore_before(
     to: &Path,
     before: LogIndex,
     logs: &[PathBuf],
+) -> Result<RestoreReport, OfflineError> {
+    restore_before_with(from, to, before, logs, RestoredCursors::Keep)
+}
+
+/// Like [`restore_before`], but the caller chooses what happens to the cursors. For internal use only.
+#[doc(hidden)]
+pub fn restore_before_with(
+    from: &Path,
+    to: &Path,
+    before: LogIndex,
+    logs: &[PathBuf],
+    cursors: RestoredCursors,
 ) -> Result<RestoreReport, OfflineError> {
     let refuse = |why| OfflineError::CannotRestore { before, why };
     check_backup_target(from, to)?;
@@ -116,7 +129,7 @@ pub fn restore_before(
     // The unpacked backups are inside the new folder, and must not stay there.
     drop((sources, unpacked));
 
-    let copy = finish_restore(from, temporary, to, copy)?;
+    let copy = finish_restore(from, temporary, to, copy, cursors)?;
     Ok(RestoreReport {
         copy,
         left_out,
