@@ -587,11 +587,16 @@ pub enum NodeFailure {
     /// The state of this node differs from that of a majority. Either its state machine depends on something other than
     /// the log, or its memory or disk is faulty, or the nodes run different programs. The majority can be
     /// wrong. After a restart, the node keeps its state, and is [outvoted](crate::HealthWarning::Outvoted).
+    ///
+    /// A node with a state machine also differs from one without. So to add a state machine to a cluster, stop all nodes
+    /// first.
     #[error(
         "diverged: at entry {index}, the state of this node has digest {own:032x}, but that of a majority has \
-         {majority:032x}. Usually, `apply` depends on the clock, on random numbers or on the order of a `HashMap`, or a \
-         snapshot is wrong: `testing::check` finds such mistakes. The majority can be wrong, so keep this node's data \
-         folder, start it again, and run `raftctl compare`, or call `Raft::compare` if there is no HTTP server"
+         {majority:032x}. If you are adding a state machine to a cluster that had none, that cannot be done one node at \
+         a time: stop all nodes first, and then start them all with the new program. Otherwise, the usual cause is that \
+         `apply` depends on the clock, on random numbers or on the order of a `HashMap`, or that a snapshot is wrong: \
+         `testing::check` finds such mistakes. The majority can be wrong, so keep this node's data folder, start it \
+         again, and run `raftctl compare`, or call `Raft::compare` if there is no HTTP server"
     )]
     Diverged {
         /// The log index at which the states were compared.

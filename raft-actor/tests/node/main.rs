@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod actors;
+mod adding_a_machine;
 mod async_code;
 mod backlog;
 mod bounds;

@@ -91,7 +91,8 @@ impl DigestDisagreement {
                 self.replicas_differ.set(1.0);
                 tracing::error!(
                     "{}. The usual cause is a state machine that does not depend on the log alone: its responses or its state \
-                     follow the iteration order of a HashMap, the time or random numbers",
+                     follow the iteration order of a HashMap, the time or random numbers. If only some nodes have a state \
+                     machine, stop all nodes, and then start them all with it",
                     warning
                 );
             }
