@@ -9,6 +9,7 @@ pub mod asynchronous;
 mod folders;
 pub mod http;
 mod ports;
+pub mod process;
 mod wait;
 
 pub use folders::{copy_folder, copy_folder_linking_tables, remove_folder_in_use};

@@ -1,5 +1,8 @@
 //! `Service::run_actors`. The package `web-chat` tests it with actix-web and three processes.
 
+#[cfg(unix)]
+mod signals;
+
 use std::future::pending;
 use std::process::ExitCode;
 use std::sync::mpsc;
@@ -8,7 +11,8 @@ use std::time::Duration;
 use actix::prelude::*;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    Delivered, Fatal, NodeId, Position, Propose, Raft, RaftActor, Read, Shutdown, Subscribe,
+    ApplyError, Delivered, EntryContext, Fatal, GetHealth, NodeId, Position, Propose, Raft,
+    RaftActor, Read, Shutdown, SimpleStateMachine, Subscribe, SubscriptionEnd, WaitForEnd,
     block_on,
 };
 use raft_http::{ActorProgram, Api, Service};
@@ -139,6 +143,140 @@ fn a_later_failure_gives_the_exit_code_1() {
 }
 
 #[test]
+fn a_later_panic_gives_the_exit_code_1() {
+    let code = run(async |program| {
+        let node = start(&program).await;
+        actix::spawn(program.ready_until_shutdown());
+        wait_until_ready(&node).await;
+        panic!("while serving")
+    });
+    assert_eq!(code, 1.into());
+}
+
+#[test]
+fn a_failure_after_the_loss_of_the_leader_gives_the_exit_code_1() {
+    let cluster = TestCluster::new(2).unwrap();
+    let peer_config = cluster.config(NodeId(2));
+    let peer = std::thread::spawn(|| block_on(Raft::start(peer_config)).unwrap());
+
+    let code = service(&cluster).run_actors(async |program| {
+        let node = start(&program).await;
+        peer.join().unwrap().shutdown().await?;
+        eventually(async || (!node.send(GetHealth).await.unwrap().ready).then_some(())).await;
+        Err("the startup needs a leader".into())
+    });
+    assert_eq!(code, 1.into());
+}
+
+#[test]
+fn the_exit_code_of_a_failed_node_takes_precedence() {
+    /// Fails at its first command.
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Broken;
+
+    impl SimpleStateMachine for Broken {
+        type Command = ();
+        type Response = ();
+
+        fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
+            Err(ApplyError::fatal("the disk is broken"))
+        }
+    }
+
+    // Alone, this error of the startup code would give 2.
+    let code = service(&single_node()).run_actors(async |program| {
+        let node = program.start_with(Broken, |_| Api::new()).await;
+        node.do_send(Propose::of(&())?);
+        node.send(WaitForEnd).await??;
+        Ok(())
+    });
+    assert_eq!(code, 1.into());
+}
+
+#[test]
+fn the_start_does_not_return_if_the_node_cannot_start() {
+    let cluster = single_node();
+    let _owner_of_the_folder = block_on(Raft::start(cluster.config(NodeId(1)))).unwrap();
+
+    let (returned, has_returned) = mpsc::channel();
+    let code = service(&cluster).run_actors(async move |program| {
+        start(&program).await;
+        Ok(returned.send(())?)
+    });
+    assert_eq!(code, 2.into());
+    assert!(has_returned.try_recv().is_err());
+}
+
+#[test]
+fn a_second_start_panics() {
+    let code = run(async |program| {
+        start(&program).await;
+        start(&program).await.do_send(Shutdown);
+        Ok(())
+    });
+    assert_eq!(code, 2.into());
+}
+
+#[tokio::test]
+#[should_panic = "runtime"]
+async fn a_call_inside_a_runtime_panics() {
+    let _ = service(&single_node()).run_actors(async |_| Ok(()));
+}
+
+#[test]
+fn a_panic_in_an_actor_ends_only_that_actor() {
+    let code = run(async |program| {
+        let node = start(&program).await;
+        actix::spawn(program.ready_until_shutdown());
+
+        // The handler panics, because its channel is closed.
+        let reporter = Reporter(mpsc::channel().0).start().recipient();
+        let subscription = node.send(Subscribe::from_start(reporter)).await??;
+        node.send(Propose::new("first")).await??;
+        assert_eq!(subscription.ended().await, SubscriptionEnd::SubscriberGone);
+
+        wait_until_ready(&node).await;
+        Ok(node.send(Shutdown).await??)
+    });
+    assert_eq!(code, ExitCode::SUCCESS);
+}
+
+#[test]
+fn a_cursor_keeps_its_saved_position_after_system_stop() {
+    let (sender, _events) = mpsc::channel();
+    let cluster = single_node();
+    let code = service(&cluster).run_actors(async |program| {
+        let node = start(&program).await;
+        let reporter = Reporter(sender).start().recipient();
+        node.send(Subscribe::from_cursor("reporter", reporter))
+            .await??;
+
+        // The actor shares this thread, so it can handle the event only after the stop.
+        let raft = Raft::from_addr(node).await?;
+        block_on(raft.propose("last"))?;
+        System::current().stop();
+        pending().await
+    });
+
+    assert_eq!(code, ExitCode::SUCCESS);
+    assert_eq!(first_unhandled_command(&cluster), "last");
+}
+
+/// Restarts the node, proposes the command "next", and returns the first command after the cursor "reporter".
+fn first_unhandled_command(cluster: &TestCluster) -> bytes::Bytes {
+    block_on(async {
+        let raft = Raft::start(cluster.config(NodeId(1))).await.unwrap();
+        raft.propose("next").await.unwrap();
+
+        let cursor = Position::Cursor("reporter".into());
+        let mut updates = raft.updates(cursor).await.unwrap();
+        let (_, command) = updates.recv_applied().await.unwrap();
+        raft.shutdown().await.unwrap();
+        command
+    })
+}
+
+#[test]
 fn the_program_can_write_after_the_notice_and_its_cursor_is_saved() {
     let (sender, events) = mpsc::channel();
     let cluster = single_node();
@@ -160,16 +298,7 @@ fn the_program_can_write_after_the_notice_and_its_cursor_is_saved() {
 
     let last = events.recv_timeout(PATIENCE).unwrap();
     assert_eq!(last.command, "last");
-    block_on(async {
-        let raft = Raft::start(cluster.config(NodeId(1))).await.unwrap();
-        raft.propose("next").await.unwrap();
-        let mut updates = raft
-            .updates(Position::Cursor("reporter".into()))
-            .await
-            .unwrap();
-        assert_eq!(updates.recv_applied().await.unwrap().1, "next");
-        raft.shutdown().await.unwrap();
-    });
+    assert_eq!(first_unhandled_command(&cluster), "next");
 }
 
 #[test]
