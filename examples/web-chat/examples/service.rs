@@ -3,7 +3,7 @@
 use actix::prelude::*;
 use actix_web::error::{ErrorInternalServerError, ErrorServiceUnavailable};
 use actix_web::{App, HttpResponse, HttpServer, http::StatusCode, web};
-use raft_actor::{Delivered, Propose, RaftActor, Subscribe, SubscriptionEnd};
+use raft_actor::{Compacted, Delivered, Propose, RaftActor, Subscribe, SubscriptionEnd};
 use raft_http::{Api, Service, wire::Problem};
 
 #[derive(clap::Args)]
@@ -35,6 +35,22 @@ impl Handler<Delivered> for Printer {
     }
 }
 
+/// Once you add a state machine, a new node can receive its state in place of the old posts.
+impl Handler<Compacted> for Printer {
+    type Result = ();
+
+    fn handle(&mut self, compacted: Compacted, _: &mut Context<Self>) {
+        // Returning would move the cursor past posts that were never printed.
+        let Compacted::Snapshot(mut state) = compacted else {
+            panic!("posts were removed from the log before they were printed");
+        };
+        let posts: Vec<Post> = raft_actor::read_snapshot(&mut state).expect("a list of posts");
+        for post in posts {
+            println!("earlier {:?}", post.text);
+        }
+    }
+}
+
 async fn add(raft: web::Data<Addr<RaftActor>>, text: String) -> actix_web::Result<HttpResponse> {
     let proposal = Propose::of(&Post { text }).map_err(ErrorInternalServerError)?;
     match raft.send(proposal).await.map_err(ErrorServiceUnavailable)? {
@@ -51,7 +67,9 @@ fn main() -> std::process::ExitCode {
     let (service, flags) = Service::with_flags::<Flags>();
     service.run_actors(async move |program| {
         let raft = program.start(|_| Api::of_commands::<Post>()).await;
-        let subscribe = Subscribe::from_cursor("printer", Printer.start().recipient());
+        let printer = Printer.start();
+        let subscribe = Subscribe::from_cursor("printer", printer.clone().recipient::<Delivered>())
+            .or_compacted(printer.recipient());
         let subscription = raft.send(subscribe).await??;
 
         let app = move || {

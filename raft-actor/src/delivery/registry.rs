@@ -154,6 +154,9 @@ fn warn_of_end(
         SubscriptionEnd::SubscriberGone => {
             "a handler did not finish, because of a panic or because its actor was stopped or restarted".to_owned()
         }
+        SubscriptionEnd::Compacted { .. } => format!(
+            "{end}. To receive a snapshot or a gap in place of removed entries, add `or_compacted` to `Subscribe`"
+        ),
         end => end.to_string(),
     };
 

@@ -440,7 +440,10 @@ pub enum SubscribeError {
     IndexZero,
     /// The first requested commands were removed from the log, and the subscriber has not requested
     /// [`Compacted`](crate::Compacted) messages.
-    #[error("the log starts at entry {first}: earlier entries have been compacted")]
+    #[error(
+        "the log starts at entry {first}: earlier entries have been compacted. To receive a snapshot or a gap in their \
+         place, add `or_compacted` to `Subscribe`"
+    )]
     Compacted {
         /// The index of the first entry that is still in the log.
         first: LogIndex,

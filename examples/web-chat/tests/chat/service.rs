@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -17,6 +17,9 @@ const RECIPE: &str = include_str!("../../../../deploy/compose.yaml");
 const TOKEN: &str = "a-token-that-only-this-test-uses";
 
 struct Cluster {
+    program: PathBuf,
+    /// The flags that the nodes have in addition to those of the recipe.
+    flags: &'static [&'static str],
     processes: Vec<Process>,
     /// What the handler of each node has printed, in all of its processes.
     outputs: Vec<Capture>,
@@ -30,13 +33,77 @@ fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn program() -> Command {
+fn example(name: &str) -> PathBuf {
     let chat = Path::new(env!("CARGO_BIN_EXE_web-chat"));
-    processes::command(chat.with_file_name("examples").join("service"))
+    chat.with_file_name("examples").join(name)
+}
+
+/// Compiles the example after adding a state machine to it, as the manual describes.
+fn build_with_state_machine() -> Result<PathBuf> {
+    let start = "program.start(|_| Api::of_commands::<Post>())";
+    let start_with = "program.start_with(Posts::default(), |_| Api::of::<Posts>())";
+    let source = include_str!("../../examples/service.rs")
+        .replace(start, start_with)
+        .replace("struct Post {", "#[derive(Clone)]\nstruct Post {");
+    let state_machine = "
+        #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+        struct Posts(Vec<Post>);
+
+        impl raft_actor::SimpleStateMachine for Posts {
+            type Command = Post;
+            type Response = ();
+
+            fn apply(&mut self, _: raft_actor::EntryContext, post: Post) -> Result<(), raft_actor::ApplyError> {
+                self.0.push(post);
+                Ok(())
+            }
+        }";
+
+    // With the same dependencies and the same target folder, cargo compiles only the example.
+    let package = TempDir::new()?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .canonicalize()?;
+    let manifest =
+        include_str!("../../Cargo.toml").replace("\"../..", &format!("\"{}", root.display()));
+    fs::create_dir(package.path().join("examples"))?;
+    fs::write(package.path().join("Cargo.toml"), manifest)?;
+    fs::write(
+        package.path().join("Cargo.lock"),
+        include_str!("../../Cargo.lock"),
+    )?;
+    fs::write(
+        package.path().join("examples/with_state.rs"),
+        source + state_machine,
+    )?;
+
+    let program = example("with_state");
+    let target = program.ancestors().nth(3).context("no target folder")?;
+    let output = Command::new(env!("CARGO"))
+        .args([
+            "build",
+            "--offline",
+            "--example",
+            "with_state",
+            "--target-dir",
+        ])
+        .arg(target)
+        .current_dir(&package)
+        .output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(program)
 }
 
 impl Cluster {
     fn start() -> Result<Self> {
+        Self::start_program(example("service"), &[])
+    }
+
+    fn start_program(program: PathBuf, flags: &'static [&'static str]) -> Result<Self> {
         let folder = TempDir::new()?;
         fs::write(
             folder.path().join("tokens"),
@@ -44,6 +111,8 @@ impl Cluster {
         )?;
 
         let mut cluster = Self {
+            program,
+            flags,
             processes: Vec::new(),
             outputs: Vec::new(),
             raft_ports: free_ports(3)?,
@@ -86,9 +155,10 @@ impl Cluster {
             .lines()
             .filter_map(|line| line.strip_prefix("    - --"));
 
-        let mut command = program();
+        let mut command = processes::command(&self.program);
         command
             .args(flags.map(|flag| self.adapt_flag(flag, node)))
+            .args(self.flags)
             .args(["--web", &address(self.web_ports[node])])
             .env("RAFT_AT", address(self.raft_ports[node]))
             .current_dir(&self.folder)
@@ -128,6 +198,17 @@ impl Cluster {
         assert_eq!(http::receive_head(stream, "POST /posts")?.status, 200);
         assert!(process.wait(TIMEOUT)?.success(), "{}", process.read_log());
         assert!(!process.read_log().contains("system has stopped"));
+        Ok(())
+    }
+
+    /// Restarts a node with an empty folder, and discards what it has printed.
+    fn replace_disk(&mut self, node: usize) -> Result<()> {
+        self.processes[node].signal(Signal::KILL);
+        self.processes[node].wait(TIMEOUT)?;
+        fs::remove_dir_all(self.folder.path().join(node.to_string()))?;
+
+        self.outputs[node] = Capture::in_memory()?;
+        self.processes[node] = self.spawn(node)?;
         Ok(())
     }
 
@@ -209,7 +290,7 @@ fn a_taken_port_is_named_and_gives_the_exit_code_2() -> Result<()> {
 
     for wrong_flag in ["--web", "--http", "--at"] {
         let folder = TempDir::new()?;
-        let mut command = program();
+        let mut command = processes::command(example("service"));
         command
             .args(["--cluster-start=lead", "--data=data"])
             .current_dir(&folder);
@@ -252,5 +333,42 @@ fn raftctl_backs_the_cluster_up_and_restores_it() -> Result<()> {
     let printed = cluster.outputs[2].text();
     let texts: Vec<_> = printed.split('"').skip(1).step_by(2).collect();
     assert_eq!(texts, ["saved", "new"]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the path of raftctl in RAFTCTL"]
+fn with_a_state_machine_a_new_node_prints_the_posts_of_a_snapshot() -> Result<()> {
+    let flags = &["--keep-log=0s", "--snapshot-margin-entries=0"];
+    let mut cluster = Cluster::start_program(build_with_state_machine()?, flags)?;
+    cluster.wait_until_printed(&post(cluster.web_ports[0], "old")?);
+    for port in &cluster.http_ports {
+        cluster.raftctl(&["--node", &address(*port), "snapshot"])?;
+    }
+
+    cluster.replace_disk(2)?;
+    cluster.wait_until_ready();
+    let new = post(cluster.web_ports[2], "new")?;
+    cluster.wait_until_printed(&new);
+    assert_eq!(cluster.outputs[2].text(), format!("earlier \"old\"\n{new}"));
+    Ok(())
+}
+
+#[test]
+fn a_new_node_fails_instead_of_skipping_removed_posts() -> Result<()> {
+    let mut cluster = Cluster::start_program(example("service"), &["--retention-entries=1"])?;
+    for _ in 0..300 {
+        post(cluster.web_ports[0], "old")?;
+    }
+
+    cluster.replace_disk(2)?;
+    let process = &cluster.processes[2];
+    assert!(!process.wait(TIMEOUT)?.success());
+    assert!(
+        process.read_log().contains("posts were removed"),
+        "{}",
+        process.read_log()
+    );
+    assert_eq!(cluster.outputs[2].text(), "");
     Ok(())
 }
