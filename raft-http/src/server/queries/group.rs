@@ -7,23 +7,25 @@
 //! - A query joins only a group that has not sent its first read. Otherwise, its answer could lack an acknowledged command.
 //! - A group waits for further queries only while they keep arriving, and never for a timer. A lone query does not wait
 //!   for further queries.
-//! - The task of a shared group runs none of the program's code, and can always move to a free thread.
+//! - The task of a shared group encodes no answer, and does not stay on a thread that a slow answer blocks.
 //! - A request that is dropped cancels its queries, and affects no other request.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::Poll;
+use std::time::Duration;
 
 use raft_actor::Consistency;
 use tokio::runtime;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::timeout;
 
 use super::jobs::{JobSender, ReplyFn};
 
 /// The maximum number of single queries in a group. Larger groups are no faster.
 const MAX_SINGLE_QUERIES: usize = 64;
+/// How long the task of a group waits for a thread that another task blocks.
+const MAX_YIELD_TIME: Duration = Duration::from_millis(10);
 
 /// A query that has not started.
 pub(in crate::server) struct Call<Q> {
@@ -250,24 +252,9 @@ async fn wait_while_growing<Q>(group: &Group<Q>) {
         }
 
         before = count;
-        let_queued_tasks_run().await;
+        // Only the same thread resumes a task after `yield_now`, and a slow answer may block that thread first.
+        let _ = timeout(MAX_YIELD_TIME, yield_now()).await;
     }
-}
-
-/// Moves this task to the end of its thread's queue, where other threads can take it. After tokio's `yield_now`, only
-/// the same thread can resume a task, and a slow answer may block that thread first.
-pub(super) async fn let_queued_tasks_run() {
-    let mut has_yielded = false;
-    poll_fn(|cx| {
-        if has_yielded {
-            return Poll::Ready(());
-        }
-
-        has_yielded = true;
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

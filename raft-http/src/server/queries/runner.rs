@@ -7,7 +7,9 @@
 //! - No query counts as running while it waits for its confirmation.
 //! - A group has one read at a time, so it counts once towards the node's limit of pending reads.
 
+use std::future::poll_fn;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
@@ -20,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::backlog::Backlog;
-use super::group::{Call, Group, Groups, Queries, WaitingCall, let_queued_tasks_run};
+use super::group::{Call, Group, Groups, Queries, WaitingCall};
 use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task};
 use crate::server::node::Node;
 use crate::server::strict;
@@ -380,6 +382,22 @@ impl<S: 'static, Q: DeserializeOwned + Send + 'static> RunQueries for Runner<S, 
             Some(guard)
         })
     }
+}
+
+/// Moves this task to the end of its thread's queue. Unlike tokio's `yield_now`, this does not wait for new requests, and
+/// another thread can resume the task.
+async fn let_queued_tasks_run() {
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        if has_yielded {
+            return Poll::Ready(());
+        }
+
+        has_yielded = true;
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 fn fail_all<Q>(calls: impl IntoIterator<Item = Call<Q>>, problem: &Problem) {
