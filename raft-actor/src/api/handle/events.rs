@@ -5,8 +5,9 @@
 //!
 //! Invariants:
 //! - At most one batch is in transit between the subscription and the application.
-//! - A batch that is dropped before the application asks for more does not count as handled. Only `close` and `finish`
-//!   can move a cursor into a batch, and never between the events of one entry.
+//! - A batch that is dropped before the application asks for more does not count as handled. Only `finish` can move a
+//!   cursor into a batch, and never between the events of one entry. `close` cannot, because asking for an event does
+//!   not show that the earlier ones are handled: an adapter of the stream or of `recv` may read ahead.
 //! - The stream ends with a reason when the subscription or the system ends.
 
 use std::future::{Future, pending, poll_fn};
@@ -58,14 +59,8 @@ pub enum Event {
 /// for another event. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. Without a cursor, a batch has
 /// up to 16,384 events or 4 MiB. Batches can be smaller if there are many subscriptions; see [`Subscribe`].
 ///
-/// If you stop in the middle of a batch, the next subscription with the same cursor begins here:
-///
-/// | how you stop | the first event of the next subscription |
-/// |---|---|
-/// | [`finish`](Self::finish) | the first one that you have not received |
-/// | [`close`](Self::close) | the last one that you have received, unless you have asked for a later one |
-/// | `close` after using the [`Stream`], whose adapters can read ahead | the first one of the batch |
-/// | dropping this value, or a crash | the first one of the batch |
+/// If you stop in the middle of a batch, the next subscription with the same cursor receives the whole batch again. So a
+/// worker that takes only a few events at a time must end with [`finish`](Self::finish), or it may never advance.
 ///
 /// At most one batch is in memory, and a slow application does not delay the node or other subscribers. Dropping this
 /// value ends the subscription. The node keeps running as long as this value exists.
@@ -99,12 +94,12 @@ pub(super) struct BatchReceiver<T> {
     _cancel_on_drop: DropGuard,
     batches: mpsc::Receiver<Batch<T>>,
     current_batch: Option<Batch<T>>,
-    /// The entry of the last event that the application has received from the current batch.
-    last_received: Option<LogIndex>,
-    /// The application has asked for an event after all events up to this entry.
+    /// The entry of the last event that the application has received. The first event of a batch is returned at once, so
+    /// this is in the current batch, if there is one.
+    last_received: LogIndex,
+    /// The entry of the last event in the batches that count as handled. The node learns of it only a moment later.
     handled: LogIndex,
-    /// Whether this was polled as a [`Stream`]. An adapter may then hold events that the application has not seen.
-    may_read_ahead: bool,
+    has_cursor: bool,
     /// This sender is dropped to signal that the application has asked for the first event. A node with many
     /// subscriptions reads no entries for this subscription until then.
     first_request_signal: Option<oneshot::Sender<()>>,
@@ -153,15 +148,14 @@ impl Events {
         self.0.subscription.clone()
     }
 
-    /// Ends the subscription and waits until its cursor is free for another subscription. The cursor moves past each
-    /// event after which you have called [`recv`](Self::recv) again. So the last event that you have received can
-    /// arrive again.
+    /// Ends the subscription and waits until its cursor is free for another subscription. The events of the current
+    /// batch arrive again, even those that you have received. If you have handled them, call [`finish`](Self::finish).
     pub async fn close(self) {
         self.0.close().await;
     }
 
     /// Like [`close`](Self::close), but the cursor moves past all events that you have received. Call it only if you
-    /// have handled them all, including those that an adapter of the [`Stream`] has read.
+    /// have handled them all, including those that an adapter has read ahead.
     pub async fn finish(self) {
         self.0.finish().await;
     }
@@ -182,6 +176,7 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
         let relay = BatchRelay::start_in_arbiter(&raft.system.arbiter, |_| BatchRelay(sender));
 
         let mut subscribe = subscribe(relay);
+        let has_cursor = matches!(subscribe.start, Position::Cursor(_));
         let (first_request, requested) = oneshot::channel();
         subscribe.first_poll_signal = Some(requested);
         subscribe.control.set_has_actor(false);
@@ -201,9 +196,9 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
             _cancel_on_drop: cancel_on_drop,
             batches,
             current_batch: None,
-            last_received: None,
+            last_received: LogIndex::ZERO,
             handled: LogIndex::ZERO,
-            may_read_ahead: false,
+            has_cursor,
             first_request_signal: Some(first_request),
             end_reason_future: None,
             end_reason: None,
@@ -213,18 +208,27 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
     }
 
     pub(super) async fn close(self) {
-        if self.may_read_ahead {
-            self.subscription.cancel();
-        } else {
-            self.subscription.ending.close_at(self.handled);
+        if self.has_cursor && self.current_batch.is_some() {
+            tracing::info!(
+                "a stream was closed before its batch was handled, so its cursor repeats that batch: if you have handled \
+                 the events that you have received, call `finish` instead of `close`"
+            );
         }
+
+        self.subscription.ending.close_at(self.handled);
         self.subscription.ended().await;
     }
 
     pub(super) async fn finish(mut self) {
-        // Asking for another event marks the earlier ones as handled.
-        drop(self.next_in_batch());
-        self.subscription.ending.close_at(self.handled);
+        let mut handled = self.handled;
+        if let Some(batch) = &mut self.current_batch {
+            // A timer and a command can share an entry, which counts only if both were received.
+            let last = self.last_received;
+            let is_incomplete = batch.events.next().is_some_and(|next| next.index() == last);
+            handled = if is_incomplete { last.prev() } else { last };
+        }
+
+        self.subscription.ending.close_at(handled);
         self.subscription.ended().await;
     }
 
@@ -242,7 +246,6 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
         if self.has_returned_end {
             return Poll::Ready(None);
         }
-        self.may_read_ahead = true;
 
         // An actor polls its streams until it stops, so a shutdown can wait for it. A caller of `recv` may never ask
         // for another event.
@@ -277,25 +280,15 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
         }
     }
 
-    /// Marks the events that the application has received as handled, and returns the next event of the current batch.
+    /// Returns the next event of the current batch. If there is none, the application has handled that batch.
     fn next_in_batch(&mut self) -> Option<T> {
         let batch = self.current_batch.as_mut()?;
-        let previous = self.last_received.take();
-
         let Some(event) = batch.events.next() else {
-            // All events of an entry are in the same batch.
-            self.handled = previous.unwrap_or(self.handled);
+            self.handled = self.last_received;
             let _ = self.current_batch.take()?.handled.send(());
             return None;
         };
-
-        // A timer and a command can share an entry, which then is not handled yet.
-        if let Some(previous) = previous
-            && previous < event.index()
-        {
-            self.handled = previous;
-        }
-        self.last_received = Some(event.index());
+        self.last_received = event.index();
 
         // Free the batch's memory now, because the application may not ask for another event for a long time.
         if batch.events.len() == 0 {

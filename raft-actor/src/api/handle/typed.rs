@@ -228,6 +228,12 @@ impl<M: StateMachine> TypedEvents<M> {
     pub async fn close(self) {
         self.events.close().await;
     }
+
+    /// Like [`close`](Self::close), but the cursor moves past all events that you have received; see
+    /// [`Events::finish`].
+    pub async fn finish(self) {
+        self.events.finish().await;
+    }
 }
 
 impl<M> fmt::Debug for TypedEvents<M> {

@@ -174,15 +174,14 @@ impl<C> Updates<C> {
         self.receiver.subscription.clone()
     }
 
-    /// Ends the subscription and waits until its cursor is free for another subscription. The cursor moves past each
-    /// entry after whose updates you have called [`recv`](Self::recv) or [`recv_applied`](Self::recv_applied) again. So
-    /// the last entry that you have received can arrive again. With the [`Stream`], the whole batch can.
+    /// Ends the subscription and waits until its cursor is free for another subscription. The updates of the current
+    /// batch arrive again, even those that you have received. If you have handled them, call [`finish`](Self::finish).
     pub async fn close(self) {
         self.receiver.close().await;
     }
 
     /// Like [`close`](Self::close), but the cursor moves past all updates that you have received. Call it only if you
-    /// have handled them all, including those that an adapter of the [`Stream`] has read. A timer still arrives again
+    /// have handled them all, including those that an adapter has read ahead. A timer still arrives again
     /// if you have not received the command of the same entry.
     pub async fn finish(self) {
         self.receiver.finish().await;

@@ -36,17 +36,17 @@ async fn next_number(updates: &mut Updates) -> u64 {
 }
 
 #[actix::test]
-async fn close_moves_a_cursor_past_the_events_before_the_last_one() {
+async fn finish_moves_a_cursor_past_the_events_from_recv() {
     let with_updates = run_three_times(async |raft| {
         let mut updates = raft.updates(cursor()).await.unwrap();
         let numbers = vec![
             next_number(&mut updates).await,
             next_number(&mut updates).await,
         ];
-        updates.close().await;
+        updates.finish().await;
         numbers
     });
-    assert_eq!(with_updates.await, [[1, 2], [2, 3], [3, 4]]);
+    assert_eq!(with_updates.await, [[1, 2], [3, 4], [5, 6]]);
 
     let with_events = run_three_times(async |raft| {
         let mut events = raft.subscribe(cursor()).await.unwrap();
@@ -56,14 +56,14 @@ async fn close_moves_a_cursor_past_the_events_before_the_last_one() {
         {
             numbers.push(event.command_as().unwrap());
         }
-        events.close().await;
+        events.finish().await;
         numbers
     });
-    assert_eq!(with_events.await, [[1, 2], [2, 3], [3, 4]]);
+    assert_eq!(with_events.await, [[1, 2], [3, 4], [5, 6]]);
 }
 
 #[actix::test]
-async fn finish_moves_a_cursor_past_all_received_events() {
+async fn finish_moves_a_cursor_past_the_events_of_a_stream() {
     let runs = run_three_times(async |raft| {
         let mut events = raft.subscribe(cursor()).await.unwrap();
         let numbers = (&mut events).take(2).map(|event| match event {
@@ -75,6 +75,20 @@ async fn finish_moves_a_cursor_past_all_received_events() {
         numbers
     });
     assert_eq!(runs.await, [[1, 2], [3, 4], [5, 6]]);
+}
+
+#[actix::test]
+async fn close_skips_nothing_behind_an_adapter_that_reads_ahead_with_recv() {
+    let runs = run_three_times(async |raft| {
+        let mut updates = raft.updates(cursor()).await.unwrap();
+        let numbers = futures_util::stream::unfold(&mut updates, async |updates| {
+            Some((std::future::ready(next_number(updates).await), updates))
+        });
+        let first = numbers.take(3).buffered(3).take(1).collect().await;
+        updates.close().await;
+        first
+    });
+    assert_eq!(runs.await, [[1], [1], [1]]);
 }
 
 #[actix::test]
@@ -224,7 +238,15 @@ async fn read_applied(updates: &mut Updates, progress: &mut Progress, rng: &mut 
 async fn read_ahead(updates: &mut Updates, last: LogIndex, progress: &mut Progress, rng: &mut Rng) {
     let mut buffer = Vec::new();
     for _ in 0..rng.usize(..8) {
-        let Ok(Some(Ok(update))) = tokio::time::timeout(READ_TIME, updates.next()).await else {
+        let uses_recv = rng.bool();
+        let next = async {
+            if uses_recv {
+                Some(updates.recv().await)
+            } else {
+                updates.next().await
+            }
+        };
+        let Ok(Some(Ok(update))) = tokio::time::timeout(READ_TIME, next).await else {
             break;
         };
         // Reading beyond the end of a batch marks that batch as handled.
