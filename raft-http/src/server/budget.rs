@@ -82,11 +82,6 @@ impl StreamBudget {
         }
     }
 
-    /// Whether half of the server's limit would still be free after a further part of this size.
-    pub(super) fn is_plentiful(&self, bytes: usize) -> bool {
-        self.shared.body_budget.available_permits() >= MAX_BUFFERED_BYTES / 2 + bytes
-    }
-
     /// Returns `part` as bytes that count until they are dropped, or `None` if the limit is reached.
     pub(super) fn count(&self, mut part: Vec<u8>) -> Option<Bytes> {
         let subtract = |left: usize| left.checked_sub(part.len());

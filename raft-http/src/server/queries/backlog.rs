@@ -8,36 +8,42 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use tokio::sync::Notify;
 
-/// From this size on, the backlog is full, so that a slow client leaves memory for the others.
+/// The limit of a backlog, so that a slow client leaves memory for the others. A larger answer fits if it is alone.
 const MAX_BYTES: usize = 8 << 20;
+/// From this size on, no further query starts. The rest of the limit is for the queries that are still running.
+const FULL_BYTES: usize = MAX_BYTES / 2;
 
 /// The size of one response's waiting answers.
 #[derive(Default)]
 pub(in crate::server) struct Backlog {
     bytes: AtomicUsize,
-    has_room: Notify,
+    has_shrunk: Notify,
 }
 
 impl Backlog {
-    pub(super) fn add(&self, bytes: usize) {
-        self.bytes.fetch_add(bytes, SeqCst);
+    /// Counts an answer of this size, unless it does not fit.
+    pub(super) fn try_add(&self, bytes: usize) -> bool {
+        let add = |waiting| fits(waiting, bytes).then_some(waiting + bytes);
+        self.bytes.fetch_update(SeqCst, SeqCst, add).is_ok()
     }
 
     pub(super) fn remove(&self, bytes: usize) {
-        let before = self.bytes.fetch_sub(bytes, SeqCst);
-        if before >= MAX_BYTES && before - bytes < MAX_BYTES {
-            self.has_room.notify_one();
-        }
+        self.bytes.fetch_sub(bytes, SeqCst);
+        self.has_shrunk.notify_one();
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes.load(SeqCst) >= MAX_BYTES
+        self.bytes.load(SeqCst) >= FULL_BYTES
     }
 
-    /// Waits until the backlog is not full. Only the task of the request calls this.
-    pub(super) async fn wait_for_room(&self) {
-        while self.is_full() {
-            self.has_room.notified().await;
+    /// Waits until the backlog is not full, and an answer of this size fits. Only the task of the request calls this.
+    pub(super) async fn wait_for_room(&self, bytes: usize) {
+        while self.is_full() || !fits(self.bytes.load(SeqCst), bytes) {
+            self.has_shrunk.notified().await;
         }
     }
+}
+
+fn fits(waiting: usize, bytes: usize) -> bool {
+    waiting == 0 || waiting + bytes <= MAX_BYTES
 }

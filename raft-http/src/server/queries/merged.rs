@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - No query starts while the response's [`Backlog`] is full. A client that stalls holds no permit and no pinned state.
-//! - The size of an answer is not known in advance, so running queries can exceed the backlog. If the server is short of
-//!   memory, their answers are dropped, and they run again when the client has caught up.
+//! - The size of an answer is not known in advance, so the answer of a running query may not fit into the backlog. It is
+//!   then dropped, and the query runs again when the client has caught up.
 //! - An outcome counts towards the server's limit on memory until it is sent. Beyond that limit, it becomes `busy`.
 //! - The metrics count each query as a request, so merging hides no error from an alert.
 
@@ -115,6 +115,8 @@ struct MergedRequest {
 /// A query whose answer was dropped, because its client is behind.
 struct Postponed {
     number: usize,
+    /// The size of the dropped answer.
+    bytes: usize,
     writer: Arc<Writer>,
 }
 
@@ -132,13 +134,13 @@ impl MergedRequest {
 
         // One query is repeated at a time, so that its answer fits.
         while let Some(query) = postponed.recv().await {
-            self.backlog.wait_for_room().await;
+            self.backlog.wait_for_room(query.bytes).await;
             self.repeat(query).await;
         }
         guard
     }
 
-    async fn repeat(&self, Postponed { number, writer }: Postponed) {
+    async fn repeat(&self, Postponed { number, writer, .. }: Postponed) {
         let lines = self.body.text().and_then(split_lines);
         let query = match lines.and_then(|lines| parse_line(lines[number])) {
             Ok(query) => query,
@@ -201,23 +203,30 @@ impl Writer {
 
         let status = outcome.as_ref().err().map_or(200, |problem| problem.status);
         let answer = outcome.map(|read| to_answer(&self.cluster, read));
-        // Only a query with an answer is known to have been confirmed.
-        let can_repeat = answer.is_ok();
+        let is_answer = answer.is_ok();
         let encoded = encode(number, answer);
 
-        if can_repeat && self.backlog.is_full() && !self.budget.is_plentiful(encoded.len()) {
-            let writer = Arc::clone(&self);
-            let _ = self.postponed.send(Postponed { number, writer });
+        // An error does not count: its query may not have been confirmed, so it cannot be repeated as a stale read.
+        let backlog_bytes = if is_answer { encoded.len() } else { 0 };
+        if is_answer && !self.backlog.try_add(backlog_bytes) {
+            let _ = self.postponed.send(Postponed {
+                number,
+                bytes: backlog_bytes,
+                writer: Arc::clone(&self),
+            });
             return;
         }
 
         let line = match self.budget.count(encoded) {
             Some(bytes) => {
                 self.record(status);
-                self.backlog.add(bytes.len());
-                Line::Encoded(bytes)
+                Line::Encoded {
+                    bytes,
+                    backlog_bytes,
+                }
             }
             None => {
+                self.backlog.remove(backlog_bytes);
                 self.record(Code::Busy.status());
                 Line::Dropped { number }
             }
@@ -245,11 +254,13 @@ impl Drop for Writer {
 }
 
 enum Line {
-    Encoded(Bytes),
-    /// There is no memory for the outcome of this query, so even the error is encoded only when it is sent.
-    Dropped {
-        number: usize,
+    Encoded {
+        bytes: Bytes,
+        /// How much the line counts in the [`Backlog`].
+        backlog_bytes: usize,
     },
+    /// There is no memory for the outcome of this query, so even the error is encoded only when it is sent.
+    Dropped { number: usize },
 }
 
 fn encode(number: usize, outcome: Result<Answer, Problem>) -> Vec<u8> {
@@ -314,7 +325,10 @@ impl Chunks {
         let mut chunk = Vec::new();
         while let Some(line) = self.ready.pop_front() {
             let (bytes, backlog_bytes) = match &line {
-                Line::Encoded(bytes) => (bytes.clone(), bytes.len()),
+                Line::Encoded {
+                    bytes,
+                    backlog_bytes,
+                } => (bytes.clone(), *backlog_bytes),
                 Line::Dropped { number } => (encode(*number, Err(out_of_memory())).into(), 0),
             };
 

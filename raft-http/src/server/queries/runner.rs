@@ -196,7 +196,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
                 // The client may never read again, so its permits go to other requests.
                 permits.clear();
                 acquiring.clear();
-                backlog.wait_for_room().await;
+                backlog.wait_for_room(0).await;
                 waiting_since = Instant::now();
             }
 

@@ -247,7 +247,7 @@ async fn the_queries_of_a_slow_reader_wait_for_it_and_hold_no_permit() {
         let served = serve(|| sized_answers(is_blocking, &count)).await;
         let http = served.http(1);
 
-        // The limit is 8 MiB. The buffers of the connection and the running queries add some answers.
+        // The queries wait from 4 MiB on. The buffers of the connection and the running queries add some answers.
         let stalled = ask_for(&http, 250, 100_000).await;
         let started = wait_until_paused(&count).await;
         assert_answered(ask_for(&http, 100, 1).await, 1).await;
@@ -266,11 +266,16 @@ async fn a_slow_reader_of_large_answers_gets_them_all_and_leaves_memory_for_othe
         let http = served.http(1);
 
         // The queries that start together would need more than the server's 48 MiB.
-        let stalled = ask_for(&http, 18, 3 * MIB).await;
+        let mut stalled = Vec::new();
+        for _ in 0..3 {
+            stalled.push(ask_for(&http, 17, MIB).await);
+        }
         wait_until_paused(&count).await;
         http.post("/v1/queries", (16 * MIB).into()).await.ok();
 
-        assert_answered(stalled, 3 * MIB).await;
+        for lines in stalled {
+            assert_answered(lines, MIB).await;
+        }
     }
 }
 
