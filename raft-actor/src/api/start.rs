@@ -52,6 +52,7 @@ impl RaftActor {
     ///
     /// The node calls the state machine on a thread of its own, or on the [`delivery_arbiter`](Config::delivery_arbiter),
     /// also during the start. So the state machine can [wait](crate::block_on) for an actor on the caller's thread.
+    /// It can also wait for the tokio tasks that it spawns during the start or in `restore`, which end with the node.
     /// Dropping the future does not interrupt such a call, and a repeated start waits for its end. The state machine's
     /// `Drop` must not wait for that actor, because a start that fails or is dropped can run it on the caller's thread.
     ///

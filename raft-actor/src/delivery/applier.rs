@@ -83,11 +83,6 @@ pub(crate) trait ApplierPorts {
     fn log(&self) -> &SubscriptionLog;
     /// Publishes how far the log has been applied.
     fn publish(&mut self, progress: ApplyProgress);
-
-    /// Runs `call`, so that the tasks that it spawns run on another thread.
-    fn with_task_thread<T>(&self, call: impl FnOnce() -> T) -> T {
-        call()
-    }
     /// Saves the state after the entry at `index`. Unlike the other methods, this one blocks. A node without a data
     /// folder keeps nothing across a restart, so it saves nothing here either.
     fn set_aside(

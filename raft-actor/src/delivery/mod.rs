@@ -89,8 +89,6 @@ pub(crate) struct DeliveryArgs {
     pub(crate) id: NodeId,
     pub(crate) metrics: Registry,
     pub(crate) replica: Replica,
-    /// `None` if there is no state machine.
-    pub(crate) task_thread: Option<TaskThread>,
     pub(crate) progress: watch::Sender<ApplyProgress>,
     pub(crate) memory: Arc<SharedMemory>,
     pub(crate) log_reader: Addr<LogReads>,
@@ -129,7 +127,6 @@ struct ActorPorts {
     failure_recipient: Recipient<ComponentFailed>,
     encoder: FrameEncoder,
     deferred_actions: DeferredActions,
-    task_thread: Option<TaskThread>,
 }
 
 /// Actions that need the actor's context, and are therefore run after the applier has handled a message.
@@ -182,11 +179,6 @@ impl ApplierPorts for ActorPorts {
     fn publish(&mut self, progress: ApplyProgress) {
         self.progress.send_replace(progress);
     }
-
-    fn with_task_thread<T>(&self, call: impl FnOnce() -> T) -> T {
-        let _context = self.task_thread.as_ref().map(|it| it.runtime.enter());
-        call()
-    }
 }
 
 impl Delivery {
@@ -212,7 +204,6 @@ impl Delivery {
             failure_recipient: parts.failure_recipient,
             encoder: parts.encoder,
             deferred_actions: DeferredActions::default(),
-            task_thread: parts.task_thread,
         };
 
         let cursor_warnings = WarningSource::default();

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
 use raft_storage::{OpenedStore, Snapshots};
 
-use crate::delivery::TimerProblem;
+use crate::delivery::{TaskThread, TimerProblem};
 use crate::ledger::ApplyProgress;
 use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
@@ -59,6 +59,8 @@ pub(crate) struct Replica {
     pub(super) clock_ms: u64,
     /// The damage that a call to the database has reported, until the applier tells the node.
     found_damage: Option<Damage>,
+    /// Set while a node runs a state machine. Its tasks end only after it, because its `Drop` may wait for them.
+    pub(crate) task_thread: Option<TaskThread>,
 }
 
 /// Whether applying has stopped because the application is too old, and at which point.
@@ -99,6 +101,7 @@ impl Replica {
             timer_error: None,
             clock_ms: 0,
             found_damage: None,
+            task_thread: None,
         }
     }
 
@@ -176,6 +179,18 @@ impl Replica {
     /// Returns the reason why the snapshot cannot be restored. In that case, the state may be incomplete.
     pub(crate) fn restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
         self.retrying_restore(|replica| replica.try_restore(snapshots, last))
+    }
+
+    /// Like [`restore`](Self::restore), but on the thread that applies commands. The tasks that the state machine spawns
+    /// meanwhile run on the [`TaskThread`].
+    pub(super) fn restore_while_running(
+        &mut self,
+        snapshots: &dyn Snapshots,
+        last: LogId,
+    ) -> Result<(), String> {
+        let runtime = self.task_thread.as_ref().map(|it| it.runtime.clone());
+        let _entered = runtime.as_ref().map(|runtime| runtime.enter());
+        self.restore(snapshots, last)
     }
 
     /// Calls `restore`, and calls it again if its failure has made the codec change how it reads snapshots.

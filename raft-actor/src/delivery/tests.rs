@@ -103,7 +103,6 @@ fn delivery_with_replica(
         id: NodeId(1),
         metrics: Registry::new(NodeId(1)),
         replica,
-        task_thread: None,
         progress: watch::channel(ApplyProgress::default()).0,
         memory: MEMORY.with(Arc::clone),
         log_reader,

@@ -11,7 +11,7 @@ use raft_storage::{LogReads, LogStorage};
 use tokio::sync::watch;
 
 use crate::config::Store;
-use crate::delivery::{Delivery, DeliveryArgs, Replica, TaskThread, Thread};
+use crate::delivery::{Delivery, DeliveryArgs, Replica, Thread};
 use crate::group::event_loop::start::{GroupHandles, RecoveredNode};
 use crate::group::view::Now;
 use crate::machine::disk::hook::AnySqlHook;
@@ -40,7 +40,7 @@ pub(crate) struct StartedNode {
 pub(super) fn create_actors(
     is_api_running: Box<dyn Fn() -> bool>,
     (start, store, cursors): RecoveredNode<PeerSender>,
-    (mut replica, machine_thread, task_thread): (Replica, MachineThread, Option<TaskThread>),
+    (mut replica, machine_thread): (Replica, MachineThread),
     local_node: LocalNode,
     bound: BoundListener,
     tls: Option<Tls>,
@@ -129,7 +129,6 @@ pub(super) fn create_actors(
         id,
         metrics: shared.metrics.clone(),
         replica,
-        task_thread,
         progress,
         memory: Arc::clone(&shared.memory),
         log_reader: log_reader.clone(),

@@ -261,7 +261,7 @@ impl PreparedNode {
     /// Starts the node. `id` is the node id recorded in its data folder. `create_api` runs on the node's thread, and
     /// creates the actor that accepts the application's requests.
     pub(crate) fn run<A: Actor<Context = Context<A>>>(
-        self,
+        mut self,
         id: NodeId,
         state: &RecoveredState,
         create_api: impl FnOnce(StartedNode, Option<SystemWatch>) -> A + Send + 'static,
@@ -283,6 +283,7 @@ impl PreparedNode {
         recovery.0.view.known_members.tls_names = self.tls_names;
         let local = recovery.0.local_node(tls.clone(), &self.found);
 
+        self.replica.task_thread = self.task_thread.take();
         let threads = self.threads;
         let node_thread = if self.config.current_thread {
             None
@@ -300,7 +301,7 @@ impl PreparedNode {
             let started = create_actors(
                 is_api_running,
                 recovery,
-                (self.replica, self.machine_thread, self.task_thread),
+                (self.replica, self.machine_thread),
                 local,
                 bound,
                 tls,

@@ -30,7 +30,7 @@ fn start_task(alive: Arc<()>) -> Helper {
             reply.send(()).unwrap();
         }
     });
-    Box::new(move |ping| sender.send(ping).unwrap())
+    Box::new(move |ping| drop(sender.send(ping)))
 }
 
 fn start_actor(alive: Arc<()>) -> Helper {
@@ -62,6 +62,7 @@ struct WithHelper {
     start: StartHelper,
     helper: Option<Helper>,
     alive: Arc<()>,
+    needs_helper_in_drop: bool,
 }
 
 impl WithHelper {
@@ -70,6 +71,29 @@ impl WithHelper {
             start,
             helper: None,
             alive: Arc::clone(alive),
+            needs_helper_in_drop: false,
+        }
+    }
+
+    /// Waits for the helper's answer, if there is a helper.
+    fn ping(&self) -> Result<(), blocking::RecvTimeoutError> {
+        let Some(helper) = &self.helper else {
+            return Ok(());
+        };
+
+        let (reply, answer) = blocking::channel();
+        helper(Ping(reply));
+        answer.recv_timeout(LIMIT / 4)
+    }
+}
+
+impl Drop for WithHelper {
+    /// Keeps `alive` for ever, unless the helper still answers.
+    fn drop(&mut self) {
+        // A helper that is being stopped would answer at first.
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        if self.needs_helper_in_drop && self.ping().is_err() {
+            std::mem::forget(Arc::clone(&self.alive));
         }
     }
 }
@@ -79,12 +103,7 @@ impl StateMachine for WithHelper {
     type Response = ();
 
     fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
-        if let Some(helper) = &self.helper {
-            let (reply, answer) = blocking::channel();
-            helper(Ping(reply));
-            answer.recv_timeout(LIMIT / 4).map_err(ApplyError::fatal)?;
-        }
-        Ok(())
+        self.ping().map_err(ApplyError::fatal)
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -116,7 +135,9 @@ async fn restart_with_helper(config: Config, start: StartHelper) {
     raft.take_snapshot().await.unwrap();
     raft.shutdown().await.unwrap();
 
-    let node = RaftActor::start_with(config, machine()).await.unwrap();
+    let mut restarted = machine();
+    restarted.needs_helper_in_drop = true;
+    let node = RaftActor::start_with(config, restarted).await.unwrap();
     assert_helper_answers(&node).await;
 
     node.stop().await;

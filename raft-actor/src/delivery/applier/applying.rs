@@ -306,10 +306,10 @@ impl<P: ApplierPorts> Applier<P> {
 
         let began = self.ports.now();
         self.memory.direct_reads.publish(None, None);
-        let restored = self.ports.with_task_thread(|| {
-            let mut replica = self.replica.borrow_mut();
-            replica.restore(self.snapshots.as_ref(), last)
-        });
+        let restored = self
+            .replica
+            .borrow_mut()
+            .restore_while_running(self.snapshots.as_ref(), last);
         if let Err(why) = restored {
             self.fail(NodeFailure::StateMachine {
                 index: last.index,

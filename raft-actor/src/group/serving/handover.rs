@@ -244,7 +244,8 @@ impl<P: Ports> Group<P> {
             tracing::warn!(
                 unapplied = view.unapplied_count(view.id),
                 "this leader cannot serve: its state machine is slow, too old, outvoted, or blocked in a command or a read. A \
-                 voter that can serve and has applied entry {index} will take over"
+                 voter that can serve and has applied entry {index} will take over. If the state machine waits for an actor \
+                 on its own thread, such as one that `restore` has started, start that actor before the node"
             );
         }
 
