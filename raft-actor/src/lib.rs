@@ -191,7 +191,8 @@ pub mod errors {
     pub use raft_core::Violation;
     pub use raft_core::membership::ChangeError;
     pub use raft_net::{
-        CertificateProblem, ListenError, Refusal, TlsFile, TlsFileError, TlsFileProblem,
+        CertificateProblem, ListenError, Refusal, SecretProblem, TlsFile, TlsFileError,
+        TlsFileProblem,
     };
     pub use raft_storage::{OpenError, StorageError};
 

@@ -8,7 +8,7 @@
 //!   can evict it.
 //! - A node handles at most [`MAX_INQUIRIES`] inquiries at the same time, with limits for the length of data and
 //!   answer.
-//! - With TLS, both sides need a certificate from the CA. The receiver can check its names
+//! - With TLS, both sides need the cluster secret, or a certificate from the CA. The receiver can check its names
 //!   ([`PeerCertificate::holds`]), and the sender accepts any name.
 //! - Without TLS, an inquiry can be recorded and replayed, so repeating one must do no harm.
 //! - Every wait has a timeout.
@@ -51,7 +51,7 @@ pub struct Inquiry {
     pub data: Bytes,
     /// The address of the sender.
     pub remote: SocketAddr,
-    /// The certificate of the sender, if this node uses TLS.
+    /// The certificate of the sender, if the nodes have certificates.
     pub shown: Option<PeerCertificate>,
     /// The channel for the answer (at most [`INQUIRY_ANSWER_LEN_MAX`] bytes) or for a refusal. The other node waits for
     /// up to [`Limits::handshake_timeout`]. Dropping the channel closes the connection without an answer.

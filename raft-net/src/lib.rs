@@ -100,6 +100,8 @@ pub use local::{Claim, DiskState, KnownMember, LocalNode};
 #[doc(hidden)]
 pub use log_limit::{LogRateLimiter, RepeatFilter};
 pub use peer::{PeerConnection, PeerSender, PeerStats, RoundTrip, SendError};
+#[doc(hidden)]
+pub use platform::is_readable_by_all;
 pub use raft_core::membership::{ADDRESS_LEN_MAX, is_address};
 pub use refusal::Refusal;
 pub use snapshot::{
@@ -109,12 +111,12 @@ pub use snapshot::{
 };
 #[doc(hidden)]
 pub use span::optional_span;
-#[doc(hidden)]
-pub use tls::pem;
 pub use tls::{
-    CertificateKind, CertificateProblem, CertificateValidity, Tls, TlsFile, TlsFileError,
-    TlsFileProblem, TlsFiles, TlsName, TlsNameError, TlsStats,
+    CertificateKind, CertificateProblem, CertificateValidity, SecretProblem, Tls, TlsFile,
+    TlsFileError, TlsFileProblem, TlsFiles, TlsName, TlsNameError, TlsStats,
 };
+#[doc(hidden)]
+pub use tls::{ClusterSecret, pem};
 pub use transport::in_process::is_within_process;
 #[doc(hidden)]
 pub use transport::partition::set_cut_off;

@@ -15,6 +15,26 @@ use tokio::net::TcpStream;
 
 pub(crate) use system::*;
 
+/// Whether the mode of a file lets every user read it. The access lists of Windows are not checked.
+///
+/// A file on a read-only mount does not count. That is how a container gets its secrets, and it cannot change their mode.
+#[must_use]
+pub fn is_readable_by_all(_file: &std::path::Path) -> bool {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::MetadataExt as _;
+
+        use rustix::fs::{StatVfsMountFlags, statvfs};
+
+        let is_readable = _file.metadata().is_ok_and(|it| it.mode() & 0o004 != 0);
+        let is_read_only =
+            statvfs(_file).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY));
+        is_readable && !is_read_only
+    }
+    #[cfg(not(unix))]
+    false
+}
+
 /// Limits how long sent data may stay unacknowledged. Only Linux offers this. Elsewhere, pings detect a lost peer.
 pub(crate) fn set_user_timeout(_socket: &Socket, _timeout: Duration) -> io::Result<()> {
     #[cfg(any(target_os = "android", target_os = "linux"))]

@@ -71,9 +71,13 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 ///
 /// A path that begins with `~/` is relative to the home folder.
 ///
-/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Five names do not need a prefix:
-/// `--cluster-name`, `--first-state`, `--compare-every`, `--snapshot-margin-bytes` and `--keep-log`. If your application
-/// has one of these flags, the node takes that setting only from the variable or the file.
+/// The variable `RAFT_CLUSTER_SECRET` can have the [cluster secret](Config::cluster_secret) itself. It has no flag and no
+/// key, because other users can read a command line, and settings files are often shared.
+///
+/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Six names do not need a prefix:
+/// `--cluster-name`, `--cluster-secret-file`, `--first-state`, `--compare-every`, `--snapshot-margin-bytes` and
+/// `--keep-log`. If your application has one of these flags, the node takes that setting only from the variable or the
+/// file.
 ///
 /// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
 /// that the settings select:
@@ -285,6 +289,11 @@ impl ConfigArgs {
         if origins.contains_key("snapshot_margin_entries") {
             config.is_margin_given = true;
         }
+        secrets::read_variable(
+            &mut config,
+            origins.get("cluster_secret_file"),
+            &environment,
+        )?;
 
         if config.at.is_none() {
             if config.start_mode != StartMode::Spawn {

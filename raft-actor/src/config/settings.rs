@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use actix::ArbiterHandle;
 use raft_core::NodeId;
+use raft_net::ClusterSecret;
 use raft_storage::StoreKind;
 
 #[cfg(feature = "cli")]
@@ -329,6 +330,13 @@ settings! {
         range: Time(Duration::from_secs(1), 365 * DAY), "each comparison reads the whole state";
     }
 
+    cluster_secret as "cluster_secret_file": Option<ClusterSecret> = None => {
+        flag: "FILE", text::parse_secret_path;
+        help: "Encrypt and authenticate the connections between the nodes with the secret in this file, the same on \
+               every node. raftctl secret creates it. A changed file is loaded while the node runs. Instead of a file, \
+               RAFT_CLUSTER_SECRET can have the secret itself";
+    }
+
     tls_ca: Option<PathBuf> = None => {
         flag: "FILE", text::parse_pem_path;
         help: "Use TLS between the nodes. The file contains the trusted CAs (PEM), the same on every node. Needs \
@@ -395,7 +403,7 @@ settings! {
 
     insecure: bool = false => {
         flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "off";
-        help: "Listen on a non-loopback address without TLS. Use this only in a trusted network";
+        help: "Listen on a non-loopback address without a secret or certificates. Use this only in a trusted network";
     }
 
     id: Option<NodeId> = None => {

@@ -112,6 +112,17 @@ pub(super) fn parse_pem_path(text: &str) -> Result<PathBuf, String> {
     parse_path(text)
 }
 
+/// Parses the path of the cluster secret. The error does not quote it, in case it is the secret itself.
+pub(super) fn parse_secret_path(text: &str) -> Result<raft_net::ClusterSecret, String> {
+    let why = "cannot expand the path: write the full path, or put ./ in front of a name that begins with ~ or $";
+    if text.is_empty() {
+        return Err("the path is empty".to_owned());
+    }
+
+    let path = parse_path(text).map_err(|_| why)?;
+    Ok(raft_net::ClusterSecret::File(path))
+}
+
 pub(super) fn parse_on_off(text: &str) -> Result<bool, String> {
     match text {
         "on" => Ok(true),

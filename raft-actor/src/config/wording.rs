@@ -110,9 +110,14 @@ impl SettingSyntax {
     /// Explains why a node does not listen on `address` without TLS, and what to do.
     pub(crate) fn insecure_address_error(self, address: SocketAddr) -> String {
         let prefix = Self::flag_prefix();
-        let (tls, insecure) = match self {
-            Self::ConfigMethods => ("Config::tls".to_owned(), "Config::insecure".to_owned()),
+        let (secret, tls, insecure) = match self {
+            Self::ConfigMethods => (
+                "Config::cluster_secret_file".to_owned(),
+                "Config::tls".to_owned(),
+                "Config::insecure".to_owned(),
+            ),
             Self::CommandLineFlags => (
+                format!("--{prefix}cluster-secret-file"),
                 format!("--{prefix}tls-ca, --{prefix}tls-cert and --{prefix}tls-key"),
                 format!("--{prefix}insecure"),
             ),
@@ -120,7 +125,8 @@ impl SettingSyntax {
 
         format!(
             "{address} can be reached from other hosts, and without TLS anyone who reaches it can read everything and pose as a \
-             node: set up TLS with {tls}, or use {insecure} if everyone in the network is trusted"
+             node: run `raftctl secret --out cluster.secret` once, and give that file to every node with {secret}. Or set up \
+             certificates with {tls}, or use {insecure} if everyone in the network is trusted"
         )
     }
 

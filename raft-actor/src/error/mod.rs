@@ -41,11 +41,12 @@ pub enum StartError {
     /// The node cannot listen on its address.
     #[error(transparent)]
     Listen(ListenError),
-    /// A TLS file cannot be used.
+    /// A TLS file or the cluster secret cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsFileError),
     /// Other hosts can reach the address on which the node should listen, and TLS is not configured. Use
-    /// [`Config::tls`](crate::Config::tls), or allow this with [`Config::insecure`](crate::Config::insecure).
+    /// [`Config::cluster_secret_file`](crate::Config::cluster_secret_file) or [`Config::tls`](crate::Config::tls), or
+    /// allow this with [`Config::insecure`](crate::Config::insecure).
     #[error("{}", SettingSyntax::current().insecure_address_error(*.address))]
     Insecure {
         /// The address on which the node would listen.

@@ -136,6 +136,9 @@ pub struct MemberDetails {
     pub snapshot_progress: Option<(u64, u64)>,
     /// Set if the member cannot take or receive a snapshot until this much more disk space is free.
     pub missing_disk_bytes: Option<u64>,
+    /// A short fingerprint of each [cluster secret](crate::Config::cluster_secret_file) that the member has loaded. It
+    /// presents the first one, and accepts all.
+    pub secret_fingerprints: Vec<String>,
     /// The latency of the proposals that the member has received since its start: for each limit, how many were
     /// committed within it. The limits are the same on all nodes, and the last one is [`Duration::MAX`].
     pub latency: Vec<(Duration, u64)>,

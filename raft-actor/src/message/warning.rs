@@ -295,8 +295,9 @@ warnings! {
         /// What the node has found, and how to correct it.
         cause: ErrorText,
     },
-    /// A certificate, a key or a CA file has become missing or invalid, or the token file has no token. The node keeps its
-    /// previous certificates, but after a restart it would not start, or clients could not connect.
+    /// The file of the cluster secret, a certificate, a key or a CA file has become missing or invalid, or the token file
+    /// has no token. The node keeps what it has loaded before, but after a restart it would not start, or clients could not
+    /// connect.
     #[error("this node would not work after a restart, so restart no node until you have corrected this: {error}")]
     UnusableFile: Today {
         /// The file, and why it cannot be used.

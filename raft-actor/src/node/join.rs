@@ -5,14 +5,18 @@
 
 pub(super) mod request;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_core::membership::Configuration;
 use raft_core::{ClusterId, NodeId};
-use raft_net::{AddressProblem, ConnectionAttempt, Limits, Tls, inquire, is_within_process};
+use raft_net::{
+    AddressProblem, ConnectionAttempt, Limits, Refusal, Tls, inquire, is_within_process,
+};
 use raft_storage::MetadataUpdate;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
 use self::request::{JoinAttempt, JoinListener, answer_inquiry};
 use crate::config::step::Step;
@@ -81,6 +85,37 @@ pub(super) async fn prepare_node(
     Ok((prepared, node))
 }
 
+/// Waits until no connection has been refused because of a cluster secret for the time `wait`. Such a connection may
+/// come from a cluster that expects this node, and only one that is repeated until `limit` is an error: a joining node
+/// gives up at its first refusal, but members keep dialling.
+async fn wait_until_undisturbed(
+    mismatches: &mut watch::Receiver<Option<(SocketAddr, Refusal)>>,
+    wait: Duration,
+    limit: Duration,
+) -> Result<(), JoinError> {
+    let deadline = Instant::now() + wait + limit;
+    let mut has_logged = false;
+
+    while let Ok(Ok(())) = timeout(wait, mismatches.changed()).await {
+        if !has_logged {
+            has_logged = true;
+            tracing::warn!(
+                "creating no cluster while such connections continue, because a cluster may expect this node at its address"
+            );
+        }
+
+        if let Some((remote, refusal)) = mismatches.borrow().clone()
+            && Instant::now() >= deadline
+        {
+            return Err(JoinError::Refused {
+                address: remote.ip().to_string(),
+                refusal: Box::new(refusal),
+            });
+        }
+    }
+    Ok(())
+}
+
 pub(crate) async fn prepare_first_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
@@ -120,11 +155,14 @@ pub(crate) async fn prepare_first_node(
     };
 
     let wait = CLUSTER_DETECTION_WAIT.max(prepared.config.election_timeout_min);
-    let expected = timeout(wait, detect_cluster).await;
+    let mismatches = &mut listening.secret_mismatches;
+    let detected = tokio::select! {
+        biased;
+        expected = detect_cluster => Err(expected),
+        result = wait_until_undisturbed(mismatches, wait, prepared.config.join_timeout) => result,
+    };
     prepared.listener = Some(listening.listener.stop().await?);
-    if let Ok(error) = expected {
-        return Err(error.into());
-    }
+    detected?;
 
     let id = NodeId(1);
     let mut known = Configuration::of([id]);

@@ -219,7 +219,7 @@ fn check_tls_name(prepared: &PreparedNode, address: String) -> Result<(), StartE
         name.strip_prefix("node-")
             .is_none_or(|id| id.parse::<u64>().is_err())
     });
-    if prepared.tls.is_some() && !has_own_name {
+    if prepared.tls.as_ref().is_some_and(Tls::has_certificates) && !has_own_name {
         let what = "with TLS, a listed node needs the setting `own_tls_name` and a certificate for that name, which \
                     must not have the form node-ID: the id changes if the node loses its data folder";
         return Err(JoinError::Malformed {

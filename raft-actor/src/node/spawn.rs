@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use actix::prelude::*;
 use raft_core::{ClusterId, NodeId, Raft, Recovered};
-use raft_net::{BoundListener, Listener, Tls, TlsFiles, TlsName};
+use raft_net::{BoundListener, Listener, SecretProblem, Tls, TlsFiles, TlsName};
 use raft_storage::{MetadataUpdate, OpenedStore, offline, open_folder};
 
 use crate::config::{StartMode, Store};
@@ -123,13 +123,21 @@ impl PreparedNode {
         let core_config = config.to_core_config(any, addresses.keys().copied());
         Raft::new(core_config, Recovered::default()).map_err(ConfigError::Core)?;
 
-        let (tls, tls_files, tls_names) = match config.validate_tls()? {
-            Some((tls_files, names)) => (
+        let (tls, tls_files, tls_names) = match (config.validate_tls()?, &config.cluster_secret) {
+            (Some(_), Some(secret)) => {
+                return Err(secret.error(SecretProblem::WithCertificates).into());
+            }
+            (Some((tls_files, names)), None) => (
                 Some(Tls::load(tls_files.clone(), None)?),
                 Some(tls_files),
                 names,
             ),
-            None => (None, None, BTreeMap::new()),
+            (None, Some(secret)) => (
+                Some(Tls::with_secret(secret.clone())?),
+                None,
+                BTreeMap::new(),
+            ),
+            (None, None) => (None, None, BTreeMap::new()),
         };
 
         let has_machine = machine.is_some();
@@ -251,9 +259,10 @@ impl PreparedNode {
     }
 
     /// Loads the TLS files, and checks that the certificate contains the name of this node if its id is `id`.
+    /// A secret has no name, so it is not loaded again.
     pub(crate) fn load_own_tls(&self, id: NodeId) -> Result<Option<Tls>, StartError> {
         let Some(files) = self.tls_files.clone() else {
-            return Ok(None);
+            return Ok(self.tls.clone());
         };
         Ok(Some(Tls::load(files, Some(self.own_tls_name(id)))?))
     }

@@ -47,6 +47,7 @@ mod restore_tasks;
 mod retention;
 #[cfg(feature = "rocksdb")]
 mod rocks;
+mod secret;
 mod serving;
 mod session_limit;
 mod sessions;

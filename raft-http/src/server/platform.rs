@@ -47,16 +47,6 @@ pub(super) fn limit_unsent_bytes(_stream: &TcpStream) {
     let _ = socket2::SockRef::from(_stream).set_tcp_notsent_lowat(64 << 10);
 }
 
-/// Whether the mode of a file lets every user read it. The access lists of Windows are not checked.
-pub(super) fn is_readable_by_all(_file: &std::path::Path) -> bool {
-    #[cfg(unix)]
-    return _file
-        .metadata()
-        .is_ok_and(|it| std::os::unix::fs::MetadataExt::mode(&it) & 0o004 != 0);
-    #[cfg(not(unix))]
-    false
-}
-
 /// Changes whenever a file is written or replaced. On Unix, it also changes with the file's owner and permissions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileVersion {

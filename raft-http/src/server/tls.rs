@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use x509_parser::parse_x509_certificate;
 
 use self::validity::ChainValidity;
-use super::platform::{self, FileVersion};
+use super::platform::FileVersion;
 use super::{HttpConfig, ServeError};
 use crate::pem_files::{read_cas, read_identity};
 
@@ -243,7 +243,7 @@ impl Files {
             block.warn(path);
         }
 
-        if platform::is_readable_by_all(&self.key) {
+        if raft_net::is_readable_by_all(&self.key) {
             tracing::warn!(
                 "every user of this machine can read the private key in {}: make sure that the node's user owns that \
                  file, and run `chmod o-rw` on it",

@@ -18,7 +18,7 @@ use subtle::ConstantTimeEq as _;
 use tokio::time::timeout;
 
 use self::line::Line;
-use super::platform::{self, FileVersion};
+use super::platform::FileVersion;
 use super::{Right, ServeError, events};
 use crate::wire::Problem;
 
@@ -204,7 +204,7 @@ impl TokenFile {
                 "{path} contains no token: the server accepts none from it, and cannot start with it"
             );
         }
-        if platform::is_readable_by_all(&self.path) {
+        if raft_net::is_readable_by_all(&self.path) {
             tracing::warn!(
                 "every user of this machine can read the tokens in {path}: make sure that the node's user owns that file, and run `chmod o-rw` on it"
             );

@@ -21,7 +21,7 @@ use crate::handshake::{HandshakeError, HandshakeInfo, read_frame};
 use crate::inquiry::{InquiryDispatcher, Response};
 use crate::local::Purpose;
 use crate::log_limit::LogRateLimiter;
-use crate::tls::TlsHandshakeError;
+use crate::tls::{TlsHandshakeError, refusal_without_tls};
 use crate::transport::close::CloseHandle;
 use crate::transport::in_process::{IN_PROCESS_ADDRESS, InProcessListener};
 use crate::transport::stream::{Stream, begins_with_tls};
@@ -189,11 +189,11 @@ pub(super) async fn read_first_frame<'a>(
             Ok(stream) => slot.insert(stream),
             Err(TlsHandshakeError::Plaintext(socket)) => {
                 *slot = Some(Stream::Plain(socket));
-                return Err(HandshakeError::Refused(Refusal::TlsWanted));
+                return Err(HandshakeError::Refused(tls.plaintext_refusal()));
             }
             Err(TlsHandshakeError::Failed(error)) => return Err(error),
         },
-        (Some(_), Some(stream @ Stream::InProcess(_))) => {
+        (Some(tls), Some(stream @ Stream::InProcess(_))) if !tls.is_exempt(&stream) => {
             *slot = Some(stream);
             return Err(HandshakeError::Refused(Refusal::TlsWanted));
         }
@@ -204,7 +204,7 @@ pub(super) async fn read_first_frame<'a>(
     if let Stream::Plain(socket) = stream
         && begins_with_tls(socket).await?
     {
-        return Err(HandshakeError::Refused(Refusal::NoTls));
+        return Err(HandshakeError::Refused(refusal_without_tls(socket).await?));
     }
 
     let frame = read_frame(stream, decoder).await?;

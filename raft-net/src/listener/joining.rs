@@ -7,10 +7,11 @@
 //! new connections wait in its backlog.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use raft_core::{ClusterId, Incarnation, NodeId};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -27,7 +28,8 @@ use crate::transport::close::CloseHandle;
 use crate::transport::socket::{MAX_DRAIN_LEN, configure_socket, write_final_frame};
 use crate::transport::stream::Stream;
 use crate::{
-    BoundListener, DisconnectReason, FrameDecoder, Inquiry, Limits, ListenError, Refusal, Tls,
+    BoundListener, DisconnectReason, FrameDecoder, Inquiry, Limits, ListenError, LogRateLimiter,
+    Refusal, Tls, lock,
 };
 
 /// A member has tried to connect to this node, which has no id yet.
@@ -51,7 +53,11 @@ pub struct JoiningListener {
     bound_listener: BoundListener,
     stop_guard: DropGuard,
     accept_task: JoinHandle<()>,
+    secret_mismatches: watch::Receiver<SecretMismatch>,
 }
+
+/// The source and the reason of the latest connection that was refused because of a cluster secret.
+type SecretMismatch = Option<(SocketAddr, Refusal)>;
 
 impl BoundListener {
     /// Starts accepting connections while this node joins a cluster, in the current thread's runtime. Requests go to
@@ -77,7 +83,10 @@ impl BoundListener {
 
         let stop = CancellationToken::new();
         let stopped = stop.clone();
+        let (mismatch_sender, secret_mismatches) = watch::channel(None);
         let handler = Arc::new(JoiningNode {
+            mismatch_sender,
+            log_limiter: Mutex::default(),
             tls: tls.clone(),
             limits,
             inquiries: InquiryDispatcher::to_joining_node(inquiries),
@@ -98,12 +107,21 @@ impl BoundListener {
         Ok(JoiningListener {
             bound_listener: self,
             stop_guard: stop.drop_guard(),
+            secret_mismatches,
             accept_task: actix_rt::spawn(accepting.instrument(span)),
         })
     }
 }
 
 impl JoiningListener {
+    /// Reports each connection that is refused because of a cluster secret. It may come from a member of a cluster, but
+    /// unlike a [`ConnectionAttempt`], it cannot say so.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn secret_mismatches(&self) -> watch::Receiver<Option<(SocketAddr, Refusal)>> {
+        self.secret_mismatches.clone()
+    }
+
     /// Closes all connections, and returns the socket. New connections wait in its backlog.
     pub async fn stop(self) -> BoundListener {
         self.stop_guard.disarm().cancel();
@@ -119,6 +137,8 @@ struct JoiningNode {
     limits: Limits,
     inquiries: InquiryDispatcher,
     attempt_sender: mpsc::Sender<ConnectionAttempt>,
+    mismatch_sender: watch::Sender<SecretMismatch>,
+    log_limiter: Mutex<LogRateLimiter>,
 }
 
 impl JoiningNode {
@@ -147,8 +167,23 @@ impl JoiningNode {
         Err(HandshakeError::Refused(Refusal::Joining))
     }
 
+    fn report_mismatch(&self, remote: SocketAddr, refusal: &Refusal) {
+        self.mismatch_sender
+            .send_replace(Some((remote, refusal.clone())));
+
+        let allowed = lock(&self.log_limiter).allow(Instant::now());
+        if let Some(suppressed) = allowed {
+            tracing::warn!(from = %remote.ip(), suppressed, "refused a connection: {refusal}");
+        }
+    }
+
     /// Sends the response or the refusal, and closes the connection.
-    async fn respond(&self, stream: Option<Stream>, received: Result<Response, HandshakeError>) {
+    async fn respond(
+        &self,
+        stream: Option<Stream>,
+        remote: SocketAddr,
+        received: Result<Response, HandshakeError>,
+    ) {
         let refusal = match received.map_err(HandshakeError::into_refusal) {
             Ok(response) => {
                 if let Some(stream) = stream
@@ -165,7 +200,11 @@ impl JoiningNode {
             }
         };
 
-        tracing::debug!(%refusal, "refused a connection");
+        if refusal.is_secret_mismatch() {
+            self.report_mismatch(remote, &refusal);
+        } else {
+            tracing::debug!(%refusal, "refused a connection");
+        }
         if let Some(mut stream) = stream {
             let frame = refusal.encode(&self.limits);
             write_final_frame(&mut stream, frame, MAX_DRAIN_LEN).await;
@@ -209,7 +248,7 @@ impl ConnectionHandler for JoiningNode {
             Err(_) => return,
         };
 
-        let _ = closer.run(self.respond(slot, received)).await;
+        let _ = closer.run(self.respond(slot, remote, received)).await;
         drop(permit);
     }
 }

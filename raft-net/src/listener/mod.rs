@@ -33,7 +33,7 @@ use crate::dial::names::Resolver;
 use crate::transport::in_process::{IN_PROCESS_ADDRESS, InProcessListener, is_within_process};
 use crate::{
     DisconnectReason, Inbound, Inquiry, Limits, LocalNode, PeerEvent, ReceptionStats,
-    SnapshotArrived, SnapshotReceiver, Tls, TlsStats,
+    SnapshotArrived, SnapshotReceiver, TlsStats,
 };
 use accept::{Socket, accept, watch_tls_files};
 use acceptor::Acceptor;
@@ -263,7 +263,7 @@ impl Handler<GetListenerStats> for Listener {
     fn handle(&mut self, _: GetListenerStats, _: &mut Self::Context) -> Self::Result {
         ListenerStats {
             snapshots: self.acceptor.incoming_transfers.stats().clone(),
-            tls: self.acceptor.local.tls().map(Tls::stats),
+            tls: self.acceptor.local.tls_stats(),
             ..self.acceptor.stats().clone()
         }
     }

@@ -77,9 +77,9 @@ impl State {
     }
 
     /// Closes the connections whose handshake would no longer be accepted, for example after a membership change.
-    pub(super) fn close_invalid_connections(&self, uses_tls: bool) {
+    pub(super) fn close_invalid_connections(&self, has_certificates: bool) {
         for connection in self.connections.values() {
-            if let Err(refusal) = self.validate_again(connection, uses_tls) {
+            if let Err(refusal) = self.validate_again(connection, has_certificates) {
                 connection.closer.close(CloseReason::PeerRefused(refusal));
             }
         }
@@ -88,7 +88,11 @@ impl State {
     /// Validates a connection again, using information that arrived after it was accepted. If a provisional peer (a
     /// connected node that was not a known member) has become a member, this is the first time that its data folder and
     /// its certificate can be checked.
-    fn validate_again(&self, connection: &Connection, uses_tls: bool) -> Result<(), Refusal> {
+    fn validate_again(
+        &self,
+        connection: &Connection,
+        has_certificates: bool,
+    ) -> Result<(), Refusal> {
         let hello = &connection.hello;
         if let Some(theirs) = hello.cluster
             && let Some(ours) = self.cluster
@@ -110,7 +114,7 @@ impl State {
             });
         }
 
-        if uses_tls && let Some(name) = &member.tls_name {
+        if has_certificates && let Some(name) = &member.tls_name {
             name.check(connection.certificate.as_ref())?;
         }
 

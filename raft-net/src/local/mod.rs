@@ -155,10 +155,26 @@ impl LocalNode {
         Self(self.0, Some(tls))
     }
 
-    /// Returns the statistics of the TLS files, if this node uses TLS.
+    /// Returns the statistics of the TLS files, if this node has a certificate.
     #[must_use]
     pub fn tls_stats(&self) -> Option<TlsStats> {
-        self.tls().map(Tls::stats)
+        self.tls()
+            .filter(|tls| tls.has_certificates())
+            .map(Tls::stats)
+    }
+
+    /// Whether the nodes have certificates, whose names must be checked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_certificates(&self) -> bool {
+        self.tls().is_some_and(Tls::has_certificates)
+    }
+
+    /// Returns the fingerprints of the loaded cluster secrets, beginning with the one that this node presents.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn secret_fingerprints(&self) -> Vec<String> {
+        self.tls().map(Tls::secret_fingerprints).unwrap_or_default()
     }
 
     /// Returns the certificates whose expiry the node must announce.
@@ -270,14 +286,14 @@ impl LocalNode {
             .connect_notifiers
             .retain(|_, notify| Arc::strong_count(notify) > 1);
 
-        state.close_invalid_connections(self.tls().is_some());
+        state.close_invalid_connections(self.has_certificates());
     }
 
     /// Sets the cluster id of this node, and closes the connections whose handshake would no longer be accepted.
     pub fn set_cluster(&self, cluster: ClusterId) {
         let mut state = self.state();
         state.cluster = Some(cluster);
-        state.close_invalid_connections(self.tls().is_some());
+        state.close_invalid_connections(self.has_certificates());
     }
 
     /// Records what a message from `peer` implies about the peer's disk (`claim`). `starts` is the start count of the

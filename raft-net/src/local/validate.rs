@@ -103,7 +103,7 @@ impl LocalNode {
         certificate: Option<&CertificateDer<'static>>,
     ) -> Result<(), Refusal> {
         let member = state.members.get(&theirs.from);
-        if self.tls().is_some()
+        if self.has_certificates()
             && let Some(name) = member.and_then(|member| member.tls_name.as_ref())
         {
             name.check(certificate)?;

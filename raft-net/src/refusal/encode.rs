@@ -104,6 +104,10 @@ reasons! {
     29 "alive" Alive { node }
     30 "too_many_members" TooManyMembers {}
     32 "copy_of_running_node" CopyOfRunningNode { node }
+    33 "other_secret" OtherSecret {}
+    34 "secret_missing" SecretMissing {}
+    35 "secret_and_certificates" SecretAndCertificates {}
+    36 "secret_not_proved" SecretNotProved {}
     Certificate {
         16 "certificate_expired" Expired { not_after }
         17 "certificate_not_yet_valid" NotYetValid { not_before }

@@ -266,6 +266,30 @@ pub enum Refusal {
         /// The node whose data folder was copied.
         node: NodeId,
     },
+    /// Both nodes have a cluster secret, but one of them does not accept the secret of the other.
+    #[error(
+        "the two nodes have different cluster secrets: give all nodes the same one, and compare the fingerprints in their \
+         logs. While you replace a secret, finish each step on all nodes before the next"
+    )]
+    OtherSecret,
+    /// One node has a cluster secret, and the other has neither a secret nor a certificate.
+    #[error(
+        "one of the two nodes has a cluster secret, and the other has no protection: give all nodes the same secret. To \
+         add or remove it in an existing cluster, stop all nodes first"
+    )]
+    SecretMissing,
+    /// One node has a cluster secret, and the other uses TLS with certificates. The other side can also be a program
+    /// that is not a node.
+    #[error(
+        "one side seems to have a cluster secret, and the other certificates: check that the address belongs to a node, \
+         and use the same kind on all nodes. To change it in an existing cluster, stop all nodes first"
+    )]
+    SecretAndCertificates,
+    /// The other side has not signed the TLS handshake with the key of a cluster secret. No node does that.
+    #[error(
+        "the other side cannot prove that it has the cluster secret: find out which host it is"
+    )]
+    SecretNotProved,
 }
 
 /// Displays the id of a cluster or a folder. In a refusal from another node, only the first eight digits are known: see
@@ -328,6 +352,14 @@ impl Refusal {
             },
             other => other.clone(),
         }
+    }
+
+    /// Whether one of the nodes has a cluster secret, and the other does not have the same.
+    pub(crate) fn is_secret_mismatch(&self) -> bool {
+        matches!(
+            self,
+            Self::OtherSecret | Self::SecretMissing | Self::SecretAndCertificates
+        )
     }
 
     pub(crate) fn malformed(error: &DecodeError) -> Self {

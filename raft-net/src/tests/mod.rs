@@ -15,6 +15,7 @@ mod joining;
 mod memory;
 mod provisional_peers;
 mod refusals;
+mod secret;
 mod snapshots;
 mod snapshots_hostile;
 mod tls;

@@ -189,7 +189,7 @@ fn custom_name() -> TlsName {
 }
 
 /// Returns the refusal that `node` has received, or that it has sent.
-async fn wait_for_refusal(node: &mut Node) -> Refusal {
+pub(super) async fn wait_for_refusal(node: &mut Node) -> Refusal {
     node.wait_for_event(|event| match event {
         PeerEvent::Refused { reason, .. } => Some(reason.clone()),
         _ => None,
@@ -197,7 +197,7 @@ async fn wait_for_refusal(node: &mut Node) -> Refusal {
     .await
 }
 
-async fn wait_for_refused_connection(node: &mut Node) -> (Option<NodeId>, Refusal) {
+pub(super) async fn wait_for_refused_connection(node: &mut Node) -> (Option<NodeId>, Refusal) {
     node.wait_for_event(|event| match event {
         PeerEvent::Turned { peer, reason, .. } => Some((*peer, reason.clone())),
         _ => None,
@@ -287,7 +287,7 @@ async fn a_snapshot_is_encrypted() {
 }
 
 /// Forwards connections to `to`, and records their data.
-async fn recording_proxy(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+pub(super) async fn recording_proxy(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     let received = Arc::new(Mutex::new(Vec::new()));

@@ -4,23 +4,25 @@
 //! trusted CA, is currently valid, contains the name of this node if that is known, and can be used for both sides of a
 //! connection.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
-use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::pem::{self, InvalidFile, SkippedBlock};
 use super::problem::now;
+use super::secret::{SecretProblem, Secrets};
 use super::validity::{ValidityPeriod, ca_validity};
 use super::verify::{ClientVerifier, ServerVerifier};
 use super::{CertificateProblem, CertificateValidity, TlsName};
@@ -53,17 +55,31 @@ pub enum TlsFile {
     Key,
 }
 
-/// The CA file, the certificate file or the key file is unreadable or invalid.
+/// The CA file, the certificate file, the key file or the cluster secret is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
-#[error("TLS: {file} {}: {problem}", .path.display())]
 pub struct TlsFileError {
-    /// The file that is unreadable or invalid.
+    /// The file that is unreadable or invalid. A cluster secret counts as [`TlsFile::Key`].
     pub file: TlsFile,
     /// The path that was configured for this file. If the setting has the content of a file instead, this is a
-    /// placeholder.
+    /// placeholder. It is empty for a cluster secret that does not come from a file.
     pub path: PathBuf,
     /// Why the file cannot be used.
     pub problem: TlsFileProblem,
+}
+
+impl fmt::Display for TlsFileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = self.path.display();
+        match &self.problem {
+            TlsFileProblem::Secret(problem) if self.path.as_os_str().is_empty() => {
+                write!(f, "the cluster secret: {problem}")
+            }
+            TlsFileProblem::Secret(problem) => {
+                write!(f, "the cluster secret file {path}: {problem}")
+            }
+            problem => write!(f, "TLS: {} {path}: {problem}", self.file),
+        }
+    }
 }
 
 /// Why a TLS file cannot be used.
@@ -109,6 +125,9 @@ pub enum TlsFileProblem {
     /// Other nodes would not accept the certificate.
     #[error("the certificate {0}")]
     Certificate(CertificateProblem),
+    /// The cluster secret cannot be used.
+    #[error("{0}")]
+    Secret(SecretProblem),
 }
 
 /// The raw bytes of the CA file, the certificate file and the key file.
@@ -121,7 +140,8 @@ pub(super) struct FileContents {
 
 impl FileContents {
     pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsFileError> {
-        let read = |file| read_file(files.path(file), file).map_err(|why| files.error(file, why));
+        let read =
+            |file| read_file(files.path(file), Some(file)).map_err(|why| files.error(file, why));
         Ok(Self {
             ca_pem: read(TlsFile::Ca)?,
             cert_pem: read(TlsFile::Cert)?,
@@ -130,16 +150,26 @@ impl FileContents {
     }
 }
 
-/// The TLS files after validation, with the rustls configurations that were built from them.
+/// The TLS files or the secrets after validation, with the rustls configurations that were built from them.
 pub(crate) struct LoadedFiles {
-    pub(super) content: FileContents,
     /// The configuration for connecting to a node whose certificate must contain a specific name.
     pub(super) client_config: Arc<ClientConfig>,
     /// The configuration for connecting to any node with a certificate from the CA.
     pub(super) any_name_client_config: Arc<ClientConfig>,
     pub(super) server_config: Arc<ServerConfig>,
-    /// Checks whether a certificate is from a trusted CA.
+    /// Checks whether a certificate is from a trusted CA, or whether a key is that of a secret.
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) credentials: Credentials,
+}
+
+/// How a node proves that it belongs to the cluster.
+pub(super) enum Credentials {
+    Certificates(Box<Certificates>),
+    Secrets(Secrets),
+}
+
+pub(super) struct Certificates {
+    pub(super) content: FileContents,
     /// The validity period of the node's certificate chain.
     pub(super) validity: ValidityPeriod,
     /// The validity period of the CA of that chain, if it can be determined.
@@ -156,10 +186,24 @@ impl LoadedFiles {
     ) -> Result<Self, TlsFileError> {
         let loaded = Self::from_content(content, name)
             .map_err(|(file, problem)| files.error(file, problem))?;
-        for (file, block) in &loaded.skipped {
+        for (file, block) in loaded.certificates().iter().flat_map(|it| &it.skipped) {
             block.warn(files.path(*file));
         }
         Ok(loaded)
+    }
+
+    pub(super) fn certificates(&self) -> Option<&Certificates> {
+        match &self.credentials {
+            Credentials::Certificates(certificates) => Some(certificates),
+            Credentials::Secrets(_) => None,
+        }
+    }
+
+    pub(super) fn secrets(&self) -> Option<&Secrets> {
+        match &self.credentials {
+            Credentials::Certificates(_) => None,
+            Credentials::Secrets(secrets) => Some(secrets),
+        }
     }
 
     fn from_content(content: FileContents, name: Option<&TlsName>) -> Result<Self, InvalidFile> {
@@ -200,19 +244,24 @@ impl LoadedFiles {
         let validity = ValidityPeriod::from_chain(leaf, rest, &clients);
         let verifier: Arc<dyn ClientCertVerifier> = Arc::new(clients);
 
-        let for_name = client(&provider, servers, Arc::clone(&own)).map_err(refused)?;
-        let for_any_name = client(&provider, any_server, Arc::clone(&own)).map_err(refused)?;
-        Ok(Self {
+        let for_name =
+            client(&provider, Arc::new(servers), Arc::clone(&own) as _).map_err(refused)?;
+        let for_any_name =
+            client(&provider, Arc::new(any_server), Arc::clone(&own) as _).map_err(refused)?;
+        let server_config = server(&provider, Arc::clone(&verifier), own).map_err(refused)?;
+
+        let certificates = Certificates {
             content,
-            client_config: Arc::new(for_name),
-            any_name_client_config: Arc::new(for_any_name),
-            server_config: Arc::new(
-                server(&provider, Arc::clone(&verifier), own).map_err(refused)?,
-            ),
-            verifier,
             validity,
             ca_validity: ca_validity(&cas.list, &chain, &provider),
             skipped,
+        };
+        Ok(Self {
+            client_config: Arc::new(for_name),
+            any_name_client_config: Arc::new(for_any_name),
+            server_config: Arc::new(server_config),
+            verifier,
+            credentials: Credentials::Certificates(Box::new(certificates)),
         })
     }
 }
@@ -241,24 +290,24 @@ fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, TlsFileProblem> {
     Ok(roots)
 }
 
-fn client(
+pub(crate) fn client(
     provider: &Arc<CryptoProvider>,
-    servers: ServerVerifier,
-    own: Arc<SingleCertAndKey>,
+    servers: Arc<dyn ServerCertVerifier>,
+    own: Arc<dyn ResolvesClientCert>,
 ) -> Result<ClientConfig, Error> {
     let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(servers))
+        .with_custom_certificate_verifier(servers)
         .with_client_cert_resolver(own);
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-fn server(
+pub(crate) fn server(
     provider: &Arc<CryptoProvider>,
     clients: Arc<dyn ClientCertVerifier>,
-    own: Arc<SingleCertAndKey>,
+    own: Arc<dyn ResolvesServerCert>,
 ) -> Result<ServerConfig, Error> {
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?
@@ -287,13 +336,16 @@ impl TlsFiles {
     }
 }
 
-fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
+/// Reads one of the three files, or with `None` the file of a cluster secret.
+pub(super) fn read_file(path: &Path, file: Option<TlsFile>) -> Result<Vec<u8>, TlsFileProblem> {
     let unreadable = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => TlsFileProblem::Missing,
         _ => TlsFileProblem::Unreadable(error),
     };
 
-    pem::check_path(path).map_err(unreadable)?;
+    if file.is_some() {
+        pem::check_path(path).map_err(unreadable)?;
+    }
 
     // Opening anything other than a regular file, such as a pipe, could block forever.
     let metadata = std::fs::metadata(path).map_err(unreadable)?;
@@ -301,7 +353,7 @@ fn read_file(path: &Path, file: TlsFile) -> Result<Vec<u8>, TlsFileProblem> {
         let error = io::Error::new(io::ErrorKind::InvalidInput, "it is not a file");
         return Err(TlsFileProblem::Unreadable(error));
     }
-    if file == TlsFile::Key
+    if file == Some(TlsFile::Key)
         && let Some(mode) = crate::platform::exposed_mode(&metadata)
     {
         return Err(TlsFileProblem::Exposed { mode });

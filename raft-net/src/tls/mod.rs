@@ -1,8 +1,8 @@
-//! Mutual TLS: every node identifies itself with a certificate.
+//! Mutual TLS: every node identifies itself with a certificate, or proves that it has the cluster's [`secret`].
 //!
-//! Both sides check that the certificate of the other one was issued by a CA in their CA file, and that it contains the
-//! other node's name ([`KnownMember::tls_name`](crate::KnownMember)). If that name is not known yet, any certificate
-//! from the CA is accepted.
+//! With certificates, both sides check that the certificate of the other one was issued by a CA in their CA file, and
+//! that it contains the other node's name ([`KnownMember::tls_name`](crate::KnownMember)). If that name is not known
+//! yet, any certificate from the CA is accepted.
 //!
 //! Invariants:
 //! - Only TLS 1.3 is used, without resumption and early data.
@@ -11,13 +11,15 @@
 //! - Incoming handshakes take turns with the thread's other tasks ([`HandshakeTurns`]).
 //!   [`Limits::handshakes_max`](crate::Limits::handshakes_max) limits how many handshakes wait.
 //! - Changed files are used only if they are valid. An existing connection transfers nothing more once the CA of the
-//!   other side is no longer trusted ([`TrustCheck`]). Other changes affect only new connections.
+//!   other side is no longer trusted, or a secret that it has used is removed ([`TrustCheck`]). Other changes affect only
+//!   new connections.
 //! - Both sides learn what is wrong with a certificate ([`CertificateProblem`]), as far as a TLS alert can express it.
 
 mod expiry;
 pub(crate) mod files;
 pub mod pem;
 mod problem;
+pub(crate) mod secret;
 mod turns;
 mod validity;
 mod verify;
@@ -38,7 +40,8 @@ pub use expiry::{CertificateKind, CertificateValidity};
 pub(crate) use files::LoadedFiles;
 pub use files::{TlsFile, TlsFileError, TlsFileProblem, TlsFiles};
 pub use problem::CertificateProblem;
-pub(crate) use problem::{attach_refusal, from_unix_seconds, unix_seconds};
+pub(crate) use problem::{attach_refusal, from_unix_seconds, refusal_without_tls, unix_seconds};
+pub use secret::{ClusterSecret, SecretProblem};
 
 use crate::handshake::{HandshakeError, read_frame};
 use crate::refusal::sanitize_text;
@@ -46,20 +49,30 @@ use crate::transport::socket::close_gracefully;
 use crate::transport::stream::{HandshakeSocket, HandshakeTooLong, NotTls, Stream};
 use crate::util::{lock, unpoisoned};
 use crate::{DisconnectReason, FrameDecoder, FrameKind, Refusal};
+use secret::PublicKey;
 use turns::HandshakeTurns;
 use watch::WatchState;
 
-/// The certificate, the private key and the trusted CAs of a node. Clones share them.
+/// The certificate, the private key and the trusted CAs of a node, or its cluster secret. Clones share them.
 #[derive(Clone)]
 pub struct Tls(Arc<TlsInner>);
 
 struct TlsInner {
-    files: TlsFiles,
-    /// The DNS name that this node's own certificate must contain.
-    required_name: Option<TlsName>,
+    source: Source,
     loaded_files: RwLock<Arc<LoadedFiles>>,
     watch_state: Mutex<WatchState>,
     handshake_turns: HandshakeTurns,
+}
+
+/// Where a node loads its credentials from.
+#[derive(Debug)]
+enum Source {
+    Certificates {
+        files: TlsFiles,
+        /// The DNS name that this node's own certificate must contain.
+        required_name: Option<TlsName>,
+    },
+    Secret(ClusterSecret),
 }
 
 /// Statistics of the TLS files of a node.
@@ -85,16 +98,61 @@ impl Tls {
     /// A file is invalid.
     pub fn load(files: TlsFiles, name: Option<TlsName>) -> Result<Self, TlsFileError> {
         let loaded = LoadedFiles::parse(files::FileContents::read(&files)?, &files, name.as_ref())?;
-        let tls = Self(Arc::new(TlsInner {
+        let source = Source::Certificates {
             files,
             required_name: name,
+        };
+
+        let tls = Self::new(source, loaded);
+        tls.warn_about_expiry();
+        Ok(tls)
+    }
+
+    /// Like [`load`](Self::load), but for a cluster secret. For internal use only.
+    #[doc(hidden)]
+    pub fn with_secret(secret: ClusterSecret) -> Result<Self, TlsFileError> {
+        let loaded = secret.load(secret.read()?)?;
+        Ok(Self::new(Source::Secret(secret), loaded))
+    }
+
+    fn new(source: Source, loaded: LoadedFiles) -> Self {
+        Self(Arc::new(TlsInner {
+            source,
             loaded_files: RwLock::new(Arc::new(loaded)),
             watch_state: Mutex::default(),
             handshake_turns: HandshakeTurns::default(),
-        }));
+        }))
+    }
 
-        tls.warn_about_expiry();
-        Ok(tls)
+    /// Whether the nodes have certificates, and so have names. Otherwise, they share a secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_certificates(&self) -> bool {
+        matches!(self.0.source, Source::Certificates { .. })
+    }
+
+    /// Returns the fingerprints of the loaded secrets, beginning with the one that this node presents.
+    pub(crate) fn secret_fingerprints(&self) -> Vec<String> {
+        let loaded = self.loaded_files();
+        loaded
+            .secrets()
+            .map(|it| it.fingerprints())
+            .unwrap_or_default()
+    }
+
+    /// Returns the refusal for a connection that does not use TLS.
+    pub(crate) fn plaintext_refusal(&self) -> Refusal {
+        if self.has_certificates() {
+            Refusal::TlsWanted
+        } else {
+            Refusal::SecretMissing
+        }
+    }
+
+    /// Whether `stream` needs no TLS handshake. A connection within the process has nothing to protect, but
+    /// certificates would also have to show the name of the peer.
+    pub(crate) fn is_exempt(&self, stream: &Stream) -> bool {
+        matches!(stream, Stream::InProcess(_)) && !self.has_certificates()
     }
 
     /// Returns the name that the certificate of `node` must contain unless another one is configured: `node-` and its
@@ -107,11 +165,16 @@ impl Tls {
     /// Returns the reload counters and the expiry time of the node's certificate.
     #[must_use]
     pub fn stats(&self) -> TlsStats {
+        let not_after = match self.loaded_files().certificates() {
+            Some(certificates) => certificates.validity.not_after,
+            None => from_unix_seconds(u64::MAX),
+        };
+
         let watch_state = self.watch_state();
         TlsStats {
             reloads: watch_state.reload_count,
             reloads_failed: watch_state.failed_reload_count,
-            not_after: self.loaded_files().validity.not_after,
+            not_after,
         }
     }
 
@@ -120,8 +183,12 @@ impl Tls {
     #[must_use]
     pub fn certificates(&self) -> Vec<CertificateValidity> {
         let loaded = self.loaded_files();
-        let mut certificates = vec![loaded.validity.first_to_expire];
-        certificates.extend(loaded.ca_validity);
+        let Some(own) = loaded.certificates() else {
+            return Vec::new();
+        };
+
+        let mut certificates = vec![own.validity.first_to_expire];
+        certificates.extend(own.ca_validity);
         certificates
     }
 
@@ -146,6 +213,9 @@ impl Tls {
         stream: Stream,
         decoder: &mut FrameDecoder,
     ) -> Result<Stream, HandshakeError> {
+        if self.is_exempt(&stream) {
+            return Ok(stream);
+        }
         let Stream::Plain(socket) = stream else {
             return Err(HandshakeError::Ended(DisconnectReason::NotTls));
         };
@@ -162,9 +232,33 @@ impl Tls {
         match connected.into_fallible().await {
             Ok(stream) => Ok(Stream::tls(stream, self.trust(own))),
             Err((error, socket)) => Err(match self.fail_handshake(error, socket, &own).await {
-                TlsHandshakeError::Plaintext(socket) => plaintext_refusal(socket, decoder).await,
+                TlsHandshakeError::Plaintext(socket) => self.read_refusal(socket, decoder).await,
                 TlsHandshakeError::Failed(error) => error,
             }),
+        }
+    }
+
+    /// Reads the unencrypted refusal message that the dialled node sent instead of a TLS handshake. An attacker could have
+    /// forged the message, so the only refusal reasons accepted are those that explain why there is no connection.
+    async fn read_refusal(
+        &self,
+        mut socket: TcpStream,
+        decoder: &mut FrameDecoder,
+    ) -> HandshakeError {
+        let refusal = match read_frame(&mut socket, decoder).await {
+            Ok(frame) if frame.kind == FrameKind::Refuse => Refusal::decode(&frame).ok(),
+            _ => None,
+        };
+
+        match refusal {
+            // An older release does not recognise a secret.
+            Some(Refusal::NoTls | Refusal::SecretMissing) if !self.has_certificates() => {
+                HandshakeError::Refused(Refusal::SecretMissing)
+            }
+            Some(refusal @ (Refusal::NoTls | Refusal::TooManyConnections)) => {
+                HandshakeError::Refused(refusal)
+            }
+            _ => HandshakeError::Ended(DisconnectReason::NotTls),
         }
     }
 
@@ -207,6 +301,7 @@ impl Tls {
     fn trust(&self, files: Arc<LoadedFiles>) -> TrustCheck {
         TrustCheck {
             tls: self.clone(),
+            own_key: files.secrets().map(|it| it.presented.public.clone()),
             files,
             connected_at: problem::now(),
         }
@@ -225,7 +320,7 @@ impl Tls {
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls")
-            .field("files", &self.0.files)
+            .field("source", &self.0.source)
             .finish_non_exhaustive()
     }
 }
@@ -235,13 +330,21 @@ pub(crate) struct TrustCheck {
     tls: Tls,
     /// The most recent version of the TLS files against which the peer's certificate was verified.
     pub(crate) files: Arc<LoadedFiles>,
+    /// The key of the secret that this node has presented on this connection.
+    own_key: Option<PublicKey>,
     /// When the connection was established. Later certificate checks use this time, so the connection stays open if the
     /// peer's certificate expires.
     connected_at: UnixTime,
 }
 
 impl TrustCheck {
-    /// Fails if the current CA file does not accept `chain`, the certificates of the other side.
+    /// Whether the other side has presented a certificate, and not the key of a secret.
+    pub(crate) fn has_certificates(&self) -> bool {
+        self.tls.has_certificates()
+    }
+
+    /// Fails if the current files do not accept `chain`, the certificates or the key of the other side. It also fails if
+    /// this node's own secret for the connection was removed.
     pub(crate) fn check(&mut self, chain: Option<&[CertificateDer<'_>]>) -> io::Result<()> {
         let current = self.tls.loaded_files();
         if Arc::ptr_eq(&current, &self.files) {
@@ -255,7 +358,17 @@ impl TrustCheck {
                 .is_ok(),
             _ => false,
         };
-        if !is_trusted {
+        if let Some(secrets) = current.secrets() {
+            let has_own_key = self
+                .own_key
+                .as_ref()
+                .is_some_and(|key| secrets.public_keys().contains(key));
+            if !is_trusted || !has_own_key {
+                return Err(io::Error::other(
+                    "it has used a cluster secret that was removed since",
+                ));
+            }
+        } else if !is_trusted {
             return Err(io::Error::other(
                 "the certificate that the other node used for it is from a CA that is no longer in the CA file",
             ));
@@ -322,17 +435,4 @@ pub(crate) enum TlsHandshakeError {
     Plaintext(TcpStream),
     /// The peer uses TLS, but the handshake has failed.
     Failed(HandshakeError),
-}
-
-/// Reads the unencrypted refusal message that the dialled node sent instead of a TLS handshake. An attacker could have
-/// forged the message, so the only refusal reasons accepted are those that explain why there is no connection.
-async fn plaintext_refusal(mut socket: TcpStream, decoder: &mut FrameDecoder) -> HandshakeError {
-    if let Ok(frame) = read_frame(&mut socket, decoder).await
-        && frame.kind == FrameKind::Refuse
-        && let Ok(refusal @ (Refusal::NoTls | Refusal::TooManyConnections)) =
-            Refusal::decode(&frame)
-    {
-        return HandshakeError::Refused(refusal);
-    }
-    HandshakeError::Ended(DisconnectReason::NotTls)
 }

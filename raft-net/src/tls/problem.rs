@@ -1,13 +1,15 @@
-//! Describes what is wrong with a certificate that this node or its peer has rejected.
+//! Describes what is wrong with a certificate or a secret that this node or its peer has rejected.
 
 use std::io;
 use std::time::{Duration, SystemTime};
 
 use humantime::format_rfc3339_seconds;
 use rustls::pki_types::UnixTime;
-use rustls::{AlertDescription, CertificateError, Error};
+use rustls::server::{Acceptor, CertificateType};
+use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
+use tokio::net::TcpStream;
 
-use super::files::LoadedFiles;
+use super::files::{Certificates, Credentials, LoadedFiles};
 use super::validity::ValidityPeriod;
 use crate::Refusal;
 use crate::refusal::sanitize_text;
@@ -16,6 +18,8 @@ use crate::refusal::sanitize_text;
 const MAX_UNIX_SECONDS: u64 = 253_402_300_799;
 /// The maximum number of a certificate's names that an error message shows.
 const MAX_NAMES: usize = 4;
+/// How much of a TLS handshake a node without TLS looks at. The first message of a node is much shorter.
+const MAX_CLIENT_HELLO_LEN: usize = 2 << 10;
 
 /// What is wrong with a certificate. The error message is a sentence fragment, such as "has expired", that follows a
 /// subject such as "this node's certificate".
@@ -133,7 +137,7 @@ impl CertificateProblem {
     }
 
     /// Converts the TLS alert with which the peer has rejected this node's certificate.
-    fn from_alert(alert: AlertDescription, own: &LoadedFiles) -> Option<Self> {
+    fn from_alert(alert: AlertDescription, own: &Certificates) -> Option<Self> {
         use AlertDescription as A;
         Some(match alert {
             // This alert means "expired" or "not yet valid". If the certificate is valid by this node's clock, the
@@ -184,21 +188,67 @@ pub(crate) fn attach_refusal(error: io::Error, own: &LoadedFiles) -> io::Error {
     let tls = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<Error>());
-    let refusal = match tls {
-        Some(tls @ (Error::InvalidCertificate(_) | Error::NoCertificatesPresented)) => {
-            Some((false, CertificateProblem::from_tls_error(tls)))
-        }
-        Some(Error::AlertReceived(alert)) => {
-            CertificateProblem::from_alert(*alert, own).map(|problem| (true, problem))
-        }
-        _ => None,
+    let refusal = match (tls, &own.credentials) {
+        (None, _) => None,
+        // All nodes have the same algorithms, so only the kind of their keys can make them incompatible.
+        (
+            Some(
+                Error::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension)
+                | Error::AlertReceived(AlertDescription::HandshakeFailure),
+            ),
+            _,
+        ) => Some(Refusal::SecretAndCertificates),
+        (Some(tls), Credentials::Certificates(own)) => certificate_refusal(tls, own),
+        (Some(tls), Credentials::Secrets(_)) => secret_refusal(tls),
     };
 
     match refusal {
-        Some((ours, problem)) => {
-            io::Error::new(error.kind(), Refusal::Certificate { ours, problem })
-        }
+        Some(refusal) => io::Error::new(error.kind(), refusal),
         None => error,
+    }
+}
+
+fn certificate_refusal(error: &Error, own: &Certificates) -> Option<Refusal> {
+    match error {
+        Error::InvalidCertificate(_) | Error::NoCertificatesPresented => {
+            Some(Refusal::Certificate {
+                ours: false,
+                problem: CertificateProblem::from_tls_error(error),
+            })
+        }
+        Error::AlertReceived(alert) => Some(Refusal::Certificate {
+            ours: true,
+            problem: CertificateProblem::from_alert(*alert, own)?,
+        }),
+        _ => None,
+    }
+}
+
+fn secret_refusal(error: &Error) -> Option<Refusal> {
+    match error {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer)
+        | Error::AlertReceived(AlertDescription::UnknownCA) => Some(Refusal::OtherSecret),
+        Error::InvalidCertificate(_) | Error::NoCertificatesPresented => {
+            Some(Refusal::SecretNotProved)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the refusal of a node without TLS for a connection that begins with a TLS handshake. It consumes no data.
+pub(crate) async fn refusal_without_tls(socket: &TcpStream) -> io::Result<Refusal> {
+    let mut bytes = vec![0; MAX_CLIENT_HELLO_LEN];
+    let len = socket.peek(&mut bytes).await?;
+
+    let mut acceptor = Acceptor::default();
+    acceptor.read_tls(&mut &bytes[..len])?;
+    let Ok(Some(accepted)) = acceptor.accept() else {
+        return Ok(Refusal::NoTls);
+    };
+
+    match accepted.client_hello().client_cert_types() {
+        Some([CertificateType::RawPublicKey]) => Ok(Refusal::SecretMissing),
+        _ => Ok(Refusal::NoTls),
     }
 }
 

@@ -7,7 +7,6 @@
 //! - The files are read on another thread, because the disk can hang.
 
 use std::convert::Infallible;
-use std::path::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -16,7 +15,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::files::{FileContents, LoadedFiles};
 use super::validity::ValidityPeriod;
-use super::{CertificateKind, Tls, TlsFileError};
+use super::{CertificateKind, Source, Tls, TlsFileError};
 use crate::util::unpoisoned;
 
 /// How often the TLS files are checked for changes.
@@ -105,39 +104,74 @@ impl Tls {
 
     /// Reads the TLS files, and returns their parsed content if it differs from the content in use.
     fn load_if_changed(&self) -> Result<Option<LoadedFiles>, TlsFileError> {
-        let content = FileContents::read(&self.0.files)?;
-        if content == self.loaded_files().content {
-            return Ok(None);
+        let current = self.loaded_files();
+        match &self.0.source {
+            Source::Certificates {
+                files,
+                required_name,
+            } => {
+                let content = FileContents::read(files)?;
+                if current
+                    .certificates()
+                    .is_some_and(|it| it.content == content)
+                {
+                    return Ok(None);
+                }
+                LoadedFiles::parse(content, files, required_name.as_ref()).map(Some)
+            }
+            Source::Secret(source) => {
+                let secrets = source.read()?;
+                if current
+                    .secrets()
+                    .is_some_and(|it| it.public_keys() == secrets.public_keys())
+                {
+                    return Ok(None);
+                }
+                source.load(secrets).map(Some)
+            }
         }
-        LoadedFiles::parse(content, &self.0.files, self.0.required_name.as_ref()).map(Some)
     }
 
     fn replace_files(&self, loaded: LoadedFiles) {
-        let until = format_rfc3339_seconds(loaded.validity.not_after);
-        *unpoisoned(self.0.loaded_files.write()) = Arc::new(loaded);
+        let loaded = Arc::new(loaded);
+        *unpoisoned(self.0.loaded_files.write()) = Arc::clone(&loaded);
 
         let mut watch_state = self.watch_state();
         watch_state.reload_count += 1;
         watch_state.expiry_warned_at = None;
-        tracing::info!(cert = %self.cert_path(), %until, "TLS: loaded the new certificate files");
-    }
 
-    /// Returns the path of the certificate file, which identifies the certificate in log lines.
-    fn cert_path(&self) -> Display<'_> {
-        self.0.files.cert.display()
+        // A secret is logged when it is loaded.
+        if let Source::Certificates { files, .. } = &self.0.source
+            && let Some(certificates) = loaded.certificates()
+        {
+            let until = format_rfc3339_seconds(certificates.validity.not_after);
+            tracing::info!(cert = %files.cert.display(), %until, "TLS: loaded the new certificate files");
+        }
     }
 
     fn report_failure(&self, error: &TlsFileError) {
         self.watch_state().failed_reload_count += 1;
-        tracing::error!(%error, "TLS: cannot use the new certificate files, so the previous ones stay in use");
+        if self.has_certificates() {
+            tracing::error!(%error, "TLS: cannot use the new certificate files, so the previous ones stay in use");
+        } else {
+            tracing::error!(%error, "cannot use the changed cluster secret, so the previous one stays in use");
+        }
     }
 
     pub(super) fn warn_about_expiry(&self) {
+        let loaded = self.loaded_files();
+        let Source::Certificates { files, .. } = &self.0.source else {
+            return;
+        };
+        let Some(certificates) = loaded.certificates() else {
+            return;
+        };
+
         let ValidityPeriod {
             not_after,
             first_to_expire,
             ..
-        } = self.loaded_files().validity;
+        } = certificates.validity;
         let left = not_after
             .duration_since(SystemTime::now())
             .unwrap_or_default();
@@ -161,10 +195,10 @@ impl Tls {
             _ => "this node's certificate",
         };
         if left.is_zero() {
-            tracing::error!(cert = %self.cert_path(), %until, "TLS: {which} has expired: other nodes refuse new connections");
+            tracing::error!(cert = %files.cert.display(), %until, "TLS: {which} has expired: other nodes refuse new connections");
         } else {
             let days = left.as_secs() / DAY.as_secs();
-            tracing::warn!(cert = %self.cert_path(), %until, days, "TLS: {which} expires soon: replace the file");
+            tracing::warn!(cert = %files.cert.display(), %until, days, "TLS: {which} expires soon: replace the file");
         }
     }
 }

@@ -38,18 +38,20 @@ pub(crate) enum Stream {
     InProcess(Pipe),
 }
 
-/// A TLS connection to a node with a trusted certificate.
+/// A TLS connection to a node with a trusted certificate, or with the cluster secret.
 pub(crate) struct TlsConnection {
     stream: TlsStream<HandshakeSocket>,
     trust: TrustCheck,
 }
 
 impl Stream {
-    /// The certificate of the other side, if the connection uses TLS.
+    /// The certificate of the other side, if the connection uses TLS with certificates.
     pub(crate) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
         match self {
-            Self::Plain(_) | Self::InProcess(_) => None,
-            Self::Tls(tls) => tls.stream.get_ref().1.peer_certificates()?.first(),
+            Self::Tls(tls) if tls.trust.has_certificates() => {
+                tls.stream.get_ref().1.peer_certificates()?.first()
+            }
+            Self::Tls(_) | Self::Plain(_) | Self::InProcess(_) => None,
         }
     }
 

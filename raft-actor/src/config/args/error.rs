@@ -102,7 +102,9 @@ fn missing_setting_hint(setting: &str) -> String {
 pub(super) fn unknown_key_hint(key: &str, flags: &[String]) -> String {
     let words = normalize(key);
     let is_about_nodes = match words.split_once("cluster") {
-        Some((_, rest)) => rest != "_id" && strsim::jaro(rest, "_name") < 0.8,
+        Some((_, rest)) => {
+            rest != "_id" && !rest.contains("secret") && strsim::jaro(rest, "_name") < 0.8
+        }
         None => matches!(words.as_str(), "nodes" | "members" | "seeds"),
     };
     let is_about_http = matches!(
@@ -112,6 +114,9 @@ pub(super) fn unknown_key_hint(key: &str, flags: &[String]) -> String {
 
     match (words.as_str(), find_similar_key(key, flags)) {
         (_, Some(name)) if name == words => format!("did you mean {name}?"),
+        ("secret" | "cluster_secret", _) => {
+            "did you mean cluster_secret_file, the path of a file with the secret?".to_owned()
+        }
         ("join", _) => "did you mean cluster_start = \"join=HOST:PORT\"?".to_owned(),
         _ if is_about_http && flags.iter().any(|it| it == "http") => "did you mean http = \"HOST:PORT\"?".to_owned(),
         ("lead", _) => "did you mean cluster_start = \"lead\"?".to_owned(),

@@ -34,12 +34,13 @@ fn add_flags(command: Command, prefix: &str) -> Command {
 
 /// The settings that have a flag only if the application has no flag of the same name. clap rejects two flags with one
 /// name.
-const YIELDING_SETTINGS: [&str; 5] = [
+const YIELDING_SETTINGS: [&str; 6] = [
     "cluster_name",
     "first_state",
     "compare_every",
     "snapshot_margin_bytes",
     "keep_log",
+    "cluster_secret_file",
 ];
 
 /// Adds the flags of [`YIELDING_SETTINGS`] whose names are free. Call it after the application has added its own flags.
@@ -81,8 +82,9 @@ fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
     let arg = Arg::new(flag_id(prefix, name))
         .long(prefixed_flag(prefix, name))
         .value_name(setting.value_name)
-        // PEM begins with hyphens. If it is given in place of a path, clap would print it as an unknown flag.
-        .allow_hyphen_values(name == "tls_key")
+        // PEM begins with hyphens, and a secret can. If it is given in place of a path, clap would print it as an unknown
+        // flag.
+        .allow_hyphen_values(matches!(name, "tls_key" | "cluster_secret_file"))
         .hide(name != setting.name)
         .hide_short_help(!setting.default_text.is_empty())
         .help_heading("Node")

@@ -1,11 +1,56 @@
-//! Keeps keys and tokens out of clap's errors, which quote the argument that they are about.
+//! Reads the cluster secret from its variable. Also keeps secrets, keys and tokens out of clap's errors, which quote the
+//! argument that they are about.
 
+use std::ffi::OsString;
 use std::path::Path;
 
 use clap::error::{ContextKind, ErrorKind};
+use raft_net::ClusterSecret;
+
+use super::{ConfigArgsError, SettingSource, find_variable};
+use crate::Config;
 
 /// The length of the shortest token that raft-http accepts.
 const MIN_TOKEN_LEN: usize = 16;
+
+/// Reads `RAFT_CLUSTER_SECRET`. `file_origin` is where the path of a file with the secret has come from, if there is one.
+pub(super) fn read_variable(
+    config: &mut Config,
+    file_origin: Option<&SettingSource>,
+    environment: impl Fn(&str) -> Option<OsString>,
+) -> Result<(), ConfigArgsError> {
+    let Some((origin, value)) = find_variable("cluster_secret", environment) else {
+        return Ok(());
+    };
+    let invalid = |problem: String| ConfigArgsError::Value {
+        origin: origin.clone(),
+        problem,
+    };
+
+    match file_origin {
+        Some(SettingSource::Flag(_)) => return Ok(()),
+        Some(SettingSource::Variable(other)) => {
+            return Err(invalid(format!("{other} is set too: give only one")));
+        }
+        _ => {}
+    }
+
+    let text = value
+        .into_string()
+        .map_err(|_| invalid("the value is not UTF-8".to_owned()))?;
+    // A path can be long enough for a secret, but is easy to guess.
+    if Path::new(text.trim()).is_file() {
+        let advice = "it has the path of a file, but must have the secret itself: set RAFT_CLUSTER_SECRET_FILE instead";
+        return Err(invalid(advice.to_owned()));
+    }
+
+    let secret = ClusterSecret::Text(text);
+    secret
+        .fingerprints()
+        .map_err(|error| invalid(error.problem.to_string()))?;
+    config.cluster_secret = Some(secret);
+    Ok(())
+}
 
 /// Like [`clap::Error::exit`], but does not print an unexpected argument that may be a secret.
 pub fn exit_without_secrets(error: &clap::Error) -> ! {

@@ -402,6 +402,63 @@ fn two_nodes_cannot_have_the_same_tls_name() {
 }
 
 #[test]
+fn the_cluster_secret_comes_from_a_file_or_from_its_variable() {
+    use raft_net::ClusterSecret::{File, Text};
+
+    const SECRET: &str = "9f2c41d07be35a86c1f4e0d29b7a6358";
+    let variable = ("RAFT_CLUSTER_SECRET", SECRET);
+    let settings = temp_config_file("cluster_secret_file = 'in-settings'");
+    let settings = Some(settings.path());
+    let secret = |flags: &[&str], variables: &[(&str, &str)], file| {
+        read_config(flags, variables, file)
+            .unwrap()
+            .cluster_secret
+            .unwrap()
+    };
+
+    assert_eq!(secret(&[], &[], settings), File("in-settings".into()));
+    assert_eq!(secret(&[], &[variable], settings), Text(SECRET.into()));
+    let flag = "--cluster-secret-file=in-flag";
+    assert_eq!(
+        secret(&[flag], &[variable], settings),
+        File("in-flag".into())
+    );
+
+    let key = temp_config_file(&format!("cluster_secret = '{SECRET}'"));
+    let unexpandable = format!("${SECRET}");
+    let path = key.path().to_str().unwrap();
+    for (variables, file, reason) in [
+        (
+            &[variable, ("RAFT_CLUSTER_SECRET_FILE", "a")][..],
+            None,
+            "give only one",
+        ),
+        (
+            &[("RAFT_CLUSTER_SECRET", &SECRET[..31])],
+            None,
+            "RAFT_CLUSTER_SECRET: the secret in line 1 has fewer",
+        ),
+        (
+            &[("RAFT_CLUSTER_SECRET", path)],
+            None,
+            "set RAFT_CLUSTER_SECRET_FILE instead",
+        ),
+        (
+            &[("RAFT_CLUSTER_SECRET_FILE", &unexpandable)],
+            None,
+            "cannot expand the path",
+        ),
+        (&[], Some(key.path()), "did you mean cluster_secret_file"),
+    ] {
+        let error = read_config(&[], variables, file).unwrap_err().to_string();
+        assert!(
+            error.contains(reason) && !error.contains(&SECRET[..31]),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn insecure_can_be_turned_on_by_flag_variable_or_file() {
     let insecure = |flags: &[&str], variables: &[(&str, &str)], file| {
         read_config(flags, variables, file).unwrap().insecure

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_core::NodeId;
+use raft_net::ClusterSecret;
 
 use crate::config::{Config, StartMode, Store};
 
@@ -95,8 +96,47 @@ impl Config {
 
 /// # Network and TLS
 ///
-/// A node that other hosts can reach needs either [`tls`](Self::tls) or [`insecure`](Self::insecure).
+/// A node that other hosts can reach needs [a secret](Self::cluster_secret_file), [certificates](Self::tls) or
+/// [`insecure`](Self::insecure).
 impl Config {
+    /// Encrypts and authenticates all connections between nodes with the secret in this file. Give every node the same
+    /// secret, and each cluster its own. `raftctl secret --out cluster.secret` creates such a file.
+    ///
+    /// ```
+    /// # use raft_actor::Config;
+    /// let nodes = ["a.example:7001", "b.example:7001", "c.example:7001"];
+    /// let config = Config::at(nodes[0]).cluster(nodes).data_dir("data").cluster_secret_file("cluster.secret");
+    /// # let _ = config;
+    /// ```
+    ///
+    /// The secret is one line of at least 32 characters. It must be random, because anyone who can connect can test
+    /// guesses offline. Spaces and quotes around it are ignored, and so are lines that begin with `#`. If the file cannot
+    /// be used, or the node also has [certificates](Self::tls), the node does not start
+    /// ([`StartError::Tls`](crate::StartError::Tls)).
+    ///
+    /// While the node runs, a changed file is loaded within seconds. If it is invalid, the node keeps its secret, and
+    /// [warns](crate::HealthWarning::UnusableFile). The file can have a second secret, which the node accepts but does
+    /// not present. So you can replace the secret in three steps: add the new one as the second line, make it the first,
+    /// and remove the old one. Before the next step, check that each node has
+    /// [loaded the change](crate::MemberDetails::secret_fingerprints). Connections that have used a removed secret are
+    /// closed.
+    ///
+    /// Whoever has the secret can pose as any node, so a removed node is locked out only when you replace the secret.
+    /// Connections [within the process](Self::at) do not use the secret.
+    #[must_use]
+    pub fn cluster_secret_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.cluster_secret = Some(ClusterSecret::File(path.into()));
+        self
+    }
+
+    /// Like [`cluster_secret_file`](Self::cluster_secret_file), but takes the content of such a file. Replacing this
+    /// secret needs a rolling restart for each step. Of the two methods, the last call counts.
+    #[must_use]
+    pub fn cluster_secret(mut self, secret: impl Into<String>) -> Self {
+        self.cluster_secret = Some(ClusterSecret::Text(secret.into()));
+        self
+    }
+
     /// Encrypts all connections between nodes with mutual TLS. The parameters are PEM files: the trusted CAs, the
     /// certificate of this node with its chain, and the unencrypted private key of that certificate. Use TLS on all
     /// nodes or on none.
@@ -145,8 +185,9 @@ impl Config {
         self
     }
 
-    /// Allows this node to listen without TLS on an address that other hosts can reach. Without this setting, the
-    /// node does not start on such an address ([`StartError::Insecure`](crate::StartError::Insecure)).
+    /// Allows this node to listen without a secret or certificates on an address that other hosts can reach. If it has
+    /// either, it still uses them. Without this setting, the node does not start on such an address
+    /// ([`StartError::Insecure`](crate::StartError::Insecure)).
     ///
     /// Anyone who can reach the port can then read all data and impersonate any node. Use this only in a network
     /// where everyone is trusted.

@@ -284,7 +284,7 @@ impl<L: Link> RecoveredGroup<L> {
             config.retention
         };
         let starts = view.core_config.start;
-        let uses_tls = ports.local().tls_stats().is_some();
+        let has_certificates = ports.local().has_certificates();
 
         Group {
             ports,
@@ -292,7 +292,7 @@ impl<L: Link> RecoveredGroup<L> {
             router: ProposalRouter::new(config, starts),
             queue: Rc::clone(&shared.queue),
             memory: Arc::clone(&shared.memory),
-            admissions: Admissions::new(config, uses_tls, now.instant),
+            admissions: Admissions::new(config, has_certificates, now.instant),
             notes: StoredNotes(self.notes),
             comparer: Comparer::new(&view, self.has_fingerprints, &shared.metrics),
             invitations: Invitations::default(),

@@ -48,6 +48,7 @@ impl<P: Ports> Group<P> {
             events: reporter.history.shared(view.id, view.now.instant),
             members: self.view_as_leader().unwrap_or_default(),
             missing_disk_bytes: space.and_then(|(space, _)| space.missing_bytes()),
+            secret_fingerprints: self.ports.local().secret_fingerprints(),
         }
     }
 
@@ -300,6 +301,7 @@ fn details((at, summary): &(Instant, Summary), address: &str, now: Instant) -> M
         disk_sync: summary.disk_sync,
         snapshot_progress: summary.snapshot_progress,
         missing_disk_bytes: summary.missing_disk_bytes,
+        secret_fingerprints: summary.secret_fingerprints.clone(),
         latency: duration_limits().zip(counts).collect(),
     }
 }

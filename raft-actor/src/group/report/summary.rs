@@ -22,6 +22,7 @@ use crate::{CodecError, MemberRole, UnhealthyReason};
 /// The maximum number of events in a summary.
 pub(super) const MAX_SHARED_EVENTS: usize = 32;
 const MAX_LATENCY_BUCKETS: usize = 20;
+const MAX_FINGERPRINTS: usize = 2;
 
 /// A node's answer to the request for a report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,6 +44,9 @@ pub(super) struct Summary {
     /// This field is encoded in a second array, which older releases neither send nor read.
     #[serde(skip)]
     pub(super) missing_disk_bytes: Option<u64>,
+    /// This field is encoded in a third array, unless it is empty.
+    #[serde(skip)]
+    pub(super) secret_fingerprints: Vec<String>,
 }
 
 /// How one node sees a member. The fields are those of [`MemberReport`](crate::MemberReport).
@@ -72,6 +76,10 @@ impl Summary {
         rmp_serde::encode::write(&mut bytes, self)
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &(self.missing_disk_bytes,)))
             .map_err(|error| CodecError::Encode(error.to_string()))?;
+
+        if !self.secret_fingerprints.is_empty() {
+            bytes.extend(CodecError::encode(&self.secret_fingerprints)?);
+        }
         Ok(bytes.into())
     }
 
@@ -79,8 +87,13 @@ impl Summary {
     pub(super) fn decode(data: &[u8]) -> Option<Self> {
         let mut rest = data.strip_prefix(&TAG)?;
         let mut summary: Self = rmp_serde::from_read(&mut rest).ok()?;
-        let (missing_disk_bytes,): (Option<u64>,) = rmp_serde::from_read(rest).unwrap_or_default();
+        let (missing_disk_bytes,): (Option<u64>,) =
+            rmp_serde::from_read(&mut rest).unwrap_or_default();
         summary.missing_disk_bytes = missing_disk_bytes;
+
+        let fingerprints: Vec<String> = rmp_serde::from_read(rest).unwrap_or_default();
+        let fingerprints = fingerprints.iter().take(MAX_FINGERPRINTS);
+        summary.secret_fingerprints = fingerprints.map(|text| clean_text(text)).collect();
 
         summary.url = summary.url.filter(|url| is_valid_url(url));
         for member in summary.members.values_mut() {

@@ -93,6 +93,8 @@ pub(crate) struct ReceivedInvitation {
 /// The listener of a node that has no id yet.
 pub(crate) struct JoinListener {
     pub(crate) listener: GuardedListener,
+    /// The latest connection that was refused because of a cluster secret.
+    pub(crate) secret_mismatches: watch::Receiver<Option<(std::net::SocketAddr, Refusal)>>,
     pub(crate) inquiries: mpsc::Receiver<Inquiry>,
     pub(crate) connection_attempts: mpsc::Receiver<ConnectionAttempt>,
 }
@@ -108,6 +110,7 @@ impl JoinListener {
         let listener =
             bound.start_joining(prepared.tls.clone(), Limits::default(), sender, dials)?;
         Ok(Self {
+            secret_mismatches: listener.secret_mismatches(),
             listener: GuardedListener::new(listener, prepared.guard.clone()),
             inquiries,
             connection_attempts,

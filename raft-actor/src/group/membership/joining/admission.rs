@@ -44,7 +44,7 @@ pub(crate) struct Admissions {
     pub(super) accepts_joins: bool,
     pub(super) pending_member_timeout: Duration,
     /// Whether the cluster uses TLS, so that joining nodes need a certificate.
-    pub(crate) uses_tls: bool,
+    pub(crate) has_certificates: bool,
     /// The joining nodes that wait for an answer, keyed by the ids of their data folders.
     pub(super) waiting_nodes: BTreeMap<Incarnation, (IpAddr, InquiryReply)>,
     /// The nodes that this leader has recently admitted, and when.
@@ -62,11 +62,11 @@ pub(crate) struct Admissions {
 }
 
 impl Admissions {
-    pub(crate) fn new(config: &Config, uses_tls: bool, now: Instant) -> Self {
+    pub(crate) fn new(config: &Config, has_certificates: bool, now: Instant) -> Self {
         Self {
             accepts_joins: config.accept_joins,
             pending_member_timeout: config.pending_member_timeout,
-            uses_tls,
+            has_certificates,
             waiting_nodes: BTreeMap::new(),
             admitted_at: BTreeMap::new(),
             never_connected: BTreeSet::new(),

@@ -104,7 +104,7 @@ impl Admissions {
             Some(old) => Some(old),
             None => configuration.members().into_iter().find(|id| {
                 let same = configuration.about.get(id).is_some_and(|about| {
-                    if self.uses_tls {
+                    if self.has_certificates {
                         // A member from before the cluster used TLS has its name only in the settings.
                         let name = view.known_members.tls_name_of(configuration, *id);
                         TlsName::new(&request.tls_name) == Ok(name)
@@ -154,7 +154,7 @@ impl Admissions {
         old: Option<NodeId>,
         view: &GroupView<L>,
     ) -> Result<(), JoinObstacle> {
-        if !self.uses_tls {
+        if !self.has_certificates {
             return Ok(());
         }
 

@@ -30,6 +30,7 @@ fn example() -> Summary {
         members: [(NodeId(10), member)].into(),
         events: vec![event],
         missing_disk_bytes: None,
+        secret_fingerprints: Vec::new(),
     }
 }
 
@@ -59,6 +60,23 @@ fn the_encoding_is_stable_and_allows_appended_bytes() {
     for len in 0..bytes.len() {
         assert_eq!(Summary::decode(&bytes[..len]), None);
     }
+}
+
+#[test]
+fn fingerprints_follow_in_a_third_array_and_are_cleaned() {
+    let with_secret = Summary {
+        secret_fingerprints: vec!["ab".to_owned()],
+        ..example()
+    };
+    assert!(
+        with_secret
+            .encode()
+            .unwrap()
+            .ends_with(b"\x91\xc0\x91\xa2ab")
+    );
+
+    let summary = received(|it| it.secret_fingerprints = vec!["a\x1b".to_owned(); 3]);
+    assert_eq!(summary.unwrap().secret_fingerprints, ["a ", "a "]);
 }
 
 #[test]
