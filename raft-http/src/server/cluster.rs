@@ -292,6 +292,9 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         snapshot_received_bytes: progress.map(|(received, _)| received),
         snapshot_total_bytes: progress.map(|(_, total)| total),
         missing_disk_bytes: details.and_then(|it| it.missing_disk_bytes),
+        secret_fingerprints: details
+            .map(|it| it.secret_fingerprints.clone())
+            .unwrap_or_default(),
         latency_counts: latency.map(|(_, count)| *count).collect(),
         age_ms: details.map(|it| whole_ms(it.age)),
     }

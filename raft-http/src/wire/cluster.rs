@@ -211,6 +211,9 @@ wire_types! {
         pub snapshot_total_bytes: Option<u64>,
         /// Set if the member cannot take or receive a snapshot until this much more disk space is free.
         pub missing_disk_bytes: Option<u64>,
+        /// A short fingerprint of each cluster secret that the member has loaded. It presents the first one.
+        #[serde(default)]
+        pub secret_fingerprints: Vec<String>,
         /// For each of `latency_limits_ms`, how many proposals that the member received since its start were committed
         /// within that time. One more number follows: the total.
         pub latency_counts: Vec<u64>,

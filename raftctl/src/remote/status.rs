@@ -173,7 +173,8 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
         members,
         last_event,
         report.comparison.as_ref().map(|it| &it.verdict),
-        warnings(cluster)
+        warnings(cluster),
+        describe_secrets(&report.members)
     ])
 }
 
@@ -229,8 +230,9 @@ fn details_of<'a>(cluster: &'a Cluster<'_>, text: &str) -> Option<&'a WarningDet
         .find(|warning| warning.text == text)
 }
 
-/// Describes the versions, the missing variants, the labels and the last comparison. For each listed node, also describes
-/// the size of its database, how far its log reaches back, and when its background check last finished.
+/// Describes the versions, the missing variants, the labels, the secrets and the last comparison. For each listed node,
+/// also describes the size of its database, how far its log reaches back, and when its background check last
+/// finished.
 fn describe_details(cluster: &Cluster<'_>) -> String {
     let report = cluster.report();
     let nodes = cluster.0.iter().map(|(_, report)| &report.node);
@@ -274,6 +276,8 @@ fn describe_details(cluster: &Cluster<'_>) -> String {
         add(&format!("Labels of node {}", member.id), labels);
     }
 
+    add("Secret", describe_secrets(&report.members));
+
     let sizes = nodes.clone().filter_map(|node| {
         let size = text::size(node.database_bytes?);
         Some(format!("{size} on node {}", node.id))
@@ -304,6 +308,32 @@ fn describe_details(cluster: &Cluster<'_>) -> String {
     }
 
     lines.join("\n")
+}
+
+/// Says which members have which cluster secrets, or returns nothing if no member has one.
+fn describe_secrets(members: &[MemberReport]) -> Vec<String> {
+    if members.iter().all(|it| it.secret_fingerprints.is_empty()) {
+        return Vec::new();
+    }
+
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for member in members {
+        // The last answer of an unreachable member says nothing about its file.
+        let secrets = match &member.secret_fingerprints[..] {
+            _ if member.state == MemberState::Unreachable => "unknown".to_owned(),
+            [] => "unknown".to_owned(),
+            [only] => only.clone(),
+            [first, second, ..] => format!("{first} (also accepts {second})"),
+        };
+        groups.entry(secrets).or_default().push(member.id.as_str());
+    }
+
+    let describe = |(secrets, ids): (String, Vec<&str>)| match ids[..] {
+        _ if ids.len() == members.len() => format!("{secrets} on all nodes"),
+        [id] => format!("{secrets} on node {id}"),
+        _ => format!("{secrets} on nodes {}", ids.join(" and ")),
+    };
+    groups.into_iter().map(describe).collect()
 }
 
 fn describe(cluster: &Cluster<'_>) -> String {
