@@ -107,6 +107,16 @@ pub(crate) enum Command {
     /// To keep several folders instead, list all their nodes in --voters, and recover each folder with that same list.
     /// Folders that were recovered with different lists become separate clusters.
     Recover(RecoverArgs),
+    /// Create a secret, which encrypts and authenticates the connections between the nodes of a cluster.
+    ///
+    /// Give the same file to every node, with --cluster-secret-file. To replace a secret while the cluster runs, add the
+    /// new one to that file as its second line, then make it the first, and then remove the old one. After each step,
+    /// wait until `raftctl status` shows the change for all nodes.
+    Secret {
+        /// The file to create. It must not exist.
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
     /// Create certificates for TLS between the nodes: a CA, and a certificate for each node.
     ///
     /// They are meant for development and small clusters. With a CA of your own, give each node a certificate that

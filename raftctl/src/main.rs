@@ -27,6 +27,7 @@ mod recover;
 mod remote;
 mod repair;
 mod restore;
+mod secret;
 mod snapshot;
 mod text;
 
@@ -115,6 +116,7 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
         Command::Repair(args) => with_cleanup(&args.to, || repair::repair(&args, out)),
         Command::Restore(args) => with_cleanup(&args.dir, || restore::restore(&args, out)),
         Command::Convert(args) => with_cleanup(&args.to, || convert::convert(&args, out)),
+        Command::Secret { out: file } => secret::create(&file, out),
         Command::Cert(CertCommand::Ca(args)) => cert::ca(&args, out),
         Command::Cert(CertCommand::Node(args)) => cert::node(&args, out),
         Command::Recover(args) => recover::recover(&args, out),
@@ -139,6 +141,7 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     }
 
     if error.is::<cert::Exists>()
+        || error.is::<secret::Exists>()
         || error.is::<member_arg::UnknownAddress>()
         || error.is::<raft_storage::offline::SqliteLeftover>()
         || error.is::<TlsNameError>()

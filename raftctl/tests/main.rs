@@ -14,6 +14,7 @@ mod extraction;
 mod locked;
 mod recipes;
 mod remote;
+mod secret;
 mod sql;
 mod undo;
 mod warnings;

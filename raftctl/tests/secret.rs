@@ -1,0 +1,34 @@
+//! `raftctl secret`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use raft_net::ClusterSecret;
+
+use crate::common::told;
+
+#[test]
+fn each_secret_is_new_and_private_and_replaces_no_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let create = |name: &str| {
+        let path = folder.path().join(name);
+        let (code, text, error) = told(&["secret", "--out", path.to_str().unwrap()]);
+        (code, text + &error, fs::read_to_string(path).unwrap())
+    };
+
+    let (code, output, secret) = create("first");
+    assert_eq!((code, secret.len()), (0, 65), "{output}");
+    assert!(!output.contains(secret.trim()), "{output}");
+
+    let path = folder.path().join("first");
+    assert_eq!(
+        fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    let fingerprints = ClusterSecret::File(path).fingerprints().unwrap();
+    assert!(output.contains(&fingerprints[0]), "{output}");
+
+    let (code, output, kept) = create("first");
+    assert_eq!((code, &kept), (2, &secret), "{output}");
+    assert_ne!(create("second").2, secret);
+}
