@@ -1,12 +1,12 @@
 # Three nodes of `kv` on one machine, to try them out: they survive the loss of a container, but not of the machine.
-# docs/deploy.md explains how to create the folder bin and the files .env and secrets/server/tokens.
+# docs/deploy.md explains how to create the folder bin, the file .env and the files in secrets/server.
 #
-# This recipe trusts the network of the containers, which on Linux includes the programs of this machine: nothing is
-# encrypted, and port 7001 has no authentication. Only the HTTP ports are published, and only on loopback.
+# A shared secret protects the connections between the nodes. HTTP is not encrypted, so its ports are published only on
+# loopback.
 
 # The whole folder is mounted, because editors replace a file when they save it. If only the file were mounted, a
-# container would keep seeing the old file, including revoked tokens.
-x-tokens: &tokens ./secrets/server:/run/secrets:ro
+# container would keep seeing the old file, including revoked tokens and a replaced secret.
+x-secrets: &secrets ./secrets/server:/run/secrets:ro
 
 x-node: &node
   build:
@@ -18,11 +18,11 @@ x-node: &node
     - --cluster-start=kv-1:7001,kv-2:7001,kv-3:7001
     - --cluster-name=${RAFT_CLUSTER_NAME:?choose a name for this cluster in deploy/.env}
     - --listen=0.0.0.0:7001
+    - --cluster-secret-file=/run/secrets/cluster.secret
     - --data=/data/node
     - --http=0.0.0.0:8001
     # All routes but the health checks need a token.
     - --http-tokens=/run/secrets/tokens
-    - --insecure
     - --http-insecure
   # Also after a restart of the machine. Compose cannot exclude the exit codes 2 and 3, but waits longer each time.
   restart: unless-stopped
@@ -39,17 +39,17 @@ services:
     environment: { RAFT_AT: "kv-1:7001" }
     # Without 127.0.0.1, Docker would open the port to other hosts, in spite of most firewalls.
     ports: ["127.0.0.1:8001:8001"]
-    volumes: ["data-1:/data", *tokens]
+    volumes: ["data-1:/data", *secrets]
   kv-2:
     <<: *node
     environment: { RAFT_AT: "kv-2:7001" }
     ports: ["127.0.0.1:8002:8001"]
-    volumes: ["data-2:/data", *tokens]
+    volumes: ["data-2:/data", *secrets]
   kv-3:
     <<: *node
     environment: { RAFT_AT: "kv-3:7001" }
     ports: ["127.0.0.1:8003:8001"]
-    volumes: ["data-3:/data", *tokens]
+    volumes: ["data-3:/data", *secrets]
 
 volumes:
   data-1:

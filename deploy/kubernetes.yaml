@@ -1,8 +1,8 @@
 # Three nodes of `kv` in any namespace. docs/deploy.md explains how to create the image, the config map `kv` and the
-# secret `kv-tokens`.
+# secrets `kv-cluster` and `kv-tokens`.
 #
-# This recipe trusts the network: nothing is encrypted, and only the network policy protects the port of the nodes. If
-# your network plugin ignores policies, every pod can join the cluster, and read and change its data.
+# A shared secret protects the connections between the nodes. HTTP is not encrypted, so whoever can read the traffic of
+# a client sees its token and its data.
 
 # Gives each pod a name that outlasts its IP address, such as kv-0.kv-peers.
 apiVersion: v1
@@ -52,7 +52,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
-        # Lets this user write to the volume and read the secret.
+        # Lets this user write to the volume and read the secrets.
         fsGroup: 10001
         # Otherwise, each start makes the private files of the node accessible to the group.
         fsGroupChangePolicy: OnRootMismatch
@@ -77,14 +77,14 @@ spec:
             - --at=$(POD_NAME).kv-peers:7001
             # The pod's own name may not resolve yet when it starts.
             - --listen=0.0.0.0:7001
+            - --cluster-secret-file=/etc/raft/cluster.secret
             # A subfolder, because the root of the volume belongs to another user and cannot be made private.
             - --data=/data/node
             - --http=0.0.0.0:8001
             # All routes but the health checks need a token. With tokens, every name in the header `Host` is accepted,
             # so the service and a proxy need no --http-host.
             - --http-tokens=/etc/kv/tokens
-            # No TLS between the nodes, and none for clients: see the network policy below.
-            - --insecure
+            # No TLS for clients: see the network policy below.
             - --http-insecure
           env:
             - name: POD_NAME
@@ -127,6 +127,7 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tokens, mountPath: /etc/kv, readOnly: true }
+            - { name: cluster, mountPath: /etc/raft, readOnly: true }
       volumes:
         # The pods do not start until this secret exists, with the key `tokens`. A change needs no restart, but
         # Kubernetes can take a minute or two to deliver it. With `subPath`, a change would never arrive.
@@ -134,6 +135,11 @@ spec:
           secret:
             secretName: kv-tokens
             defaultMode: 288 # 0440
+        # The same holds for this secret, with the key `cluster.secret`.
+        - name: cluster
+          secret:
+            secretName: kv-cluster
+            defaultMode: 288
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -162,7 +168,7 @@ spec:
     matchLabels: { app: kv }
   policyTypes: [Ingress]
   ingress:
-    # This port has no authentication, so only the nodes may reach it.
+    # The nodes refuse other pods, but those could still use their sockets and CPU time.
     - from:
         - podSelector:
             matchLabels: { app: kv }

@@ -57,6 +57,7 @@ def compose_commands():
     for host, service in services.items():
         require(all(port.startswith("127.0.0.1:") for port in service["ports"]), f"{host} is published beyond loopback")
         require("./secrets/server:/run/secrets:ro" in service["volumes"], f"{host} would not see a replaced token file")
+        require("--insecure" not in service["command"], f"{host} would start without its secret")
     commands = {host: [*node["command"], f"--at={node['environment']['RAFT_AT']}"] for host, node in services.items()}
     return {host: [re.sub(r"\$\{RAFT_CLUSTER_NAME:\?.*\}", "test", word) for word in words] for host, words in commands.items()}
 
@@ -332,6 +333,7 @@ def main():
     rules = [{"record": f"query_{number}", "expr": query} for number, (query, _) in enumerate(queries)]
     (WORK / "grafana.yaml").write_text(yaml.safe_dump({"groups": [{"name": "grafana", "rules": rules}]}))
 
+    subprocess.run([PROGRAMS / "raftctl", "secret", "--out", WORK / "cluster.secret"], check=True, stdout=subprocess.DEVNULL)
     unit, metrics = unit_commands(), ""
     # `make kubernetes` runs the command line of the StatefulSet. Its restore steps use the same paths as those of Compose.
     for program, recipe, commands, scheme, store, only_joins in [

@@ -11,6 +11,8 @@ use yaml_rust2::{Yaml, YamlLoader};
 pub(super) const NAMESPACE: &str = "default";
 /// The value of every variable that comes from a secret. A secret volume has a file `tokens` that gives it all rights.
 pub(super) const TOKEN: &str = "pod-Kq7vX2mZp9LwT4";
+/// The content of the file `cluster.secret` in a secret volume.
+pub(super) const CLUSTER_SECRET: &str = "6c1e90b4d27f35a8e0b9c4d1f7a2835e";
 
 /// An HTTP probe.
 #[derive(Clone)]

@@ -21,7 +21,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use processes::{Hosts, Process, Signal, command, lock};
 use test_support::http::{Response, send_on};
 
-use super::manifest::{Manifest, NAMESPACE, Probe, TOKEN};
+use super::manifest::{CLUSTER_SECRET, Manifest, NAMESPACE, Probe, TOKEN};
 use crate::http::eventually;
 use crate::programs::programs_dir;
 
@@ -227,6 +227,7 @@ impl<'a> StatefulSet<'a> {
             fs::create_dir_all(&folder)?;
             if self.manifest.secret_volumes.contains(volume) {
                 fs::write(folder.join("tokens"), format!("read,write,admin {TOKEN}\n"))?;
+                fs::write(folder.join("cluster.secret"), CLUSTER_SECRET)?;
             }
             let values = invocation.environment.iter_mut().map(|(_, value)| value);
             for word in invocation.words[1..].iter_mut().chain(values) {
