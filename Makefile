@@ -60,12 +60,12 @@ endif
 
 # The targets of the tiers, apart from `lint` and `test`. They start in this order, so the long ones come first.
 CI_CHECKS := database simulations crash slow-tests released-tests upgrade tool-tests api kill
-VERIFY := docs-check recipes web-chat dashboard damage order kubernetes first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes semver check audit
+VERIFY := docs-check recipes web-chat dashboard damage order kubernetes secret first package fuzz cluster failover catchup hostile http bench-tests mutants platforms sim nodes semver check audit
 RELEASE_ONLY := long-tests model sequences checkers
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
 NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
-NEED_LINUX += kubernetes first bench-tests $(if $(PART),,api http) bench peers ci-checks verify-release
+NEED_LINUX += kubernetes secret first bench-tests $(if $(PART),,api http) bench peers ci-checks verify-release
 SKIPPED := $(if $(filter Linux,$(shell uname -s)),,$(NEED_LINUX))
 $(foreach goal,$(filter $(SKIPPED),$(MAKECMDGOALS)),$(error make $(goal) needs Linux))
 
@@ -275,15 +275,15 @@ database: ARGUMENTS = $(PART) $(if $(DATABASE),--database $(DATABASE))
 failover: ARGUMENTS = $(ROUNDS_FLAG)
 http: ARGUMENTS = $(PART) $(ROUNDS_FLAG)
 kill: ARGUMENTS = $(STORE_FLAG) $(ROUNDS_FLAG)
-hostile kubernetes order: ARGUMENTS =
+hostile kubernetes order secret: ARGUMENTS =
 
 TOOLS =
 crash database: TOOLS = $@
-failover kubernetes: TOOLS = failover
+failover kubernetes secret: TOOLS = failover
 http: TOOLS = $(if $(filter-out tools,$(PART)),,http)
 
-.PHONY: api catchup cluster crash damage database failover hostile http kill kubernetes order
-api catchup cluster crash damage database failover hostile http kill kubernetes order: programs
+.PHONY: api catchup cluster crash damage database failover hostile http kill kubernetes order secret
+api catchup cluster crash damage database failover hostile http kill kubernetes order secret: programs
 	@scripts/setup $(TOOLS) $(if $(QUICK),|| true)
 	$(HARNESS) $@ $(ARGUMENTS) $(FORM)
 

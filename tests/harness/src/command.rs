@@ -162,6 +162,11 @@ enum Command {
         #[command(flatten)]
         options: RunOptions,
     },
+    /// Runs the life of a cluster with a shared secret in network namespaces, and replaces the secret under load.
+    Secret {
+        #[command(flatten)]
+        options: RunOptions,
+    },
     /// Runs every command in the README and the other documents.
     Docs {
         /// Checks only these documents, given as paths in the repository [default: all].
@@ -223,6 +228,7 @@ fn check_system(command: &Command) -> Result<()> {
         Command::Database { .. } => ("database", "FUSE and ss"),
         Command::Failover { .. } => ("failover", "network namespaces"),
         Command::Kubernetes { .. } => ("kubernetes", "network namespaces"),
+        Command::Secret { .. } => ("secret", "network namespaces"),
         Command::Catchup { .. } => ("catchup", "/proc"),
         Command::Hostile { .. } => ("hostile", "/proc"),
         Command::Docs { .. } => ("docs", "/proc"),
@@ -291,6 +297,7 @@ fn run_subcommand(command: Command) -> Result<bool> {
         Command::Kubernetes { manifest, options } => {
             http::kubernetes::run_kubernetes_test(manifest.as_deref(), options)
         }
+        Command::Secret { options } => http::secret::run_secret_test(options),
         Command::HttpClient(arguments) => http::clients::run_client(arguments),
         Command::Docs { documents, options } => docs::run_doc_checks(&documents, options),
         Command::First { program, folder } => {

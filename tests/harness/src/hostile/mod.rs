@@ -10,7 +10,8 @@
 //! - `hostile_slow_cut`: the longest time that a connection sending one byte per second stayed open.
 //! - `hostile_hung_memory`: the leader's extra memory when a peer reads nothing.
 //!
-//! The `hostile_tls` measurements come from three nodes with mutual TLS (`tls.rs`).
+//! The `hostile_tls` measurements come from three nodes with mutual TLS (`tls.rs`), and the `hostile_secret`
+//! measurements from three nodes with a cluster secret (`secret.rs`).
 
 mod cases;
 mod floods;
@@ -22,6 +23,7 @@ pub mod forge;
 mod hung;
 mod impostor;
 mod members;
+mod secret;
 mod strangers;
 mod tls;
 
@@ -47,6 +49,7 @@ const MAX_CLUSTER_STARTS: usize = 20;
 pub(crate) fn run_hostile_tests(options: RunOptions) -> Result<bool> {
     report::run("wire hostile", options, |report| {
         tls::run_tls_attacks(report)?;
+        secret::run_secret_attacks(report)?;
         run_attacks(report)
     })
 }

@@ -122,13 +122,13 @@ impl CertAuthority {
 }
 
 /// An unauthorized connection attempt, and the reason under which its refusal must be counted.
-struct TlsRefusalCase {
-    name: &'static str,
-    reason_label: &'static str,
-    input: Input,
+pub(super) struct TlsRefusalCase {
+    pub(super) name: &'static str,
+    pub(super) reason_label: &'static str,
+    pub(super) input: Input,
 }
 
-enum Input {
+pub(super) enum Input {
     /// Sends these bytes directly over TCP, without a TLS client.
     RawBytes(Vec<u8>),
     /// A TLS client that claims to be node 3.
@@ -143,27 +143,46 @@ pub(super) fn run_tls_attacks(report: &mut Report) -> Result<()> {
     let cluster = dir.join("cluster");
     ca.write_pem_files(&certs)?;
     let certs = certs.display().to_string();
-    let args = [&["--tls", &certs], report.stable_leader_args()].concat();
-    let replicas = Replicas::with_three_nodes(&cluster, &args, Network::Loopback)?;
+    let cases = build_refusal_cases(&ca)?;
+    attack(
+        report,
+        "hostile_tls",
+        &cluster,
+        &["--tls", &certs],
+        &client_hello(&ca)?,
+        &cases,
+    )
+}
+
+/// Starts nodes with `flags` in `folder`, floods them with the first message of a TLS handshake, and runs `cases`.
+pub(super) fn attack(
+    report: &mut Report,
+    prefix: &'static str,
+    folder: &Path,
+    flags: &[&str],
+    hello: &[u8],
+    cases: &[TlsRefusalCase],
+) -> Result<()> {
+    let figure = |name: &str| format!("{prefix}_{name}");
+    let args = [flags, report.stable_leader_args()].concat();
+    let replicas = Replicas::with_three_nodes(folder, &args, Network::Loopback)?;
     let leader = replicas.start_all()?;
     wait_all_follow(&replicas, leader)?;
 
     let leadership = ElectionBaseline::capture(&replicas)?;
-    let hello = client_hello(&ca)?;
     let crowd = ConnectionFlood {
-        measurement_prefix: "hostile_tls",
-        memory_test_bytes: &hello,
-        latency_test_bytes: &|_| &hello,
-        // The P-384 signatures for this flood run on the nodes' threads, so commits must wait for some of them.
+        measurement_prefix: prefix,
+        memory_test_bytes: hello,
+        latency_test_bytes: &|_| hello,
+        // The signatures for this flood run on the nodes' threads, so commits must wait for some of them.
         max_latency_percent: 1_000,
     };
     crowd.measure_memory(report, &replicas, leader)?;
     crowd.measure_latency(report, &replicas)?;
-    leadership.check(report, &replicas, "hostile_tls_crowd_elections")?;
+    leadership.check(report, &replicas, &figure("crowd_elections"))?;
     crowd.check_progress(report, &replicas)?;
 
     let leadership = ElectionBaseline::capture(&replicas)?;
-    let cases = build_refusal_cases(&ca)?;
     let nodes: Vec<u64> = replicas.ids().collect();
     let (tried, seen) = with_load(&replicas, &nodes, &workload(report), || {
         let tried = cases.iter().map(|case| case.run(&replicas, report));
@@ -171,15 +190,10 @@ pub(super) fn run_tls_attacks(report: &mut Report) -> Result<()> {
     });
     let sent = REPEATS * cases.len() as u64;
     let figures = &mut report.metrics;
-    figures.add_exactly(
-        "hostile_tls_failed_proposals",
-        seen.failed_count,
-        "count",
-        0,
-    );
-    figures.add_exactly("hostile_tls_refused", tried?, "count", sent);
-    leadership.check(report, &replicas, "hostile_tls_elections")?;
-    super::check_health(report, &replicas, &nodes, "hostile_tls_hurt")
+    figures.add_exactly(&figure("failed_proposals"), seen.failed_count, "count", 0);
+    figures.add_exactly(&figure("refused"), tried?, "count", sent);
+    leadership.check(report, &replicas, &figure("elections"))?;
+    super::check_health(report, &replicas, &nodes, &figure("hurt"))
 }
 
 fn build_refusal_cases(ca: &CertAuthority) -> Result<[TlsRefusalCase; 8]> {
@@ -289,7 +303,7 @@ fn client_hello(ca: &CertAuthority) -> Result<Vec<u8>> {
 
 /// The cryptography provider that the nodes also use.
 #[allow(deprecated)]
-fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+pub(super) fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -21,6 +21,7 @@ mod ordinary;
 mod probes;
 mod python;
 pub(crate) mod queries;
+pub(crate) mod secret;
 mod tools;
 
 use std::time::Duration;

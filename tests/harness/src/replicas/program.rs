@@ -101,6 +101,9 @@ pub struct ReplicaArgs {
     /// Enables mutual TLS with the files in this folder: `ca.pem`, `node-ID.pem`, `node-ID.key`.
     #[arg(long)]
     pub tls: Option<PathBuf>,
+    /// Protects the connections with the secret in this file.
+    #[arg(long)]
+    pub cluster_secret_file: Option<PathBuf>,
     /// The log store of a new folder [default: the library's default].
     #[arg(long)]
     pub store: Option<StoreKind>,
@@ -254,6 +257,9 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         config = config.advertise(address);
     }
 
+    if let Some(path) = &arguments.cluster_secret_file {
+        return Ok(config.cluster_secret_file(path));
+    }
     Ok(match &arguments.tls {
         Some(folder) => {
             let id = arguments.id.context("TLS requires --id")?;
