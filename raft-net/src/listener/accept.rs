@@ -188,8 +188,14 @@ pub(super) async fn read_first_frame<'a>(
         (Some(tls), Some(Stream::Plain(socket))) => match tls.accept(socket).await {
             Ok(stream) => slot.insert(stream),
             Err(TlsHandshakeError::Plaintext(socket)) => {
-                *slot = Some(Stream::Plain(socket));
-                return Err(HandshakeError::Refused(tls.plaintext_refusal()));
+                let stream = slot.insert(Stream::Plain(socket));
+                if tls.has_certificates() {
+                    return Err(HandshakeError::Refused(Refusal::TlsWanted));
+                }
+
+                // A missing secret keeps a new node from creating a cluster, so make sure that the other side is a node.
+                read_frame(stream, decoder).await?;
+                return Err(HandshakeError::Refused(Refusal::SecretMissing));
             }
             Err(TlsHandshakeError::Failed(error)) => return Err(error),
         },

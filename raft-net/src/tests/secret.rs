@@ -97,6 +97,17 @@ async fn both_sides_say_that_one_has_no_protection() {
     assert_refused(plain(NODE_1), node(NODE_2, "a"), &Refusal::SecretMissing).await;
 }
 
+/// A mismatch keeps a new node from creating a cluster, and a health check must not.
+#[actix_rt::test]
+async fn a_client_that_is_not_a_node_does_not_count_as_a_mismatch() {
+    let mut node = node(NODE_2, "a");
+    let mut client = TcpStream::connect(node.address).await.unwrap();
+    client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+
+    let (_, refusal) = wait_for_refused_connection(&mut node).await;
+    assert!(matches!(refusal, Refusal::Malformed { .. }), "{refusal}");
+}
+
 #[actix_rt::test]
 async fn both_sides_say_that_one_has_certificates() {
     let pki = Pki::new();

@@ -140,15 +140,6 @@ impl Tls {
             .unwrap_or_default()
     }
 
-    /// Returns the refusal for a connection that does not use TLS.
-    pub(crate) fn plaintext_refusal(&self) -> Refusal {
-        if self.has_certificates() {
-            Refusal::TlsWanted
-        } else {
-            Refusal::SecretMissing
-        }
-    }
-
     /// Whether `stream` needs no TLS handshake. A connection within the process has nothing to protect, but
     /// certificates would also have to show the name of the peer.
     pub(crate) fn is_exempt(&self, stream: &Stream) -> bool {
