@@ -88,7 +88,7 @@ pub(super) async fn prepare_node(
 /// Waits until no connection has been refused because of a cluster secret for the time `wait`. Such a connection may
 /// come from a cluster that expects this node, and only one that is repeated until `limit` is an error: a joining node
 /// gives up at its first refusal, but members keep dialling.
-async fn wait_until_undisturbed(
+async fn wait_until_mismatches_end(
     mismatches: &mut watch::Receiver<Option<(SocketAddr, Refusal)>>,
     wait: Duration,
     limit: Duration,
@@ -159,7 +159,7 @@ pub(crate) async fn prepare_first_node(
     let detected = tokio::select! {
         biased;
         expected = detect_cluster => Err(expected),
-        result = wait_until_undisturbed(mismatches, wait, prepared.config.join_timeout) => result,
+        result = wait_until_mismatches_end(mismatches, wait, prepared.config.join_timeout) => result,
     };
     prepared.listener = Some(listening.listener.stop().await?);
     detected?;

@@ -31,6 +31,9 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 const ANSWER_STARTING: &str = "it starts from a list of addresses, and is in no cluster yet";
 /// Why a node creates no cluster during [`CLUSTER_DETECTION_WAIT`].
 const OBSTACLE_LISTENING: &str = "it has just started, and checks whether a cluster expects it";
+/// Why a node creates no cluster for that time after it has refused a connection because of a cluster secret.
+const OBSTACLE_SECRET: &str = "it creates no new cluster while it refuses connections because of a cluster secret, since a \
+                               cluster may expect it at its address";
 
 pub(super) async fn prepare_from_list(
     config: Config,
@@ -80,6 +83,11 @@ pub(super) async fn prepare_from_list(
                         }
                     }
                 }
+                // This obstacle ends, because the other side may be a listed node whose secret is then corrected.
+                Ok(()) = listening.secret_mismatches.changed() => if expected_by.borrow().is_none() {
+                    start.borrow_mut().founding_obstacle = Some(OBSTACLE_SECRET.to_owned());
+                    detection_wait.set(sleep(CLUSTER_DETECTION_WAIT).fuse());
+                },
                 () = &mut detection_wait => if expected_by.borrow().is_none() {
                     start.borrow_mut().founding_obstacle = None;
                 },
@@ -220,8 +228,8 @@ fn check_tls_name(prepared: &PreparedNode, address: String) -> Result<(), StartE
             .is_none_or(|id| id.parse::<u64>().is_err())
     });
     if prepared.tls.as_ref().is_some_and(Tls::has_certificates) && !has_own_name {
-        let what = "with TLS, a listed node needs the setting `own_tls_name` and a certificate for that name, which \
-                    must not have the form node-ID: the id changes if the node loses its data folder";
+        let what = "with certificates, a listed node needs the setting `own_tls_name` and a certificate for that name, \
+                    which must not have the form node-ID: the id changes if the node loses its data folder";
         return Err(JoinError::Malformed {
             address,
             what: what.to_owned(),

@@ -186,6 +186,24 @@ async fn a_first_node_that_has_lost_its_folder_and_its_secret_creates_no_second_
 }
 
 #[actix::test]
+async fn a_listed_node_creates_no_cluster_while_it_refuses_the_secret_of_a_member() {
+    let hosts = [Host::new(), Host::new()];
+    let listed = |host: &Host| host.config().cluster([&hosts[0].address]);
+    let first = start(with_secret(listed(&hosts[0]))).await;
+    let second = start(with_secret(hosts[1].config()).join([&hosts[0].address])).await;
+    second.commit("x").await;
+    first.stop().await;
+
+    let wiped = listed(&hosts[0].with_empty_disk()).cluster_secret(OTHER_SECRET);
+    let mut starting = pin!(RaftActor::start(wiped));
+    timeout(FOUNDING_TIME, &mut starting).await.unwrap_err();
+
+    // Without such connections, nothing suggests that a cluster exists.
+    second.stop().await;
+    in_time(starting).await.unwrap();
+}
+
+#[actix::test]
 async fn a_relay_does_not_make_a_node_count_twice_in_a_new_cluster() {
     let host = Host::new();
     let (_relay, relayed) = Proxy::start(host.address.clone());
