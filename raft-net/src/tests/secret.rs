@@ -311,7 +311,7 @@ async fn a_connection_is_closed_when_a_secret_that_it_has_used_is_removed() {
             PeerEvent::Closed { reason, .. } => Some(reason.to_string()),
             _ => None,
         });
-        assert!(reason.await.contains("secret that was removed"));
+        assert!(reason.await.contains("has since been removed"));
         assert!(two.inbound.is_empty());
     }
 }
@@ -325,6 +325,8 @@ fn an_unusable_file_is_reported_and_the_secret_stays() {
         ("", "contains no secret"),
         ("hunter2", "fewer than 32"),
         (&secrets("abc"), "more than two"),
+        (&secrets("ab").replace('\n', ""), "a line break is missing"),
+        (&secrets("ba").replace('\n', ""), "a line break is missing"),
     ] {
         fs::write(&file.file, text).unwrap();
         file.tls.check_files();

@@ -356,7 +356,7 @@ impl TrustCheck {
                 .is_some_and(|key| secrets.public_keys().contains(key));
             if !is_trusted || !has_own_key {
                 return Err(io::Error::other(
-                    "it has used a cluster secret that was removed since",
+                    "it used a cluster secret that has since been removed",
                 ));
             }
         } else if !is_trusted {

@@ -15,7 +15,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::files::{FileContents, LoadedFiles};
 use super::validity::ValidityPeriod;
-use super::{CertificateKind, Source, Tls, TlsFileError};
+use super::{CertificateKind, SecretProblem, Source, Tls, TlsFileError};
 use crate::util::unpoisoned;
 
 /// How often the TLS files are checked for changes.
@@ -121,13 +121,13 @@ impl Tls {
             }
             Source::Secret(source) => {
                 let secrets = source.read()?;
-                if current
-                    .secrets()
-                    .is_some_and(|it| it.public_keys() == secrets.public_keys())
-                {
-                    return Ok(None);
+                match current.secrets() {
+                    Some(loaded) if loaded.public_keys() == secrets.public_keys() => Ok(None),
+                    Some(loaded) if secrets.has_joined_line(loaded) => {
+                        Err(source.error(SecretProblem::JoinedLines))
+                    }
+                    _ => source.load(secrets).map(Some),
                 }
-                source.load(secrets).map(Some)
             }
         }
     }

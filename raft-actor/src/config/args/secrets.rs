@@ -39,8 +39,8 @@ pub(super) fn read_variable(
         .into_string()
         .map_err(|_| invalid("the value is not UTF-8".to_owned()))?;
     // A path can be long enough for a secret, but is easy to guess.
-    if Path::new(text.trim()).is_file() {
-        let advice = "it has the path of a file, but must have the secret itself: set RAFT_CLUSTER_SECRET_FILE instead";
+    if ClusterSecret::looks_like_path(Path::new(text.trim())) {
+        let advice = "it contains the path of a file, but must contain the secret itself: set RAFT_CLUSTER_SECRET_FILE instead";
         return Err(invalid(advice.to_owned()));
     }
 

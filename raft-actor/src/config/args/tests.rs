@@ -427,6 +427,7 @@ fn the_cluster_secret_comes_from_a_file_or_from_its_variable() {
     let key = temp_config_file(&format!("cluster_secret = '{SECRET}'"));
     let unexpandable = format!("${SECRET}");
     let path = key.path().to_str().unwrap();
+    let missing_path = format!("{path}-that-is-not-mounted/key");
     for (variables, file, reason) in [
         (
             &[variable, ("RAFT_CLUSTER_SECRET_FILE", "a")][..],
@@ -440,6 +441,11 @@ fn the_cluster_secret_comes_from_a_file_or_from_its_variable() {
         ),
         (
             &[("RAFT_CLUSTER_SECRET", path)],
+            None,
+            "set RAFT_CLUSTER_SECRET_FILE instead",
+        ),
+        (
+            &[("RAFT_CLUSTER_SECRET", &missing_path)],
             None,
             "set RAFT_CLUSTER_SECRET_FILE instead",
         ),

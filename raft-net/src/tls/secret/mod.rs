@@ -26,8 +26,9 @@ pub(crate) use key::{PublicKey, SecretKey};
 use text::MIN_SECRET_CHARS;
 pub(crate) use verify::KeyVerifier;
 
-/// How to create a secret. Errors end with it.
-const CREATE_ADVICE: &str = "create a random one with `raftctl secret --out cluster.secret`";
+/// How to get a secret. Errors end with it.
+const CREATE_ADVICE: &str = "copy the secret of the other nodes. For a new cluster, create a random one with \
+                             `raftctl secret --out cluster.secret`";
 
 /// Where a node finds its secrets. For internal use only.
 #[derive(Clone, PartialEq, Eq)]
@@ -65,6 +66,11 @@ pub enum SecretProblem {
     /// There are more than two secrets.
     #[error("it has more than two secrets: keep one, or two while you replace the secret")]
     TooMany,
+    /// A changed file has a loaded secret and another one in the same line.
+    #[error(
+        "a line break is missing: a line has the previous secret and another one, which would count as a new secret"
+    )]
+    JoinedLines,
     /// The node also has a certificate.
     #[error(
         "it cannot be used together with certificates: remove either the secret, or tls_ca, tls_cert and tls_key"
@@ -95,6 +101,16 @@ impl ClusterSecret {
     /// A node could not use the secrets.
     pub fn fingerprints(&self) -> Result<Vec<String>, TlsFileError> {
         Ok(self.read()?.fingerprints())
+    }
+
+    /// Whether `text` seems to be a path, and not a secret.
+    #[must_use]
+    pub fn looks_like_path(text: &Path) -> bool {
+        // The root folder does not count, because a secret can begin with a slash.
+        let partly_exists = text
+            .ancestors()
+            .any(|part| part.parent().is_some() && part.exists());
+        partly_exists || text.extension().is_some_and(|it| it == "secret")
     }
 
     /// Returns the error for `problem`, which names the file.
@@ -159,7 +175,7 @@ impl ClusterSecret {
             ),
         }
 
-        if secrets.may_have_comment {
+        if secrets.lines.iter().any(|it| text::may_have_comment(it)) {
             tracing::warn!(
                 "a cluster secret has a # after a space, and all of that line is the secret: put a comment into a line \
                  of its own"
@@ -189,25 +205,18 @@ impl fmt::Debug for ClusterSecret {
 /// Returns the path to show, which is a placeholder if a secret may have been given in place of the path.
 fn redact_path(path: &Path) -> &Path {
     let is_short = path.as_os_str().len() < MIN_SECRET_CHARS;
-    // The root folder does not count, because a secret can begin with a slash.
-    let partly_exists = path
-        .ancestors()
-        .any(|part| part.parent().is_some() && part.exists());
-    let has_usual_name = path.extension().is_some_and(|it| it == "secret");
-
-    if is_short || partly_exists || has_usual_name {
+    if is_short || ClusterSecret::looks_like_path(path) {
         path
     } else {
         Path::new("(its path is not shown, in case it is the secret itself)")
     }
 }
 
-/// The keys of a node's one or two secrets.
+/// A node's one or two secrets, with their keys.
 pub(super) struct Secrets {
     pub(super) presented: SecretKey,
     also_accepted: Option<PublicKey>,
-    /// Whether a line looks as if it ended with a comment.
-    may_have_comment: bool,
+    lines: Vec<String>,
 }
 
 impl Secrets {
@@ -224,8 +233,19 @@ impl Secrets {
         Ok(Self {
             presented: SecretKey::derive(first)?,
             also_accepted: second.map(|key| key.public),
-            may_have_comment: lines.into_iter().any(text::may_have_comment),
+            lines: lines.into_iter().map(str::to_owned).collect(),
         })
+    }
+
+    /// Whether a line has one of the `previous` secrets and a further one. `cat` and `>>` cause that if a file lacks its
+    /// last line break.
+    pub(super) fn has_joined_line(&self, previous: &Self) -> bool {
+        let is_joined = |line: &String| {
+            previous.lines.iter().any(|secret| {
+                line.contains(secret) && line.len() >= secret.len() + MIN_SECRET_CHARS
+            })
+        };
+        self.lines.iter().any(is_joined)
     }
 
     /// Returns the accepted keys, beginning with the presented one.
