@@ -17,7 +17,8 @@ pub(crate) use system::*;
 
 /// Whether the mode of a file lets every user read it. The access lists of Windows are not checked.
 ///
-/// A file on a read-only mount does not count. That is how a container gets its secrets, and it cannot change their mode.
+/// A file on a separate, read-only mount does not count. That is how a container gets its secrets, and it cannot change
+/// their mode. The root file system does count, because systemd can make it read-only for one service.
 #[must_use]
 pub fn is_readable_by_all(_file: &std::path::Path) -> bool {
     #[cfg(unix)]
@@ -26,10 +27,13 @@ pub fn is_readable_by_all(_file: &std::path::Path) -> bool {
 
         use rustix::fs::{StatVfsMountFlags, statvfs};
 
-        let is_readable = _file.metadata().is_ok_and(|it| it.mode() & 0o004 != 0);
+        let Ok(file) = _file.metadata() else {
+            return false;
+        };
+        let is_separate = std::fs::metadata("/").is_ok_and(|root| root.dev() != file.dev());
         let is_read_only =
             statvfs(_file).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY));
-        is_readable && !is_read_only
+        file.mode() & 0o004 != 0 && !(is_separate && is_read_only)
     }
     #[cfg(not(unix))]
     false
