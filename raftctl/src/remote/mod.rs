@@ -9,6 +9,7 @@ mod args;
 mod backup;
 mod compare;
 mod nodes;
+mod secrets;
 mod sql;
 mod status;
 mod upgrade;

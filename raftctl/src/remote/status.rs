@@ -13,6 +13,7 @@ use unicode_width::UnicodeWidthStr as _;
 use super::args::Urgency;
 use super::nodes::{self, Cluster};
 use super::printable;
+use super::secrets::describe_secrets;
 use crate::out::{Exit, Out};
 use crate::text;
 
@@ -308,32 +309,6 @@ fn describe_details(cluster: &Cluster<'_>) -> String {
     }
 
     lines.join("\n")
-}
-
-/// Says which members have which cluster secrets, or returns nothing if no member has one.
-fn describe_secrets(members: &[MemberReport]) -> Vec<String> {
-    if members.iter().all(|it| it.secret_fingerprints.is_empty()) {
-        return Vec::new();
-    }
-
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for member in members {
-        // The last answer of an unreachable member says nothing about its file.
-        let secrets = match &member.secret_fingerprints[..] {
-            _ if member.state == MemberState::Unreachable => "unknown".to_owned(),
-            [] => "unknown".to_owned(),
-            [only] => only.clone(),
-            [first, second, ..] => format!("{first} (also accepts {second})"),
-        };
-        groups.entry(secrets).or_default().push(member.id.as_str());
-    }
-
-    let describe = |(secrets, ids): (String, Vec<&str>)| match ids[..] {
-        _ if ids.len() == members.len() => format!("{secrets} on all nodes"),
-        [id] => format!("{secrets} on node {id}"),
-        _ => format!("{secrets} on nodes {}", ids.join(" and ")),
-    };
-    groups.into_iter().map(describe).collect()
 }
 
 fn describe(cluster: &Cluster<'_>) -> String {
