@@ -71,7 +71,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 ///
 /// A path that begins with `~/` is relative to the home folder.
 ///
-/// The variable `RAFT_CLUSTER_SECRET` can have the [cluster secret](Config::cluster_secret) itself. It has no flag and no
+/// The variable `RAFT_CLUSTER_SECRET` can contain the [cluster secret](Config::cluster_secret) itself. It has no flag and no
 /// key, because other users can read a command line, and settings files are often shared.
 ///
 /// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Six names do not need a prefix:

@@ -334,7 +334,7 @@ settings! {
         flag: "FILE", text::parse_secret_path;
         help: "Encrypt and authenticate the connections between the nodes with the secret in this file, the same on \
                every node. raftctl secret creates it. A changed file is loaded while the node runs. Instead of a file, \
-               RAFT_CLUSTER_SECRET can have the secret itself";
+               RAFT_CLUSTER_SECRET can contain the secret itself";
     }
 
     tls_ca: Option<PathBuf> = None => {
@@ -363,7 +363,7 @@ settings! {
     own_tls_name: Option<String> = None => {
         flag: "NAME", text::parse_string;
         help: "The DNS name in this node's certificate, such as its host name. Each node needs a different name. With \
-               TLS and a list in --cluster-start, it is required, and must not have the form node-ID";
+               certificates and a list in --cluster-start, it is required, and must not have the form node-ID";
     }
 
     learner: bool = false => {

@@ -58,7 +58,7 @@ impl Config {
     /// So there is no second cluster while one listed node keeps its folder. **If all listed nodes lose their folders,
     /// they create a new, empty cluster**, unless a member that is not listed is running and reaches one of them.
     ///
-    /// With TLS, each listed node needs an [`own_tls_name`](Self::own_tls_name), by which the cluster recognises it
+    /// With certificates, each listed node needs an [`own_tls_name`](Self::own_tls_name), by which the cluster recognises it
     /// after the loss of its folder. `lead` and `join` ignore this list.
     ///
     /// ```no_run
@@ -169,7 +169,7 @@ impl Config {
     /// Sets the DNS name in the certificate of this node, for a node that creates or joins a cluster. Give each node
     /// its own name, such as its host name.
     ///
-    /// With TLS, a node in the list of [`cluster`](Self::cluster) needs this setting, and rejects a name of the form
+    /// With certificates, a node in the list of [`cluster`](Self::cluster) needs this setting, and rejects a name of the form
     /// `node-<id>`. For other nodes, the default is `node-<id>` with the id that the cluster will assign, which is the
     /// next free one.
     #[must_use]
@@ -254,7 +254,7 @@ impl Config {
     /// ([`Refusal::Alive`](crate::Refusal::Alive)).
     ///
     /// You do not need this setting if the new node has the failed node's address (without TLS) or the failed
-    /// node's [`own_tls_name`](Self::own_tls_name) (with TLS). If a member adds the node with
+    /// node's [`own_tls_name`](Self::own_tls_name) (with certificates). If a member adds the node with
     /// [`Invite`](crate::Invite), the options of `Invite` apply instead.
     #[must_use]
     pub fn replacing(mut self, node: NodeId) -> Self {

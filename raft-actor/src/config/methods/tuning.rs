@@ -239,8 +239,8 @@ impl Config {
     /// Some parts of the node still have their own threads: the log in a data folder (unless
     /// [`sync_inline`](Self::sync_inline) is on), the state machine (unless
     /// [`delivery_arbiter`](Self::delivery_arbiter) is set), the tasks that it spawns in `restore`, and the reader of old
-    /// entries. With a log [in memory](Self::memory) and [addresses inside the process](Self::at), a cluster commits within tens of
-    /// microseconds.
+    /// entries. With a log [in memory](Self::memory) and [addresses inside the process](Self::at), a cluster commits within
+    /// tens of microseconds.
     ///
     /// ```
     /// # use raft_actor::{Config, MemoryDisk, Propose, RaftActor};

@@ -43,7 +43,7 @@ pub(crate) type InquiryReply = oneshot::Sender<Result<bytes::Bytes, Refusal>>;
 pub(crate) struct Admissions {
     pub(super) accepts_joins: bool,
     pub(super) pending_member_timeout: Duration,
-    /// Whether the cluster uses TLS, so that joining nodes need a certificate.
+    /// Whether joining nodes need a certificate.
     pub(crate) has_certificates: bool,
     /// The joining nodes that wait for an answer, keyed by the ids of their data folders.
     pub(super) waiting_nodes: BTreeMap<Incarnation, (IpAddr, InquiryReply)>,

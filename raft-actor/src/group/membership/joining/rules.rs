@@ -145,7 +145,7 @@ impl Admissions {
         }
     }
 
-    /// Checks that, with TLS, the joining node has presented a certificate with a name that no other node has.
+    /// If the nodes have certificates, checks that the joining node has presented one with a name that no other node has.
     fn check_tls_name<L>(
         &self,
         configuration: &Configuration,
