@@ -15,6 +15,7 @@ use test_support::{TIMEOUT, free_ports, http, wait_for, wait_until};
 
 const RECIPE: &str = include_str!("../../../../deploy/compose.yaml");
 const TOKEN: &str = "a-token-that-only-this-test-uses";
+const SECRET: &str = "a-secret-that-only-this-test-uses";
 
 struct Cluster {
     program: PathBuf,
@@ -109,6 +110,7 @@ impl Cluster {
             folder.path().join("tokens"),
             format!("read,write,admin {TOKEN}\n"),
         )?;
+        fs::write(folder.path().join("cluster.secret"), SECRET)?;
 
         let mut cluster = Self {
             program,
@@ -141,6 +143,7 @@ impl Cluster {
                 .map(|node| address(self.raft_ports[node]))
                 .join(","),
             "cluster-name" => "posts".to_owned(),
+            "cluster-secret-file" => "cluster.secret".to_owned(),
             "listen" => address(self.raft_ports[node]),
             "http" => address(self.http_ports[node]),
             "data" => node.to_string(),
