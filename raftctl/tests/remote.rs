@@ -807,14 +807,16 @@ fn wrong_arguments_are_explained_and_completions_have_all_commands() {
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Byte {
     value: Option<u8>,
+    /// The response to every command.
+    response: u64,
 }
 
 impl SimpleStateMachine for Byte {
     type Command = ();
-    type Response = ();
+    type Response = u64;
 
-    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
-        Ok(())
+    fn apply(&mut self, _: EntryContext, (): ()) -> Result<u64, ApplyError> {
+        Ok(self.response)
     }
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
@@ -826,19 +828,22 @@ impl SimpleStateMachine for Byte {
 
 /// Starts the nodes 1, 2 and 3 with these states.
 fn cluster_of(values: [Option<u8>; 3]) -> Cluster {
+    let machines = values.map(|value| Byte { value, response: 0 });
+    cluster_with(machines, patient)
+}
+
+fn cluster_with(machines: [Byte; 3], configure: fn(Config) -> Config) -> Cluster {
     let runtime = Runtime::new().unwrap();
     let places = TestCluster::new(3).unwrap();
-    let start = async |(config, value)| {
-        let raft = Raft::start_with(patient(config), Byte { value })
-            .await
-            .unwrap();
+    let start = async |(config, machine)| {
+        let raft = Raft::start_with(configure(config), machine).await.unwrap();
         let server = raft_http::serve("127.0.0.1:0", &raft, Api::new()).await;
         (raft, server.unwrap())
     };
     let nodes = places
         .configs()
         .into_iter()
-        .zip(values)
+        .zip(machines)
         .map(|it| runtime.block_on(start(it)))
         .collect();
     let cluster = Cluster {
@@ -890,6 +895,31 @@ fn a_tie_is_shown_until_a_node_is_trusted() {
             .exists()
     };
     assert_eq!([1, 2, 3].map(has_rebuilt), [true, false, true]);
+}
+
+#[test]
+fn ignored_responses_fail_no_comparison_and_trust_makes_them_equal() {
+    for (value, summary) in [
+        (
+            Some(1),
+            "the replicas are equal. Only the states were compared",
+        ),
+        (None, "nothing was compared"),
+    ] {
+        let machines = [1, 1, 2].map(|response| Byte { value, response });
+        let cluster = cluster_with(machines, |config| patient(config).compare_responses(false));
+        let (raft, _) = &cluster.nodes[0];
+        cluster.runtime.block_on(raft.apply::<Byte>(&())).unwrap();
+
+        let output = cluster.until(&["compare"], 0, summary);
+        assert!(output.contains("trust a node"), "{output}");
+        cluster.until(&["status"], 0, "All 3 voters are healthy");
+        cluster.until(&["compare", "--trust", "1"], 2, "from node 1: 3.");
+
+        let trust = ["compare", "--trust", "1", "--yes", "--timeout", "60s"];
+        let output = cluster.until(&trust, 0, summary);
+        assert!(!output.contains("trust a node"), "{output}");
+    }
 }
 
 #[test]

@@ -330,6 +330,13 @@ settings! {
         range: Time(Duration::from_secs(1), 365 * DAY), "each comparison reads the whole state";
     }
 
+    compare_responses: bool = true => {
+        flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "on";
+        help: "Stop this node if its responses differ from those of a majority. With off, only the states are compared, \
+               and nothing at all if the state machine has no fingerprint. Set it on all nodes. To turn it on \
+               again, follow the steps in docs/compare.md";
+    }
+
     cluster_secret as "cluster_secret_file": Option<ClusterSecret> = None => {
         flag: "FILE", text::parse_secret_path;
         help: "Encrypt and authenticate the connections between the nodes with the secret in this file, the same on \

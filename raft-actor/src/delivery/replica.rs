@@ -47,6 +47,8 @@ pub(crate) struct Replica {
     variants: Option<Variants>,
     pub(super) upgrade_stall: Stall,
     pub(crate) notes: crate::shared::notes::Notes,
+    /// The setting [`compare_responses`](crate::Config::compare_responses). The ledger computes its digest in any case.
+    pub(super) compares_responses: bool,
     /// Whether the state can apply nothing more, and waits for a snapshot that replaces it.
     pub(super) is_halted: bool,
     /// The last entry of the log when this process started.
@@ -95,6 +97,7 @@ impl Replica {
             ledger: Ledger::new(),
             upgrade_stall: Stall::NotStalled,
             notes: Default::default(),
+            compares_responses: true,
             is_halted: false,
             last_at_start: LogId::ZERO,
             deadline_ms: None,

@@ -55,9 +55,12 @@ pub struct Comparison {
     pub index: LogIndex,
     /// Whether the replicas differ, and whether a majority agrees.
     pub verdict: Verdict,
-    /// `false` if the state machine has no [fingerprint](crate::StateMachine::fingerprint), so that only its responses
-    /// were compared.
+    /// `false` if the state machine has no [fingerprint](crate::StateMachine::fingerprint), so that its state was not
+    /// compared.
     pub covers_state: bool,
+    /// `false` if a member has turned [`compare_responses`](crate::Config::compare_responses) off, so that the verdict
+    /// ignores the responses of all members. If `covers_state` is `false` too, nothing was compared.
+    pub covers_responses: bool,
     /// All members, in the order of their ids.
     pub members: Vec<ComparedMember>,
 }
@@ -93,4 +96,7 @@ pub struct ComparedMember {
     /// The member's hash of each part of the state in which any members differ. The part `(responses)` covers all
     /// responses so far.
     pub parts: BTreeMap<String, PartHash>,
+    /// The hash of the member's responses so far, if the comparison does not [cover](Comparison::covers_responses) them.
+    /// The responses can be compared again when all members have the same hash.
+    pub ignored_responses: Option<PartHash>,
 }

@@ -189,6 +189,8 @@ warnings! {
     /// This node's responses differ from those of a majority, or its state differs from a [trusted](crate::Raft::trust)
     /// node. The node keeps voting and storing entries, but answers no reads, delivers nothing, does not compact its log,
     /// and is not ready. It serves again when a majority has the same responses, or after an operator has trusted a node.
+    /// A node that is outvoted only for its responses also serves again if it
+    /// [no longer compares them](crate::Config::compare_responses).
     #[error("this node does not serve, because its state was outvoted at entry {index}. {}", if *is_rebuilding {
         "It rebuilds its state as soon as a leader with an undisputed state sends a snapshot".to_owned()
     } else {

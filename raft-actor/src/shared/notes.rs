@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::LogIndex;
-use raft_storage::notes::{COPY, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, TIE};
+use raft_storage::notes::{COPY, DECLARED_WRONG, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, TIE};
 
 /// What the [notes](raft_storage::notes) mean together.
 #[derive(Clone, Copy, Default)]
@@ -15,6 +15,8 @@ pub(crate) struct Notes {
     pub(crate) outvoted_at: Option<LogIndex>,
     /// Whether an operator has decided that this node's state is to be replaced.
     pub(crate) is_rebuilding: bool,
+    /// Whether the node is outvoted because of an operator's decision, and not only because of its responses.
+    pub(crate) is_declared_wrong: bool,
     /// Up to this index, each entry has its own transaction, so that a failure names the entry that has caused it.
     pub(crate) failed_batch: LogIndex,
 }
@@ -27,10 +29,11 @@ impl Notes {
 
         // Older releases and the offline tools change `TIE` and `OUTVOTED` without the notes that depend on them.
         let is_in_minority = differs_at.is_some() && note(MINORITY).is_some();
-        let is_rebuilding = match (outvoted_at, note(REBUILD)) {
-            (Some(outvoted_at), Some(rebuild_at)) => rebuild_at >= outvoted_at,
+        let applies = |name| match (outvoted_at, note(name)) {
+            (Some(outvoted_at), Some(decided_at)) => decided_at >= outvoted_at,
             _ => false,
         };
+        let is_rebuilding = applies(REBUILD);
 
         Self {
             is_copy: note(COPY).is_some(),
@@ -38,6 +41,7 @@ impl Notes {
             is_in_minority,
             outvoted_at,
             is_rebuilding,
+            is_declared_wrong: is_rebuilding || applies(DECLARED_WRONG),
             failed_batch: note(FAILED_BATCH).unwrap_or_default(),
         }
     }

@@ -93,25 +93,18 @@ pub(super) fn describe(found: &Comparison) -> wire::Comparison {
         ),
     };
 
-    let mut summary = format!("At entry {}, {text}.", found.index);
-    if !found.covers_state && found.members.iter().any(|it| it.missing.is_none()) {
-        summary +=
-            " Only the responses were compared, because the state machine has no fingerprint.";
-    }
-
-    let part = |(name, part): (&String, &PartHash)| {
-        let hash = wire::PartHash {
-            rows: part.rows,
-            hash: format!("{:032x}", part.hash),
-        };
-        (name.clone(), hash)
+    let hash = |part: &PartHash| wire::PartHash {
+        rows: part.rows,
+        hash: format!("{:032x}", part.hash),
     };
+    let part = |(name, part): (&String, &PartHash)| (name.clone(), hash(part));
     let members = found.members.iter().map(|it| wire::ComparedMember {
         id: it.id.to_string(),
         missing: it.missing.clone(),
         is_copy: it.is_copy,
         is_in_minority: it.is_in_minority,
         parts: it.parts.iter().map(part).collect(),
+        ignored_responses: it.ignored_responses.as_ref().map(hash),
     });
 
     wire::Comparison {
@@ -119,8 +112,38 @@ pub(super) fn describe(found: &Comparison) -> wire::Comparison {
         verdict: verdict.to_owned(),
         covers_state: found.covers_state,
         members: members.collect(),
-        summary,
+        summary: summarize(found, &text),
     }
+}
+
+/// Says what the comparison has found, and what it has left out. `verdict` describes the verdict.
+fn summarize(found: &Comparison, verdict: &str) -> String {
+    let index = found.index;
+    let compared = || found.members.iter().filter(|it| it.missing.is_none());
+    let Some(first) = compared().next() else {
+        return format!("At entry {index}, {verdict}.");
+    };
+
+    let mut summary = match (found.covers_state, found.covers_responses) {
+        (true, true) => format!("At entry {index}, {verdict}."),
+        (false, true) => format!(
+            "At entry {index}, {verdict}. Only the responses were compared, because the state machine has no fingerprint."
+        ),
+        (true, false) => format!(
+            "At entry {index}, {verdict}. Only the states were compared, because `compare_responses` is off."
+        ),
+        (false, false) => format!(
+            "At entry {index}, nothing was compared, because the state machine has no fingerprint, and \
+             `compare_responses` is off."
+        ),
+    };
+
+    let responses_differ = compared().any(|it| it.ignored_responses != first.ignored_responses);
+    if responses_differ && found.verdict == Verdict::Equal {
+        summary +=
+            " The responses have differed, so trust a node before you turn the setting on again.";
+    }
+    summary
 }
 
 /// Names the parts that differ, and the groups of members that agree with each other. A minority comes first.

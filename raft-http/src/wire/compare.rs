@@ -17,7 +17,7 @@ wire_types! {
         pub index: u64,
         /// `equal`, `incomplete` (no difference, but not all voters were compared), `minority_differs` or `tie`.
         pub verdict: String,
-        /// `false` if the state machine has no fingerprint, so that only its responses were compared.
+        /// `false` if the state machine has no fingerprint, so that its state was not compared.
         pub covers_state: bool,
         /// All members, in the order of their ids.
         pub members: Vec<ComparedMember>,
@@ -39,6 +39,10 @@ wire_types! {
         /// The member's fingerprint of each part in which any members differ. The part `(responses)` covers all
         /// responses.
         pub parts: BTreeMap<String, PartHash>,
+        /// The hash of the member's responses, if the verdict ignores them because a member has turned
+        /// `compare_responses` off.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub ignored_responses: Option<PartHash>,
     }
 
     /// The fingerprint of one part of a state, such as a table or a field.

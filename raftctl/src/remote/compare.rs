@@ -157,12 +157,11 @@ fn members_to_rebuild<'a>(
     found: Option<&Comparison>,
     trusted: &str,
 ) -> Vec<&'a str> {
-    let parts = |id: &str| {
+    let compared = |id: &str| {
         found?
             .members
             .iter()
             .find(|member| member.id == id && member.missing.is_none())
-            .map(|member| &member.parts)
     };
 
     let program =
@@ -183,8 +182,19 @@ fn members_to_rebuild<'a>(
         .members
         .iter()
         .any(|member| member.id == trusted && member.outvoted == Some(true));
-    let is_wrong = |member: &&'a MemberReport| match (parts(&member.id), parts(trusted)) {
-        (Some(own), Some(right)) => own != right,
+
+    // Ignored responses cause a rebuild only if there is nothing to repair.
+    let has_damage = report
+        .members
+        .iter()
+        .any(|member| member.database_damaged == Some(true));
+    let counts_responses = found.is_some_and(|it| it.verdict == "equal") && !has_damage;
+
+    let is_wrong = |member: &&'a MemberReport| match (compared(&member.id), compared(trusted)) {
+        (Some(own), Some(right)) if counts_responses => {
+            own.ignored_responses != right.ignored_responses
+        }
+        (Some(own), Some(right)) => own.parts != right.parts,
         (None, _) if awaits_rebuild(member) => true,
         // A node that waits for a rebuild is trusted without a comparison.
         _ => is_trusted_outvoted,

@@ -34,13 +34,14 @@ fn add_flags(command: Command, prefix: &str) -> Command {
 
 /// The settings that have a flag only if the application has no flag of the same name. clap rejects two flags with one
 /// name.
-const YIELDING_SETTINGS: [&str; 6] = [
+const YIELDING_SETTINGS: [&str; 7] = [
     "cluster_name",
     "first_state",
     "compare_every",
     "snapshot_margin_bytes",
     "keep_log",
     "cluster_secret_file",
+    "compare_responses",
 ];
 
 /// Adds the flags of [`YIELDING_SETTINGS`] whose names are free. Call it after the application has added its own flags.

@@ -106,6 +106,24 @@ impl Config {
         self.compare_every = time.into();
         self
     }
+
+    /// Sets whether this node compares its responses with those of the other nodes. The default is `true`: a node whose
+    /// responses differ from those of a majority [stops](crate::NodeFailure::Diverged).
+    ///
+    /// Turn this off on all nodes, one at a time, if the responses differ in a harmless way and you cannot correct `apply`
+    /// yet. A node then no longer stops because of its responses, and they count against no other node. If the node was
+    /// [outvoted](crate::HealthWarning::Outvoted) because of them, it serves again.
+    ///
+    /// A real difference is then found only by the next [comparison of the states](crate::Raft::compare). **If the state
+    /// machine has no [fingerprint](crate::StateMachine::fingerprint), nothing at all is compared.**
+    ///
+    /// Responses that have differed once keep counting as different. So before you turn the setting on again, correct the
+    /// program, [trust](crate::Raft::trust) one node, and shorten the log. `docs/compare.md` has the steps.
+    #[must_use]
+    pub fn compare_responses(mut self, compare: bool) -> Self {
+        self.compare_responses = compare;
+        self
+    }
 }
 
 /// # Timeouts and limits

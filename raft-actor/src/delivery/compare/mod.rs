@@ -82,10 +82,11 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Returns the notes, unless the state is about to be replaced and its digests therefore mean nothing.
+    /// Returns the notes if this node sends and compares digests. It does not if the setting is off, or if the state is
+    /// about to be replaced and its digests therefore mean nothing.
     fn notes_for_digests(&self) -> Option<Notes> {
         let replica = self.replica.borrow();
-        if replica.notes.is_rebuilding || replica.is_halted {
+        if !replica.compares_responses || replica.notes.is_rebuilding || replica.is_halted {
             return None;
         }
         Some(replica.notes)

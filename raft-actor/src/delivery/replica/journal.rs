@@ -38,6 +38,10 @@ pub(crate) struct Journal {
     pub(crate) kind_at_start: SnapshotKind,
     /// The size of the records written since this field was last reset. After a start, it includes the replayed bytes.
     pub(crate) new_bytes: u64,
+    /// The last entry and the digest of the snapshot, if the database is rebuilt up to it and may give other responses
+    /// than before. The record that ends there gets this digest, because a [replay](super::replay) checks it against the
+    /// snapshot's ledger.
+    pub(super) rebuilt_snapshot: Option<(LogIndex, u128)>,
     /// No record has a lower key.
     lowest_key: u64,
 }
@@ -253,7 +257,7 @@ impl Replica {
         }
 
         record.last = self.last_applied().index.0;
-        record.digest = self.ledger.digest();
+        record.digest = self.digest_for_record();
         if record.last < record.first {
             // A record without entries would have the key of the previous record, and would overwrite it.
             return Ok(TransactionOutcome::Applied);
@@ -267,6 +271,15 @@ impl Replica {
             );
         }
         Ok(TransactionOutcome::Applied)
+    }
+
+    /// Returns the digest for a record that ends at the last applied entry.
+    fn digest_for_record(&self) -> u128 {
+        let rebuilt = self.journal.as_ref().and_then(|it| it.rebuilt_snapshot);
+        match rebuilt {
+            Some((index, digest)) if index == self.last_applied().index => digest,
+            _ => self.ledger.digest(),
+        }
     }
 
     /// Returns the failure of a transaction that began at the entry `first`, if no single entry has caused it.

@@ -96,16 +96,13 @@ impl Replica {
         } else {
             Remedy::ReplaceNode
         };
-        let snapshot_digest = self.ledger.digest();
         let outcome = self
             .open_and_replay(store, data_dir)
             .map_err(|why| refusal(&why, remedy))?;
 
         match (outcome, snapshot) {
             (ReplayOutcome::Replayed | ReplayOutcome::Stalled, _) => Ok(()),
-            (ReplayOutcome::RecordsMissing, Some(last)) => {
-                self.replace_database(store, last, kind, snapshot_digest)
-            }
+            (ReplayOutcome::RecordsMissing, Some(last)) => self.replace_database(store, last, kind),
             // Without a snapshot, the log is complete, and the running node applies it from entry 1.
             (ReplayOutcome::RecordsMissing, None) => {
                 self.ledger = Ledger::new();
@@ -158,13 +155,12 @@ impl Replica {
         store: &OpenedStore,
         last: LogId,
         kind: SnapshotKind,
-        snapshot_digest: u128,
     ) -> Result<(), RecoverError> {
         // A checkpoint has no state, and a damaged snapshot cannot be restored. Only the whole log can replace them.
         let is_checkpoint = kind == SnapshotKind::Checkpoint;
         if (is_checkpoint && has_whole_log(store)) || can_replace_damaged_snapshot(store, last) {
             tracing::warn!(%last, "the database is missing or does not reach the snapshot");
-            return self.rebuild_and_compare(store, last, snapshot_digest);
+            return self.rebuild_and_compare(store, last);
         }
         if is_checkpoint {
             let why = format!(
@@ -178,22 +174,39 @@ impl Replica {
             .map_err(|reason| RecoverError::Snapshot { last, reason })
     }
 
-    /// Applies the log through `last` again, and fails unless the commands give the same responses as before. With other
-    /// responses, this node's state would differ from that of the other nodes.
+    /// Applies the log through `last` again, and continues with the ledger of the snapshot that ends there. That ledger has
+    /// the responses that the callers have received, and every later start begins with it.
+    ///
+    /// # Errors
+    /// The commands give other responses than before, so this node's state may differ from that of the other nodes. A node
+    /// that does not compare responses accepts this.
     fn rebuild_and_compare(
         &mut self,
         store: &OpenedStore,
         last: LogId,
-        snapshot_digest: u128,
     ) -> Result<(), RecoverError> {
+        let snapshot_ledger = snapshot_file::open(store.store.snapshots().as_ref(), last)
+            .map_err(|reason| RecoverError::Snapshot { last, reason })?
+            .ledger;
+
+        if !self.compares_responses {
+            let journal = self.journal.get_or_insert_default();
+            journal.rebuilt_snapshot = Some((last.index, snapshot_ledger.digest()));
+        }
         self.rebuild(store, last)?;
 
-        if self.ledger.digest() != snapshot_digest {
+        if self.compares_responses && self.ledger.digest() != snapshot_ledger.digest() {
+            // The next start would take this database for that of another cluster, even with a corrected program.
+            self.clear_database()
+                .map_err(RecoverError::MachineStorage)?;
             return Err(RecoverError::MachineStorage(format!(
                 "the database was rebuilt from the log, but the commands up to entry {last} gave other \
-                 responses than before. Check that this is the right program, and that it is deterministic"
+                 responses than before. Check that this is the right program, and that it is deterministic. If the \
+                 difference is harmless, turn the setting `compare_responses` off"
             )));
         }
+
+        self.ledger = snapshot_ledger;
         Ok(())
     }
 

@@ -209,6 +209,8 @@ pub(crate) fn recover_replica(
     config: &Config,
 ) -> Result<Replica, StartError> {
     let mut replica = Replica::new(machine);
+    replica.compares_responses = config.compare_responses;
+
     let result = match replica.journal {
         Some(_) => replica.recover_database(opened, config.data_folder()),
         None => replica.recover(opened),

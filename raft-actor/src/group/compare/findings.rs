@@ -3,12 +3,12 @@
 //! Invariants:
 //! - A difference stays noted until a comparison no longer finds it, or an operator has decided it.
 //! - An outvoted node keeps applying entries and keeps its whole log, so its state is still there to be trusted. It
-//!   serves again when a majority has the same responses.
+//!   serves again when a majority has the same responses, or when it no longer compares responses.
 
 use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
-use raft_storage::notes::{COPY, MINORITY, OUTVOTED, REBUILD, TIE};
+use raft_storage::notes::{COPY, DECLARED_WRONG, MINORITY, OUTVOTED, REBUILD, TIE};
 
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
@@ -57,6 +57,15 @@ impl<P: Ports> Group<P> {
         } else if notes.outvoted_at.is_some() {
             // An older release notes no difference when it is outvoted.
             self.note_difference(serving.progress.index);
+        }
+
+        // The difference stays noted, so the next comparison shows whether the state differs too.
+        if notes.outvoted_at.is_some()
+            && !notes.is_declared_wrong
+            && !self.view.config.compare_responses
+        {
+            tracing::warn!("this node serves again, because it no longer compares responses");
+            self.set_note(OUTVOTED, None);
         }
 
         self.publish_notes();
@@ -127,8 +136,8 @@ impl<P: Ports> Group<P> {
     /// Whether a result is about this node's current state, and no operator has overruled it.
     fn counts_here(&self, found: &Comparison) -> bool {
         let decided_at = self.comparer.requests.decided_at;
-        let is_overruled = found.index < decided_at
-            || (found.index == decided_at && found.verdict != Verdict::Equal);
+        let differs = found.verdict != Verdict::Equal || found.has_ignored_difference();
+        let is_overruled = found.index < decided_at || (found.index == decided_at && differs);
         found.member(self.view.id).is_some() && !is_overruled
     }
 
@@ -138,11 +147,18 @@ impl<P: Ports> Group<P> {
 
         match found.verdict {
             Verdict::Equal => {
-                tracing::info!(%index, "the replicas are equal");
+                if found.covers_state || found.covers_responses {
+                    tracing::info!(%index, "the replicas are equal");
+                    self.comparer.agreement_gauge.set_to_current_time();
+                } else {
+                    tracing::info!(%index, "nothing was compared, because the state machine has no fingerprint, and `compare_responses` is off");
+                }
+
                 self.comparer.findings.agreed = index;
                 self.end_decision();
-                self.ports.deliver(ToDelivery::Agreed(index));
-                self.comparer.agreement_gauge.set_to_current_time();
+                if !found.has_ignored_difference() {
+                    self.ports.deliver(ToDelivery::Agreed(index));
+                }
                 self.set_note(COPY, None);
                 self.clear_difference();
             }
@@ -225,8 +241,9 @@ impl<P: Ports> Group<P> {
             tracing::error!(%index, "this node no longer serves, because {why}");
             self.record(HistoryKind::Outvoted, self.view.id, why, None);
 
-            // An older release does not delete this note when it finishes a rebuild.
+            // An older release does not delete these notes when it finishes a rebuild.
             self.set_note(REBUILD, None);
+            self.set_note(DECLARED_WRONG, None);
             self.note_difference(index);
             self.set_note(OUTVOTED, Some(index));
         }

@@ -89,7 +89,10 @@ impl Comparer {
         Self {
             has_fingerprints,
             ignored_through: LogIndex::ZERO,
-            own: ReplicaStatus::default(),
+            own: ReplicaStatus {
+                ignores_responses: !view.config.compare_responses,
+                ..ReplicaStatus::default()
+            },
             sent: (ReplicaStatus::default(), now),
             hashing: None,
             marker: (LogIndex::ZERO, now),

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Input, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta};
 use raft_net::SnapshotArrived;
-use raft_storage::notes::{COPY, OUTVOTED, REBUILD, TIE};
+use raft_storage::notes::{COPY, DECLARED_WRONG, OUTVOTED, REBUILD, TIE};
 
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
@@ -236,6 +236,7 @@ impl<P: Ports> Group<P> {
     pub(super) fn end_outvoting(&mut self) {
         self.set_note(OUTVOTED, None);
         self.set_note(REBUILD, None);
+        self.set_note(DECLARED_WRONG, None);
         self.clear_difference();
     }
 

@@ -6,13 +6,13 @@
 use std::time::{Duration, Instant};
 
 use raft_core::{LogIndex, NodeId, Raft};
-use raft_storage::notes::{COPY, OUTVOTED, REBUILD};
+use raft_storage::notes::{COPY, DECLARED_WRONG, OUTVOTED, REBUILD};
 
 use super::status::Decision;
-use crate::Comparison;
+use super::verdict::compared_parts;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
-use crate::message::compare::{Compare, CompareError};
+use crate::message::compare::{Compare, CompareError, Comparison, Verdict};
 use crate::message::reply::Reply;
 
 /// For how long a node repeats a decision to its peers.
@@ -164,6 +164,11 @@ impl<P: Ports> Group<P> {
             ));
         };
 
+        // Ignored responses must take no healthy node out of service during a repair. If there is nothing to repair, the
+        // operator wants to make the responses equal, so that they can be compared again.
+        let has_damage = self.members().any(|id| self.has_damaged_database(id));
+        let counts_responses = found.verdict == Verdict::Equal && !has_damage;
+
         let wrong = found
             .members
             .iter()
@@ -172,6 +177,8 @@ impl<P: Ports> Group<P> {
                     true
                 } else if member.missing.is_some() {
                     self.is_outvoted(member.id) || self.waits_at_removed_variant(member.id, trusted)
+                } else if counts_responses {
+                    member.ignored_responses != right.ignored_responses
                 } else {
                     member.parts != right.parts
                 }
@@ -253,6 +260,8 @@ impl<P: Ports> Group<P> {
             let applied = self.ports.applied().index;
             let why = format!("an operator has decided that node {trusted} is right");
             self.become_outvoted(index.min(applied), &why);
+            let decided_at = self.notes.get(OUTVOTED).max(Some(index));
+            self.set_note(DECLARED_WRONG, decided_at);
 
             if self.ports.applied().waits_at_variant
                 && !self.waits_at_removed_variant(self.view.id, trusted)
@@ -264,7 +273,7 @@ impl<P: Ports> Group<P> {
             }
 
             self.comparer.rebuild.retry_now();
-            self.set_note(REBUILD, self.notes.get(OUTVOTED).max(Some(index)));
+            self.set_note(REBUILD, decided_at);
         } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {
             tracing::warn!(%index, "an operator has trusted node {trusted}, and this node has the same state");
             self.end_outvoting();
@@ -278,7 +287,8 @@ impl<P: Ports> Group<P> {
     fn has_same_fingerprint(&self, id: NodeId, index: LogIndex) -> bool {
         let parts = |id| {
             let status = self.replica_status(id).filter(|it| it.marker == index)?;
-            status.parts.as_ref()?.as_ref().ok()
+            let parts = status.parts.as_ref()?.as_ref().ok()?;
+            Some(compared_parts(parts, self.view.config.compare_responses))
         };
         parts(id).is_some() && parts(id) == parts(self.view.id)
     }

@@ -54,6 +54,10 @@ pub(crate) struct ReplicaStatus {
     /// Whether the sender has a database, and waits at a command whose variant its program lacks.
     #[serde(default)]
     pub(super) waits_at_variant: bool,
+    /// Whether the sender has turned `compare_responses` off. Its fingerprint still has the part for the responses, because
+    /// an older release would take a missing part for a difference.
+    #[serde(default)]
+    pub(super) ignores_responses: bool,
 }
 
 /// An operator's decision about which replica is correct.

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - Copies, learners and members without a fingerprint have no vote in a comparison.
 //! - A majority needs at least two votes, so one edited database never puts another node in the minority.
+//! - If one member ignores its responses, the verdict ignores those of all members. Otherwise, that member could equal two
+//!   members that differ from each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +12,9 @@ use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
 use raft_core::{LogIndex, NodeId};
 
+use super::RESPONSES;
 use super::status::ReplicaStatus;
+use crate::PartHash;
 use crate::machine::fingerprint::Parts;
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
 
@@ -20,7 +24,9 @@ const MIN_VOTES: usize = 2;
 /// What one member contributes to a comparison.
 struct Ballot<'a> {
     /// The member's fingerprint, or the reason why the member cannot be compared.
-    fingerprint: Result<&'a Parts, &'a str>,
+    fingerprint: Result<Parts, &'a str>,
+    /// The hash of the member's responses, if it was left out of `fingerprint`.
+    ignored_responses: Option<PartHash>,
     /// Whether the member's state came from another node, and no comparison has confirmed it since.
     is_copy: bool,
 }
@@ -35,16 +41,19 @@ impl Comparison {
         status_of: impl Fn(NodeId) -> Option<&'a ReplicaStatus>,
     ) -> Self {
         let ids = configuration.members();
-        let statuses = ids.iter().filter_map(|id| status_of(*id));
-        let version = most_common_version(statuses, index);
-        let ballots: Ballots<'_> = ids
+        let statuses = ids
             .iter()
-            .map(|&id| (id, Ballot::new(status_of(id), index, version)))
-            .collect();
+            .filter_map(|id| status_of(*id))
+            .filter(|status| status.marker == index);
+        let version = most_common_version(statuses.clone());
+        let covers_responses = !statuses.clone().any(|status| status.ignores_responses);
+
+        let ballot = |id| Ballot::new(status_of(id), index, version, covers_responses);
+        let ballots: Ballots<'_> = ids.iter().map(|&id| (id, ballot(id))).collect();
 
         let fingerprints: Vec<&Parts> = ballots
             .values()
-            .filter_map(|ballot| ballot.fingerprint.ok())
+            .filter_map(|ballot| ballot.fingerprint.as_ref().ok())
             .collect();
         let differing = differing_parts(&fingerprints);
         let winner = fingerprints
@@ -67,6 +76,7 @@ impl Comparison {
             index,
             verdict,
             covers_state: version.is_some(),
+            covers_responses,
             members: ballots
                 .iter()
                 .map(|(&id, ballot)| ballot.to_member(id, winner, &differing))
@@ -83,6 +93,13 @@ impl Comparison {
         self.compared().find(|it| it.id == id)
     }
 
+    /// Whether the responses differ, although the verdict does not show it.
+    pub(super) fn has_ignored_difference(&self) -> bool {
+        let mut hashes = self.compared().map(|member| member.ignored_responses);
+        let first = hashes.next();
+        hashes.any(|hash| Some(hash) != first)
+    }
+
     /// Lists the first few parts that differ, for a log line.
     pub(super) fn describe_parts(&self) -> String {
         let names: Vec<_> = self
@@ -97,7 +114,12 @@ impl Comparison {
 
 impl<'a> Ballot<'a> {
     /// Reads a member's last `status`, for the comparison at `marker` among the programs with `version`.
-    fn new(status: Option<&'a ReplicaStatus>, marker: LogIndex, version: Option<u32>) -> Self {
+    fn new(
+        status: Option<&'a ReplicaStatus>,
+        marker: LogIndex,
+        version: Option<u32>,
+        covers_responses: bool,
+    ) -> Self {
         // A fingerprint from another marker describes the state at another entry.
         let current = status.filter(|status| status.marker == marker);
 
@@ -107,8 +129,14 @@ impl<'a> Ballot<'a> {
             Some((Some(Err(why)), _)) => Err(why.as_str()),
             Some((None, _)) | None => Err(explain_missing_fingerprint(status)),
         };
+        let ignored_responses = match fingerprint {
+            Ok(parts) if !covers_responses => parts.get(RESPONSES).copied(),
+            _ => None,
+        };
+
         Self {
-            fingerprint,
+            fingerprint: fingerprint.map(|parts| compared_parts(parts, covers_responses)),
+            ignored_responses,
             is_copy: current.is_some_and(|status| status.is_copy),
         }
     }
@@ -116,7 +144,7 @@ impl<'a> Ballot<'a> {
     /// A copy has no vote, because it only repeats its source. One edited database could otherwise form a majority
     /// with its own copies.
     fn votes_for(&self, fingerprint: &Parts) -> bool {
-        !self.is_copy && self.fingerprint == Ok(fingerprint)
+        !self.is_copy && self.fingerprint.as_ref() == Ok(fingerprint)
     }
 
     /// Describes the member `id` for the operator. `winner` is the fingerprint of the majority, and `differing` has the
@@ -129,13 +157,14 @@ impl<'a> Ballot<'a> {
     ) -> ComparedMember {
         let mut member = ComparedMember {
             id,
-            missing: self.fingerprint.err().map(str::to_owned),
+            missing: self.fingerprint.as_ref().err().map(|why| why.to_string()),
             is_copy: self.is_copy,
             is_in_minority: false,
             parts: Default::default(),
+            ignored_responses: self.ignored_responses,
         };
 
-        if let Ok(own) = self.fingerprint {
+        if let Ok(own) = &self.fingerprint {
             member.is_in_minority = winner.is_some_and(|winner| own != winner);
             member.parts = differing
                 .iter()
@@ -144,6 +173,15 @@ impl<'a> Ballot<'a> {
         }
         member
     }
+}
+
+/// Returns the parts of a member's fingerprint that count in a comparison.
+pub(super) fn compared_parts(reported: &Parts, covers_responses: bool) -> Parts {
+    let mut parts = reported.clone();
+    if !covers_responses {
+        parts.remove(RESPONSES);
+    }
+    parts
 }
 
 fn explain_missing_fingerprint(status: Option<&ReplicaStatus>) -> &'static str {
@@ -159,14 +197,11 @@ fn explain_missing_fingerprint(status: Option<&ReplicaStatus>) -> &'static str {
     }
 }
 
-/// Returns the version of the state machine that most members have reported for `marker`, and the newest one in a tie.
+/// Returns the version of the state machine that most members have reported, and the newest one in a tie.
 /// Only programs with this version are compared, because another version may hash the same state differently.
-fn most_common_version<'a>(
-    statuses: impl Iterator<Item = &'a ReplicaStatus>,
-    marker: LogIndex,
-) -> Option<u32> {
+fn most_common_version<'a>(statuses: impl Iterator<Item = &'a ReplicaStatus>) -> Option<u32> {
     let mut counts = BTreeMap::<Option<u32>, usize>::new();
-    for status in statuses.filter(|status| status.marker == marker) {
+    for status in statuses {
         *counts.entry(status.version).or_default() += 1;
     }
 
@@ -206,7 +241,6 @@ fn differing_parts<'a>(fingerprints: &[&'a Parts]) -> Vec<&'a String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::PartHash;
 
     /// Each word is the state of one member. `*` marks a copy, `~` a learner, `+` a newer version, and `-` no answer.
     fn compare(states: &str) -> (Verdict, Vec<u64>) {

@@ -118,6 +118,36 @@ fn a_rebuilt_database_is_synced_and_must_give_the_same_responses() {
 }
 
 #[test]
+fn a_rebuilt_database_may_give_other_responses_if_they_are_not_compared() {
+    let _runtime = enter_runtime();
+    let (single, _) = SingleNode::with_database(config_with_snapshots(150, 100), 160);
+    checkpoint_of(&single);
+    let disk = single.crash();
+
+    let database = Database::default();
+    database.lock().response = 1;
+    let refused = SingleNode::start(config(), disk.clone(), database.clone()).err();
+    assert!(refused.unwrap().to_string().contains("compare_responses"));
+
+    // The first start rebuilds the database, and the second one must accept its records.
+    let mut disk = disk;
+    for count in [161, 162] {
+        let config = config().compare_responses(false);
+        let mut single = SingleNode::start(config, disk, database.clone()).unwrap();
+        single.commit(b"x");
+        assert_eq!(database.lock().current.commands.len(), count);
+        disk = single.crash();
+    }
+
+    // The records still protect the node from the database of another history.
+    let (_, other) = SingleNode::with_database(config(), 0);
+    other.replace(database.lock().current.clone());
+    let (single, _) = SingleNode::with_database(config_with_snapshots(150, 100), 170);
+    let why = refusal(config().compare_responses(false), single.crash(), &other);
+    assert!(why.contains("differs from the log"), "{why}");
+}
+
+#[test]
 fn a_database_that_is_ahead_of_the_log_is_kept_if_the_snapshot_is_damaged() {
     let _runtime = enter_runtime();
     let (single, _) = SingleNode::with_database(config(), 3);

@@ -65,6 +65,10 @@ impl Raft {
     /// states aside, and receive the correct state in a snapshot. They keep voting meanwhile. A member that cannot restore
     /// the snapshot keeps its state, and logs why. The call returns the comparison, and does not wait for the rebuilds.
     ///
+    /// While [`compare_responses`](crate::Config::compare_responses) is off, different responses cause a rebuild only if
+    /// all voters were compared, and no state differs or is damaged. So after you have repaired a state, a second call
+    /// makes the responses equal too.
+    ///
     /// A member with a database is also rebuilt if it waits at a command that was removed from the program, and has the
     /// same variants and versions as `node`. A rebuild drops the member's log, so its subscribers cannot receive the earlier
     /// commands.
