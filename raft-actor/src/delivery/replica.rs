@@ -10,6 +10,8 @@ mod replay;
 pub(crate) mod startup;
 mod too_old;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
 use raft_storage::{OpenedStore, Snapshots};
@@ -18,6 +20,7 @@ use crate::delivery::{TaskThread, TimerProblem};
 use crate::ledger::ApplyProgress;
 use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
+use crate::machine::codec::IgnoredField;
 use crate::machine::disk::damage::Damage;
 use crate::machine::disk::hook::MachineCall;
 use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, SnapshotKind};
@@ -61,6 +64,8 @@ pub(crate) struct Replica {
     pub(super) clock_ms: u64,
     /// The damage that a call to the database has reported, until the applier tells the node.
     found_damage: Option<Damage>,
+    /// The fields of restored snapshots about which this replica has warned.
+    ignored_fields: BTreeSet<IgnoredField>,
     /// Set while a node runs a state machine. Its tasks end only after it, because its `Drop` may wait for them.
     pub(crate) task_thread: Option<TaskThread>,
 }
@@ -104,6 +109,7 @@ impl Replica {
             timer_error: None,
             clock_ms: 0,
             found_damage: None,
+            ignored_fields: BTreeSet::new(),
             task_thread: None,
         }
     }
@@ -212,10 +218,41 @@ impl Replica {
         // Set the state machine's version both before and after restoring: it may be needed to decode the state, and
         // restoring may overwrite it.
         self.notify_version()?;
-        if let Some(Err(error)) = self.call_machine(|machine| machine.restore(from))? {
+        let (restored, ignored) =
+            codec::find_ignored_fields(|| self.call_machine(|machine| machine.restore(from)));
+        if let Some(Err(error)) = restored? {
             return Err(error.to_string());
         }
+
+        self.warn_of_ignored_fields(ignored);
         self.notify_version()
+    }
+
+    /// Logs each field once. The node keeps running, because a field can be removed on purpose.
+    fn warn_of_ignored_fields(&mut self, ignored: Vec<IgnoredField>) {
+        for field in ignored {
+            if !self.ignored_fields.insert(field.clone()) {
+                continue;
+            }
+
+            let described = match &field.name {
+                Some(name) => format!("the field `{name}`"),
+                None => "a field whose name is not shown".to_owned(),
+            };
+            let rollback = if self.journal.is_some() {
+                "a rollback without the folder `state`"
+            } else {
+                "a rollback"
+            };
+            tracing::warn!(
+                "the snapshot has {described} in `{}`, but this program ignores it, so the state lacks its data. If \
+                 the field was renamed, add `#[serde(alias)]` with the old name, or roll back: {rollback} has the data \
+                 until this node's next snapshot, which a backup also takes. If a newer program has written the snapshot, \
+                 upgrade this node before then. If the field was removed on purpose, or has `skip_deserializing`, you \
+                 need to do nothing",
+                field.type_name
+            );
+        }
     }
 
     fn try_restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {

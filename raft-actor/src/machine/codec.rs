@@ -25,6 +25,8 @@ use serde::de::DeserializeOwned;
 use self::compare::have_same_somes;
 use self::decode::NestedSomeMode;
 use self::encode::{Nils, TypeObserver};
+use self::ignored::FieldSearch;
+pub(crate) use self::ignored::{IgnoredField, find_ignored_fields};
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
 use crate::{CodecError, Propose};
@@ -32,6 +34,7 @@ use crate::{CodecError, Propose};
 mod compare;
 mod decode;
 mod encode;
+mod ignored;
 mod retry;
 mod source;
 
@@ -226,7 +229,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
         }
 
         let source = Source::from_slice(bytes);
-        let value = decode::deserialize(&source, somes, depth)
+        let value = decode::deserialize(&source, somes, depth, None)
             .map_err(|error| CodecError::Decode(error.to_string()))?;
         match bytes.len() - source.0.into_inner().offset {
             0 => Ok(value),
@@ -288,7 +291,15 @@ pub(crate) fn read_state<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result
     };
 
     let source = Source::from_reader(from, max_kept);
-    let read = Depth::run_on_large_stack(limit, |depth| decode::deserialize(&source, somes, depth));
+    let field_search = FieldSearch::begin();
+    let read = Depth::run_on_large_stack(limit, |depth| {
+        decode::deserialize(&source, somes, depth, field_search.as_ref())
+    });
+    if let Some(search) = field_search
+        && read.is_ok()
+    {
+        search.finish();
+    }
 
     let input = source.0.into_inner();
     if read.is_err() && input.has_buffered_nil && input.is_start_discarded {

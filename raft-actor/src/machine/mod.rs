@@ -606,6 +606,10 @@ pub fn write_snapshot<T: Serialize + Send + 'static>(value: T) -> SnapshotWriter
 
 /// Reads a value that was written with [`write_snapshot`], for [`StateMachine::restore`].
 ///
+/// If `restore` reads a snapshot with a field that `T` ignores, the node logs a warning, because a renamed field would lose
+/// its data. Serde hides some fields from this check: all fields of a struct that uses `flatten`, and those of an enum with
+/// `tag` or `untagged`. The check also reports what your type writes but never reads, such as the `tag` of a struct.
+///
 /// # Errors
 /// The value cannot be read, or is not of type `T`.
 pub fn read_snapshot<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {

@@ -26,6 +26,7 @@ mod forming;
 mod handle;
 mod handovers;
 mod identity;
+mod ignored_fields;
 mod ignored_responses;
 mod keep_log;
 mod labels;

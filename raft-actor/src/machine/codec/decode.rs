@@ -1,5 +1,5 @@
-//! A wrapper around the `rmp-serde` deserializer. It limits the nesting depth, and distinguishes `Some(None)` from
-//! `None`.
+//! A wrapper around the `rmp-serde` deserializer. It limits the nesting depth, distinguishes `Some(None)` from `None`,
+//! and reports [ignored fields](super::ignored).
 //!
 //! Wherever an `Option` may begin, the wrapper peeks at the next bytes before the wrapped deserializer reads them. The
 //! two deserializers therefore share a [`Source`].
@@ -18,6 +18,7 @@ use serde::de::{
 };
 use serde::forward_to_deserialize_any;
 
+use super::ignored::FieldSearch;
 use super::retry;
 use super::source::Source;
 use crate::machine::stack::Depth;
@@ -38,11 +39,13 @@ pub(super) fn deserialize<T: DeserializeOwned>(
     source: &Source,
     some_mode: NestedSomeMode,
     depth: &Depth,
+    field_search: Option<&FieldSearch>,
 ) -> Result<T, Error> {
     let context = &DecodeContext {
         source,
         some_mode,
         depth,
+        field_search,
     };
     let attempt = || context.read(&mut rmp_serde::Deserializer::new(source));
 
@@ -67,6 +70,7 @@ pub(super) fn from_slice<T: DeserializeOwned>(bytes: &[u8], depth: &Depth) -> Op
         source: &Source::from_slice(&[]),
         some_mode: NestedSomeMode::Ignored,
         depth,
+        field_search: None,
     };
     let from = &mut rmp_serde::Deserializer::from_read_ref(bytes);
     let value = context.read(&mut *from).ok()?;
@@ -95,6 +99,7 @@ struct DecodeContext<'c, 's> {
     source: &'c Source<'s>,
     some_mode: NestedSomeMode,
     depth: &'c Depth,
+    field_search: Option<&'c FieldSearch>,
 }
 
 /// How much of the current value has already been read from the input.
@@ -146,6 +151,24 @@ impl<'c, 's, T> DecodeWrapper<'c, 's, T> {
     fn enter<R, E: de::Error>(self, call: impl FnOnce(Self) -> Result<R, E>) -> Result<R, E> {
         let depth = self.context.depth;
         depth.run_at_level(self.nesting_level, E::custom, || call(self))
+    }
+
+    /// Calls `decode`, which decodes a struct with these fields.
+    fn in_struct<R>(
+        self,
+        type_name: &'static str,
+        fields: &'static [&'static str],
+        decode: impl FnOnce(T) -> R,
+    ) -> R {
+        let search = self.context.field_search;
+        let outer =
+            search.and_then(|search| search.enter_struct(type_name, fields, self.nesting_level));
+
+        let result = decode(self.inner);
+        if let Some(search) = search {
+            search.leave_struct(outer);
+        }
+        result
     }
 
     fn peek_nested_nil(&self) -> Option<u8> {
@@ -210,17 +233,49 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for DecodeWrapper<'_, '_, D> {
         self.inner.deserialize_newtype_struct(name, visitor)
     }
 
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        let visitor = self.wrap(visitor);
+        self.in_struct(name, fields, |inner| {
+            inner.deserialize_struct(name, fields, visitor)
+        })
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        if let Some(search) = self.context.field_search {
+            search.enum_name.set(name);
+        }
+
+        let visitor = self.wrap(visitor);
+        self.inner.deserialize_enum(name, variants, visitor)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        if let Some(search) = self.context.field_search {
+            search.record_skipped_value(self.context.source, self.nesting_level);
+        }
+
+        let visitor = self.wrap(visitor);
+        self.inner.deserialize_ignored_any(visitor)
+    }
+
     forward_deserialize! {
         deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32
         deserialize_f64 deserialize_char deserialize_str deserialize_string deserialize_bytes
         deserialize_byte_buf deserialize_unit deserialize_seq deserialize_map deserialize_identifier
-        deserialize_ignored_any
         deserialize_unit_struct(name: &'static str)
         deserialize_tuple(len: usize)
         deserialize_tuple_struct(name: &'static str, len: usize)
-        deserialize_struct(name: &'static str, fields: &'static [&'static str])
-        deserialize_enum(name: &'static str, variants: &'static [&'static str])
     }
 }
 
@@ -286,6 +341,9 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for DecodeWrapper<'_, '_, V> {
 
     fn visit_map<A: MapAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
         let parts = self.wrap_child(parts, ReadPosition::Start);
+        if let Some(search) = self.context.field_search {
+            search.record_key_count(parts.nesting_level, parts.size_hint().unwrap_or_default());
+        }
         self.inner.visit_map(parts)
     }
 
@@ -429,7 +487,11 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for DecodeWrapper<'_, '_, A>
         visitor: V,
     ) -> Result<V::Value, A::Error> {
         let visitor = self.wrap(visitor);
-        self.inner.struct_variant(fields, visitor)
+        let name = self
+            .context
+            .field_search
+            .map_or("", |search| search.enum_name.get());
+        self.in_struct(name, fields, |inner| inner.struct_variant(fields, visitor))
     }
 }
 

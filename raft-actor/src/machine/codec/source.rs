@@ -9,10 +9,17 @@ use super::{FIX_EXT_1, NESTED_NIL};
 
 /// The length in bytes of the MessagePack extension that encodes a `Some` around nil, such as `Some(None)`.
 const EXTENSION_LEN: usize = 3;
+/// The first bytes of MessagePack's short strings. They include the length, from 0 to 31.
+const FIX_STR: u8 = 0xa0;
+const LAST_FIX_STR: u8 = 0xbf;
+/// The first byte of a MessagePack string whose length follows in one byte.
+const STR_8: u8 = 0xd9;
 /// How many bytes of a stream are read at once.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How many leading bytes of a map key are used to identify a field.
 const MAX_KEY_BYTES: usize = 64;
+/// The longest encoded key that can be reported as an [ignored field](super::ignored).
+const MAX_FIELD_NAME_BYTES: usize = 256;
 
 /// The input that the `rmp-serde` deserializer shares with its wrapper.
 pub(super) struct Source<'a>(pub(super) RefCell<Input<'a>>);
@@ -110,6 +117,26 @@ impl<'a> Source<'a> {
 }
 
 impl Input<'_> {
+    /// Returns the most recent map key, if it is a string, and its value comes next.
+    #[inline]
+    pub(super) fn preceding_key(&self) -> Option<&[u8]> {
+        let encoded = self.bytes.get(self.key_start..self.offset)?;
+        if encoded.len() > MAX_FIELD_NAME_BYTES {
+            return None;
+        }
+
+        let text = match encoded {
+            [marker @ FIX_STR..=LAST_FIX_STR, text @ ..]
+                if text.len() == usize::from(marker - FIX_STR) =>
+            {
+                text
+            }
+            [STR_8, length, text @ ..] if text.len() == usize::from(*length) => text,
+            _ => return None,
+        };
+        Some(text)
+    }
+
     /// Returns at least the next `count` bytes without consuming them, or fewer at the end of the input.
     #[inline]
     fn peek(&mut self, count: usize) -> io::Result<&[u8]> {
@@ -118,8 +145,11 @@ impl Input<'_> {
         {
             let bytes = self.bytes.to_mut();
             if self.offset > self.max_kept {
-                *bytes = bytes.split_off(self.offset);
-                self.offset = 0;
+                // The last bytes stay, because they may be the key of the next value.
+                let discarded = self.offset.saturating_sub(MAX_FIELD_NAME_BYTES + 1);
+                *bytes = bytes.split_off(discarded);
+                self.offset -= discarded;
+                self.key_start = self.key_start.saturating_sub(discarded);
                 self.max_kept = 0;
                 self.is_start_discarded = true;
             }
