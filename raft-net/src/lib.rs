@@ -121,4 +121,4 @@ pub use transport::in_process::is_within_process;
 #[doc(hidden)]
 pub use transport::partition::set_cut_off;
 #[doc(hidden)]
-pub use util::{lock, unpoisoned};
+pub use util::{absolute_if_exists, lock, unpoisoned};

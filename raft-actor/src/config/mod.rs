@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_net::{TlsFiles, TlsName};
+use raft_net::{ClusterSecret, TlsFiles, TlsName};
 use raft_storage::{MemoryDisk, OpenError, OpenedStore};
 
 use crate::config::step::StepHook;
@@ -153,6 +153,33 @@ impl Config {
         match &self.store {
             Store::Folder(dir) => Some(dir),
             _ => None,
+        }
+    }
+
+    /// Makes the paths absolute, so that the node keeps its files if the program changes its working directory. Links are
+    /// not resolved, because Kubernetes replaces a file by changing a link.
+    pub(crate) fn make_paths_absolute(&mut self) {
+        // A user can have a working directory without the permission to enter its parents.
+        if let Store::Folder(dir) = &mut self.store
+            && std::env::current_dir().is_ok_and(|current| current.exists())
+            && let Ok(absolute) = std::path::absolute(&dir)
+        {
+            *dir = absolute;
+        }
+
+        let secret_file = match &mut self.cluster_secret {
+            Some(ClusterSecret::File(path)) => Some(path),
+            _ => None,
+        };
+        let files = [
+            secret_file,
+            self.tls_ca.as_mut(),
+            self.tls_cert.as_mut(),
+            self.tls_key.as_mut(),
+            self.first_state.as_mut(),
+        ];
+        for file in files.into_iter().flatten() {
+            *file = raft_net::absolute_if_exists(file);
         }
     }
 

@@ -12,7 +12,6 @@ const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 
 /// Checks the settings of a node that should listen on `listen`, and has bound the address `bound` for it.
 pub(super) fn warn(config: &Config, listen: &str, bound: SocketAddr) {
-    warn_of_quotes(config);
     warn_of_semicolons(config);
 
     if raft_net::is_unexpected_loopback(listen, bound) {
@@ -25,7 +24,8 @@ pub(super) fn warn(config: &Config, listen: &str, bound: SocketAddr) {
 }
 
 /// Unlike a shell, Docker keeps the quotes in a file of variables. With them, an absolute path becomes a relative one.
-fn warn_of_quotes(config: &Config) {
+/// Call this before the paths are made absolute.
+pub(super) fn warn_of_quotes(config: &Config) {
     let has_quote = |text: &str| text.starts_with(QUOTES) || text.ends_with(QUOTES);
 
     if let Some(folder) = config.data_folder()

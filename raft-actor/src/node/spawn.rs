@@ -103,7 +103,7 @@ impl PreparedNode {
 
     /// Opens the data folder and binds the address. The replica is empty until [`recover`](Self::recover) is called.
     fn open(
-        config: Config,
+        mut config: Config,
         machine: Option<&mut dyn Machine>,
         guard: Option<ResourceGuard>,
     ) -> Result<Self, StartError> {
@@ -117,6 +117,9 @@ impl PreparedNode {
                 return Err(StartError::NoSystem);
             }
         }
+
+        super::doubtful_settings::warn_of_quotes(&config);
+        config.make_paths_absolute();
 
         let addresses = config.validate()?;
         let any = config.id.unwrap_or(NodeId(1));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use raft_actor::HealthWarning;
+use raft_net::absolute_if_exists;
 use raft_net::pem::{SkippedBlock, redact_path};
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
@@ -60,9 +61,9 @@ impl Tls {
         };
 
         let files = Files {
-            certificate,
-            key,
-            client_ca,
+            certificate: absolute_if_exists(&certificate),
+            key: absolute_if_exists(&key),
+            client_ca: client_ca.as_deref().map(absolute_if_exists),
         };
         let versions = files.versions();
         let loaded = files.read()?;

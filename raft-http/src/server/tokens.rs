@@ -5,7 +5,7 @@
 mod line;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use axum::BoxError;
@@ -62,7 +62,9 @@ pub(super) fn check(tokens: &[Token]) -> Result<(), ServeError> {
 
 /// The tokens of a file, which is read again whenever it has changed.
 pub(super) struct TokenFile {
-    path: PathBuf,
+    configured_path: PathBuf,
+    /// Set when the server starts, so that the program can change its working directory afterwards.
+    absolute_path: OnceLock<PathBuf>,
     loaded: Mutex<Loaded>,
     /// The warning about the file, which the node reports among its own.
     pub(super) warnings: Arc<Mutex<Vec<HealthWarning>>>,
@@ -101,20 +103,28 @@ impl Loaded {
 impl TokenFile {
     pub(super) fn new(path: PathBuf) -> Self {
         Self {
-            path,
+            configured_path: path,
+            absolute_path: OnceLock::new(),
             loaded: Mutex::default(),
             warnings: Arc::default(),
         }
     }
 
+    fn path(&self) -> &Path {
+        self.absolute_path.get().unwrap_or(&self.configured_path)
+    }
+
     /// Reads the file when the server starts. An error is returned, because there are no earlier tokens to fall back
     /// on.
     pub(super) fn load(&self) -> Result<(), ServeError> {
-        let version = FileVersion::of(&self.path);
+        let version = FileVersion::of(self.path());
         let tokens = self.read()?;
         if tokens.is_empty() {
             return Err(self.no_token_error());
         }
+
+        self.absolute_path
+            .get_or_init(|| raft_net::absolute_if_exists(&self.configured_path));
 
         let mut loaded = self.lock();
         loaded.version = version;
@@ -125,7 +135,7 @@ impl TokenFile {
     /// Returns the current tokens. With `force`, the file is read even if it seems unchanged.
     pub(super) fn tokens(&self, force: bool) -> Arc<[Token]> {
         let mut loaded = self.lock();
-        let version = FileVersion::of(&self.path);
+        let version = FileVersion::of(self.path());
         let is_being_written = loaded.is_being_written(version);
 
         // On Windows, correcting the permissions of a file does not change its version.
@@ -135,7 +145,11 @@ impl TokenFile {
             loaded.truncated_at = None;
             match self.read() {
                 Ok(tokens) => {
-                    tracing::info!("read {} tokens from {}", tokens.len(), self.path.display());
+                    tracing::info!(
+                        "read {} tokens from {}",
+                        tokens.len(),
+                        self.path().display()
+                    );
                     loaded.tokens = tokens;
                     loaded.error = None;
                 }
@@ -160,7 +174,7 @@ impl TokenFile {
     }
 
     fn no_token_error(&self) -> ServeError {
-        ServeError::file(&self.path, "it contains no token")
+        ServeError::file(self.path(), "it contains no token")
     }
 
     fn warning(&self, loaded: &Loaded) -> Option<HealthWarning> {
@@ -174,8 +188,8 @@ impl TokenFile {
     }
 
     fn read(&self) -> Result<Arc<[Token]>, ServeError> {
-        let failed = |why: String| ServeError::file(redact_path(&self.path), why);
-        let text = crate::read_text_file(&self.path).map_err(|error| failed(error.to_string()))?;
+        let failed = |why: String| ServeError::file(redact_path(self.path()), why);
+        let text = crate::read_text_file(self.path()).map_err(|error| failed(error.to_string()))?;
 
         let invalid = |number| {
             failed(format!(
@@ -198,13 +212,13 @@ impl TokenFile {
 
     /// Logs the mistakes in the file that do not prevent its use.
     fn log_warnings(&self, lines: &[Line]) {
-        let path = self.path.display();
+        let path = self.path().display();
         if lines.is_empty() {
             tracing::warn!(
                 "{path} contains no token: the server accepts none from it, and cannot start with it"
             );
         }
-        if raft_net::is_readable_by_all(&self.path) {
+        if raft_net::is_readable_by_all(self.path()) {
             tracing::warn!(
                 "every user of this machine can read the tokens in {path}: make sure that the node's user owns that file, and run `chmod o-rw` on it"
             );

@@ -13,7 +13,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::{NamedTempFile, TempDir};
 use test_support::asynchronous::wait_until;
 
-use crate::support::eventually;
+use crate::support::{Http, eventually};
 
 const DAY: i64 = 24 * 60 * 60;
 const YEAR: i64 = 365 * DAY;
@@ -397,4 +397,57 @@ async fn a_key_that_every_user_can_read_is_logged() {
         Server::bind(config).unwrap().shutdown().await;
         assert_eq!(log().contains(&warning), is_logged);
     }
+}
+
+#[tokio::test]
+async fn relative_paths_keep_their_files_when_the_working_directory_changes() {
+    use test_support::process::{assert_passes, child_command, is_child};
+
+    if !is_child() {
+        assert_passes(&mut child_command());
+        return;
+    }
+
+    let files = Files::new();
+    let write_token = |token: &str| files.write("tokens", &[format!("read {token}")]);
+    write_token("the-first-token-of-this-test");
+    let elsewhere = tempfile::tempdir().unwrap();
+    std::env::set_current_dir(&files.folder).unwrap();
+
+    let config = Config::new(NodeId(1))
+        .peers([(NodeId(1), "127.0.0.1:1")])
+        .listen("127.0.0.1:0")
+        .data_dir("data/1")
+        .tls("ca", "node", "key");
+    let raft = Raft::start(config).await.unwrap();
+    let https = HttpConfig::new("127.0.0.1:0").tls("https", "key");
+    let _https = raft_http::serve(https, &raft, Api::new()).await.unwrap();
+    let http = HttpConfig::new("127.0.0.1:0").access(Access::new().token_file("tokens"));
+    let http = raft_http::serve(http, &raft, Api::new()).await.unwrap();
+    std::env::set_current_dir(&elsewhere).unwrap();
+
+    // The log needs new files for these commands.
+    for _ in 0..4 {
+        raft.propose(vec![7; 600_000]).await.unwrap();
+    }
+
+    let token = "the-second-token-of-this-test";
+    write_token(token);
+    let client = Http::new(http.addresses()[0]).with("authorization", &format!("Bearer {token}"));
+    client.get("/v1/cluster").await.ok();
+
+    // Only the certificate that expires first causes a warning.
+    for (name, kind, days) in [("node", Node, 2), ("https", Https, 1)] {
+        files.issue(name, days * DAY);
+        wait_until(name, async || {
+            warnings(&raft)
+                .await
+                .iter()
+                .any(|(_, found)| *found == kind)
+        })
+        .await;
+    }
+
+    raft.shutdown().await.unwrap();
+    assert_eq!(elsewhere.path().read_dir().unwrap().count(), 0);
 }

@@ -83,7 +83,8 @@ impl Config {
 
     /// Sets the folder that stores the log, the term, the vote, the snapshots and the identity of the node. A node
     /// that starts again with the same folder continues where it stopped. A missing folder is created. The node
-    /// sets the mode of its folder to 0700, so that other users have no access.
+    /// sets the mode of its folder to 0700, so that other users have no access. A relative path refers to the working
+    /// directory at the start of the node.
     ///
     /// Only one node can use the folder at a time. A second one does not start
     /// ([`OpenError::Locked`](crate::OpenError::Locked)).
