@@ -4,7 +4,7 @@
 //! founders that are not on the disk.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -51,6 +51,9 @@ pub(super) async fn prepare_from_list(
         // The running node asks the listed nodes if it cannot reach a member.
         return Ok((prepared, node.unwrap_or_default()));
     };
+    if prepared.store.identity.known.is_none() {
+        check_no_duplicate(&list)?;
+    }
     if !start.is_listed() {
         tracing::warn!(
             "the address of this node, {own}, is not in the list {}, so this node can only join an existing cluster: \
@@ -218,6 +221,19 @@ fn check_list(list: &[String]) -> Result<(), JoinError> {
         }
     }
     Ok(())
+}
+
+/// Refuses an address that is listed twice, because the cluster would have fewer nodes than intended. Only a new node checks
+/// this, so that a member still restarts with the list that it had.
+fn check_no_duplicate(list: &[String]) -> Result<(), JoinError> {
+    let mut seen = BTreeSet::new();
+    match list.iter().find(|address| !seen.insert(*address)) {
+        Some(address) => Err(JoinError::Malformed {
+            address: address.clone(),
+            what: "the list has this address twice, but each node needs its own address".to_owned(),
+        }),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a listed node has a TLS name that does not depend on its id, because it needs the name to return under

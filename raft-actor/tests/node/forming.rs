@@ -90,3 +90,24 @@ async fn peers_with_different_cluster_names_form_no_cluster() {
     cluster.restart(2).await;
     cluster[2].commit("members ignore the names").await;
 }
+
+#[actix::test]
+async fn a_new_node_refuses_a_list_with_a_duplicate_but_a_member_restarts_with_it() {
+    let host = Host::new();
+    let with_duplicates = || host.config().cluster([&host.address; 3]);
+
+    let error = RaftActor::start(with_duplicates())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains(&host.address) && error.contains("twice"),
+        "{error}"
+    );
+
+    for config in [host.config().cluster([&host.address]), with_duplicates()] {
+        let node = Node::new(RaftActor::start(config).await.unwrap()).await;
+        node.commit("a command").await;
+        node.stop().await;
+    }
+}
