@@ -216,7 +216,7 @@ pub enum ProposeError {
     ///
     /// If all sessions of the cluster together store two million outcomes, the limit is lower, but never less than 128
     /// numbers for each session. In its own session, a node accepts only the numbers that it has issued.
-    #[error("sequence {} of session {} is too far above the lowest one that is not done, or the session is the node's own", .0.sequence, .0.session)]
+    #[error("sequence {} of session {} is too far above the lowest one that is not done, or the session is the node's own. With a `Session`, `outstanding` lists the numbers that are not done, and `cancel` ends them", .0.sequence, .0.session)]
     BeyondWindow(ProposalId),
     /// The sequence number was declared [done](crate::Propose::done_below), so the outcome is no longer stored. The
     /// command was not applied again.

@@ -581,6 +581,11 @@ async fn a_restarted_client_can_resume_its_session() {
     let beyond = full.propose(first.clone()).await.unwrap_err();
     assert!(matches!(beyond, ProposeError::BeyondWindow(_)), "{beyond}");
     assert_eq!(full.outstanding(), reserved);
+    let text = beyond.to_string();
+    assert!(
+        text.contains("`outstanding`") && text.contains("`cancel`"),
+        "{text}"
+    );
 
     let id = session.id();
     session.clone().close().await.unwrap();
@@ -825,4 +830,49 @@ mod slow {
         );
         in_time(raft.shutdown()).await.unwrap();
     }
+}
+
+#[actix::test]
+async fn a_dropped_call_stays_outstanding_until_it_would_block_the_session() {
+    use futures_util::{FutureExt as _, StreamExt as _};
+
+    let cluster = Cluster::without_sockets(1);
+    let raft = cluster.handle_with(1, Sum::default()).await;
+    let session = raft.open_session(OpenSession::new()).await.unwrap();
+    let add_ones = async |count| {
+        let calls = futures_util::stream::iter(0..count).map(|_| session.apply::<Sum>(&1));
+        let results: Vec<_> = calls.buffered(1000).collect().await;
+        assert_eq!(results.into_iter().find_map(Result::err), None);
+    };
+
+    // The node is busy with this read, so the call cannot finish at its first poll.
+    let (resume, paused) = std::sync::mpsc::channel::<()>();
+    let (began, has_begun) = tokio::sync::oneshot::channel();
+    let reader = raft.clone();
+    actix::spawn(async move {
+        let pause = move |_: &Sum| {
+            began.send(()).unwrap();
+            paused.recv().unwrap_err()
+        };
+        reader.read(pause).await
+    });
+    has_begun.await.unwrap();
+    assert!(session.apply::<Sum>(&1).now_or_never().is_none());
+    drop(resume);
+
+    let reserved = session.reserve();
+    add_ones(65_534).await;
+    assert_eq!(session.outstanding(), [1, reserved]);
+
+    let sum = session.apply::<Sum>(&1).await.unwrap();
+    assert_eq!(session.outstanding(), [reserved]);
+
+    let blocked = session.propose(Propose::of(&1_u64).unwrap()).await;
+    assert!(
+        matches!(blocked, Err(ProposeError::BeyondWindow(_))),
+        "{blocked:?}"
+    );
+    session.cancel(reserved).await.unwrap();
+    assert_eq!(session.apply::<Sum>(&1).await, Ok(sum + 1));
+    raft.shutdown().await.unwrap();
 }

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - `reserve` never returns a sequence number twice.
 //! - A sequence number is declared done only when this handle knows its outcome, or when it was certainly never sent.
-//!   All other numbers stay outstanding.
+//!   All other numbers stay outstanding, except for an abandoned one that would block the session.
 //! - If a proposal may have been sent before, an error claims that it has no effect only if the cluster has confirmed
 //!   this.
 
@@ -58,9 +58,14 @@ const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// # Outstanding proposals
 /// A sequence number is outstanding until the outcome of its proposal is known. It stays outstanding if the outcome is
 /// [unknown](ProposeError::Unknown), or if the future is dropped. A session stores up to 65,536 outcomes, counted from
-/// the lowest outstanding number, and refuses higher numbers with [`ProposeError::BeyondWindow`]. So determine the
-/// outcome of every outstanding number with [`propose_as`](Self::propose_as), [`resolve`](Self::resolve) or
-/// [`cancel`](Self::cancel).
+/// the lowest outstanding number.
+///
+/// When it needs that room, the session gives up the numbers that [`propose`](Self::propose) and [`apply`](Self::apply)
+/// have left outstanding. Their commands were applied at most once, and their outcomes can no longer be determined.
+///
+/// A number that you have [reserved](Self::reserve) or chosen is never given up, and makes the session refuse numbers that
+/// are too high with [`ProposeError::BeyondWindow`]. So determine its outcome with [`propose_as`](Self::propose_as),
+/// [`resolve`](Self::resolve) or [`cancel`](Self::cancel).
 #[derive(Clone)]
 pub struct Session(Arc<SessionState>);
 
@@ -73,11 +78,37 @@ struct SessionState {
 /// A session's next sequence number, and the earlier numbers whose outcome is not known.
 struct SequenceNumbers {
     next_sequence: u64,
-    /// The sequence numbers whose outcome is not known. The value is `true` if the proposal may have been sent.
-    outstanding: BTreeMap<u64, bool>,
+    /// The sequence numbers whose outcome is not known.
+    outstanding: BTreeMap<u64, NumberState>,
     /// Whether the session was resumed after a client restart. If so, an earlier process may have sent any sequence
     /// number.
     is_resumed: bool,
+}
+
+/// What has happened to an outstanding sequence number.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NumberState {
+    /// The proposal was certainly not sent.
+    Reserved,
+    /// The proposal may have been sent.
+    Sent,
+    /// The session has chosen the number, and the call has ended without an outcome. The application may not know the
+    /// number, so it may never be resolved.
+    Abandoned,
+}
+
+/// Marks a number as [abandoned](NumberState::Abandoned) if it is still outstanding when its call ends or is dropped.
+struct AbandonOnDrop<'a> {
+    session: &'a Session,
+    sequence: u64,
+}
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(state) = self.session.numbers().outstanding.get_mut(&self.sequence) {
+            *state = NumberState::Abandoned;
+        }
+    }
 }
 
 impl SequenceNumbers {
@@ -90,13 +121,29 @@ impl SequenceNumbers {
     fn reserve(&mut self) -> u64 {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        self.outstanding.insert(sequence, self.is_resumed);
+
+        let state = if self.is_resumed {
+            NumberState::Sent
+        } else {
+            NumberState::Reserved
+        };
+        self.outstanding.insert(sequence, state);
         sequence
+    }
+
+    /// Gives up the lowest outstanding numbers, as long as they are abandoned and below `limit`.
+    fn give_up_below(&mut self, limit: u64) {
+        while let Some(lowest) = self.outstanding.first_entry()
+            && *lowest.key() < limit
+            && *lowest.get() == NumberState::Abandoned
+        {
+            lowest.remove();
+        }
     }
 
     /// Releases a reserved sequence number. If its proposal may have been sent, the number stays outstanding instead.
     fn release(&mut self, sequence: u64) {
-        if self.outstanding.get(&sequence) == Some(&false) {
+        if self.outstanding.get(&sequence) == Some(&NumberState::Reserved) {
             self.outstanding.remove(&sequence);
         }
     }
@@ -105,15 +152,17 @@ impl SequenceNumbers {
     fn mark_sent(&mut self, sequence: u64) -> bool {
         // An earlier client process may have sent proposals with the sequence numbers that are skipped here.
         for skipped in self.next_sequence..sequence {
-            self.outstanding.insert(skipped, true);
+            self.outstanding.insert(skipped, NumberState::Sent);
         }
 
         let given = sequence < self.next_sequence;
         self.next_sequence = self.next_sequence.max(sequence + 1);
 
         // A sequence number that was reserved earlier and is no longer outstanding counts as already sent.
-        let before = self.outstanding.insert(sequence, true);
-        before.unwrap_or(given || self.is_resumed)
+        match self.outstanding.insert(sequence, NumberState::Sent) {
+            Some(before) => before != NumberState::Reserved,
+            None => given || self.is_resumed,
+        }
     }
 }
 
@@ -184,9 +233,14 @@ impl Session {
     ///
     /// # Errors
     /// [`ProposeError`]. After [`ProposeError::Unknown`], which contains the sequence number, the number remains
-    /// [outstanding](Self::outstanding).
+    /// [outstanding](Self#outstanding-proposals).
     pub async fn propose(&self, command: impl Into<Propose>) -> Result<Committed, ProposeError> {
         let sequence = self.reserve();
+        let _guard = AbandonOnDrop {
+            session: self,
+            sequence,
+        };
+
         let outcome = self.propose_as(sequence, command).await;
         if matches!(outcome, Err(ProposeError::BeyondWindow(_))) {
             self.numbers().release(sequence);
@@ -229,6 +283,14 @@ impl Session {
                 Err(error) if !is_final_outcome(&error) => error,
                 outcome => break outcome,
             };
+
+            // The window is smaller while the cluster stores very many outcomes.
+            if let ProposeError::BeyondWindow(_) = error {
+                self.numbers().give_up_below(sequence);
+                if self.low() > done_below {
+                    continue;
+                }
+            }
 
             if let ProposeError::Unknown { .. } = error {
                 unknown = Some(error.clone());
@@ -357,6 +419,12 @@ impl Session {
         if sequence == 0 {
             return Err(ProposeError::SequenceZero);
         }
+
+        // A number that the session has not issued yet may be a mistake, which must not cost any outcome.
+        if sequence < numbers.next_sequence {
+            numbers.give_up_below(sequence.saturating_sub(WINDOW - 1));
+        }
+
         match sequence.checked_sub(numbers.lowest_outstanding()) {
             None => return Err(ProposeError::Done(id)),
             Some(ahead) if ahead >= WINDOW => return Err(ProposeError::BeyondWindow(id)),
