@@ -6,6 +6,7 @@ answers are values that the module `json` supports.
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import os
@@ -42,7 +43,7 @@ class CompactedError(RaftError):
 
 
 class Applied(NamedTuple):
-    """The index of a command's log entry, and the response of the state machine."""
+    """The index of a command's log entry, and the response of the state machine: `bytes` if it is not JSON."""
 
     log_index: int
     response: Any
@@ -186,7 +187,8 @@ class Client:
             if is_usable:
                 self._idle.append(session)
         if code is None:
-            return Applied(body["index"], body["response"])
+            encoded = body.get("response_base64")
+            return Applied(body["index"], body["response"] if encoded is None else base64.b64decode(encoded))
         if code in ("refused", "cancelled", "response_forgotten"):  # These outcomes are final.
             raise RaftError(code, body["detail"], body["effect"])
         # A node also resends commands. During a slow attempt, the session may have expired after the command was

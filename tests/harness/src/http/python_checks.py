@@ -173,6 +173,19 @@ class Checks(unittest.TestCase):
         self.assertEqual(self.direct.propose(put("")).response, text)
         self.assertEqual(next(later).command, put(""))
 
+    def test_a_response_that_is_not_json_is_returned_as_bytes(self) -> None:
+        forward = send
+
+        # The responses of `kv` are always JSON.
+        def with_bytes(method: str, path: str, body: bytes, headers: dict[str, str]) -> tuple[int, bytes]:
+            status, answer = forward(method, path, body, headers)
+            if path == "/v1/commands":
+                answer = json.dumps({**json.loads(answer), "response": None, "response_base64": "gZEBAg=="}).encode()
+            return status, answer
+
+        with patch(f"{__name__}.send", with_bytes):
+            self.assertEqual(self.client.propose(put("bytes")).response, b"\x81\x91\x01\x02")
+
     def test_permanent_errors_have_no_effect(self) -> None:
         self.assert_fails(lambda: self.direct.propose("no command"), "invalid", "none")
         for client, code in [
