@@ -106,6 +106,9 @@ pub struct MemberReport {
     pub is_outvoted: bool,
     /// Whether a comparison has found that a majority of the voters has another state than the member.
     pub is_in_minority: bool,
+    /// Whether the member refuses requests, because most of its listed nodes belong to
+    /// [another cluster](crate::HealthWarning::OtherCluster).
+    pub is_outnumbered: bool,
     /// How long the member has been unreachable. The time before the start of the observing node does not count.
     pub unreachable_for: Option<Duration>,
     /// The number of entries that the member has not acknowledged or, if it applies them too slowly, not applied.

@@ -11,7 +11,7 @@
  *   snapshot_received_bytes: number?, snapshot_total_bytes: number?, latency_counts: number[],
  *   damaged: boolean?, too_old: boolean?, waits_at_removed_variant: boolean?,
  *   labels: Record<string, string>, missing_disk_bytes: number?,
- *   outvoted: boolean?, in_minority: boolean?, age_ms: number? }} Member
+ *   outvoted: boolean?, in_minority: boolean?, outnumbered: boolean?, age_ms: number? }} Member
  * @typedef {{ id: string, cluster: string?, leader: string?, missing_leader: string?, term: number, applied: number,
  *   warnings: string[], warning_details?: { kind: string, urgency: string, text: string }[],
  *   snapshot: number, log_bytes: number?, snapshot_bytes: number?, free_bytes: number?,

@@ -83,6 +83,7 @@ function describeState(member, report) {
   if (member.missing_disk_bytes && !["healthy", "unreachable"].includes(member.state)) return "Needs disk space";
   if (member.outvoted && member.state === "unreachable") return member.damaged ? "Stopped, damaged" : "Stopped, outvoted";
   if (member.outvoted) return member.damaged ? "Damaged data" : "Outvoted";
+  if (member.outnumbered) return "Refuses requests";
   if (member.in_minority && member.state === "healthy") return "State differs";
   switch (member.state) {
     case "healthy": return member.damaged ? "Damaged data" : report.node.leader ? "Healthy" : "Reachable";

@@ -31,6 +31,8 @@ const MIN_STREAM_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The reason for a verdict describes at most this many members.
 const MAX_NAMED_MEMBERS: usize = 5;
+/// Why an outnumbered node does not serve.
+const OUTNUMBERED: &str = "most of its listed nodes belong to another cluster";
 const MAX_SUBSCRIBERS: usize = 32;
 
 pub(super) fn routes() -> Routes {
@@ -271,6 +273,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
                 };
                 format!("{cause}: it serves again after a decision with `raftctl compare --trust`")
             }
+            UnhealthyReason::Behind(_) if member.is_outnumbered => OUTNUMBERED.to_owned(),
             reason => reason.to_string(),
         }),
         damaged: Some(member.is_damaged),
@@ -280,6 +283,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         waits_at_removed_variant: Some(member.waits_at_removed_variant),
         outvoted: Some(member.is_outvoted),
         in_minority: Some(member.is_in_minority),
+        outnumbered: Some(member.is_outnumbered),
         labels: member.labels.clone(),
         unreachable_ms: member.unreachable_for.map(whole_ms),
         lag: member.lag,
@@ -347,6 +351,13 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
         _ if voters == 0 => {
             let reason = "It is joining the cluster or shutting down.".to_owned();
             return (format!("Node {} knows no members.", status.id), reason);
+        }
+        _ if report.members.iter().any(|it| it.is_outnumbered) => {
+            let verdict = format!("Node {} refuses requests.", status.id);
+            return (
+                verdict,
+                format!("Cause: {OUTNUMBERED}. Its log says what to do."),
+            );
         }
         _ if reachable < needed => format!(
             "No majority: node {} reaches {reachable} of {voters} voters, and {needed} are needed.",

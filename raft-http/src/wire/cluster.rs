@@ -186,6 +186,8 @@ wire_types! {
         pub outvoted: Option<bool>,
         /// Whether a majority of the voters has another state than the member.
         pub in_minority: Option<bool>,
+        /// Whether the member refuses requests, because most of its listed nodes belong to another cluster.
+        pub outnumbered: Option<bool>,
         /// The labels that the member publishes.
         #[serde(default)]
         pub labels: BTreeMap<String, String>,

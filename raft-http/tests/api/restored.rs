@@ -119,6 +119,14 @@ async fn it_refuses_writes_and_linearizable_reads_until_the_others_join_it() {
     let stale = http.post("/v1/queries?stale=true", json!("a")).await;
     assert_eq!(stale.ok()["value"], 1);
 
+    // `raftctl status` takes its text and its exit code from these fields.
+    let report = http.get("/v1/cluster").await.ok();
+    let verdict = report["verdict"].as_str().unwrap();
+    assert!(verdict.ends_with("refuses requests."), "{report}");
+    assert_eq!(report["tolerance"]["healthy"], 0);
+    assert_eq!(report["members"][0]["outnumbered"], true);
+    assert_ne!(report["members"][0]["state"], "healthy");
+
     // A client that repeats a command gets its outcome from the next node.
     let old_server = serve(&old[0]).await;
     let client = |urls: &[&str]| Client::new(urls).unwrap().with_timeout(PATIENCE);

@@ -417,6 +417,7 @@ fn state(member: &MemberReport) -> String {
             None => "unreachable".to_owned(),
         },
         _ if member.waits_at_removed_variant == Some(true) => "needs a rebuild".to_owned(),
+        _ if member.outnumbered == Some(true) => "refuses requests".to_owned(),
         _ if member.too_old == Some(true) => "program too old".to_owned(),
         _ if member.missing_disk_bytes.is_some() => "needs disk space".to_owned(),
         MemberState::CatchingUp => "catching up".to_owned(),

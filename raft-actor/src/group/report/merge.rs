@@ -177,7 +177,7 @@ impl<P: Ports> Group<P> {
             let lag = summary.map(|it| commit.0.saturating_sub(it.applied.0));
 
             let of_leader = leader.and_then(|(at, it)| Some((now - *at, it.members.get(&id)?)));
-            let view = match of_leader {
+            let mut view = match of_leader {
                 // The leader needs two election timeouts to notice that a member is silent.
                 Some((_, view)) if view.unreachable_for.is_none() && self.is_silent(id) => {
                     self.member_view(member, None, view.lag)
@@ -198,6 +198,12 @@ impl<P: Ports> Group<P> {
                 },
                 None => self.member_view(member, self.own_opinion(member, summary), lag),
             };
+
+            // An outnumbered node is the only member, so no other node reports on it.
+            let is_outnumbered = id == status.id && self.is_outnumbered();
+            if is_outnumbered {
+                view.unhealthy.get_or_insert(UnhealthyReason::Behind(0));
+            }
 
             let versions = match self.view.peers.get(&id) {
                 Some(peer) if peer.record.has_connected => Some(Versions::of(peer.abilities)),
@@ -228,6 +234,7 @@ impl<P: Ports> Group<P> {
                 has_damaged_database: self.has_damaged_database(id),
                 is_outvoted: self.is_outvoted(id),
                 is_in_minority: self.is_in_minority(id),
+                is_outnumbered,
                 is_too_old,
                 missing_variants,
                 waits_at_removed_variant: status
