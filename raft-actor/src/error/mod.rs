@@ -328,8 +328,9 @@ pub enum ReadError {
     /// The read could not be answered before the timeout.
     #[error("{}", describe_read_timeout(*.waited, *.why))]
     TimedOut {
-        /// How long the read waited. It is zero if the node has refused the read, because most of the listed nodes
-        /// belong to [another cluster](crate::HealthWarning::OtherCluster).
+        /// How long the read waited. It is zero if waiting longer would not help: the node is
+        /// [outvoted](crate::HealthWarning::Outvoted), or most of the listed nodes belong to
+        /// [another cluster](crate::HealthWarning::OtherCluster).
         waited: Duration,
         /// What the read was waiting for.
         why: ReadTimeoutReason,
@@ -358,12 +359,26 @@ impl ReadError {
         waited: Duration::ZERO,
         why: ReadTimeoutReason::NoLeader,
     };
+
+    /// The timeout of a read on an outvoted node. Neither enum can get a variant for it, because programs match them
+    /// exhaustively.
+    pub(crate) const OUTVOTED: Self = Self::TimedOut {
+        waited: Duration::ZERO,
+        why: ReadTimeoutReason::Behind,
+    };
 }
 
 fn describe_read_timeout(waited: Duration, why: ReadTimeoutReason) -> String {
-    if (ReadError::TimedOut { waited, why }) == ReadError::OUTNUMBERED {
+    let error = ReadError::TimedOut { waited, why };
+    if error == ReadError::OUTNUMBERED {
         return OUTNUMBERED_TEXT.to_owned();
     }
+    if error == ReadError::OUTVOTED {
+        return "this node answers no reads, because its state is outvoted or damaged: use another node, and see this \
+                node's health warnings"
+            .to_owned();
+    }
+
     format!(
         "the read was not answered within {} ms: {why}",
         waited.as_millis()

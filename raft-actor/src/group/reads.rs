@@ -238,7 +238,7 @@ impl PendingReads {
 
     /// Fails the reads whose deadline has passed, and returns those to retry. While the cluster forms, reads without a
     /// timeout of their own continue to wait.
-    fn fail_expired(&mut self, now: Instant, is_forming: bool) -> Vec<ReadJob> {
+    fn fail_expired(&mut self, now: Instant, is_forming: bool, is_outvoted: bool) -> Vec<ReadJob> {
         let is_late = |job: &mut ReadJob| {
             let awaits_formation = is_forming && job.timeout_starts_after_formation;
             job.deadline <= now && !awaits_formation
@@ -249,7 +249,8 @@ impl PendingReads {
             !jobs.is_empty()
         });
 
-        self.awaiting_apply.retain(|reads| reads.expire(now));
+        self.awaiting_apply
+            .retain(|reads| reads.expire(now, is_outvoted));
         for job in late {
             job.time_out(now);
         }
@@ -395,7 +396,11 @@ impl<P: Ports> Group<P> {
     pub(crate) fn expire_and_retry_reads(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
         let now = self.view.now.instant;
-        for job in self.pending_reads.fail_expired(now, is_forming) {
+        let is_outvoted = self.view.serving.is_outvoted;
+        for job in self
+            .pending_reads
+            .fail_expired(now, is_forming, is_outvoted)
+        {
             self.queue_read(job);
         }
     }
@@ -448,10 +453,10 @@ mod tests {
         let ready = ConfirmedReads::new(LogIndex(1), None, applying.0);
         reads.awaiting_apply.push(ready.timeout_handle());
 
-        let again = reads.fail_expired(now, false);
+        let again = reads.fail_expired(now, false, false);
         assert_eq!(again.len(), 2);
         reads.awaiting_retry.extend(again);
-        assert!(reads.fail_expired(now + TIMEOUT, false).is_empty());
+        assert!(reads.fail_expired(now + TIMEOUT, false, false).is_empty());
         for (caller, why) in [
             (waiting.1, ReadTimeoutReason::NoLeader),
             (failed.1, ReadTimeoutReason::NotConfirmed),

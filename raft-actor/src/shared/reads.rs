@@ -103,18 +103,22 @@ impl ConfirmedReads {
 
 impl ReadTimeoutHandle {
     /// Fails the reads whose deadline has passed. Returns whether any reads remain.
-    pub(crate) fn expire(&self, now: Instant) -> bool {
+    ///
+    /// An outvoted node also lets its reads wait until then, because it often serves again soon after a restart.
+    pub(crate) fn expire(&self, now: Instant, is_outvoted: bool) -> bool {
         let Some(jobs) = self.0.upgrade() else {
             return false;
         };
 
         let mut jobs = lock(&jobs);
         for mut job in std::mem::take(&mut *jobs) {
-            if job.deadline <= now {
+            if now < job.deadline {
+                jobs.push_back(job);
+            } else if is_outvoted {
+                job.refuse(ReadError::OUTVOTED);
+            } else {
                 job.timeout_reason = ReadTimeoutReason::Behind;
                 job.time_out(now);
-            } else {
-                jobs.push_back(job);
             }
         }
         !jobs.is_empty()

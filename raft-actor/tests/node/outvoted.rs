@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_actor::{
     Compare, CompareError, Consistency, GetAppliedLog, GetHealth, GetHealthWarnings, HealthWarning,
     LogIndex, NodeFailure, NodeId, OpenSession, Position, ProposalId, Propose, Raft, Read,
-    ReadError, Shutdown, TakeSnapshot, Verdict, WaitForEnd,
+    ReadError, ReadIndex, Shutdown, TakeSnapshot, Verdict, WaitForEnd,
 };
 use tempfile::TempDir;
 
@@ -68,6 +68,10 @@ async fn an_outvoted_node_votes_but_serves_nothing_and_keeps_its_state_until_tru
         let read = cluster[3].ask(read.timeout(WHILE)).await;
         assert!(matches!(read, Err(ReadError::TimedOut { .. })), "{read:?}");
     }
+    let read_index = cluster[3].ask(ReadIndex::new().timeout(4 * WHILE)).await;
+    let text = read_index.unwrap_err().to_string();
+    assert!(text.contains("outvoted"), "{text}");
+
     let log = cluster[3].ask_ok(GetAppliedLog).await;
     assert_eq!(
         log.read_after(LogIndex::ZERO, 1 << 20).await.unwrap().1,
