@@ -106,7 +106,7 @@ impl fmt::Debug for Signals {
 ///
 /// | code | meaning |
 /// |---|---|
-/// | 1 | The node or the program has failed, and a restart can help. That includes an address that the machine does not have yet, and a certificate that is not valid yet. |
+/// | 1 | The node or the program has failed, and a restart can help. That includes an address that the machine does not have yet, a host name that does not resolve yet, and a certificate that is not valid yet. |
 /// | 2 | The node cannot start, or the cluster refuses it. Correct the cause before a restart. |
 /// | 3 | The node was removed from the cluster. |
 #[must_use]
@@ -137,6 +137,19 @@ mod tests {
     use raft_net::{CertificateProblem, TlsFile, TlsFileError, TlsFileProblem};
 
     use super::*;
+
+    #[actix::test]
+    async fn a_restart_helps_if_the_own_host_name_does_not_resolve_yet() {
+        // The resolver rejects a label of this length without asking a name server.
+        let address = format!("{}.invalid:7001", "a".repeat(64));
+        let config = crate::Config::at(&address)
+            .cluster([&address])
+            .memory(crate::MemoryDisk::new());
+
+        let error = crate::RaftActor::start(config).await.unwrap_err();
+        assert!(error.to_string().contains("cannot look up"), "{error}");
+        assert_eq!(exit_code(&error), ExitCode::FAILURE);
+    }
 
     #[test]
     fn a_restart_helps_if_a_certificate_is_not_valid_yet() {

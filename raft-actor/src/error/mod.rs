@@ -4,6 +4,7 @@ pub(crate) mod join;
 mod membership;
 pub(crate) mod storage;
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -108,14 +109,19 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether the cause can end by itself. After a boot, a machine can get its address and the right time late.
+    /// Whether the cause can end by itself. After a boot, a machine can get its address, its name and the right time late.
     #[doc(hidden)]
     #[must_use]
     pub fn is_temporary(&self) -> bool {
         match self {
-            Self::Listen(ListenError::Bind { source, .. }) => {
-                source.kind() == std::io::ErrorKind::AddrNotAvailable
-            }
+            Self::Listen(ListenError::Bind { address, source }) => match source.kind() {
+                ErrorKind::AddrNotAvailable => true,
+                // The lookup has failed. For a malformed address, it always will.
+                ErrorKind::NotFound | ErrorKind::TimedOut => {
+                    raft_net::AddressProblem::of(address).is_none()
+                }
+                _ => false,
+            },
             Self::Tls(error) => matches!(
                 error.problem,
                 TlsFileProblem::Certificate(CertificateProblem::NotYetValid { .. })

@@ -195,11 +195,17 @@ pub enum ServeError {
 }
 
 impl ServeError {
-    /// Whether the cause can end by itself. After a boot, a machine can get its address late.
+    /// Whether the cause can end by itself. After a boot, a machine can get its address and its name late.
     #[doc(hidden)]
     #[must_use]
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Listen { error, .. } if error.kind() == io::ErrorKind::AddrNotAvailable)
+        let Self::Listen { error, .. } = self else {
+            return false;
+        };
+        matches!(
+            error.kind(),
+            io::ErrorKind::AddrNotAvailable | io::ErrorKind::NotFound
+        )
     }
 
     pub(super) fn file(path: impl Into<PathBuf>, why: impl ToString) -> Self {

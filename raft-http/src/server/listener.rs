@@ -63,7 +63,7 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     access.keeps_own_routes_open = config.keeps_own_routes_open && !access.needs_credentials();
     let tls = Tls::load(&config)?;
 
-    let mut addresses: Vec<_> = config.address.to_socket_addrs().map_err(failed)?.collect();
+    let mut addresses = look_up(&config.address).map_err(failed)?;
     let is_protected = tls.is_some() && access.needs_credentials();
     if let Some(public) = addresses
         .iter()
@@ -157,6 +157,15 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         finished,
     };
     Ok((shared, running))
+}
+
+/// Returns the socket addresses of `host:port`. The error for a name that does not resolve has the kind `NotFound`.
+fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
+    match address.to_socket_addrs() {
+        Ok(found) => Ok(found.collect()),
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Err(error),
+        Err(error) => Err(io::Error::new(io::ErrorKind::NotFound, error)),
+    }
 }
 
 /// Binds all usable addresses of a host name, such as the IPv4 and the IPv6 address of `localhost`.

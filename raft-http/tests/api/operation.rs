@@ -196,3 +196,13 @@ async fn certificates_have_an_expiry_and_a_name_and_the_ca_of_the_nodes_causes_a
     .await;
     raft.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_host_name_can_resolve_later_but_a_malformed_address_stays_wrong() {
+    // The resolver rejects a label of this length without asking a name server.
+    let unknown = format!("{}.invalid:8001", "a".repeat(64));
+    for (address, is_temporary) in [(unknown.as_str(), true), ("localhost", false)] {
+        let error = raft_http::Server::bind(address).err().unwrap();
+        assert_eq!(error.is_temporary(), is_temporary, "{error}");
+    }
+}
