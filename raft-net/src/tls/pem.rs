@@ -23,6 +23,13 @@ const BEGIN_MARKER: &str = "-----BEGIN ";
 const END_MARKER: &str = "-----END ";
 const DASHES: &str = "-----";
 const CERTIFICATE_LABEL: &str = "CERTIFICATE";
+/// The labels of blocks that contain certificates, but that rustls does not read.
+const OTHER_CERTIFICATE_LABELS: [&str; 4] = [
+    "TRUSTED CERTIFICATE",
+    "X509 CERTIFICATE",
+    "X.509 CERTIFICATE",
+    "PKCS7",
+];
 const KEY_LABEL: &str = "PRIVATE KEY";
 /// The length of the shortest private key in base64.
 const MIN_KEY_LEN: usize = 64;
@@ -32,12 +39,22 @@ pub type InvalidFile = (TlsFile, TlsFileProblem);
 
 /// A block that rustls skips.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error(
-    "the BEGIN marker in line {line} is not alone in its line: add the missing line breaks, and remove quotes, indentation \
-     and byte order marks"
-)]
+#[error("the BEGIN marker in line {line} {cause}")]
 pub struct SkippedBlock {
     line: usize,
+    cause: SkipCause,
+}
+
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum SkipCause {
+    #[error(
+        "is not alone in its line: add the missing line breaks, and remove quotes, indentation and byte order marks"
+    )]
+    NotAlone,
+    #[error(
+        "has another label than CERTIFICATE: convert that block with `openssl x509` or `openssl pkcs7 -print_certs`"
+    )]
+    OtherLabel,
 }
 
 impl SkippedBlock {
@@ -51,15 +68,32 @@ impl SkippedBlock {
 
     /// Finds the first skipped block with this label.
     fn find(text: &str, label: &str) -> Option<Self> {
-        let is_skipped = |line: &str| {
-            line.split_once("-BEGIN").is_some_and(|(before, after)| {
-                after.contains(label) && !before.contains('#') && !is_begin_marker(line)
-            })
-        };
-        let index = text
-            .lines()
-            .position(|line| line.split('\r').any(is_skipped))?;
-        Some(Self { line: index + 1 })
+        text.lines().zip(1..).find_map(|(content, line)| {
+            let cause = content
+                .split('\r')
+                .find_map(|part| SkipCause::of(part, label))?;
+            Some(Self { line, cause })
+        })
+    }
+}
+
+impl SkipCause {
+    /// Returns why rustls skips the block that begins in `line`, if it should be a block with this label.
+    fn of(line: &str, label: &str) -> Option<Self> {
+        let (before, after) = line.split_once("-BEGIN")?;
+        if before.contains('#') {
+            return None;
+        }
+
+        match label_of_begin_marker(line) {
+            None if after.contains(label) => Some(Self::NotAlone),
+            Some(found)
+                if label == CERTIFICATE_LABEL && OTHER_CERTIFICATE_LABELS.contains(&found) =>
+            {
+                Some(Self::OtherLabel)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -166,11 +200,12 @@ fn explain_encoding(file: &[u8], problem: TlsFileProblem) -> TlsFileProblem {
     problem
 }
 
-fn is_begin_marker(line: &str) -> bool {
+/// Returns the label, if `line` has a BEGIN marker and nothing else.
+fn label_of_begin_marker(line: &str) -> Option<&str> {
     line.trim_end_matches(' ')
         .strip_prefix(BEGIN_MARKER)
         .and_then(|rest| rest.strip_suffix(DASHES))
-        .is_some_and(|label| !label.contains('-'))
+        .filter(|label| !label.contains('-'))
 }
 
 /// Undoes what `cat` makes of files that begin with a byte order mark, or lack their last line break.
@@ -287,6 +322,32 @@ mod tests {
             let identity = parse_identity(file.as_bytes(), key.as_bytes()).unwrap();
             assert_eq!(identity.certified_key.cert.len(), chain_len, "{between:?}");
             assert_eq!(identity.skipped.is_some(), chain_len == 1 && line.is_some());
+        }
+    }
+
+    #[test]
+    fn a_certificate_with_another_label_is_reported_but_not_trusted() {
+        let [own, _] = generate();
+        let [other, _] = generate();
+        let line = own.lines().count() + 1;
+
+        for (label, is_reported) in [
+            ("TRUSTED CERTIFICATE", true),
+            ("X509 CERTIFICATE", true),
+            ("PKCS7", true),
+            ("CERTIFICATE REQUEST", false),
+        ] {
+            let other = other.replace(CERTIFICATE_LABEL, label);
+            let cas = parse_cas(format!("{own}\n{other}").as_bytes()).unwrap();
+            assert_eq!(cas.list.len(), 1, "{label}");
+            assert_eq!(
+                cas.skipped.map(|block| block.line),
+                is_reported.then_some(line),
+                "{label}"
+            );
+
+            let error = parse_cas(other.as_bytes()).unwrap_err().to_string();
+            assert_eq!(error.contains("another label"), is_reported, "{error}");
         }
     }
 
