@@ -2,6 +2,7 @@
 //!
 //! Invariant: while the server keeps the previous content of its files, it checks them again, and has a warning.
 
+mod replacement;
 mod validity;
 
 use std::path::{Path, PathBuf};
@@ -38,6 +39,8 @@ pub(super) struct Tls {
 /// The last valid content of the files.
 struct Loaded {
     acceptor: TlsAcceptor,
+    /// The server's own certificate, followed by the other certificates that it sends.
+    chain: Vec<CertificateDer<'static>>,
     validity: ChainValidity,
     /// The certificates that are in the files, but are not used.
     skipped: Vec<(PathBuf, SkippedBlock)>,
@@ -116,6 +119,7 @@ impl Tls {
         match self.read_replacement() {
             Ok(loaded) => {
                 self.files.log_warnings(&loaded);
+                self.warn_of_locked_out_clients(&loaded);
                 self.loaded = loaded;
                 self.failure = None;
             }
@@ -129,6 +133,27 @@ impl Tls {
                     .map_or_else(Instant::now, |(since, _)| since);
                 self.failure = Some((since, error.to_string()));
             }
+        }
+    }
+
+    /// Logs why clients that accept the current certificate may refuse the `new` one.
+    fn warn_of_locked_out_clients(&self, new: &Loaded) {
+        let path = self.files.certificate.display();
+        let old = &self.loaded;
+
+        if replacement::has_other_issuer(&old.chain, &new.chain) {
+            tracing::warn!(
+                "the new HTTPS certificate in {path} has another issuer than the previous one: clients that trust only the \
+                 previous CA can no longer connect"
+            );
+        }
+
+        let lost = replacement::lost_names(&old.chain[0], &new.chain[0]);
+        if !lost.is_empty() {
+            tracing::warn!(
+                "the new HTTPS certificate in {path} lacks the names {lost:?} of the previous one: clients that use these \
+                 names can no longer connect"
+            );
         }
     }
 
@@ -224,7 +249,8 @@ impl Files {
             }
         };
 
-        let validity = ChainValidity::of(&identity.certified_key.cert);
+        let chain = identity.certified_key.cert.clone();
+        let validity = ChainValidity::of(&chain);
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| ServeError::file(&self.certificate, error))?
@@ -233,6 +259,7 @@ impl Files {
 
         Ok(Loaded {
             acceptor: Arc::new(config).into(),
+            chain,
             validity,
             skipped,
         })

@@ -29,6 +29,7 @@ impl Subject {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = is_ca;
+        params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate().unwrap();
         Self { params, key }
     }
@@ -450,4 +451,69 @@ async fn relative_paths_keep_their_files_when_the_working_directory_changes() {
 
     raft.shutdown().await.unwrap();
     assert_eq!(elsewhere.path().read_dir().unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn https_logs_a_new_certificate_that_can_lock_out_clients() {
+    use crate::operation::log;
+
+    log();
+    let ca = Subject::ca("ca");
+    let ca_with_same_name = Subject::ca("ca");
+    let [first, second, other] = ["first", "second", "other"].map(Subject::ca);
+    let names = ["a.example.com", "127.0.0.1"];
+
+    // The new names, the new issuer, that issuer's own issuer, and the expected warning.
+    let replace =
+        async |new_names: &[&str], issuer: &Subject, root: &Subject, expected: Option<&str>| {
+            let files = Files::new();
+            let write = |names: &[&str], issuer: &Subject, root: &Subject, seconds_left| {
+                let names: Vec<_> = names.iter().map(|name| name.to_string()).collect();
+                let mut own = Subject::new("https", IsCa::NoCa);
+                own.key = KeyPair::from_pem(&files.node.key.serialize_pem()).unwrap();
+                own.params.subject_alt_names =
+                    CertificateParams::new(names).unwrap().subject_alt_names;
+                files.write(
+                    "https",
+                    &[
+                        own.certificate(issuer, seconds_left),
+                        issuer.certificate(root, YEAR),
+                    ],
+                );
+            };
+            write(&names, &first, &ca, YEAR);
+            let (raft, _server) = files.start().await;
+
+            // The warning about the expiry shows that the server has loaded the new certificate.
+            write(new_names, issuer, root, DAY);
+            wait_until("the reload", async || !warnings(&raft).await.is_empty()).await;
+            raft.shutdown().await.unwrap();
+
+            let start = format!(
+                "the new HTTPS certificate in {}",
+                files.path("https").display()
+            );
+            let text = log();
+            let lines: Vec<_> = text.lines().filter(|line| line.contains(&start)).collect();
+            match expected {
+                Some(part) => assert!(
+                    lines.len() == 1 && lines[0].contains(part),
+                    "{part}: {lines:?}"
+                ),
+                None => assert_eq!(lines, [""; 0]),
+            }
+        };
+
+    tokio::join!(
+        replace(&names, &second, &ca, None),
+        replace(&["*.example.com", "127.0.0.1"], &first, &ca, None),
+        replace(&names, &second, &other, Some("another issuer")),
+        replace(&names, &second, &ca_with_same_name, Some("another issuer")),
+        replace(
+            &["b.example.com"],
+            &first,
+            &ca,
+            Some(r#"["a.example.com", "127.0.0.1"]"#)
+        ),
+    );
 }
