@@ -23,6 +23,10 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// [`Handle::enter`] during the call.
 ///
 /// Never wait for a proposal or a read inside a state machine, because both need the thread that this function blocks.
+///
+/// On a thread of a runtime, and so in a state machine, tokio's `yield_now` hangs inside `FuturesUnordered`, which
+/// `buffer_unordered` and a large `join_all` also use. Tokio leaves the waking of such a future to the blocked runtime. Run
+/// these futures in a task instead: `block_on(async { tokio::spawn(join_all(futures)).await })`.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let flavor = Handle::try_current()
         .ok()

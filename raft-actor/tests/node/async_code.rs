@@ -101,6 +101,45 @@ fn block_on_works_in_every_call_of_a_node() {
     run_in_time(|| block_on(run_node(use_runtime)));
 }
 
+/// Without the task, these futures would hang.
+#[test]
+fn many_futures_that_yield_finish_in_a_spawned_task() {
+    fn wait() {
+        let futures = (0..31).map(|_| tokio::task::yield_now());
+        let all = futures_util::future::join_all(futures);
+        assert_eq!(
+            block_on(async { tokio::spawn(all).await }).unwrap().len(),
+            31
+        );
+    }
+    run_in_time(|| block_on(run_node(wait)));
+}
+
+#[test]
+fn the_warning_about_a_blocked_state_machine_names_yield_now() {
+    crate::support::process::in_own_process(async {
+        fn hang() {
+            let futures = (0..31).map(|_| tokio::task::yield_now());
+            block_on(futures_util::future::join_all(futures));
+        }
+
+        let logs = crate::support::CapturedLogs::capture_process("warn");
+        let cluster = Cluster::without_sockets(1);
+        let raft = cluster.handle_with(1, Waiting::new(|| ())).await;
+        raft.read_index().await.unwrap();
+
+        let reader = raft.clone();
+        actix::spawn(async move { reader.read(|_: &Waiting| hang()).await });
+        crate::support::wait_until("the warning", async || {
+            logs.lines().iter().any(|line| line.contains("`yield_now`"))
+        })
+        .await;
+
+        // The blocked thread would delay the end of the node.
+        std::mem::forget(raft);
+    });
+}
+
 #[test]
 fn the_budget_of_tokio_does_not_hang_another_executor() {
     run_in_time(|| block_on(run_node(|| futures_executor::block_on(exhaust_budget()))));

@@ -245,7 +245,9 @@ impl<P: Ports> Group<P> {
                 unapplied = view.unapplied_count(view.id),
                 "this leader cannot serve: its state machine is slow, too old, outvoted, or blocked in a command or a read. A \
                  voter that can serve and has applied entry {index} will take over. If the state machine waits for an actor \
-                 on its own thread, such as one that `restore` has started, start that actor before the node"
+                 on its own thread, such as one that `restore` has started, start that actor before the node. If `block_on` waits \
+                 for many futures that call tokio's `yield_now`, as in `join_all` or `buffer_unordered`, run them in a \
+                 spawned task"
             );
         }
 
