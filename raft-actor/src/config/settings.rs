@@ -226,7 +226,7 @@ settings! {
     max_command_bytes: usize = 1 << 20 => {
         flag: "SIZE", text::parse_byte_size_usize, default "1MiB";
         help: "The maximum size of a command. The smallest limit of all members applies";
-        range: Bytes(1, 4 << 20), "a longer command would delay heartbeats";
+        range: Bytes(1, 4 << 20), "a command and a batch of other entries must fit into a frame of 8 MiB";
     }
 
     max_pending_proposals: usize = 65_536 => {

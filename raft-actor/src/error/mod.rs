@@ -131,6 +131,16 @@ impl StartError {
     }
 }
 
+fn describe_too_large(len: usize, max: usize) -> String {
+    let mut text = format!(
+        "the command has {len} bytes, but the limit is {max} (the setting `max_command_bytes`)"
+    );
+    if len / 2 <= max {
+        text += ". A `Vec<u8>` in a command takes up to twice its length, unless it has `#[serde(with = \"serde_bytes\")]`";
+    }
+    text
+}
+
 fn describe_restore(last: LogId, why: &str) -> String {
     match last {
         crate::machine::snapshot_file::FIRST_ENTRY => format!("cannot use the first state: {why}"),
@@ -158,9 +168,7 @@ impl From<OpenError> for StartError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The command is longer than the limit. It was not proposed.
-    #[error(
-        "the command has {len} bytes, but the limit is {max} (the setting `max_command_bytes`)"
-    )]
+    #[error("{}", describe_too_large(*.len, *.max))]
     TooLarge {
         /// The length of the command, in bytes.
         len: usize,

@@ -95,3 +95,15 @@ async fn a_proposal_can_have_an_unlimited_timeout() {
         .commit(Propose::new("patient").timeout(Duration::MAX))
         .await;
 }
+
+#[actix::test]
+async fn the_error_for_a_large_command_mentions_serde_bytes_if_that_can_help() {
+    let cluster = Cluster::plain(1).start();
+    for (len, can_help) in [(700_000, true), (2_000_000, false)] {
+        let propose = raft_actor::Propose::of(&vec![200_u8; len]).unwrap();
+        let text = cluster[1].ask(propose).await.unwrap_err().to_string();
+        assert!(text.contains("max_command_bytes"), "{text}");
+        assert_eq!(text.contains("serde_bytes"), can_help, "{text}");
+    }
+    cluster.shut_down().await;
+}
