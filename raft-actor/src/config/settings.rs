@@ -159,7 +159,7 @@ settings! {
     }
 
     store as "data": Store = Store::NotConfigured => {
-        flag: "DIR", |dir| text::parse_path(dir).map(Store::Folder);
+        flag: "DIR", |dir| text::parse_data_folder(dir).map(Store::Folder);
         help: "The data folder of this node. It is created if it does not exist. No other node may use it";
     }
 

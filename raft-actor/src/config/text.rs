@@ -106,6 +106,25 @@ pub(super) fn parse_path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
     }
 }
 
+/// Parses the path of the data folder, and refuses to create a folder with a control character in its name. In TOML's double
+/// quotes, `\n` and `\t` of a Windows path become such characters.
+pub(super) fn parse_data_folder(text: &str) -> Result<PathBuf, String> {
+    let path = parse_path(text)?;
+    let has_control_character = path
+        .ancestors()
+        .take_while(|folder| !folder.exists())
+        .filter_map(Path::file_name)
+        .any(|name| name.to_string_lossy().contains(char::is_control));
+
+    if has_control_character {
+        return Err(format!(
+            "{text:?} has a control character. In a settings file, put a path with backslashes in single quotes, as in \
+             'data\\new'"
+        ));
+    }
+    Ok(path)
+}
+
 /// Parses the path of a certificate or a key. Unlike the other parsers, this one does not quote the content of such a file.
 pub(super) fn parse_pem_path(text: &str) -> Result<PathBuf, String> {
     raft_net::pem::check_path(text.as_ref()).map_err(|error| error.to_string())?;

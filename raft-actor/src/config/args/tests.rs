@@ -716,3 +716,27 @@ fn a_tilde_expands_to_the_home_folder_in_every_path() {
         assert_eq!(text::parse_path(path), Ok(path.into()));
     }
 }
+
+#[cfg(unix)]
+#[test]
+fn a_new_data_folder_with_a_control_character_is_refused() {
+    let parent = tempfile::tempdir().unwrap();
+    let read = |quote: char| {
+        let parent = parent.path().display();
+        let file = temp_config_file(&format!("data = {quote}{parent}/data\\new\\test/1{quote}"));
+        let config = format!("--config={}", file.path().display());
+        parse_args(&["--id=1", "--peers=1=h:1", &config])
+            .read_sources(Config::without_id(), |_| None)
+    };
+
+    let error = read('"').unwrap_err().to_string();
+    assert!(
+        error.contains("single quotes") && !error.contains('\n'),
+        "{error}"
+    );
+    read('\'').unwrap();
+
+    // A released node may already have its data there.
+    std::fs::create_dir(parent.path().join("data\new\test")).unwrap();
+    read('"').unwrap();
+}
