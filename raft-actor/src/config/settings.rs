@@ -153,7 +153,7 @@ settings! {
     // Applications have flags of their own named `cluster`, `join` or `start`, and clap panics on a duplicate.
     start_mode as "cluster_start": StartMode = StartMode::Spawn => {
         flag: "HOST:PORT,…", text::parse_start_mode;
-        help: "The addresses of all nodes, the same list on every node. The node restarts if it has data, joins if a \
+        help: "The addresses of all nodes, at most 64, and the same list on every node. The node restarts if it has data, joins if a \
                cluster exists, and otherwise creates a cluster with the listed nodes. Needs --at. Instead of a list, \
                lead creates a cluster, and join=HOST:PORT,… only joins";
     }
