@@ -413,6 +413,7 @@ impl Replica {
             |error: OutOfOrder| NodeFailure::Violation(Violation::Invariant(error.to_string()));
         let index = entry.id.index;
         let previous_time_ms = self.ledger.unix_time_ms();
+        let previous_log_time_ms = self.ledger.log_time_ms();
         let step = self.ledger.begin_entry(entry).map_err(bug)?;
         if !matches!(step, ApplyStep::Run { .. }) && entry.id > self.last_at_start {
             self.warn_if_time_stepped_back(entry, previous_time_ms);
@@ -438,7 +439,12 @@ impl Replica {
             ApplyStep::ReportOutcome(settlement) => Ok(Some(settlement)),
             ApplyStep::VersionSwitched { previous } => {
                 let to = self.ledger.versions();
-                if !matches!(batch, Batch::Replaying(_)) {
+
+                // A new cluster selects its versions with a switch before its first command.
+                let is_new_cluster = previous == Versions::default() && previous_log_time_ms == 0;
+                if is_new_cluster || matches!(batch, Batch::Replaying(_)) {
+                    tracing::debug!(%index, "the cluster has switched to {to}");
+                } else {
                     tracing::info!(%index, "the cluster has switched to {to}");
                 }
 

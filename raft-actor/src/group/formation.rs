@@ -161,7 +161,7 @@ impl<P: Ports> Group<P> {
             return;
         };
         forming.is_saving = true;
-        tracing::info!(nodes = members.len(), "all listed nodes have answered");
+        tracing::debug!(nodes = members.len(), "all listed nodes have answered");
         self.record_first_members(members);
     }
 

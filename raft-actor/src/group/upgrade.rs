@@ -155,7 +155,8 @@ impl<P: Ports> Group<P> {
         if self.version_upgrade.set_used_versions(progress.versions) {
             self.disconnect_old_peers();
         }
-        if self.view.leads() && self.view.log_clock.is_unused() {
+        let is_new_cluster = self.view.log_clock.is_unused();
+        if self.view.leads() && is_new_cluster {
             self.version_upgrade.has_founded = true;
         }
 
@@ -170,7 +171,11 @@ impl<P: Ports> Group<P> {
         {
             self.version_upgrade.last_switch = Some((term, to));
             self.record_version_switch(to);
-            tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
+            if is_new_cluster {
+                tracing::debug!(index = %first, "all members support {to}: switching the cluster to it");
+            } else {
+                tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
+            }
         }
     }
 

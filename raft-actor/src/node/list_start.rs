@@ -17,7 +17,9 @@ use super::attempt::ResourceGuard;
 use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, answer_inquiry};
 use super::join::{prepare_node, record_admission};
 use super::spawn::PreparedNode;
-use crate::group::membership::joining::list_start::{ListStart, StartDecision};
+use crate::group::membership::joining::list_start::{
+    ListStart, StartDecision, WAIT_FOR_FIRST_NODE, WAIT_FOR_RECORD,
+};
 use crate::group::membership::joining::message::{
     InquiryAnswer, InquiryRequest, MAX_ADDRESSES, check_cluster_name,
 };
@@ -139,8 +141,7 @@ async fn become_member(
     let own = prepared.config.advertised_address().unwrap_or_default();
     joining.waits_until_reachable = true;
 
-    let mut logged = BTreeMap::new();
-    let mut logged_at = Instant::now();
+    let mut wait_log = WaitLog::new(own);
     loop {
         let tls = prepared.tls.as_ref();
         let name = &prepared.config.cluster_name;
@@ -154,7 +155,7 @@ async fn become_member(
                 let id = record.node.unwrap_or_default();
                 prepared.warn_of_join_settings();
                 prepared.write_metadata(*record)?;
-                tracing::info!("all listed nodes are empty: creating a cluster as node {id}");
+                tracing::debug!("all listed nodes are empty: creating a cluster as node {id}");
             }
             StartDecision::Join(members) => match joining.ask_each(&members).await? {
                 NextStep::Admitted(welcome, address) => {
@@ -163,25 +164,65 @@ async fn become_member(
                 _ => sleep(RETRY_PAUSE).await,
             },
             StartDecision::Wait(awaited) => {
-                if logged_at.elapsed() >= REMINDER_INTERVAL {
-                    logged = BTreeMap::new();
-                    logged_at = Instant::now();
-                }
-                for (address, why) in &awaited {
-                    if logged.get(address) == Some(why) || why == OBSTACLE_LISTENING {
-                        continue;
-                    }
-                    if *address == own {
-                        tracing::warn!("this node waits at {address}: {why}");
-                    } else {
-                        tracing::info!("waiting for {address}: {why}");
-                    }
-                }
-
-                logged = awaited;
+                wait_log.log(awaited);
                 sleep(RETRY_PAUSE).await;
             }
         }
+    }
+}
+
+/// Logs for which nodes this node waits, when that changes and every [`REMINDER_INTERVAL`].
+struct WaitLog {
+    own_address: String,
+    /// The reason for each awaited address in the previous round.
+    previous: BTreeMap<String, String>,
+    /// The reasons that were logged, and still hold.
+    logged: BTreeMap<String, String>,
+    reminded_at: Instant,
+}
+
+impl WaitLog {
+    fn new(own_address: String) -> Self {
+        Self {
+            own_address,
+            previous: BTreeMap::new(),
+            logged: BTreeMap::new(),
+            reminded_at: Instant::now(),
+        }
+    }
+
+    fn log(&mut self, awaited: BTreeMap<String, String>) {
+        let is_reminder = self.reminded_at.elapsed() >= REMINDER_INTERVAL;
+        if is_reminder {
+            self.logged.clear();
+            self.reminded_at = Instant::now();
+        }
+        self.logged
+            .retain(|address, why| awaited.get(address) == Some(why));
+
+        for (address, why) in &awaited {
+            if self.logged.contains_key(address) || why == OBSTACLE_LISTENING {
+                continue;
+            }
+
+            // A reason can end at once. For example, a node closes its connections when it starts Raft.
+            let is_new = self.previous.get(address) != Some(why);
+            // These steps of every first start matter only if they do not end.
+            let is_routine = why == WAIT_FOR_FIRST_NODE || why == WAIT_FOR_RECORD;
+
+            if *address == self.own_address {
+                tracing::warn!("this node waits at {address}: {why}");
+            } else if is_reminder || !(is_new || is_routine) {
+                tracing::info!("waiting for {address}: {why}");
+            } else {
+                if is_new {
+                    tracing::debug!("waiting for {address}: {why}");
+                }
+                continue;
+            }
+            self.logged.insert(address.clone(), why.clone());
+        }
+        self.previous = awaited;
     }
 }
 

@@ -2,6 +2,7 @@
 //! last step.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use actix::prelude::*;
 use raft_core::{ClusterId, NodeId, Raft, Recovered};
@@ -169,6 +170,7 @@ impl PreparedNode {
         if tls.is_none() && !config.insecure && !address.ip().to_canonical().is_loopback() {
             return Err(StartError::Insecure { address });
         }
+        log_start(&config, &listen, address);
         super::doubtful_settings::warn(&config, &listen, address);
 
         let threads = Threads::new(&config).map_err(StartError::System)?;
@@ -328,6 +330,23 @@ impl PreparedNode {
             run();
         }
         Ok(Addr::new(sender))
+    }
+}
+
+/// Logs where the node listens and keeps its data. `bound` is the address that the node has bound for `listen`.
+fn log_start(config: &Config, listen: &str, bound: SocketAddr) {
+    let address = if raft_net::is_within_process(listen) {
+        listen.to_owned()
+    } else {
+        bound.to_string()
+    };
+
+    match config.data_folder() {
+        Some(folder) => tracing::info!(
+            "listening at {address}, with the data in {}",
+            folder.display()
+        ),
+        None => tracing::info!("listening at {address}, without a data folder"),
     }
 }
 

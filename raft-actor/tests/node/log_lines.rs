@@ -1,8 +1,93 @@
-//! Tests what all nodes log while one node restarts.
+//! Tests what the nodes log at their first start, and while one node restarts.
 
-use raft_actor::Config;
+use raft_actor::{Config, RaftActor};
 
-use crate::support::{CapturedLogs, Cluster, Requests};
+use crate::support::{
+    CapturedLogs, Cluster, Host, Node, Requests, STEADY, election_timeout, wait_until,
+};
+
+#[actix::test]
+async fn a_first_start_logs_only_the_address_the_awaited_nodes_the_leader_and_the_cluster() {
+    let (logs, _guard) = CapturedLogs::capture("info");
+    let folder = tempfile::tempdir().unwrap();
+    let hosts = [(); 3].map(|()| Host::new());
+    let start = |host: &Host| {
+        let config = Config::at(&host.address)
+            .cluster(hosts.iter().map(|it| &it.address))
+            .data_dir(folder.path().join(host.address.replace(':', "-")))
+            .current_thread();
+        actix::spawn(RaftActor::start(election_timeout(STEADY)(config)))
+    };
+    let count = |part: &str| {
+        logs.lines()
+            .iter()
+            .filter(|line| line.contains(part))
+            .count()
+    };
+
+    let first = start(&hosts[0]);
+    wait_until("the first node to wait", async || count("waiting for") == 2).await;
+    let mut nodes = Vec::new();
+    for started in [first, start(&hosts[1]), start(&hosts[2])] {
+        nodes.push(Node::new(started.await.unwrap().unwrap()).await);
+    }
+    for node in &nodes {
+        node.commit("hello").await;
+    }
+
+    let listening = format!(
+        "listening at {}, with the data in {}",
+        hosts[0].address,
+        folder.path().display()
+    );
+    assert_eq!(count(&listening), 1, "{:#?}", logs.lines());
+    assert_eq!(count("formed a new cluster"), 3, "{:#?}", logs.lines());
+
+    let expected = [
+        "listening at",
+        "cannot connect to",
+        "formed a new cluster",
+        "this node leads",
+        "following node",
+        // A busy machine can delay a write.
+        "a write of the log took long",
+    ];
+    let mut others = logs.lines();
+    others.retain(|line| !expected.iter().any(|part| line.contains(part)));
+    assert_eq!(others, [""; 0]);
+}
+
+#[actix::test]
+async fn a_lost_leader_its_return_and_a_later_switch_are_logged() {
+    let (logs, _guard) = CapturedLogs::capture("info");
+    let configure = |config: Config| config.current_thread().as_first_release();
+    let mut cluster = Cluster::plain(3).configure(configure).start();
+    let leader = cluster.wait_until_healthy().await;
+    for text in ["first", "second"] {
+        cluster[leader].commit(text).await;
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    }
+    let wait_for_line = async |part: &str| {
+        wait_until(part, async || {
+            logs.lines().iter().any(|line| line.contains(part))
+        })
+        .await;
+    };
+
+    cluster.crash(leader).await;
+    wait_for_line("lost the connection to node").await;
+    wait_for_line("no leader is known").await;
+
+    cluster.spawn(leader);
+    wait_for_line(": connected").await;
+
+    for node in cluster.nodes() {
+        node.ask(raft_actor::AllowUpgrade).await;
+    }
+    wait_for_line("switching the cluster to it").await;
+    wait_for_line("the cluster has switched to").await;
+    cluster.shut_down().await;
+}
 
 #[actix::test]
 async fn a_restart_logs_one_line_per_peer_without_warnings() {

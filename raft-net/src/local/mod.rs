@@ -296,6 +296,11 @@ impl LocalNode {
         state.close_invalid_connections(self.has_certificates());
     }
 
+    /// Returns the id of the node's cluster, if it is known.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.state().cluster
+    }
+
     /// Records what a message from `peer` implies about the peer's disk (`claim`). `starts` is the start count of the
     /// sending process. Returns `false` if a newer process of the peer has connected since. The message must then be
     /// ignored, because the disk of the newer process was not checked against this claim.

@@ -96,6 +96,7 @@ impl PeerConnection {
             ended_token: ended.clone(),
             connected_at: Cell::new(None),
             lost_at: Cell::new(None),
+            was_missed: Cell::new(false),
         };
 
         let actor = Self {
@@ -171,6 +172,8 @@ struct Connector {
     connected_at: Cell<Option<Instant>>,
     /// When the last connection was lost.
     lost_at: Cell<Option<Instant>>,
+    /// Whether the log has reported the peer as lost or unavailable. Only then is a connection news to an operator.
+    was_missed: Cell<bool>,
 }
 
 impl Connector {
@@ -253,7 +256,11 @@ impl Connector {
         let hello = connection.hello.clone();
         let open = main.open_queue(&connection);
         self.connected_at.set(Some(Instant::now()));
-        tracing::info!(address = %self.address, incarnation = %hello.incarnation, starts = hello.starts, "connected");
+        if self.was_missed.get() {
+            tracing::info!(address = %self.address, incarnation = %hello.incarnation, starts = hello.starts, "connected");
+        } else {
+            tracing::debug!(address = %self.address, incarnation = %hello.incarnation, starts = hello.starts, "connected");
+        }
 
         let keep_urgent_connected =
             keep_connected(self.urgent.clone(), self.address.clone(), self.stop.clone());
@@ -325,12 +332,16 @@ impl Connector {
             .get()
             .is_some_and(|at| now - at < RESTART_GRACE_PERIOD);
 
+        // The nodes of a new cluster start one after another, and the caller logs for which of them it waits.
+        let is_forming = self.main.local.cluster().is_none();
+
         match outcome {
-            ConnectionError::Unreachable(error) if may_be_restarting => {
+            ConnectionError::Unreachable(error) if may_be_restarting || is_forming => {
                 tracing::debug!(%error, "cannot reach the peer");
             }
             ConnectionError::Unreachable(error) => {
                 if let Some(suppressed) = repeats.allow(now, error.to_string()) {
+                    self.was_missed.set(true);
                     tracing::info!(%error, suppressed, "cannot reach the peer");
                 }
             }
@@ -343,11 +354,13 @@ impl Connector {
                 reason @ (Refusal::NotMe { .. } | Refusal::Removed { .. }),
             ) => {
                 if let Some(suppressed) = repeats.allow(now, reason.to_string()) {
+                    self.was_missed.set(true);
                     tracing::info!(%address, %reason, suppressed, "the connection was refused");
                 }
             }
             ConnectionError::Refused(reason) => {
                 if let Some(suppressed) = repeats.allow(now, reason.to_string()) {
+                    self.was_missed.set(true);
                     tracing::warn!(%address, %reason, suppressed, "the connection was refused");
                 }
             }
@@ -357,6 +370,7 @@ impl Connector {
             ConnectionError::Lost(reason) => {
                 repeats.reset();
                 self.lost_at.set(Some(now));
+                self.was_missed.set(true);
                 if matches!(reason, DisconnectReason::Malformed(_)) {
                     tracing::warn!(%address, %reason, "connection lost");
                 } else {

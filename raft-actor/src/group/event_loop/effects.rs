@@ -345,6 +345,8 @@ impl<P: Ports> Group<P> {
         self.span().in_scope(|| match leader {
             Some(leader) if leader == self.view.id => tracing::info!("this node leads"),
             Some(leader) => tracing::info!("following node {leader}"),
+            // A new cluster has had no leader that it could have lost.
+            None if self.view.cluster.is_none() => tracing::debug!("no leader is known"),
             None => tracing::info!("no leader is known"),
         });
 

@@ -27,7 +27,7 @@ const MIN_COMMANDS: u64 = 12;
 /// Make targets that need more than `QUICK=1` for a short run. Each entry has the target, the arguments that shorten
 /// its run, and the output to wait for if the target never exits.
 const QUICK_MAKE_ARGUMENTS: [(&str, &str, Option<&str>); 3] = [
-    ("chat", "ID=1", Some("cannot reach the peer")),
+    ("chat", "ID=1", Some("listening at")),
     ("explore", "", Some("http://")),
     (
         "script",

@@ -24,6 +24,11 @@ use super::member_with;
 use super::message::{InquiryAnswer, InquiryRequest, JoinRequest, StartReport};
 use crate::Config;
 
+/// Two reasons for which every new cluster waits briefly.
+pub(crate) const WAIT_FOR_FIRST_NODE: &str =
+    "it is the first in the sorted list, and creates the cluster when it reaches all listed nodes";
+pub(crate) const WAIT_FOR_RECORD: &str = "it has not recorded the initial members yet";
+
 /// For each address that was asked in one round, the answer or the reason why there is none.
 pub(crate) type SurveyAnswers = BTreeMap<String, Result<InquiryAnswer, String>>;
 
@@ -209,8 +214,7 @@ impl ListStart {
             && let Some(first) = self.list.first()
             && *first != self.own.address
         {
-            let why = "it is the first in the sorted list, and creates the cluster when it reaches all listed nodes";
-            awaited.insert(first.clone(), why.to_owned());
+            awaited.insert(first.clone(), WAIT_FOR_FIRST_NODE.to_owned());
         }
         if !awaited.is_empty() {
             return StartDecision::Wait(awaited);
@@ -254,7 +258,7 @@ fn await_founders(
                 "it has recorded other initial members: check with `raftctl log status` which of the two data folders \
                  has no entries, and empty only that one"
             }
-            Some((_, None)) => "it has not recorded the initial members yet",
+            Some((_, None)) => WAIT_FOR_RECORD,
             None => "it is an initial member, but not in the list: use the original list",
         };
         let why = problems.remove(address).unwrap_or_else(|| why.to_owned());
