@@ -167,3 +167,62 @@ fn a_missing_address_has_the_exit_code_that_allows_a_restart() {
         assert_eq!(ended.status.code(), Some(1));
     }
 }
+
+/// Runs `kv` with only these arguments, and returns its exit code and all of its output.
+fn run_to_end(folder: &TempDir, arguments: &[&str]) -> (Option<i32>, String) {
+    let mut command = processes::command(env!("CARGO_BIN_EXE_kv"));
+    let output = command
+        .current_dir(folder)
+        .args(arguments)
+        .output()
+        .unwrap();
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.code(), String::from_utf8(text).unwrap())
+}
+
+#[test]
+fn the_short_help_has_only_the_flags_of_a_first_start() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = |argument| -> Vec<String> {
+        let (_, help) = run_to_end(&folder, &[argument]);
+        help.lines()
+            .filter_map(|line| line.strip_prefix("      --")?.split(' ').next())
+            .map(str::to_owned)
+            .collect()
+    };
+
+    let first = [
+        "join",
+        "at",
+        "cluster-start",
+        "data",
+        "config",
+        "cluster-secret-file",
+        "http",
+    ];
+    assert_eq!(flags("-h"), first);
+
+    let all = flags("--help");
+    for flag in ["listen", "tls-ca", "http-tokens", "extract"] {
+        assert!(all.iter().any(|it| it == flag), "{flag}");
+    }
+}
+
+#[test]
+fn without_arguments_a_service_shows_a_command_line_that_starts_a_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let (code, text) = run_to_end(&folder, &[]);
+    assert_eq!(code, Some(2));
+
+    let example = text.lines().find(|line| line.contains("127.0.0.1:7001"));
+    let mut example = example.expect(&text).to_owned();
+    for port in [7001, 7002, 7003, 8001] {
+        example = example.replace(&format!("127.0.0.1:{port}"), &free_address());
+    }
+
+    let mut words = example.split_whitespace();
+    assert!(words.next().unwrap().starts_with("kv"), "{text}");
+    let mut command = processes::command(env!("CARGO_BIN_EXE_kv"));
+    command.current_dir(&folder).args(words);
+    wait_for_log(command, &["listening at", "waiting for"]);
+}

@@ -18,17 +18,21 @@ pub struct HttpArgs {
     http: Option<String>,
     /// A file with lines such as `read,write TOKEN` or, with a name, `backups: admin TOKEN`. Changes apply at once.
     #[arg(long, value_name = "FILE", requires = "http")]
+    #[arg(hide_short_help = true)]
     http_tokens: Option<PathBuf>,
     /// The certificate chain for https, in PEM format.
     #[arg(long, value_name = "FILE", requires_all = ["http", "http_key"])]
+    #[arg(hide_short_help = true)]
     http_cert: Option<PathBuf>,
     /// The key of --http-cert, in PEM format.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
     // PEM begins with hyphens. If it is given in place of a path, clap would print it as an unknown flag.
     #[arg(allow_hyphen_values = true)]
+    #[arg(hide_short_help = true)]
     http_key: Option<PathBuf>,
     /// Accepts clients with a certificate from this CA. It must not be the CA of the nodes.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
+    #[arg(hide_short_help = true)]
     http_client_ca: Option<PathBuf>,
     /// The permissions of clients with a certificate.
     #[arg(
@@ -38,6 +42,7 @@ pub struct HttpArgs {
         default_value = "read,write"
     )]
     #[arg(requires = "http_client_ca")]
+    #[arg(hide_short_help = true)]
     http_client_rights: Vec<Right>,
     /// Further host names under which clients reach the server, for example that of a proxy.
     #[arg(
@@ -46,17 +51,21 @@ pub struct HttpArgs {
         value_delimiter = ',',
         requires = "http"
     )]
+    #[arg(hide_short_help = true)]
     http_host: Vec<String>,
     /// The origins of web applications that may use the server, for example https://app.example.com.
     #[allow(rustdoc::bare_urls)]
     #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "http")]
+    #[arg(hide_short_help = true)]
     http_origin: Vec<String>,
     /// How long a connection stays open between requests. Use a longer time than your load balancer does. The default
     /// is 2m.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "http")]
+    #[arg(hide_short_help = true)]
     http_keep_alive: Option<Duration>,
     /// Trusts the network: other hosts can connect without TLS, and have all permissions if there are no tokens.
     #[arg(long, requires = "http")]
+    #[arg(hide_short_help = true)]
     http_insecure: bool,
 }
 

@@ -44,6 +44,9 @@ const YIELDING_SETTINGS: [&str; 7] = [
     "compare_responses",
 ];
 
+/// The settings that `-h` shows: those of a first start, on one machine or on several.
+const FIRST_SETTINGS: [&str; 4] = ["at", "cluster_start", "data", "cluster_secret_file"];
+
 /// Adds the flags of [`YIELDING_SETTINGS`] whose names are free. Call it after the application has added its own flags.
 fn add_yielding_flags(command: Command, prefix: &str) -> Command {
     let aliases = command
@@ -80,6 +83,8 @@ fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
         help += &format!(" [default: {}]", setting.default_text);
     }
 
+    let first_sentence = setting.help.split(". ").next().unwrap_or_default();
+
     let arg = Arg::new(flag_id(prefix, name))
         .long(prefixed_flag(prefix, name))
         .value_name(setting.value_name)
@@ -87,9 +92,10 @@ fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
         // flag.
         .allow_hyphen_values(matches!(name, "tls_key" | "cluster_secret_file"))
         .hide(name != setting.name)
-        .hide_short_help(!setting.default_text.is_empty())
+        .hide_short_help(!FIRST_SETTINGS.contains(&name))
         .help_heading("Node")
-        .help(help);
+        .help(first_sentence.to_owned())
+        .long_help(help);
     if setting.value_name != ON_OFF_PLACEHOLDER {
         return arg;
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: if the program has a flag with one of these names, the flag here begins with `--raft-` instead.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use raft_actor::service::{Before, Extraction};
@@ -28,6 +28,36 @@ impl ServiceFlags {
     }
 }
 
+/// Returns the usage, with a complete command line. clap shows it in the help and after each mistake. Its own usage would
+/// name only `--http`, because the settings of the node can also come from variables or a file.
+fn usage(command: &Command) -> String {
+    let path = std::env::args_os().next().map(PathBuf::from);
+    let mut program = match path.as_deref().and_then(Path::file_name) {
+        Some(name) => name.to_string_lossy().into_owned(),
+        None => command.get_name().to_owned(),
+    };
+
+    // These are the program's own arguments.
+    for required in command.get_arguments().filter(|arg| arg.is_required_set()) {
+        if let Some(long) = required.get_long() {
+            program += &format!(" --{long}");
+        }
+        if required.get_action().takes_values() {
+            program += &format!(" <{}>", required.get_id().as_str().to_uppercase());
+        }
+    }
+
+    format!(
+        "{program} --http <ADDRESS> --at <HOST:PORT> --data <DIR> --cluster-start <HOST:PORT,…> [OPTIONS]\n\
+         \n\
+         For example, this is the first of three nodes on one machine:\n  \
+         {program} --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 \
+         --cluster-start 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003\n\
+         \n\
+         The environment variable RUST_LOG sets the log level."
+    )
+}
+
 impl clap::Args for ServiceFlags {
     fn augment_args(command: Command) -> Command {
         let flag = |name: &str, help: &'static str| {
@@ -41,6 +71,7 @@ impl clap::Args for ServiceFlags {
             Arg::new(id(name))
                 .long(format!("{prefix}{name}"))
                 .help(help)
+                .hide_short_help(true)
                 .help_heading("Earlier states")
         };
         let path = |name, value_name, help| {
@@ -66,7 +97,9 @@ impl clap::Args for ServiceFlags {
                 .requires(id("extract")),
         ];
 
+        let usage = usage(&command);
         command
+            .override_usage(usage)
             .args(flags)
             .mut_arg("http", |flag| flag.required_unless_present(id("extract")))
     }
