@@ -226,3 +226,23 @@ fn without_arguments_a_service_shows_a_command_line_that_starts_a_node() {
     command.current_dir(&folder).args(words);
     wait_for_log(command, &["listening at", "waiting for"]);
 }
+
+#[test]
+fn each_attempt_to_set_the_log_level_names_rust_log() {
+    let folder = tempfile::tempdir().unwrap();
+    for key in ["log_level", "log-level", "loglevel", "log", "verbose"] {
+        let content = format!("http = '127.0.0.1:0'\n{key} = 'debug'");
+        std::fs::write(folder.path().join("kv.toml"), content).unwrap();
+
+        let (code, text) = run_to_end(&folder, &["--config", "kv.toml"]);
+        assert_eq!(code, Some(2), "{text}");
+        assert!(
+            text.contains("kv.toml:2") && text.contains("RUST_LOG"),
+            "{text}"
+        );
+        assert!(!text.contains("did you mean"), "{text}");
+
+        let (_, text) = run_to_end(&folder, &[&format!("--{key}"), "debug"]);
+        assert!(text.contains("RUST_LOG"), "{text}");
+    }
+}

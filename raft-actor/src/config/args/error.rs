@@ -98,6 +98,27 @@ fn missing_setting_hint(setting: &str) -> String {
     }
 }
 
+pub(super) const LOG_LEVEL_HINT: &str =
+    "to set the log level, use the environment variable RUST_LOG";
+
+/// Whether a key or a flag looks like an attempt to configure the logging. Other settings are about the Raft log.
+pub(super) fn is_about_logging(key: &str) -> bool {
+    matches!(
+        normalize(key).replace('_', "").as_str(),
+        "log"
+            | "logs"
+            | "logging"
+            | "loglevel"
+            | "logginglevel"
+            | "logfilter"
+            | "rustlog"
+            | "level"
+            | "verbose"
+            | "verbosity"
+            | "debug"
+    )
+}
+
 /// Returns advice for the error about an unknown key. `flags` has the keys of the program's own flags.
 pub(super) fn unknown_key_hint(key: &str, flags: &[String]) -> String {
     let words = normalize(key);
@@ -114,6 +135,11 @@ pub(super) fn unknown_key_hint(key: &str, flags: &[String]) -> String {
 
     match (words.as_str(), find_similar_key(key, flags)) {
         (_, Some(name)) if name == words => format!("did you mean {name}?"),
+        // A service's own flag `log` belongs to `--extract`.
+        (_, Some(name)) if is_about_logging(key) && is_about_logging(name) && name != "log" => {
+            format!("did you mean {name}?")
+        }
+        _ if is_about_logging(key) => LOG_LEVEL_HINT.to_owned(),
         ("secret" | "cluster_secret", _) => {
             "did you mean cluster_secret_file, the path of a file with the secret?".to_owned()
         }

@@ -10,10 +10,11 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::path::Path;
 
-use clap::error::ContextKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _};
 
+use super::error::{LOG_LEVEL_HINT, is_about_logging};
 use super::file;
 use super::flags::flag_id;
 use super::secrets::exit_without_secrets;
@@ -124,7 +125,7 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
         match wrong_flag {
             Some(flag) => ConfigArgsError::Value {
                 origin: flag.origin.clone(),
-                problem: describe(&error),
+                problem: describe_wrong_flag(&flag.long, &error),
             },
             None => exit_without_secrets(&error),
         }
@@ -144,6 +145,16 @@ fn subject(error: &clap::Error) -> String {
         .map(ToString::to_string)
         .unwrap_or_default();
     flags.split(", ").next().unwrap_or_default().to_owned()
+}
+
+/// Describes the `error` that the file has caused by setting the flag `--long`.
+fn describe_wrong_flag(long: &str, error: &clap::Error) -> String {
+    let problem = describe(error);
+    if error.kind() == ErrorKind::MissingRequiredArgument && is_about_logging(long) {
+        format!("{problem}. If you want {LOG_LEVEL_HINT}")
+    } else {
+        problem
+    }
 }
 
 /// Returns the first paragraph of `error` as one line.
