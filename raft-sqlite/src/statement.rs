@@ -1,5 +1,6 @@
 //! Plain SQL statements with their parameters, and their results.
 
+use raft_actor::sql::without_cache_comment;
 use rusqlite::types::{FromSql, FromSqlError};
 use rusqlite::{Connection, Row, Rows, params_from_iter};
 use serde::{Deserialize, Serialize};
@@ -78,7 +79,7 @@ impl Statement {
         self.check_params()?;
         check_text(&self.sql)?;
 
-        let mut statement = db.prepare_cached(&self.sql)?;
+        let mut statement = db.prepare_cached(&self.sql).map_err(hide_cache_comment)?;
         read(statement.query(params_from_iter(self.params.iter().map(params::as_param)))?)
     }
 
@@ -144,6 +145,17 @@ pub(crate) fn bypass_cache_after_schema_change(statements: &mut [Statement]) -> 
         }
     }
     Ok(())
+}
+
+/// Removes the comment of [`bypass_cache_after_schema_change`] from an error that quotes its statement. That text becomes
+/// only the detail of a refusal, and not its reason.
+fn hide_cache_comment(mut error: rusqlite::Error) -> rusqlite::Error {
+    if let rusqlite::Error::SqlInputError { sql, offset, .. } = &mut error {
+        let comment_len = sql.len() - without_cache_comment(sql).len();
+        sql.drain(..comment_len);
+        *offset -= comment_len as i32;
+    }
+    error
 }
 
 /// Refuses SQL that contains a NUL character. SQLite would silently ignore everything after that character.

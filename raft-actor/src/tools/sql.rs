@@ -91,6 +91,23 @@ enum Sql {
     Migrations(Vec<(String, IgnoredAny, Option<String>)>),
 }
 
+/// Returns a statement without the random comment with which raft-actor-sqlite makes it bypass the cache. That comment
+/// begins the statement, and has 16 hexadecimal digits.
+#[must_use]
+pub fn without_cache_comment(sql: &str) -> &str {
+    let parts = sql
+        .strip_prefix("/*")
+        .and_then(|rest| rest.split_once("*/"));
+    match parts {
+        Some((digits, rest))
+            if digits.len() == 16 && digits.bytes().all(|it| it.is_ascii_hexdigit()) =>
+        {
+            rest
+        }
+        _ => sql,
+    }
+}
+
 /// Returns the SQL in a command as text for people: the statements with their parameters, or the new migrations.
 #[must_use]
 pub fn describe(command: &[u8]) -> Option<String> {
@@ -118,8 +135,9 @@ pub fn describe(command: &[u8]) -> Option<String> {
     match sql {
         Sql::Statements(statements) => {
             for (sql, values, _) in statements {
+                let sql = without_cache_comment(&sql);
                 if values.is_empty() {
-                    parts.push(sql);
+                    parts.push(sql.to_owned());
                 } else {
                     let literals: Vec<_> = values.iter().map(literal).collect();
                     parts.push(format!("{sql} [{}]", literals.join(",")));

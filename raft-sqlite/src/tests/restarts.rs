@@ -1,6 +1,6 @@
 //! What could make a restarted node differ: cached statements, samples in the statistics, and `setup`.
 
-use raft_actor::{DiskStateMachine as _, NodeId};
+use raft_actor::{DiskStateMachine as _, Event, NodeId, Position, sql};
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start};
@@ -55,6 +55,28 @@ async fn a_statement_returns_the_columns_that_its_transaction_has_left() {
         select(db, "SELECT sql FROM sqlite_schema WHERE name = 'v'").await,
         "CREATE VIEW v AS SELECT * FROM t"
     );
+}
+
+#[tokio::test]
+async fn the_comment_that_bypasses_the_cache_is_not_shown() {
+    const WRONG: &str = "SELECT missing FROM t";
+    let (_cluster, nodes) = start::<SqlOnly>(1).await;
+    let db = &nodes[0];
+
+    let statements = ["CREATE TABLE t (a)", WRONG].map(|sql| Statement::new(sql, []));
+    let error = db.transaction(statements).await.unwrap_err();
+    let text = error.to_string();
+    assert!(text.ends_with(&format!("in {WRONG} at offset 7")), "{text}");
+    assert!(
+        matches!(error, crate::Error::Refused { reason, .. } if reason == "SQLite error 1: the statement failed")
+    );
+
+    let mut events = db.raft().subscribe(Position::Start).await.unwrap();
+    let Event::Delivered(delivered) = events.recv().await.unwrap() else {
+        panic!("the log has the command");
+    };
+    let listed = sql::describe(&delivered.command).unwrap();
+    assert_eq!(listed, format!("CREATE TABLE t (a); {WRONG}"));
 }
 
 #[test]
