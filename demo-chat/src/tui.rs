@@ -194,7 +194,7 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
                             let answer = node.control(control, id).await;
                             app.borrow_mut().told(answer);
                         }
-                        Some(Action::Redraw) => lost_terminal = screen.clear().err(),
+                        Some(Action::Redraw) => screen.invalidate(),
                         None => {}
                     }
                 }

@@ -181,6 +181,8 @@ impl App {
                 }
                 None
             }
+            // The terminal may have moved or cut the rows, even if it has its old size again.
+            Event::Resize(..) => Some(Action::Redraw),
             _ => None,
         }
     }

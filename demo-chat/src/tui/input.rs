@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 
 use unicode_segmentation::{GraphemeCursor, UnicodeSegmentation};
-use unicode_width::UnicodeWidthStr;
+
+use super::wrap;
+use crate::chat;
 
 /// How many lines are remembered.
 const LINES_MAX: usize = 100;
@@ -198,19 +200,20 @@ impl Input {
 
         let mut shown = Vec::new();
         let mut cursor = 0;
+        let mut used = 0;
         for grapheme in before.graphemes(true).rev().map(on_one_row) {
             // One column is left for the cursor.
-            if cursor + grapheme.width() >= columns {
+            if used + wrap::max_width(grapheme) >= columns {
                 break;
             }
-            cursor += grapheme.width();
+            used += wrap::max_width(grapheme);
+            cursor += wrap::width(grapheme);
             shown.push(grapheme);
         }
         shown.reverse();
 
-        let mut used = cursor;
         for grapheme in after.graphemes(true).map(on_one_row) {
-            used += grapheme.width();
+            used += wrap::max_width(grapheme);
             if used > columns {
                 break;
             }
@@ -225,6 +228,7 @@ fn on_one_row(grapheme: &str) -> &str {
     match grapheme {
         "\n" => "⏎",
         "\t" => " ",
+        grapheme if grapheme.contains(chat::must_escape) => "�",
         grapheme => grapheme,
     }
 }
@@ -339,7 +343,7 @@ mod tests {
             for _ in 0..20 {
                 let (shown, cursor) = line.window(columns);
                 assert!(
-                    cursor < columns && super::super::wrap::width(&shown) <= columns,
+                    cursor < columns && wrap::width(&shown) <= columns,
                     "{columns}: {shown}"
                 );
                 line.left();
@@ -350,5 +354,7 @@ mod tests {
         assert_eq!(line.window(6), ("本語".into(), 4));
         line.home();
         assert_eq!(line.window(6), ("abcdef".into(), 0));
+
+        assert_eq!(input("👍🏽👍🏽x").window(8), ("👍🏽x".into(), 3));
     }
 }

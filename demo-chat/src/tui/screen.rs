@@ -1,6 +1,12 @@
-//! Switches the terminal to raw mode and the alternate screen, and restores it on exit or panic.
+//! Switches the terminal to raw mode and the alternate screen, writes the frames, and restores the terminal on exit or
+//! panic.
+//!
+//! Terminals disagree about the width of combined characters: 👍🏽 takes two columns in some and four in others. So
+//! ratatui's updates of single cells can miss a part of a character.
+//!
+//! Invariant: a row that has changed is erased, and written from its first column without moving the cursor.
 
-use std::io::{self, Stdout};
+use std::io::{self, BufWriter, Stdout, Write};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,15 +14,19 @@ use crossterm::event::{
     DisableBracketedPaste, DisableMouseCapture, EnableBracketedPaste, EnableMouseCapture,
 };
 use crossterm::terminal::{
-    Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, SetTitle, disable_raw_mode,
-    enable_raw_mode,
+    Clear, ClearType, DisableLineWrap, EnableLineWrap, EnterAlternateScreen, LeaveAlternateScreen,
+    SetTitle, disable_raw_mode, enable_raw_mode,
 };
-use crossterm::{cursor, execute};
-use ratatui::Terminal;
-use ratatui::backend::CrosstermBackend;
+use crossterm::{cursor, execute, queue};
+use ratatui::backend::{Backend, CrosstermBackend};
+use ratatui::buffer::{Buffer, Cell, CellWidth};
+use ratatui::layout::{Position, Rect};
 
 use super::app::App;
 use super::view;
+
+/// A frame up to this size reaches the terminal in one write, so that erased rows do not flicker.
+const FRAME_BUFFER_BYTES: usize = 64 << 10;
 
 /// Whether the terminal is in full-screen mode. A panic on any thread restores the terminal and clears this flag, which
 /// stops further drawing.
@@ -24,7 +34,9 @@ static IS_TAKEN: AtomicBool = AtomicBool::new(false);
 
 /// The terminal in full-screen mode. Dropping this value restores the terminal.
 pub(crate) struct Screen {
-    terminal: Terminal<CrosstermBackend<Stdout>>,
+    backend: CrosstermBackend<BufWriter<Stdout>>,
+    /// The last frame that was written.
+    shown: Buffer,
 }
 
 impl Screen {
@@ -39,41 +51,89 @@ impl Screen {
         });
 
         IS_TAKEN.store(true, Ordering::SeqCst);
-        let open = || -> io::Result<_> {
-            enable_raw_mode()?;
-            execute!(
-                io::stdout(),
-                EnterAlternateScreen,
-                EnableMouseCapture,
-                EnableBracketedPaste,
-                SetTitle(title)
-            )?;
-            // Clear anything that a killed process left on the screen. `Terminal::clear` would query the cursor
-            // position, and not every terminal answers.
-            execute!(io::stdout(), Clear(ClearType::All))?;
-            Terminal::new(CrosstermBackend::new(io::stdout()))
+        // From here on, an error drops this value, which restores the terminal.
+        let stdout = BufWriter::with_capacity(FRAME_BUFFER_BYTES, io::stdout());
+        let mut screen = Self {
+            backend: CrosstermBackend::new(stdout),
+            shown: Buffer::default(),
         };
 
-        match open() {
-            Ok(terminal) => Ok(Self { terminal }),
-            Err(error) => {
-                restore();
-                Err(error)
-            }
-        }
+        enable_raw_mode()?;
+        execute!(
+            screen.backend,
+            EnterAlternateScreen,
+            EnableMouseCapture,
+            EnableBracketedPaste,
+            SetTitle(title)
+        )?;
+        Ok(screen)
     }
 
     pub(crate) fn draw(&mut self, app: &mut App) -> io::Result<()> {
-        if IS_TAKEN.load(Ordering::SeqCst) {
-            self.terminal.draw(|frame| view::draw(frame, app))?;
+        if !IS_TAKEN.load(Ordering::SeqCst) {
+            return Ok(());
         }
-        Ok(())
+
+        let size = self.backend.size()?;
+        let mut frame = Buffer::empty(Rect::from(size));
+        let position = view::draw(&mut frame, app);
+
+        // A row that is wider than expected must not continue in the next row.
+        queue!(self.backend, cursor::Hide, DisableLineWrap)?;
+        for y in 0..size.height {
+            let cells = row(&frame, y);
+            if frame.area == self.shown.area && cells == row(&self.shown, y) {
+                continue;
+            }
+
+            queue!(
+                self.backend,
+                cursor::MoveTo(0, y),
+                Clear(ClearType::CurrentLine)
+            )?;
+            self.write_row(y, without_trailing_blanks(cells))?;
+        }
+
+        // Only the terminal knows in which column the text before the cursor ends, so write that text again.
+        if let Some(Position { x, y }) = position {
+            self.write_row(y, &row(&frame, y)[..usize::from(x)])?;
+            queue!(self.backend, cursor::Show)?;
+        }
+
+        self.shown = frame;
+        queue!(self.backend, EnableLineWrap)?;
+        Write::flush(&mut self.backend)
     }
 
-    /// Clears the screen, so that the next frame redraws everything.
-    pub(crate) fn clear(&mut self) -> io::Result<()> {
-        self.terminal.clear()
+    /// Makes the next frame write all rows.
+    pub(crate) fn invalidate(&mut self) {
+        self.shown = Buffer::default();
     }
+
+    /// Writes `cells` from the first column of row `y`.
+    fn write_row(&mut self, y: u16, cells: &[Cell]) -> io::Result<()> {
+        // A wide character also covers the cells after it.
+        let mut visible = Vec::new();
+        let mut x = 0;
+        while let Some(cell) = cells.get(x) {
+            visible.push(cell);
+            x += usize::from(cell.cell_width().max(1));
+        }
+
+        // The backend does not move the cursor between cells with consecutive numbers.
+        let numbered = (0..).zip(visible).map(|(x, cell)| (x, y, cell));
+        self.backend.draw(numbered)
+    }
+}
+
+fn row(buffer: &Buffer, y: u16) -> &[Cell] {
+    let width = usize::from(buffer.area.width);
+    &buffer.content[usize::from(y) * width..][..width]
+}
+
+fn without_trailing_blanks(cells: &[Cell]) -> &[Cell] {
+    let last = cells.iter().rposition(|cell| *cell != Cell::EMPTY);
+    &cells[..last.map_or(0, |last| last + 1)]
 }
 
 impl Drop for Screen {

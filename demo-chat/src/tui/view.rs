@@ -3,11 +3,11 @@
 //! On a small terminal, the least important parts are omitted first. Nothing is drawn outside the terminal's area.
 
 use raft_actor::{NodeStatus, Phase, Role};
-use ratatui::Frame;
+use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Position, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
-use ratatui::widgets::Paragraph;
+use ratatui::widgets::{Paragraph, Widget};
 
 use super::app::{App, Overlay, Own, OwnState};
 use super::wrap;
@@ -74,9 +74,9 @@ fn name_style(name: &str) -> Style {
         .add_modifier(Modifier::BOLD)
 }
 
-/// Draws the whole screen.
-pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
-    let area = frame.area();
+/// Draws the whole screen. Returns the position of the cursor, or `None` if it is hidden.
+pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
+    let area = buffer.area;
     let height = usize::from(area.height);
     let columns = usize::from(area.width);
     let shown_if = |enough: usize| -> u16 { if height >= enough { 1 } else { 0 } };
@@ -107,16 +107,15 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
     ])
     .areas(area);
 
-    frame.render_widget(
-        Paragraph::new(header_line(app, header.width)).style(BAR),
-        header,
-    );
+    Paragraph::new(header_line(app, header.width))
+        .style(BAR)
+        .render(header, buffer);
     if let Some(status) = &app.status {
-        frame.render_widget(Paragraph::new(members_line(status, members.width)), members);
+        Paragraph::new(members_line(status, members.width)).render(members, buffer);
     }
     if let Some(Connection::Lost { reason }) = &app.connection {
         let reason = wrap::cut(&format!(" {}", crate::chat::one_line(reason)), columns);
-        frame.render_widget(Paragraph::new(reason).style(WARN), members);
+        Paragraph::new(reason).style(WARN).render(members, buffer);
     }
 
     if let Some(url) = &app.demo_url {
@@ -129,25 +128,25 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
             Span::raw(" in a browser"),
             Span::styled(" · or try /kill 2 and /restart 2", DIM),
         ]);
-        frame.render_widget(Paragraph::new(line), demo);
+        Paragraph::new(line).render(demo, buffer);
     }
 
     match app.overlay {
-        None => draw_history(frame, app, history),
-        Some(overlay) => draw_overlay(frame, app, overlay, history),
+        None => draw_history(buffer, app, history),
+        Some(overlay) => draw_overlay(buffer, app, overlay, history),
     }
 
     if rule.height > 0 {
         let line = "─".repeat(usize::from(rule.width));
-        frame.render_widget(Paragraph::new(line).style(DIM), rule);
-        draw_unseen(frame, app, rule);
+        Paragraph::new(line).style(DIM).render(rule, buffer);
+        draw_unseen(buffer, app, rule);
     } else {
-        draw_unseen(frame, app, last_row(history));
+        draw_unseen(buffer, app, last_row(history));
     }
 
-    frame.render_widget(Paragraph::new(own), waiting);
-    draw_input(frame, app, input);
-    frame.render_widget(Paragraph::new(notice), hints);
+    Paragraph::new(own).render(waiting, buffer);
+    Paragraph::new(notice).render(hints, buffer);
+    draw_input(buffer, app, input)
 }
 
 /// Truncates `rows` to `room` rows. If any are dropped, the last row shows an ellipsis.
@@ -297,9 +296,9 @@ fn members_line(status: &NodeStatus, columns: u16) -> Line<'static> {
         .unwrap_or_else(|| line(0))
 }
 
-fn draw_history(frame: &mut Frame<'_>, app: &mut App, area: Rect) {
+fn draw_history(buffer: &mut Buffer, app: &mut App, area: Rect) {
     if app.history.is_empty() {
-        draw_centred(frame, area, why_empty(app));
+        draw_centred(buffer, area, why_empty(app));
         return;
     }
 
@@ -339,7 +338,7 @@ fn draw_history(frame: &mut Frame<'_>, app: &mut App, area: Rect) {
         lines.push(Line::from(spans));
     }
 
-    frame.render_widget(Paragraph::new(lines), area);
+    Paragraph::new(lines).render(area, buffer);
 }
 
 /// Returns the placeholder text for an empty history.
@@ -380,7 +379,7 @@ fn why_empty(app: &App) -> Vec<(String, Style)> {
     }
 }
 
-fn draw_centred(frame: &mut Frame<'_>, area: Rect, lines: Vec<(String, Style)>) {
+fn draw_centred(buffer: &mut Buffer, area: Rect, lines: Vec<(String, Style)>) {
     let columns = usize::from(area.width).saturating_sub(2);
     let mut rows = Vec::new();
     for (text, style) in lines {
@@ -396,10 +395,10 @@ fn draw_centred(frame: &mut Frame<'_>, area: Rect, lines: Vec<(String, Style)>) 
         height: area.height - above as u16,
         ..area
     };
-    frame.render_widget(Paragraph::new(rows), area);
+    Paragraph::new(rows).render(area, buffer);
 }
 
-fn draw_overlay(frame: &mut Frame<'_>, app: &App, overlay: Overlay, area: Rect) {
+fn draw_overlay(buffer: &mut Buffer, app: &App, overlay: Overlay, area: Rect) {
     let columns = usize::from(area.width).saturating_sub(2);
     let height = usize::from(area.height).saturating_sub(1);
 
@@ -447,11 +446,11 @@ fn draw_overlay(frame: &mut Frame<'_>, app: &App, overlay: Overlay, area: Rect) 
         std::iter::once(title).chain(rows).collect(),
         usize::from(area.height),
     );
-    frame.render_widget(Paragraph::new(lines), area);
+    Paragraph::new(lines).render(area, buffer);
 }
 
 /// While the history is scrolled up, draws an indicator with the number of new messages below.
-fn draw_unseen(frame: &mut Frame<'_>, app: &App, row: Rect) {
+fn draw_unseen(buffer: &mut Buffer, app: &App, row: Rect) {
     let text = match app.history.unseen() {
         Some(0) => " ↓ more below ".to_owned(),
         Some(new) => format!(" ↓ {new} new below "),
@@ -462,7 +461,7 @@ fn draw_unseen(frame: &mut Frame<'_>, app: &App, row: Rect) {
     let x = row.right().saturating_sub(width + 1).max(row.x);
     let area = Rect { x, width, ..row }.intersection(row);
     let style = WARN.add_modifier(Modifier::REVERSED);
-    frame.render_widget(Paragraph::new(text).style(style), area);
+    Paragraph::new(text).style(style).render(area, buffer);
 }
 
 /// Formats the user's newest messages that are not in the history, in at most `room` rows.
@@ -531,7 +530,8 @@ fn own_message_rows(Own { text, state, .. }: &Own, columns: usize) -> Vec<Line<'
     rows
 }
 
-fn draw_input(frame: &mut Frame<'_>, app: &App, area: Rect) {
+/// Draws the input line, and returns the position of the cursor.
+fn draw_input(buffer: &mut Buffer, app: &App, area: Rect) -> Option<Position> {
     let columns = usize::from(area.width);
     let name = if columns >= 40 {
         format!(" {}", app.name)
@@ -544,10 +544,11 @@ fn draw_input(frame: &mut Frame<'_>, app: &App, area: Rect) {
     let room = columns.saturating_sub(prompt_width + 1).max(1);
     let (text, cursor) = app.input.window(room);
     let line = Line::from(vec![prompt, Span::styled(" › ", DIM), Span::raw(text)]);
-    frame.render_widget(Paragraph::new(line), area);
+    Paragraph::new(line).render(area, buffer);
 
-    let x = area.x.saturating_add((prompt_width + cursor) as u16);
-    if !area.is_empty() && !app.is_ending {
-        frame.set_cursor_position(Position::new(x.min(area.right() - 1), area.y));
+    if area.is_empty() || app.is_ending {
+        return None;
     }
+    let x = area.x.saturating_add((prompt_width + cursor) as u16);
+    Some(Position::new(x.min(area.right() - 1), area.y))
 }

@@ -1,8 +1,8 @@
 //! Tests the rendering of the screen at terminal sizes from zero upwards.
 
 use raft_actor::{NodeFailure, NodeId, NodeStatus, Phase};
-use ratatui::Terminal;
-use ratatui::backend::TestBackend;
+use ratatui::buffer::Buffer;
+use ratatui::layout::Rect;
 
 use super::app::{App, Overlay, OwnState};
 use super::view;
@@ -37,9 +37,9 @@ fn send(app: &mut App, text: &str) {
 }
 
 fn draw(app: &mut App, width: u16, height: u16) -> Vec<String> {
-    let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-    terminal.draw(|frame| view::draw(frame, app)).unwrap();
-    let buffer = terminal.backend().buffer();
+    let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
+    view::draw(&mut buffer, app);
+
     let row = |y| {
         (0..width)
             .map(|x| buffer[(x, y)].symbol())

@@ -1,14 +1,24 @@
 //! Measures, truncates and wraps text in terminal columns. One displayed character may consist of several code points,
 //! and may be two columns wide.
 
+use ratatui::buffer::CellWidth;
 use unicode_segmentation::UnicodeSegmentation;
-use unicode_width::UnicodeWidthStr;
+use unicode_width::UnicodeWidthChar;
 
 use crate::chat;
 
 /// How many columns `text` takes.
 pub(crate) fn width(text: &str) -> usize {
-    text.graphemes(true).map(UnicodeWidthStr::width).sum()
+    text.graphemes(true)
+        .filter(|grapheme| !grapheme.contains(char::is_control))
+        .map(|grapheme| usize::from(grapheme.cell_width()))
+        .sum()
+}
+
+/// How many columns `grapheme` takes at most. Some terminals draw the parts of 👍🏽 or 👩‍👩‍👧 side by side.
+pub(crate) fn max_width(grapheme: &str) -> usize {
+    let side_by_side = grapheme.chars().filter_map(UnicodeWidthChar::width).sum();
+    width(grapheme).max(side_by_side)
 }
 
 /// Escapes the characters that would corrupt the screen. Newlines are kept, and each tab becomes four spaces.
@@ -34,7 +44,7 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
     let mut out = String::new();
     let mut used = 0;
     for grapheme in text.graphemes(true) {
-        used += grapheme.width();
+        used += width(grapheme);
         if used + 1 > columns {
             break;
         }
@@ -63,7 +73,7 @@ fn wrap_paragraph(text: &str, columns: usize, rows: &mut Vec<String>) {
     let mut word = None;
 
     for grapheme in text.graphemes(true) {
-        let grapheme_width = grapheme.width();
+        let grapheme_width = max_width(grapheme);
         let is_blank = grapheme == " ";
         if row_width + grapheme_width > columns && !row.is_empty() {
             if is_blank {
@@ -120,6 +130,8 @@ mod tests {
         assert_eq!(wrap("日本", 1), ["日", "本"]);
         assert_eq!(width("👩‍👩‍👧"), 2);
         assert_eq!(wrap("👩‍👩‍👧👩‍👩‍👧", 3), ["👩‍👩‍👧", "👩‍👩‍👧"]);
+        assert_eq!(wrap("👍🏽👍🏽x", 8), ["👍🏽👍🏽", "x"]);
+        assert_eq!(wrap("ｶﾞｶﾞ", 2), ["ｶﾞ", "ｶﾞ"]);
         assert_eq!(wrap("e\u{301}e\u{301}", 1), ["e\u{301}", "e\u{301}"]);
     }
 
