@@ -2,18 +2,24 @@
 //!
 //! On a small terminal, the least important parts are omitted first. Nothing is drawn outside the terminal's area.
 
-use raft_actor::{NodeStatus, Phase, Role};
+mod header;
+mod outbox;
+mod overlay;
+
+use raft_actor::Phase;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Position, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Widget};
 
-use super::app::{App, Overlay, Own, OwnState};
+use self::header::{header_line, members_line};
+use self::outbox::own_rows;
+use self::overlay::draw_overlay;
+use super::app::App;
 use super::wrap;
 use crate::chat::NOBODY;
 use crate::remote::Connection;
-use crate::status;
 
 const BAR: Style = Style::new().fg(Color::Indexed(252)).bg(Color::Indexed(236));
 const DIM: Style = Style::new().fg(Color::Indexed(244));
@@ -24,8 +30,6 @@ const PLAIN: Style = Style::new();
 /// Colours that are easy to tell apart, and readable on both dark and light backgrounds.
 const NAME_COLOURS: [u8; 12] = [38, 107, 71, 169, 178, 69, 141, 203, 37, 208, 173, 132];
 
-/// The maximum number of the user's pending or failed messages that are listed below the history.
-const MAX_OWN_SHOWN: usize = 4;
 const NAME_WIDTH_MAX: usize = 16;
 const HINTS: [&str; 6] = [
     "enter sends",
@@ -35,26 +39,6 @@ const HINTS: [&str; 6] = [
     "F2 logs",
     "↑ earlier lines",
 ];
-const HELP: &str = "\
-enter          send                   alt-enter      new line
-↑ ↓            earlier lines          PgUp PgDn      scroll, as the wheel does
-ctrl-u ctrl-k  delete to start/end    ctrl-home/end  oldest, newest message
-ctrl-w         delete a word          esc            close, or show the newest
-F1 /help       this help              F2             log of this node
-/status        state of this node     ctrl-c /quit   stop this node
-/members       list the members       /leave         remove this node for good
-/remove ID     remove a node          /transfer [ID] change the leader
-/promote ID    learner becomes voter  /demote ID     voter becomes learner
-/priority ID N prefer it as leader    /add HOST:PORT add a waiting node
-//text         send /text             ctrl-l         redraw the screen
-ctrl-\\         stop at once, without a shutdown, as kill -9 does
-
-The number on the left is the position of a message in the log, which is the
-same on all nodes. Your own messages that are not committed yet are shown below
-the others. Hold shift to select text with the mouse, if the terminal allows it.";
-
-/// The beginnings of the lines of [`HELP`] that apply only to a node.
-const NODE_COMMANDS: [&str; 4] = ["/members", "/remove", "/promote", "/priority"];
 
 /// The colour of a name, the same on every screen.
 fn name_style(name: &str) -> Style {
@@ -198,104 +182,6 @@ fn last_row(area: Rect) -> Rect {
     row.intersection(area)
 }
 
-/// Builds the header: the user's name, then as many status fields as fit, the most important first.
-fn header_line(app: &App, columns: u16) -> Line<'static> {
-    let columns = usize::from(columns);
-    let name = wrap::cut(&app.name, columns.saturating_sub(2));
-    let mut spans = vec![
-        Span::raw(" "),
-        Span::styled(name.clone(), name_style(&app.name)),
-    ];
-
-    let mut used = 1 + wrap::width(&name);
-    for (text, style) in facts(app) {
-        let text = format!("  {text}");
-        if used + wrap::width(&text) < columns {
-            used += wrap::width(&text);
-            spans.push(Span::styled(text, style));
-        } else if spans.len() == 2 {
-            spans.push(Span::styled(
-                wrap::cut(&text, columns.saturating_sub(used)),
-                style,
-            ));
-            break;
-        }
-    }
-    Line::from(spans)
-}
-
-fn facts(app: &App) -> Vec<(String, Style)> {
-    let Some(status) = &app.status else {
-        return vec![match &app.connection {
-            None => ("starting".into(), WARN),
-            Some(Connection::Lost { .. }) => {
-                ("no connection to the cluster, trying again…".into(), BAD)
-            }
-            Some(connection @ Connection::Connected { .. }) => (connection.to_string(), GOOD),
-            Some(connection) => (format!("{connection}…"), WARN),
-        }];
-    };
-
-    let state = match (&status.phase, status.role, status.leader) {
-        _ if app.is_ending => ("shutting down…".into(), WARN),
-        (Phase::Forming { waiting_for }, ..) => {
-            let ids: Vec<_> = waiting_for.iter().map(|(id, _)| id.to_string()).collect();
-            let nodes = if ids.len() == 1 { "node" } else { "nodes" };
-            (format!("waiting for {nodes} {}", ids.join(", ")), WARN)
-        }
-        (Phase::Failed(failure), ..) => (format!("failed: {failure}"), BAD),
-        (Phase::Leaving, ..) => ("leaving…".into(), WARN),
-        (Phase::ShuttingDown, ..) => ("shutting down…".into(), WARN),
-        (Phase::Running, Role::Leader, _) => ("★ leader".into(), GOOD),
-        (Phase::Running, _, Some(leader)) => (format!("follower of node {leader}"), PLAIN),
-        (Phase::Running, Role::Follower, None) => ("waiting for a leader".into(), WARN),
-        (Phase::Running, role, None) => (format!("{role}, no leader"), WARN),
-    };
-
-    vec![
-        state,
-        (format!("term {}", status.term), DIM),
-        (format!("commit {}", status.commit), DIM),
-        (format!("applied {}", status.applied), DIM),
-    ]
-}
-
-/// Lists all members on one line, with as much detail as fits in `columns`.
-fn members_line(status: &NodeStatus, columns: u16) -> Line<'static> {
-    let line = |detail: u8| {
-        let mut spans = vec![Span::raw(" ")];
-        for member in &status.members {
-            let (dot, style) = if member.connected {
-                ("●", GOOD)
-            } else {
-                ("○", BAD)
-            };
-            spans.push(Span::styled(dot, style));
-            let word = if detail > 0 { " node " } else { "" };
-            spans.push(Span::raw(format!("{word}{}", member.id)));
-
-            if detail > 1 {
-                spans.push(Span::styled(format!(" {}", member.address), DIM));
-            }
-            if status.leader == Some(member.id) {
-                spans.push(Span::styled(if detail > 0 { " ★" } else { "★" }, WARN));
-            }
-            if member.id == status.id && detail > 0 {
-                spans.push(Span::styled(" (this one)", DIM));
-            }
-            spans.push(Span::raw(if detail > 0 { "   " } else { " " }));
-        }
-        Line::from(spans)
-    };
-
-    let fits = |line: &Line<'_>| line.width() <= usize::from(columns) + 3;
-    [2, 1]
-        .into_iter()
-        .map(line)
-        .find(fits)
-        .unwrap_or_else(|| line(0))
-}
-
 fn draw_history(buffer: &mut Buffer, app: &mut App, area: Rect) {
     if app.history.is_empty() {
         draw_centred(buffer, area, why_empty(app));
@@ -398,57 +284,6 @@ fn draw_centred(buffer: &mut Buffer, area: Rect, lines: Vec<(String, Style)>) {
     Paragraph::new(rows).render(area, buffer);
 }
 
-fn draw_overlay(buffer: &mut Buffer, app: &App, overlay: Overlay, area: Rect) {
-    let columns = usize::from(area.width).saturating_sub(2);
-    let height = usize::from(area.height).saturating_sub(1);
-
-    let (title, lines) = match overlay {
-        Overlay::Help if app.connection.is_some() => {
-            let is_for_nodes = |line: &str| NODE_COMMANDS.iter().any(|name| line.starts_with(name));
-            let lines = HELP
-                .lines()
-                .filter(|line| !is_for_nodes(line))
-                .map(|line| line.replace("this node", "this chat"))
-                .collect();
-            ("help", lines)
-        }
-        Overlay::Status if app.connection.is_some() => (
-            "status",
-            app.connection.iter().map(Connection::to_string).collect(),
-        ),
-        Overlay::Help => ("help", HELP.lines().map(str::to_owned).collect()),
-        Overlay::Status => (
-            "status",
-            app.status.as_ref().map(status::text).unwrap_or_default(),
-        ),
-        Overlay::Members => ("members", app.members.clone()),
-        Overlay::Logs => ("logs", app.logs.last(height)),
-    };
-
-    let mut rows = Vec::new();
-    for line in lines {
-        rows.extend(wrap::wrap(&crate::chat::one_line(&line), columns));
-    }
-
-    // If the text does not fit, show the end of the logs, but the beginning of any other overlay.
-    let skip = if overlay == Overlay::Logs {
-        rows.len().saturating_sub(height)
-    } else {
-        0
-    };
-
-    let title = Line::styled(format!(" {title} · esc closes"), WARN);
-    let rows = rows
-        .into_iter()
-        .skip(skip)
-        .map(|row| Line::raw(format!(" {row}")));
-    let lines = fit(
-        std::iter::once(title).chain(rows).collect(),
-        usize::from(area.height),
-    );
-    Paragraph::new(lines).render(area, buffer);
-}
-
 /// While the history is scrolled up, draws an indicator with the number of new messages below.
 fn draw_unseen(buffer: &mut Buffer, app: &App, row: Rect) {
     let text = match app.history.unseen() {
@@ -462,72 +297,6 @@ fn draw_unseen(buffer: &mut Buffer, app: &App, row: Rect) {
     let area = Rect { x, width, ..row }.intersection(row);
     let style = WARN.add_modifier(Modifier::REVERSED);
     Paragraph::new(text).style(style).render(area, buffer);
-}
-
-/// Formats the user's newest messages that are not in the history, in at most `room` rows.
-fn own_rows(app: &App, columns: usize, room: usize) -> Vec<Line<'static>> {
-    let last = |count: usize| {
-        let (hidden, shown) = app.own.split_at(app.own.len() - count);
-        let mut rows = Vec::new();
-        if !hidden.is_empty() {
-            rows.push(Line::styled(format!(" … and {} more", hidden.len()), DIM));
-        }
-        for own in shown {
-            rows.extend(own_message_rows(own, columns));
-        }
-        rows
-    };
-
-    let most = if app.own.len() <= MAX_OWN_SHOWN {
-        app.own.len()
-    } else {
-        MAX_OWN_SHOWN - 1
-    };
-
-    // Show several messages only if they fit in half of the available rows. Otherwise show only the newest.
-    let several = (2..=most)
-        .rev()
-        .map(last)
-        .find(|rows| rows.len() <= room / 2);
-    let mut rows = several.unwrap_or_else(|| last(most.min(1)));
-
-    if rows.len() > room && most > 1 {
-        // Drop the "… and N more" row first.
-        rows.remove(0);
-    }
-    fit(rows, room)
-}
-
-/// Formats one of the user's messages: its text, truncated to fit, and its full outcome.
-fn own_message_rows(Own { text, state, .. }: &Own, columns: usize) -> Vec<Line<'static>> {
-    let (mark, what, style) = match state {
-        OwnState::Sending | OwnState::Committed(_) => (" … ", "sending".to_owned(), DIM),
-        OwnState::Failed(reason) => (" ✗ ", format!("not sent: {reason}"), BAD),
-        OwnState::Unknown(reason) => (" ? ", format!("possibly sent: {reason}"), WARN),
-    };
-
-    let text: String = text.chars().take(columns).collect();
-    let text = wrap::printable(&text).replace('\n', "⏎");
-    let room = columns.saturating_sub(wrap::width(mark) + 3);
-    let text = wrap::cut(
-        &text,
-        room.saturating_sub(wrap::width(&what)).max(columns / 4),
-    );
-    let width = wrap::width(&text);
-
-    let mut spans = vec![
-        Span::styled(mark, style),
-        Span::styled(text, DIM.add_modifier(Modifier::ITALIC)),
-    ];
-    let indent = vec![Span::raw(" ".repeat(wrap::width(mark) + width))];
-
-    let mut rows = Vec::new();
-    for row in wrap::wrap(&what, room.saturating_sub(width)) {
-        spans.push(Span::styled(format!("  {row}"), style));
-        rows.push(Line::from(spans));
-        spans = indent.clone();
-    }
-    rows
 }
 
 /// Draws the input line, and returns the position of the cursor.

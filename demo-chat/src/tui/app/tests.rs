@@ -1,0 +1,165 @@
+//! Tests the keys, and the state of the user's messages.
+
+use super::*;
+use crate::chat::Message;
+
+fn app() -> App {
+    App::new("ada".into(), Recent::default())
+}
+
+fn press(app: &mut App, code: KeyCode, modifiers: KeyModifiers) -> Option<Action> {
+    app.on_event(&Event::Key(KeyEvent::new(code, modifiers)))
+}
+
+fn type_line(app: &mut App, line: &str) -> Option<Action> {
+    for c in line.chars() {
+        press(app, KeyCode::Char(c), KeyModifiers::NONE);
+    }
+    press(app, KeyCode::Enter, KeyModifiers::NONE)
+}
+
+#[test]
+fn the_advice_about_a_missing_leader_ends_when_a_leader_returns() {
+    let advice = "no leader has been known for 12 s: run `raftctl recover`";
+    let failed = format!("failed /leave: {advice}");
+    let mut leaderless = crate::status::example();
+    leaderless.leader = None;
+
+    for (notice, afterwards) in [
+        (advice, None),
+        (&failed, Some("failed /leave: there was no leader")),
+        ("done /transfer", Some("done /transfer")),
+    ] {
+        let mut app = app();
+        app.notice = Some(notice.to_owned());
+
+        app.set_status(leaderless.clone());
+        assert_eq!(app.notice.as_deref(), Some(notice));
+
+        app.set_status(crate::status::example());
+        assert_eq!(app.notice.as_deref(), afterwards);
+    }
+}
+
+#[test]
+fn lines_are_sent_and_commands_are_obeyed() {
+    let mut app = app();
+    assert_eq!(
+        type_line(&mut app, "hi"),
+        Some(Action::Send(1, "hi".into()))
+    );
+    assert_eq!(
+        type_line(&mut app, "//hi"),
+        Some(Action::Send(2, "/hi".into()))
+    );
+    assert_eq!(type_line(&mut app, "  "), None);
+
+    assert_eq!(type_line(&mut app, "/status"), None);
+    assert_eq!(app.overlay, Some(Overlay::Status));
+
+    assert_eq!(type_line(&mut app, "/hepl me"), None);
+    assert!(app.notice.as_ref().unwrap().contains("/hepl:"));
+    assert_eq!(type_line(&mut app, "/remove"), None);
+    let notice = app.notice.as_ref().unwrap();
+    assert!(notice.starts_with("usage: /remove ID"), "{notice}");
+
+    assert_eq!(
+        type_line(&mut app, "/members"),
+        Some(Action::Ask(Wish::Members))
+    );
+    app.told(Said::Members {
+        json: String::new(),
+        text: vec!["node 1".to_owned()],
+    });
+    assert_eq!(app.overlay, Some(Overlay::Members));
+    app.told(Said::Line("done /leave: gone".into()));
+    assert_eq!(app.notice.as_deref(), Some("done /leave: gone"));
+
+    assert_eq!(type_line(&mut app, "/quit"), Some(Action::Quit));
+    for key in ['\\', '4'] {
+        assert_eq!(
+            press(&mut app, KeyCode::Char(key), KeyModifiers::CONTROL),
+            Some(Action::Abort)
+        );
+    }
+    assert_eq!(
+        press(&mut app, KeyCode::Char('c'), KeyModifiers::CONTROL),
+        Some(Action::Quit)
+    );
+}
+
+#[test]
+fn an_own_message_is_shown_until_it_is_history() {
+    let mut app = app();
+    type_line(&mut app, "one");
+    type_line(&mut app, "two");
+    app.settle(1, OwnState::Committed(7));
+    assert_eq!(app.own.len(), 2);
+
+    app.history.push(
+        7,
+        &Message {
+            from: "ada".into(),
+            text: "one".into(),
+        },
+    );
+    app.delivered();
+    assert_eq!(app.own.len(), 1);
+
+    app.history.push(
+        8,
+        &Message {
+            from: "ada".into(),
+            text: "two".into(),
+        },
+    );
+    app.settle(2, OwnState::Committed(8));
+    assert!(app.own.is_empty());
+}
+
+#[test]
+fn what_went_wrong_stays_until_escape_and_is_bounded() {
+    let mut app = app();
+    for number in 1..100 {
+        type_line(&mut app, "x");
+        app.settle(number, OwnState::Unknown("why".into()));
+    }
+    type_line(&mut app, "y");
+    assert_eq!(app.own.len(), TROUBLES_MAX + 1);
+
+    press(&mut app, KeyCode::F(2), KeyModifiers::NONE);
+    press(&mut app, KeyCode::Esc, KeyModifiers::NONE);
+    assert_eq!((app.own.len(), app.overlay), (TROUBLES_MAX + 1, None));
+
+    press(&mut app, KeyCode::Esc, KeyModifiers::NONE);
+    assert_eq!(app.own.len(), 1);
+}
+
+#[test]
+fn too_many_waiting_messages_are_not_sent_and_not_lost() {
+    let mut app = app();
+    for _ in 0..WAITING_MAX {
+        assert!(type_line(&mut app, "x").is_some());
+    }
+    assert_eq!(type_line(&mut app, "one more"), None);
+    assert_eq!(app.input.text(), "one more");
+}
+
+#[test]
+fn every_key_is_harmless() {
+    use KeyCode::*;
+    let mut app = app();
+    let special_keys = [
+        Up, Down, Left, Right, Home, End, PageUp, PageDown, Backspace, Delete, Esc, Tab,
+    ];
+    let codes = special_keys
+        .into_iter()
+        .chain(('a'..='z').map(Char))
+        .chain((1..13).map(F));
+
+    for code in codes {
+        for modifiers in [KeyModifiers::NONE, KeyModifiers::CONTROL, KeyModifiers::ALT] {
+            press(&mut app, code, modifiers);
+        }
+    }
+}
