@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 use raft_actor::{Config, ConfigArgs, ConfigArgsError, NodeId};
 use raft_http::{Client, ClientConfig, HttpArgs, HttpConfig};
 
-use crate::chat::{COMMAND_BYTES_MAX, check_name};
+use crate::chat::{COMMAND_BYTES_MAX, NAME_LABEL, check_name};
 use crate::demo::Demo;
 
 /// A chat for terminals, in which every node shows the same messages in the same order.
@@ -260,7 +260,7 @@ impl ConnectArgs {
 impl NodeArgs {
     fn settings(&self, start: Start) -> Result<Settings, String> {
         let defaults = |config: Config| config.max_command_bytes(COMMAND_BYTES_MAX);
-        let config = self
+        let mut config = self
             .node
             .config_over(defaults)
             .map_err(|error| match error {
@@ -275,6 +275,7 @@ impl NodeArgs {
 
         if let Some(name) = &self.name {
             check_name(name).map_err(|why| format!("--name {why}"))?;
+            config = config.label(NAME_LABEL, name);
         }
         let http = self.server.config().map_err(|error| error.to_string())?;
 

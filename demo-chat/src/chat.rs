@@ -18,6 +18,8 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 1 << 20;
 pub(crate) const NAME_CHARS_MAX: usize = 32;
 /// The sender shown for a command that is not a chat message. This name is reserved.
 pub(crate) const NOBODY: &str = "?";
+/// The label in which a node publishes the name of its user.
+pub(crate) const NAME_LABEL: &str = "name";
 
 const VERSION: u8 = 1;
 /// How many bytes are shown of a command that is not a chat message.

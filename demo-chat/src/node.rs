@@ -12,12 +12,13 @@ use actix::{Addr, MailboxError, Recipient};
 use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
 use raft_actor::{
-    Committed, Compacted, Config, DeliveredBatch, GetStatus, NodeFailure, NodeId, NodeStatus,
-    Phase, Propose, ProposeError, RaftActor, Shutdown, StartError, Subscribe, WaitForEnd,
+    ClusterReport, Committed, Compacted, Config, DeliveredBatch, GetReport, GetStatus, NodeFailure,
+    NodeId, NodeStatus, Phase, Propose, ProposeError, RaftActor, Shutdown, StartError, Subscribe,
+    WaitForEnd,
 };
 use raft_http::wire::Code;
 use raft_http::{Api, HttpConfig, Right, Server};
-use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::args::{Mode, Start};
 use crate::chat::{Message, MessageCodec};
@@ -112,8 +113,6 @@ impl From<Result<Result<Committed, ProposeError>, MailboxError>> for Outcome {
 /// An event that the user interface must handle.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The current status of the node.
-    Status(Box<NodeStatus>),
     /// The client has connected to the cluster or lost its connection.
     Connection(Connection),
     /// A signal arrived, and the shutdown is in progress.
@@ -265,6 +264,19 @@ impl Node {
         }
     }
 
+    /// Asks after `delay` what the replica knows about its cluster. The result is `None` for a client, or if the replica
+    /// has ended.
+    pub(crate) fn report(
+        &self,
+        delay: Duration,
+    ) -> impl Future<Output = Option<ClusterReport>> + use<> {
+        let raft = self.raft();
+        async move {
+            sleep(delay).await;
+            raft?.send(GetReport::local()).await.ok()?.ok()
+        }
+    }
+
     /// Why the replica has no leader, if it has none.
     pub(crate) async fn missing_leader(&self) -> Option<String> {
         wish::no_leader(self.raft()?).await
@@ -378,11 +390,8 @@ impl Node {
                         ended => end_of(ended, self.took_part),
                     });
                 }
-                status = poll(&mut self.status) => if let Ok(status) = status {
-                    if matches!(status.phase, Phase::Running) {
-                        self.took_part = true;
-                    }
-                    return Event::Status(Box::new(status));
+                status = poll(&mut self.status) => if status.is_ok_and(|status| status.phase == Phase::Running) {
+                    self.took_part = true;
                 },
                 _ = self.status_times.tick() => if self.status.is_none() {
                     self.status = self.raft().map(|raft| Box::pin(raft.send(GetStatus)) as _);

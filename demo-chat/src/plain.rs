@@ -140,7 +140,7 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
                 Event::Connection(connection) => {
                     talk.say(format!("demo-chat: {}\n", chat::one_line(&connection.to_string())));
                 }
-                Event::Status(_) | Event::Ending => {}
+                Event::Ending => {}
             },
             Some(outcome) = outcomes.next(), if !outcomes.is_empty() => {
                 if matches!(outcome, (_, Outcome::Committed(_))) {

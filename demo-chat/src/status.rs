@@ -146,7 +146,7 @@ pub(crate) fn example() -> NodeStatus {
         last: LogId::new(Term(3), LogIndex(42)),
         log_start: LogIndex::ZERO,
         snapshot: LogIndex::ZERO,
-        configuration: Configuration::default(),
+        configuration: Configuration::of([1, 2, 3].map(NodeId)),
         members: (1..=3)
             .map(|id| MemberStatus {
                 id: NodeId(id),

@@ -7,6 +7,7 @@
 mod app;
 mod history;
 mod input;
+mod names;
 mod screen;
 mod view;
 #[cfg(test)]
@@ -27,7 +28,7 @@ use raft_actor::{Compacted, DeliveredBatch};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use self::app::{Action, App, Overlay, OwnState};
+use self::app::{Action, App, OwnState};
 use self::screen::Screen;
 use crate::args::{Mode, Settings, Start};
 use crate::chat::{self, Message};
@@ -135,6 +136,7 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
 
     let mut keys = EventStream::new();
     let mut outcomes = FuturesUnordered::new();
+    let mut reports = FuturesUnordered::from_iter([node.report(Duration::ZERO)]);
     let mut wishes = FuturesUnordered::new();
     let mut hangup = pin!(platform::hangup());
     let mut lost_terminal = None;
@@ -154,13 +156,11 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
                     app.borrow_mut().connection = Some(connection);
                     is_stale = true;
                 }
-                Event::Status(status) => {
-                    let mut app = app.borrow_mut();
-                    if app.overlay == Some(Overlay::Logs) || app.status.as_ref() != Some(&status) {
-                        is_stale = true;
-                    }
-                    app.set_status(*status);
-                }
+            },
+            Some(report) = reports.next(), if !reports.is_empty() => if let Some(report) = report {
+                app.borrow_mut().set_report(report);
+                reports.push(node.report(STATUS_INTERVAL));
+                is_stale = true;
             },
             key = keys.next(), if lost_terminal.is_none() => match key {
                 Some(Ok(event)) => {

@@ -1,10 +1,12 @@
 //! The state of the user interface and its key handling. This module does not access the terminal.
 
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseEventKind};
-use raft_actor::{NodeId, NodeStatus};
+use raft_actor::{ClusterReport, NodeId, NodeStatus, UnhealthyReason};
 
 use super::history::History;
 use super::input::Input;
+use super::names::Names;
+use crate::chat::NAME_LABEL;
 use crate::command::{self, Entry};
 use crate::demo::Control;
 use crate::logs::Recent;
@@ -71,7 +73,9 @@ pub(crate) struct App {
     pub(crate) history: History,
     pub(crate) input: Input,
     pub(crate) own: Vec<Own>,
+    /// The status of the node. A member that does not answer counts as not connected.
     pub(crate) status: Option<NodeStatus>,
+    pub(crate) names: Names,
     /// The connection to the cluster, if this terminal is not a node.
     pub(crate) connection: Option<Connection>,
     /// The address of the page, if this is node 1 of the demo.
@@ -96,6 +100,7 @@ impl App {
             input: Input::default(),
             own: Vec::new(),
             status: None,
+            names: Names::default(),
             connection: None,
             demo_url: None,
             members: Vec::new(),
@@ -106,6 +111,25 @@ impl App {
             page: (80, 20),
             numbers: 0,
         }
+    }
+
+    /// Records the names of the members and the status of the node.
+    pub(crate) fn set_report(&mut self, report: ClusterReport) {
+        let mut status = report.status;
+        for member in &report.members {
+            if let Some(name) = member.labels.get(NAME_LABEL) {
+                self.names.set(member.id, name);
+            }
+
+            if member.unhealthy == Some(UnhealthyReason::Silent)
+                && member.id != status.id
+                && let Some(silent) = status.members.iter_mut().find(|it| it.id == member.id)
+            {
+                silent.connected = false;
+            }
+        }
+
+        self.set_status(status);
     }
 
     /// Records the node's status. If the node has a leader, removes the advice about a missing one from the notice.

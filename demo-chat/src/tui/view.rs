@@ -95,7 +95,7 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
         .style(BAR)
         .render(header, buffer);
     if let Some(status) = &app.status {
-        Paragraph::new(members_line(status, members.width)).render(members, buffer);
+        Paragraph::new(members_line(status, &app.names, members.width)).render(members, buffer);
     }
     if let Some(Connection::Lost { reason }) = &app.connection {
         let reason = wrap::cut(&format!(" {}", crate::chat::one_line(reason)), columns);
@@ -303,7 +303,10 @@ fn draw_unseen(buffer: &mut Buffer, app: &App, row: Rect) {
 fn draw_input(buffer: &mut Buffer, app: &App, area: Rect) -> Option<Position> {
     let columns = usize::from(area.width);
     let name = if columns >= 40 {
-        format!(" {}", app.name)
+        format!(
+            " {}",
+            wrap::cut(&crate::chat::one_line(&app.name), NAME_WIDTH_MAX)
+        )
     } else {
         String::new()
     };

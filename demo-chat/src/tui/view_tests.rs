@@ -1,6 +1,6 @@
 //! Tests the rendering of the screen at terminal sizes from zero upwards.
 
-use raft_actor::{NodeFailure, NodeId, NodeStatus, Phase};
+use raft_actor::{MemberRole, NodeFailure, NodeId, NodeStatus, Phase};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 
@@ -102,7 +102,7 @@ fn a_chat_reads_like_one() {
         draw(&mut app, 60, 13),
         [
             " ada  follower of node 2  term 3  commit 41  applied 40",
-            " ● node 1 (this one)   ● node 2 ★   ○ node 3",
+            " ● node 1   ● node 2 ★   ○ node 3 offline",
             "",
             "",
             "",
@@ -116,6 +116,53 @@ fn a_chat_reads_like_one() {
             " enter sends · F1 help · ctrl-c quits · PgUp scrolls",
         ]
     );
+}
+
+#[test]
+fn members_have_their_names_and_roles() {
+    let mut app = app();
+    app.names.set(NodeId(1), "ada");
+    app.names.set(NodeId(2), "bob");
+
+    let rows = draw(&mut app, 80, 24);
+    assert!(
+        rows[0].starts_with(" ada  follower of bob (node 2)"),
+        "{rows:?}"
+    );
+    assert_eq!(
+        rows[1],
+        " ● ada (node 1)   ● bob (node 2) ★   ○ node 3 offline"
+    );
+    assert_eq!(draw(&mut app, 40, 12)[1], " ●1 ada ●2 bob★ ○3");
+
+    let status = app.status.as_mut().unwrap();
+    status.configuration.voters.remove(&NodeId(1));
+    status.members[0].role = Some(MemberRole::Learner);
+
+    let rows = draw(&mut app, 80, 24);
+    assert!(
+        rows[0].starts_with(" ada  learner, led by bob (node 2)"),
+        "{rows:?}"
+    );
+    assert!(rows[1].starts_with(" ● ada (node 1) learner "), "{rows:?}");
+}
+
+#[test]
+fn names_stay_text_and_leave_room_for_the_input() {
+    let mut app = app();
+    app.name = format!("\u{202e}{}", "名".repeat(31));
+    app.names
+        .set(NodeId(2), &format!("\x1b[2J\n{}", "x".repeat(1000)));
+    app.input.insert("typing\u{202e}");
+
+    let rows = draw(&mut app, 120, 24);
+    let name = format!("\\x1b[2J\\n{} (node 2)", "x".repeat(27));
+    assert!(rows[0].contains(&name), "{rows:?}");
+
+    let screen = draw(&mut app, 40, 12).join("\n");
+    assert!(screen.contains("› typing�"), "{screen}");
+    assert!(screen.contains("follower of"), "{screen}");
+    assert_eq!(screen.matches("\\u{202e}").count(), 2, "{screen}");
 }
 
 #[test]

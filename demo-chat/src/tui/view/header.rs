@@ -1,18 +1,23 @@
 //! The first two rows of the screen: the state of this node, and the members.
 
-use raft_actor::{NodeStatus, Phase, Role};
+use raft_actor::{MemberRole, MemberStatus, NodeStatus, Phase, Role};
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 
 use super::{BAD, DIM, GOOD, PLAIN, WARN, name_style};
+use crate::chat::one_line;
 use crate::remote::Connection;
 use crate::tui::app::App;
+use crate::tui::names::Names;
 use crate::tui::wrap;
+
+/// The maximum width of a name in the short list of members, in columns.
+const MAX_SHORT_NAME_WIDTH: usize = 8;
 
 /// Builds the header: the user's name, then as many status fields as fit, the most important first.
 pub(super) fn header_line(app: &App, columns: u16) -> Line<'static> {
     let columns = usize::from(columns);
-    let name = wrap::cut(&app.name, columns.saturating_sub(2));
+    let name = wrap::cut(&one_line(&app.name), columns / 3);
     let mut spans = vec![
         Span::raw(" "),
         Span::styled(name.clone(), name_style(&app.name)),
@@ -58,7 +63,14 @@ fn facts(app: &App) -> Vec<(String, Style)> {
         (Phase::Leaving, ..) => ("leaving…".into(), WARN),
         (Phase::ShuttingDown, ..) => ("shutting down…".into(), WARN),
         (Phase::Running, Role::Leader, _) => ("★ leader".into(), GOOD),
-        (Phase::Running, _, Some(leader)) => (format!("follower of node {leader}"), PLAIN),
+        (Phase::Running, _, Some(leader)) => {
+            let leader = app.names.describe(leader);
+            if status.configuration.votes(status.id) {
+                (format!("follower of {leader}"), PLAIN)
+            } else {
+                (format!("learner, led by {leader}"), PLAIN)
+            }
+        }
         (Phase::Running, Role::Follower, None) => ("waiting for a leader".into(), WARN),
         (Phase::Running, role, None) => (format!("{role}, no leader"), WARN),
     };
@@ -71,38 +83,78 @@ fn facts(app: &App) -> Vec<(String, Style)> {
     ]
 }
 
-/// Lists all members on one line, with as much detail as fits in `columns`.
-pub(super) fn members_line(status: &NodeStatus, columns: u16) -> Line<'static> {
-    let line = |detail: u8| {
-        let mut spans = vec![Span::raw(" ")];
-        for member in &status.members {
-            let (dot, style) = if member.connected {
-                ("●", GOOD)
-            } else {
-                ("○", BAD)
-            };
-            spans.push(Span::styled(dot, style));
-            let word = if detail > 0 { " node " } else { "" };
-            spans.push(Span::raw(format!("{word}{}", member.id)));
+/// How much the list of members says about each member.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Detail {
+    /// `●2★`
+    Id,
+    /// `●2 bob★`
+    Name,
+    /// `● bob (node 2) ★`, with the words `learner` and `offline`.
+    Words,
+    /// Also the address, and which member is this node.
+    Address,
+}
 
-            if detail > 1 {
-                spans.push(Span::styled(format!(" {}", member.address), DIM));
-            }
-            if status.leader == Some(member.id) {
-                spans.push(Span::styled(if detail > 0 { " ★" } else { "★" }, WARN));
-            }
-            if member.id == status.id && detail > 0 {
-                spans.push(Span::styled(" (this one)", DIM));
-            }
-            spans.push(Span::raw(if detail > 0 { "   " } else { " " }));
+/// Lists all members on one line, with as much detail as fits in `columns`.
+pub(super) fn members_line(status: &NodeStatus, names: &Names, columns: u16) -> Line<'static> {
+    let line = |detail| {
+        let gap = if detail >= Detail::Words { "   " } else { " " };
+        let mut line = Line::default();
+        for member in &status.members {
+            line.push_span(if line.spans.is_empty() { " " } else { gap });
+            line.extend(member_spans(member, status, names, detail));
         }
-        Line::from(spans)
+        line
     };
 
-    let fits = |line: &Line<'_>| line.width() <= usize::from(columns) + 3;
-    [2, 1]
+    [Detail::Address, Detail::Words, Detail::Name]
         .into_iter()
         .map(line)
-        .find(fits)
-        .unwrap_or_else(|| line(0))
+        .find(|line| line.width() <= usize::from(columns))
+        .unwrap_or_else(|| line(Detail::Id))
+}
+
+fn member_spans(
+    member: &MemberStatus,
+    status: &NodeStatus,
+    names: &Names,
+    detail: Detail,
+) -> Vec<Span<'static>> {
+    let id = member.id;
+    let has_words = detail >= Detail::Words;
+
+    let dot = if member.connected {
+        Span::styled("●", GOOD)
+    } else {
+        Span::styled("○", BAD)
+    };
+    let label = match (detail, names.get(id)) {
+        (Detail::Words | Detail::Address, _) => format!(" {}", names.describe(id)),
+        (Detail::Name, Some(name)) => format!("{id} {}", wrap::cut(name, MAX_SHORT_NAME_WIDTH)),
+        _ => id.to_string(),
+    };
+    let mut spans = vec![dot, Span::raw(label)];
+
+    if detail == Detail::Address {
+        spans.push(Span::styled(format!(" {}", one_line(&member.address)), DIM));
+    }
+    if status.leader == Some(id) {
+        spans.push(Span::styled(if has_words { " ★" } else { "★" }, WARN));
+    }
+    if has_words
+        && matches!(
+            member.role,
+            Some(MemberRole::Learner | MemberRole::Joining { .. })
+        )
+    {
+        spans.push(Span::styled(" learner", DIM));
+    }
+    if has_words && !member.connected {
+        spans.push(Span::styled(" offline", BAD));
+    }
+    if detail == Detail::Address && id == status.id {
+        spans.push(Span::styled(" (this one)", DIM));
+    }
+    spans
 }
