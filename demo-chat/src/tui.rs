@@ -5,6 +5,9 @@
 //! so that they do not corrupt the screen, and F2 shows them.
 
 mod app;
+mod changes;
+#[cfg(test)]
+mod cluster_tests;
 mod history;
 mod input;
 mod names;
@@ -98,7 +101,8 @@ impl Handler<DeliveredBatch> for Feed {
         let mut app = self.app.borrow_mut();
         for delivered in batch.iter() {
             let message = Message::decode_or_describe(&delivered.command);
-            app.history.push(delivered.index.0, &message);
+            app.history
+                .push(delivered.index.0, delivered.term, &message);
         }
 
         app.delivered();
@@ -115,7 +119,9 @@ impl Handler<Compacted> for Feed {
             from: chat::NOBODY.into(),
             text: gap.to_string(),
         };
-        self.app.borrow_mut().history.push(gap.last.0, &note);
+
+        let history = &mut self.app.borrow_mut().history;
+        history.push(gap.last.0, history.last_term(), &note);
         self.news.notify_one();
     }
 }

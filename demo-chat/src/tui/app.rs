@@ -3,6 +3,7 @@
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseEventKind};
 use raft_actor::{ClusterReport, NodeId, NodeStatus, UnhealthyReason};
 
+use super::changes::ChangeTracker;
 use super::history::History;
 use super::input::Input;
 use super::names::Names;
@@ -89,6 +90,7 @@ pub(crate) struct App {
     pub(crate) logs: Recent,
     /// The width of the message text and the height of the history in the last frame.
     pub(crate) page: (usize, usize),
+    changes: ChangeTracker,
     numbers: u64,
 }
 
@@ -109,6 +111,7 @@ impl App {
             is_ending: false,
             logs,
             page: (80, 20),
+            changes: ChangeTracker::default(),
             numbers: 0,
         }
     }
@@ -117,8 +120,10 @@ impl App {
     pub(crate) fn set_report(&mut self, report: ClusterReport) {
         let mut status = report.status;
         for member in &report.members {
-            if let Some(name) = member.labels.get(NAME_LABEL) {
-                self.names.set(member.id, name);
+            if let Some(name) = member.labels.get(NAME_LABEL)
+                && self.names.set(member.id, name)
+            {
+                self.history.update_names(&self.names);
             }
 
             if member.unhealthy == Some(UnhealthyReason::Silent)
@@ -132,8 +137,13 @@ impl App {
         self.set_status(status);
     }
 
-    /// Records the node's status. If the node has a leader, removes the advice about a missing one from the notice.
+    /// Records the node's status, and adds the changes to the history. If the node has a leader, removes the advice
+    /// about a missing one from the notice.
     pub(crate) fn set_status(&mut self, status: NodeStatus) {
+        for change in self.changes.update(&status) {
+            self.history.push_change(change, &self.names);
+        }
+
         if status.leader.is_some()
             && let Some(notice) = &self.notice
             && let Some((failed_command, _)) = notice.split_once(MISSING_LEADER)

@@ -1,13 +1,18 @@
-//! The delivered messages, oldest first, and the scroll position.
+//! The delivered messages, the changes of the cluster between them, and the scroll position.
 //!
-//! The history holds only delivered messages, and its size is limited. Plain mode can show older messages that are
-//! still in the log. The view either follows the newest message or has its bottom row anchored to a message, so that
-//! new messages and width changes do not move the text that the user is reading.
+//! The size of the history is limited. Plain mode can show older messages that are still in the log. The view either
+//! follows the newest message or has its bottom row anchored to a message, so that new messages and width changes do
+//! not move the text that the user is reading.
+//!
+//! Invariant: the messages are in log order, and a change of leader precedes the messages of its term.
 
 use std::collections::VecDeque;
 
+use raft_actor::Term;
 use unicode_segmentation::UnicodeSegmentation;
 
+use super::changes::{Change, ChangeKind};
+use super::names::Names;
 use super::wrap;
 use crate::chat::Message;
 
@@ -17,12 +22,26 @@ const TEXT_LEN_MAX: usize = 4096;
 /// The maximum length of a sender name, in characters. Longer names are truncated.
 const NAME_CHARS_MAX: usize = 32;
 
-/// One message.
+/// One message, or one change of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    pub(crate) index: u64,
-    pub(crate) from: String,
+    pub(crate) source: Source,
+    term: Term,
     pub(crate) text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Message { index: u64, from: String },
+    Change(Change),
+}
+
+impl Entry {
+    /// The key by which the history is sorted.
+    fn order(&self) -> (Term, bool) {
+        let begins_term = matches!(self.source, Source::Change(change) if change.kind == ChangeKind::BecameLeader);
+        (self.term, !begins_term)
+    }
 }
 
 /// One screen row of a wrapped message.
@@ -51,33 +70,76 @@ pub(crate) struct History {
     /// How many messages there were when the view stopped following.
     seen: u64,
     name_width: usize,
+    last_index: u64,
+    last_term: Term,
 }
 
 impl History {
-    /// Appends the message that was delivered at `index`. Drops the oldest message if the history is full.
-    pub(crate) fn push(&mut self, index: u64, message: &Message) {
-        if self.entries.len() == MESSAGES_MAX {
+    /// Adds the message that was delivered at `index`, after all earlier messages.
+    pub(crate) fn push(&mut self, index: u64, term: Term, message: &Message) {
+        let from: String = message.from.chars().take(NAME_CHARS_MAX).collect();
+        let from = wrap::printable(&from).replace('\n', "\\n");
+
+        self.name_width = self.name_width.max(wrap::width(&from));
+        self.last_index = index;
+        self.last_term = term;
+        self.insert(Entry {
+            source: Source::Message { index, from },
+            term,
+            text: kept(&message.text),
+        });
+    }
+
+    pub(crate) fn push_change(&mut self, change: Change, names: &Names) {
+        self.insert(Entry {
+            source: Source::Change(change),
+            term: change.term,
+            text: change.describe(names),
+        });
+    }
+
+    /// Describes the changes again, because the name of a node can arrive after a change about it.
+    pub(crate) fn update_names(&mut self, names: &Names) {
+        for entry in &mut self.entries {
+            if let Source::Change(change) = &entry.source {
+                entry.text = change.describe(names);
+            }
+        }
+    }
+
+    /// Inserts `entry` by its term, because a node that restarts knows the leader before it has delivered the old
+    /// messages. Drops the oldest entry if the history is full.
+    fn insert(&mut self, entry: Entry) {
+        let at = self
+            .entries
+            .partition_point(|other| other.order() <= entry.order());
+        self.entries.insert(at, entry);
+
+        if let Some(bottom) = &mut self.bottom
+            && bottom.number >= self.first + at as u64
+        {
+            bottom.number += 1;
+            self.seen += 1;
+        }
+
+        if self.entries.len() > MESSAGES_MAX {
             self.entries.pop_front();
             self.first += 1;
         }
-
-        let from: String = message.from.chars().take(NAME_CHARS_MAX).collect();
-        let from = wrap::printable(&from).replace('\n', "\\n");
-        self.name_width = self.name_width.max(wrap::width(&from));
-        self.entries.push_back(Entry {
-            index,
-            from,
-            text: kept(&message.text),
-        });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// The log index of the last message, or 0 if the history is empty.
+    /// The log index of the last message, or 0 if there is none.
     pub(crate) fn last_index(&self) -> u64 {
-        self.entries.back().map_or(0, |entry| entry.index)
+        self.last_index
+    }
+
+    /// The term of the last message, or 0 if there is none.
+    pub(crate) fn last_term(&self) -> Term {
+        self.last_term
     }
 
     /// The width of the widest sender name so far, in columns.

@@ -13,9 +13,13 @@ use crate::chat;
 pub(crate) struct Names(BTreeMap<NodeId, String>);
 
 impl Names {
-    pub(crate) fn set(&mut self, node: NodeId, label: &str) {
+    /// Records the name of `node`. Returns whether it has changed.
+    pub(crate) fn set(&mut self, node: NodeId, label: &str) -> bool {
         let name: String = label.chars().take(chat::NAME_CHARS_MAX).collect();
-        self.0.insert(node, chat::one_line(&name));
+        let name = chat::one_line(&name);
+
+        let previous = self.0.insert(node, name.clone());
+        previous != Some(name)
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<&str> {

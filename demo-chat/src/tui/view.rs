@@ -17,6 +17,7 @@ use self::header::{header_line, members_line};
 use self::outbox::own_rows;
 use self::overlay::draw_overlay;
 use super::app::App;
+use super::history::Source;
 use super::wrap;
 use crate::chat::NOBODY;
 use crate::remote::Connection;
@@ -206,21 +207,25 @@ fn draw_history(buffer: &mut Buffer, app: &mut App, area: Rect) {
     let mut lines = vec![Line::default(); above];
     for row in rows {
         let mut spans = Vec::new();
-        if row.is_first {
-            if number_width > 0 {
-                spans.push(Span::styled(format!(" {:>digits$} ", row.entry.index), DIM));
+        match &row.entry.source {
+            Source::Message { index, from } if row.is_first => {
+                if number_width > 0 {
+                    spans.push(Span::styled(format!(" {index:>digits$} "), DIM));
+                }
+                let name = wrap::cut(from, name_width);
+                let blanks = name_width - wrap::width(&name) + 1;
+                spans.push(Span::raw(" ".repeat(blanks)));
+                spans.push(Span::styled(name, name_style(from)));
+                spans.push(Span::raw("  "));
             }
-            let name = wrap::cut(&row.entry.from, name_width);
-            let blanks = name_width - wrap::width(&name) + 1;
-            spans.push(Span::raw(" ".repeat(blanks)));
-            spans.push(Span::styled(name, name_style(&row.entry.from)));
-            spans.push(Span::raw("  "));
-        } else {
-            spans.push(Span::raw(" ".repeat(number_width + name_width + 3)));
+            _ => spans.push(Span::raw(" ".repeat(number_width + name_width + 3))),
         }
 
-        let is_foreign = row.entry.from == NOBODY;
-        spans.push(Span::styled(row.text, if is_foreign { DIM } else { PLAIN }));
+        let style = match &row.entry.source {
+            Source::Message { from, .. } if from != NOBODY => PLAIN,
+            _ => DIM,
+        };
+        spans.push(Span::styled(row.text, style));
         lines.push(Line::from(spans));
     }
 
@@ -257,11 +262,7 @@ fn why_empty(app: &App) -> Vec<(String, Style)> {
                 DIM,
             ),
         ],
-        Phase::Running if status.applied.0 < status.last.index.0 => {
-            vec![("Loading the history…".into(), DIM)]
-        }
-        Phase::Running => vec![("No messages yet.".into(), DIM)],
-        Phase::Leaving | Phase::ShuttingDown | Phase::Failed(_) => Vec::new(),
+        Phase::Running | Phase::Leaving | Phase::ShuttingDown | Phase::Failed(_) => Vec::new(),
     }
 }
 

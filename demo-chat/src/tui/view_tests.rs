@@ -1,6 +1,6 @@
 //! Tests the rendering of the screen at terminal sizes from zero upwards.
 
-use raft_actor::{MemberRole, NodeFailure, NodeId, NodeStatus, Phase};
+use raft_actor::{MemberRole, NodeFailure, NodeId, NodeStatus, Phase, Term};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 
@@ -11,15 +11,16 @@ use crate::logs::Recent;
 use crate::remote::Connection;
 use crate::status;
 
-fn app() -> App {
+pub(super) fn app() -> App {
     let mut app = App::new("ada".into(), Recent::default());
     app.status = Some(status::example());
     app
 }
 
-fn say(app: &mut App, index: u64, from: &str, text: &str) {
+pub(super) fn say(app: &mut App, index: u64, from: &str, text: &str) {
     app.history.push(
         index,
+        Term(3),
         &Message {
             from: from.into(),
             text: text.into(),
@@ -27,7 +28,7 @@ fn say(app: &mut App, index: u64, from: &str, text: &str) {
     );
 }
 
-fn send(app: &mut App, text: &str) {
+pub(super) fn send(app: &mut App, text: &str) {
     use crossterm::event::{Event, KeyCode, KeyEvent, KeyModifiers};
     app.on_event(&Event::Paste(text.into()));
     app.on_event(&Event::Key(KeyEvent::new(
@@ -36,7 +37,7 @@ fn send(app: &mut App, text: &str) {
     )));
 }
 
-fn draw(app: &mut App, width: u16, height: u16) -> Vec<String> {
+pub(super) fn draw(app: &mut App, width: u16, height: u16) -> Vec<String> {
     let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
     view::draw(&mut buffer, app);
 

@@ -1,5 +1,7 @@
 //! Tests the keys, and the state of the user's messages.
 
+use raft_actor::Term;
+
 use super::*;
 use crate::chat::Message;
 
@@ -98,6 +100,7 @@ fn an_own_message_is_shown_until_it_is_history() {
 
     app.history.push(
         7,
+        Term(1),
         &Message {
             from: "ada".into(),
             text: "one".into(),
@@ -108,6 +111,7 @@ fn an_own_message_is_shown_until_it_is_history() {
 
     app.history.push(
         8,
+        Term(1),
         &Message {
             from: "ada".into(),
             text: "two".into(),

@@ -13,6 +13,7 @@ fn history(texts: &[&str]) -> History {
 fn push(history: &mut History, index: u64, text: &str) {
     history.push(
         index,
+        Term(1),
         &Message {
             from: "ada".into(),
             text: text.into(),
