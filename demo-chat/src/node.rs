@@ -299,15 +299,26 @@ impl Node {
         }
     }
 
-    /// Sends a message at once, and returns its outcome later. Messages keep their order.
-    pub(crate) fn propose(&self, from: &str, text: &str) -> Future0<Outcome> {
+    /// Sends a message at once, and returns its outcome later. Messages keep their order. `timeout` replaces a
+    /// replica's `--propose-timeout`.
+    pub(crate) fn propose(
+        &self,
+        from: &str,
+        text: &str,
+        timeout: Option<Duration>,
+    ) -> Future0<Outcome> {
         match &self.link {
             Link::Client(remote) => Box::pin(remote.propose(&Message {
                 from: from.into(),
                 text: text.into(),
             })),
             Link::Replica(raft) => {
-                let answer = raft.clone().send(Propose::new(Message::encode(from, text)));
+                let mut proposal = Propose::new(Message::encode(from, text));
+                if let Some(timeout) = timeout {
+                    proposal = proposal.timeout(timeout);
+                }
+
+                let answer = raft.clone().send(proposal);
                 Box::pin(async { answer.await.into() })
             }
         }

@@ -158,7 +158,7 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
                     Ok(line) => match Entry::parse(crate::platform::trim_line(line)) {
                         Entry::Message(text) => {
                             let n = talk.begin(text);
-                            let outcome = node.propose(&talk.name, text);
+                            let outcome = node.propose(&talk.name, text, None);
                             outcomes.push(async move { (n, outcome.await) });
                         }
                         Entry::Quit => quitting = Some(Instant::now() + QUIT_PATIENCE),

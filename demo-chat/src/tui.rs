@@ -10,6 +10,7 @@ mod changes;
 mod cluster_tests;
 mod history;
 mod input;
+mod majority;
 mod names;
 mod screen;
 mod view;
@@ -43,6 +44,10 @@ use crate::{platform, stderr};
 
 const FRAME_TIME: Duration = Duration::from_millis(33);
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+/// The timeout of a message that was proposed just before an outage. It is the longest timeout that a node accepts.
+const SEND_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// How many columns of an unsent message are printed when the program ends.
+const MAX_UNSENT_WIDTH: usize = 200;
 
 /// Runs a node until it ends.
 pub(crate) async fn run(settings: Settings) -> Exit {
@@ -74,7 +79,12 @@ pub(crate) async fn run(settings: Settings) -> Exit {
 
     let name = chat::name(name, node.id().await);
     let exit = match Screen::open(&format!("{name} – demo-chat")) {
-        Ok(screen) => converse(&mut node, screen, App::new(name, logs)).await,
+        Ok(screen) => {
+            let app = Rc::new(RefCell::new(App::new(name, logs)));
+            let exit = converse(&mut node, screen, &app).await;
+            print_unsent(&app.borrow());
+            exit
+        }
         Err(error) => {
             node.shut_down();
             while !matches!(node.next().await, Event::Over(_)) {}
@@ -126,10 +136,9 @@ impl Handler<Compacted> for Feed {
     }
 }
 
-async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
-    app.connection = node.connection().cloned();
-    app.demo_url = node.demo_url().map(str::to_owned);
-    let app = Rc::new(RefCell::new(app));
+async fn converse(node: &mut Node, mut screen: Screen, app: &Rc<RefCell<App>>) -> Exit {
+    app.borrow_mut().connection = node.connection().cloned();
+    app.borrow_mut().demo_url = node.demo_url().map(str::to_owned);
 
     let news = Rc::new(Notify::new());
     let feed = Feed {
@@ -173,10 +182,6 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
                     is_stale = true;
                     let action = app.borrow_mut().on_event(&event);
                     match action {
-                        Some(Action::Send(number, text)) => {
-                            let outcome = node.propose(&app.borrow().name, &text);
-                            outcomes.push(async move { (number, outcome.await) });
-                        }
                         Some(Action::Quit) => {
                             if node.interrupt() {
                                 return Exit {
@@ -242,9 +247,28 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
             },
         }
 
+        let released = app.borrow_mut().release_messages();
+        for (number, text) in released {
+            let outcome = node.propose(&app.borrow().name, &text, Some(SEND_TIMEOUT));
+            outcomes.push(async move { (number, outcome.await) });
+        }
+
         if lost_terminal.is_some() && !node.is_ending() {
             node.shut_down();
         }
+    }
+}
+
+/// Lists the user's messages that are not known to be committed, because they end with the program.
+fn print_unsent(app: &App) {
+    for own in &app.own {
+        let outcome = match own.state {
+            OwnState::Committed(_) => continue,
+            OwnState::Held | OwnState::Failed(_) => "not sent",
+            OwnState::Sending | OwnState::Unknown(_) => "possibly sent",
+        };
+        let text = wrap::cut(&chat::one_line(&own.text), MAX_UNSENT_WIDTH);
+        stderr::complain(&format!("{outcome}: {text}"));
     }
 }
 

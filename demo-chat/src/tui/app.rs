@@ -1,11 +1,12 @@
 //! The state of the user interface and its key handling. This module does not access the terminal.
 
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseEventKind};
-use raft_actor::{ClusterReport, NodeId, NodeStatus, UnhealthyReason};
+use raft_actor::{ClusterReport, MissingLeader, NodeId, NodeStatus, Phase, UnhealthyReason};
 
 use super::changes::ChangeTracker;
 use super::history::History;
 use super::input::Input;
+use super::majority::Majority;
 use super::names::Names;
 use crate::chat::NAME_LABEL;
 use crate::command::{self, Entry};
@@ -14,7 +15,8 @@ use crate::logs::Recent;
 use crate::remote::Connection;
 use crate::wish::{Said, Wish};
 
-/// The maximum number of the user's messages in flight. At the limit, a new message stays in the input line.
+/// The maximum number of the user's messages that wait for their outcome. At the limit, a new message stays in the
+/// input line.
 const WAITING_MAX: usize = 256;
 /// The maximum number of messages that are kept with a failed or unknown outcome. The oldest is dropped first.
 const TROUBLES_MAX: usize = 20;
@@ -25,8 +27,6 @@ const WHEEL_ROWS: usize = 3;
 /// An action that the event loop performs in response to a key.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Propose this text. The number identifies the message in [`App::settle`].
-    Send(u64, String),
     /// Shut down the node and exit.
     Quit,
     /// Exit immediately, without shutting the node down.
@@ -58,6 +58,8 @@ pub(crate) struct Own {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OwnState {
+    /// The message is not proposed until the [obstacle](App::obstacle) ends, so it cannot time out.
+    Held,
     Sending,
     /// Committed at this index. The message moves to the history when it is delivered.
     Committed(u64),
@@ -65,6 +67,17 @@ pub(crate) enum OwnState {
     Failed(String),
     /// The message may be committed, now or later.
     Unknown(String),
+}
+
+/// Why messages cannot be sent now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    NotStarted,
+    /// This many voters must return.
+    NoMajority(usize),
+    NoLeader,
+    /// A client has no connection to the cluster.
+    NoConnection,
 }
 
 /// The state of the user interface.
@@ -77,6 +90,8 @@ pub(crate) struct App {
     /// The status of the node. A member that does not answer counts as not connected.
     pub(crate) status: Option<NodeStatus>,
     pub(crate) names: Names,
+    /// Why the node knows no leader.
+    pub(crate) missing_leader: Option<MissingLeader>,
     /// The connection to the cluster, if this terminal is not a node.
     pub(crate) connection: Option<Connection>,
     /// The address of the page, if this is node 1 of the demo.
@@ -103,6 +118,7 @@ impl App {
             own: Vec::new(),
             status: None,
             names: Names::default(),
+            missing_leader: None,
             connection: None,
             demo_url: None,
             members: Vec::new(),
@@ -134,6 +150,7 @@ impl App {
             }
         }
 
+        self.missing_leader = report.missing_leader;
         self.set_status(status);
     }
 
@@ -155,6 +172,48 @@ impl App {
         }
 
         self.status = Some(status);
+    }
+
+    /// Returns why messages cannot be sent now, or `None` if they can.
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        let status = match (&self.status, &self.connection) {
+            (_, Some(Connection::Connected { .. })) => return None,
+            (_, Some(_)) => return Some(Obstacle::NoConnection),
+            (Some(status), None) if !matches!(status.phase, Phase::Forming { .. }) => status,
+            _ => return Some(Obstacle::NotStarted),
+        };
+
+        let shortfall = Majority::of(status).map_or(0, |majority| majority.shortfall());
+        if shortfall > 0 && self.refusal().is_none() {
+            Some(Obstacle::NoMajority(shortfall))
+        } else if status.leader.is_none() {
+            Some(Obstacle::NoLeader)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the explanation if other voters run but refuse this node, so that restarting them does not help.
+    pub(crate) fn refusal(&self) -> Option<&MissingLeader> {
+        self.missing_leader
+            .as_ref()
+            .filter(|missing| !missing.refused_by.is_empty())
+    }
+
+    /// Returns the messages to propose now, oldest first. The number identifies a message in [`Self::settle`].
+    pub(crate) fn release_messages(&mut self) -> Vec<(u64, String)> {
+        if self.is_ending || self.obstacle().is_some() {
+            return Vec::new();
+        }
+
+        let mut released = Vec::new();
+        for own in &mut self.own {
+            if own.state == OwnState::Held {
+                own.state = OwnState::Sending;
+                released.push((own.number, own.text.clone()));
+            }
+        }
+        released
     }
 
     /// Removes the user's delivered messages from `own`, so that they are not shown twice.
@@ -282,7 +341,12 @@ impl App {
     /// Handles esc with the first step that applies: close the overlay, dismiss the messages with a failed or unknown
     /// outcome, or scroll to the newest message.
     fn escape(&mut self) {
-        let waits = |own: &Own| matches!(own.state, OwnState::Sending | OwnState::Committed(_));
+        let waits = |own: &Own| {
+            matches!(
+                own.state,
+                OwnState::Held | OwnState::Sending | OwnState::Committed(_)
+            )
+        };
         if self.overlay.is_some() {
             self.overlay = None;
         } else if !self.own.iter().all(waits) {
@@ -300,7 +364,7 @@ impl App {
         let waiting = self
             .own
             .iter()
-            .filter(|own| own.state == OwnState::Sending)
+            .filter(|own| matches!(own.state, OwnState::Held | OwnState::Sending))
             .count();
         let is_message = matches!(Entry::parse(self.input.text()), Entry::Message(_));
         if is_message && waiting >= WAITING_MAX {
@@ -315,17 +379,14 @@ impl App {
             Entry::Message(text) if text.trim().is_empty() => {}
             Entry::Message(text) => {
                 self.numbers += 1;
-                let number = self.numbers;
-                let text = text.to_owned();
                 self.own.push(Own {
-                    number,
-                    text: text.clone(),
-                    state: OwnState::Sending,
+                    number: self.numbers,
+                    text: text.to_owned(),
+                    state: OwnState::Held,
                 });
 
                 self.overlay = None;
                 self.history.follow();
-                return Some(Action::Send(number, text));
             }
             Entry::Quit => return Some(Action::Quit),
             Entry::Status => self.toggle(Overlay::Status),

@@ -3,8 +3,9 @@
 use raft_actor::{Configuration, MemberStatus, NodeId, NodeStatus, Phase, Term};
 
 use super::app::App;
-use super::view_tests::{app, draw, say};
+use super::view_tests::{app, draw, say, send};
 use crate::chat::Message;
+use crate::remote::Connection;
 
 /// Returns the status of node 1 in a cluster of `voters` nodes, of which those in `offline` are not connected.
 fn status(voters: u64, offline: &[u64], leader: Option<u64>, term: u64) -> NodeStatus {
@@ -105,4 +106,138 @@ fn a_line_that_is_inserted_above_does_not_move_the_scrolled_history() {
     app.set_status(status(1, &[], Some(1), 3));
     assert_eq!(history(&mut app).last(), before.last());
     assert_eq!(app.history.unseen(), Some(0));
+}
+
+/// Returns the words on the screen, so that it does not matter where the rows end.
+pub(super) fn words(app: &mut App, width: u16, height: u16) -> String {
+    let screen = draw(app, width, height).join(" ");
+    screen.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn without_a_majority_the_screen_says_what_to_do_and_when_a_message_is_sent() {
+    let cases: [(u64, &[u64], &str, &str, &str); 5] = [
+        (
+            2,
+            &[2],
+            "1 of 2 voters, and 2",
+            "bob (node 2)",
+            "a node returns",
+        ),
+        (
+            3,
+            &[2, 3],
+            "1 of 3 voters, and 2",
+            "bob (node 2) or node 3",
+            "a node returns",
+        ),
+        (
+            4,
+            &[3, 4],
+            "2 of 4 voters, and 3",
+            "node 3 or node 4",
+            "a node returns",
+        ),
+        (
+            4,
+            &[2, 3, 4],
+            "1 of 4 voters, and 3",
+            "2 of bob (node 2), node 3 and node 4",
+            "2 nodes return",
+        ),
+        (
+            5,
+            &[3, 4, 5],
+            "2 of 5 voters, and 3",
+            "node 3, node 4 or node 5",
+            "a node returns",
+        ),
+    ];
+
+    for (voters, offline, count, nodes, event) in cases {
+        // A leader keeps its role for a moment after it has lost the majority.
+        for leader in [None, Some(1)] {
+            let mut app = app();
+            app.names.set(NodeId(2), "bob");
+            app.set_status(status(voters, offline, leader, 3));
+            send(&mut app, "hello");
+
+            let expected = format!(
+                "No majority: node 1 reaches {count} are needed. \
+                 Restart {nodes} with the same command as before. … hello will be sent when {event}"
+            );
+            for (width, height) in [(80, 24), (40, 12)] {
+                let screen = words(&mut app, width, height);
+                assert!(screen.starts_with("ada no majority"), "{screen}");
+                assert!(screen.contains(&expected), "{screen}");
+            }
+            assert_eq!(app.release_messages(), []);
+
+            app.set_status(status(voters, &[], Some(2), 4));
+            assert_eq!(app.release_messages(), [(1, "hello".into())]);
+        }
+    }
+}
+
+#[test]
+fn with_a_majority_the_screen_says_how_many_voters_can_fail() {
+    let cases: [(u64, &[u64], &str); 3] = [
+        (
+            3,
+            &[3],
+            "2 of 3 voters. It stops if one more fails. Restart node 3 with",
+        ),
+        (
+            5,
+            &[3],
+            "4 of 5 voters. 1 more can fail. Restart node 3 with",
+        ),
+        (
+            5,
+            &[3, 4],
+            "3 of 5 voters. It stops if one more fails. Restart node 3 and node 4 with",
+        ),
+    ];
+
+    for (voters, offline, expected) in cases {
+        let mut app = app();
+        app.set_status(status(voters, offline, Some(2), 3));
+        let screen = words(&mut app, 80, 24);
+        assert!(
+            screen.contains(&format!("The chat works with {expected}")),
+            "{screen}"
+        );
+    }
+}
+
+#[test]
+fn a_node_that_reaches_only_its_leader_can_send() {
+    let mut app = app();
+    app.set_status(status(5, &[3, 4, 5], Some(2), 3));
+    assert_eq!(app.obstacle(), None);
+}
+
+#[test]
+fn the_demo_names_its_own_command_for_a_restart() {
+    let mut app = app();
+    app.demo_url = Some("http://127.0.0.1:8001".into());
+    app.set_status(status(3, &[2, 3], None, 3));
+
+    let screen = words(&mut app, 80, 24);
+    assert!(
+        screen.contains("Type /restart 2 or /restart 3."),
+        "{screen}"
+    );
+}
+
+#[test]
+fn a_client_holds_its_messages_until_it_is_connected() {
+    let mut app = app();
+    app.status = None;
+    app.connection = Some(Connection::Connecting);
+    send(&mut app, "hello");
+    assert_eq!(app.release_messages(), []);
+
+    app.connection = Some(Connection::Connected { url: String::new() });
+    assert_eq!(app.release_messages(), [(1, "hello".into())]);
 }

@@ -18,6 +18,7 @@ use self::outbox::own_rows;
 use self::overlay::draw_overlay;
 use super::app::App;
 use super::history::Source;
+use super::majority::Majority;
 use super::wrap;
 use crate::chat::NOBODY;
 use crate::remote::Connection;
@@ -32,6 +33,8 @@ const PLAIN: Style = Style::new();
 const NAME_COLOURS: [u8; 12] = [38, 107, 71, 169, 178, 69, 141, 203, 37, 208, 173, 132];
 
 const NAME_WIDTH_MAX: usize = 16;
+/// While the chat works, the advice about offline voters is shown only on a terminal with this many rows.
+const MIN_HEIGHT_FOR_ADVICE: usize = 18;
 const HINTS: [&str; 6] = [
     "enter sends",
     "F1 help",
@@ -78,7 +81,11 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
     if notice.is_empty() && height >= 12 {
         notice.push(Line::styled(hints_that_fit(columns), DIM));
     }
-    let own = own_rows(app, columns, room - notice.len());
+
+    let room = room - notice.len();
+    let room_for_verdict = room.saturating_sub(app.own.len().min(1));
+    let mut pending = fit(verdict_rows(app, columns, height), room_for_verdict);
+    pending.extend(own_rows(app, columns, room - pending.len()));
 
     let [header, members, demo, history, rule, waiting, input, hints] = Layout::vertical([
         Constraint::Length(shown_if(3)),
@@ -86,7 +93,7 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
         Constraint::Length(demo_rows),
         Constraint::Fill(1),
         Constraint::Length(shown_if(7)),
-        Constraint::Length(own.len() as u16),
+        Constraint::Length(pending.len() as u16),
         Constraint::Length(shown_if(1)),
         Constraint::Length(notice.len() as u16),
     ])
@@ -129,7 +136,7 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
         draw_unseen(buffer, app, last_row(history));
     }
 
-    Paragraph::new(own).render(waiting, buffer);
+    Paragraph::new(pending).render(waiting, buffer);
     Paragraph::new(notice).render(hints, buffer);
     draw_input(buffer, app, input)
 }
@@ -155,9 +162,35 @@ fn notice_rows(app: &App, columns: usize) -> Vec<Line<'static>> {
         return Vec::new();
     };
 
-    wrap::wrap(&crate::chat::one_line(notice), columns.saturating_sub(2))
+    paragraph(notice, WARN, columns)
+}
+
+/// While voters are offline, says whether the chat works and what to do.
+fn verdict_rows(app: &App, columns: usize, height: usize) -> Vec<Line<'static>> {
+    if let Some(refusal) = app.refusal() {
+        return paragraph(&refusal.to_string(), BAD, columns);
+    }
+    let Some(majority) = app.status.as_ref().and_then(Majority::of) else {
+        return Vec::new();
+    };
+    let Some(verdict) = majority.verdict() else {
+        return Vec::new();
+    };
+
+    let is_lost = majority.shortfall() > 0;
+    let mut rows = paragraph(&verdict, if is_lost { BAD } else { WARN }, columns);
+    if is_lost || height >= MIN_HEIGHT_FOR_ADVICE {
+        let advice = majority.advice(&app.names, app.demo_url.is_some());
+        rows.extend(paragraph(&advice, PLAIN, columns));
+    }
+    rows
+}
+
+/// Escapes `text`, and wraps it into rows with a margin of one column.
+fn paragraph(text: &str, style: Style, columns: usize) -> Vec<Line<'static>> {
+    wrap::wrap(&crate::chat::one_line(text), columns.saturating_sub(2))
         .into_iter()
-        .map(|row| Line::styled(format!(" {row}"), WARN))
+        .map(|row| Line::styled(format!(" {row}"), style))
         .collect()
 }
 
@@ -255,13 +288,9 @@ fn why_empty(app: &App) -> Vec<(String, Style)> {
             }
             lines
         }
-        Phase::Running if status.leader.is_none() => vec![
-            ("Waiting for a leader.".into(), WARN),
-            (
-                "The history is shown when a majority of the voters runs.".into(),
-                DIM,
-            ),
-        ],
+        Phase::Running if status.leader.is_none() => {
+            vec![("The messages appear when there is a leader.".into(), DIM)]
+        }
         Phase::Running | Phase::Leaving | Phase::ShuttingDown | Phase::Failed(_) => Vec::new(),
     }
 }

@@ -13,7 +13,9 @@ use crate::status;
 
 pub(super) fn app() -> App {
     let mut app = App::new("ada".into(), Recent::default());
-    app.status = Some(status::example());
+    let mut status = status::example();
+    status.members[2].connected = true;
+    app.status = Some(status);
     app
 }
 
@@ -103,7 +105,7 @@ fn a_chat_reads_like_one() {
         draw(&mut app, 60, 13),
         [
             " ada  follower of node 2  term 3  commit 41  applied 40",
-            " ● node 1   ● node 2 ★   ○ node 3 offline",
+            " ● node 1   ● node 2 ★   ● node 3",
             "",
             "",
             "",
@@ -122,6 +124,7 @@ fn a_chat_reads_like_one() {
 #[test]
 fn members_have_their_names_and_roles() {
     let mut app = app();
+    app.status = Some(status::example());
     app.names.set(NodeId(1), "ada");
     app.names.set(NodeId(2), "bob");
 

@@ -46,15 +46,15 @@ fn the_advice_about_a_missing_leader_ends_when_a_leader_returns() {
 #[test]
 fn lines_are_sent_and_commands_are_obeyed() {
     let mut app = app();
+    app.status = Some(crate::status::example());
+    for line in ["hi", "//hi", "  "] {
+        assert_eq!(type_line(&mut app, line), None);
+    }
     assert_eq!(
-        type_line(&mut app, "hi"),
-        Some(Action::Send(1, "hi".into()))
+        app.release_messages(),
+        [(1, "hi".into()), (2, "/hi".into())]
     );
-    assert_eq!(
-        type_line(&mut app, "//hi"),
-        Some(Action::Send(2, "/hi".into()))
-    );
-    assert_eq!(type_line(&mut app, "  "), None);
+    assert_eq!(app.release_messages(), []);
 
     assert_eq!(type_line(&mut app, "/status"), None);
     assert_eq!(app.overlay, Some(Overlay::Status));
@@ -143,9 +143,10 @@ fn what_went_wrong_stays_until_escape_and_is_bounded() {
 fn too_many_waiting_messages_are_not_sent_and_not_lost() {
     let mut app = app();
     for _ in 0..WAITING_MAX {
-        assert!(type_line(&mut app, "x").is_some());
+        type_line(&mut app, "x");
     }
-    assert_eq!(type_line(&mut app, "one more"), None);
+    type_line(&mut app, "one more");
+    assert_eq!(app.own.len(), WAITING_MAX);
     assert_eq!(app.input.text(), "one more");
 }
 

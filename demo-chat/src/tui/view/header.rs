@@ -7,7 +7,7 @@ use ratatui::text::{Line, Span};
 use super::{BAD, DIM, GOOD, PLAIN, WARN, name_style};
 use crate::chat::one_line;
 use crate::remote::Connection;
-use crate::tui::app::App;
+use crate::tui::app::{App, Obstacle};
 use crate::tui::names::Names;
 use crate::tui::wrap;
 
@@ -62,6 +62,7 @@ fn facts(app: &App) -> Vec<(String, Style)> {
         (Phase::Failed(failure), ..) => (format!("failed: {failure}"), BAD),
         (Phase::Leaving, ..) => ("leaving…".into(), WARN),
         (Phase::ShuttingDown, ..) => ("shutting down…".into(), WARN),
+        _ if matches!(app.obstacle(), Some(Obstacle::NoMajority(_))) => ("no majority".into(), BAD),
         (Phase::Running, Role::Leader, _) => ("★ leader".into(), GOOD),
         (Phase::Running, _, Some(leader)) => {
             let leader = app.names.describe(leader);
@@ -71,8 +72,7 @@ fn facts(app: &App) -> Vec<(String, Style)> {
                 (format!("learner, led by {leader}"), PLAIN)
             }
         }
-        (Phase::Running, Role::Follower, None) => ("waiting for a leader".into(), WARN),
-        (Phase::Running, role, None) => (format!("{role}, no leader"), WARN),
+        (Phase::Running, _, None) => ("waiting for a leader".into(), WARN),
     };
 
     vec![

@@ -4,7 +4,7 @@ use ratatui::style::Modifier;
 use ratatui::text::{Line, Span};
 
 use super::{BAD, DIM, WARN, fit};
-use crate::tui::app::{App, Own, OwnState};
+use crate::tui::app::{App, Obstacle, Own, OwnState};
 use crate::tui::wrap;
 
 /// The maximum number of the user's pending or failed messages that are listed below the history.
@@ -12,6 +12,7 @@ const MAX_OWN_SHOWN: usize = 4;
 
 /// Formats the user's newest messages that are not in the history, in at most `room` rows.
 pub(super) fn own_rows(app: &App, columns: usize, room: usize) -> Vec<Line<'static>> {
+    let obstacle = app.obstacle();
     let last = |count: usize| {
         let (hidden, shown) = app.own.split_at(app.own.len() - count);
         let mut rows = Vec::new();
@@ -19,7 +20,7 @@ pub(super) fn own_rows(app: &App, columns: usize, room: usize) -> Vec<Line<'stat
             rows.push(Line::styled(format!(" … and {} more", hidden.len()), DIM));
         }
         for own in shown {
-            rows.extend(own_message_rows(own, columns));
+            rows.extend(own_message_rows(own, obstacle, columns));
         }
         rows
     };
@@ -45,9 +46,14 @@ pub(super) fn own_rows(app: &App, columns: usize, room: usize) -> Vec<Line<'stat
 }
 
 /// Formats one of the user's messages: its text, truncated to fit, and its full outcome.
-fn own_message_rows(Own { text, state, .. }: &Own, columns: usize) -> Vec<Line<'static>> {
+fn own_message_rows(
+    Own { text, state, .. }: &Own,
+    obstacle: Option<Obstacle>,
+    columns: usize,
+) -> Vec<Line<'static>> {
     let (mark, what, style) = match state {
-        OwnState::Sending | OwnState::Committed(_) => (" … ", "sending".to_owned(), DIM),
+        OwnState::Held | OwnState::Sending => (" … ", describe_wait(obstacle), DIM),
+        OwnState::Committed(_) => (" … ", "sent".to_owned(), DIM),
         OwnState::Failed(reason) => (" ✗ ", format!("not sent: {reason}"), BAD),
         OwnState::Unknown(reason) => (" ? ", format!("possibly sent: {reason}"), WARN),
     };
@@ -74,4 +80,16 @@ fn own_message_rows(Own { text, state, .. }: &Own, columns: usize) -> Vec<Line<'
         spans = indent.clone();
     }
     rows
+}
+
+fn describe_wait(obstacle: Option<Obstacle>) -> String {
+    let event = match obstacle {
+        None => return "sending".to_owned(),
+        Some(Obstacle::NotStarted) => "the chat starts",
+        Some(Obstacle::NoMajority(1)) => "a node returns",
+        Some(Obstacle::NoMajority(count)) => &format!("{count} nodes return"),
+        Some(Obstacle::NoLeader) => "there is a leader",
+        Some(Obstacle::NoConnection) => "the cluster answers",
+    };
+    format!("will be sent when {event}")
 }

@@ -51,10 +51,11 @@ pub(super) fn draw_overlay(buffer: &mut Buffer, app: &App, overlay: Overlay, are
             app.connection.iter().map(Connection::to_string).collect(),
         ),
         Overlay::Help => ("help", HELP.lines().map(str::to_owned).collect()),
-        Overlay::Status => (
-            "status",
-            app.status.as_ref().map(status::text).unwrap_or_default(),
-        ),
+        Overlay::Status => {
+            let mut lines = app.status.as_ref().map(status::text).unwrap_or_default();
+            lines.extend(app.missing_leader.iter().map(ToString::to_string));
+            ("status", lines)
+        }
         Overlay::Members => ("members", app.members.clone()),
         Overlay::Logs => ("logs", app.logs.last(height)),
     };
