@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tracing_subscriber::EnvFilter;
@@ -43,17 +42,11 @@ where
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recent {
     lines: Arc<Mutex<VecDeque<String>>>,
-    is_echoed: Arc<AtomicBool>,
 }
 
 impl Recent {
     const LINES_MAX: usize = 500;
     const LINE_CHARS_MAX: usize = 1000;
-
-    /// Sets whether new lines are also written to the standard error, which is safe while there is no screen.
-    pub(crate) fn echo(&self, on: bool) {
-        self.is_echoed.store(on, Ordering::Relaxed);
-    }
 
     /// The last `count` lines, oldest first.
     pub(crate) fn last(&self, count: usize) -> Vec<String> {
@@ -69,10 +62,6 @@ impl Recent {
 impl Write for Recent {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        if self.is_echoed.load(Ordering::Relaxed) {
-            stderr::complain(text.trim_end());
-        }
-
         let text = text.trim_end().chars().take(Self::LINE_CHARS_MAX).collect();
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         if lines.len() == Self::LINES_MAX {

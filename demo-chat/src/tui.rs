@@ -3,6 +3,8 @@
 //! A single thread handles delivered messages, proposal outcomes, status updates and key presses. Each event updates
 //! [`App`](app::App). The screen is redrawn only after a change, and at most 30 times a second. Logs are kept in memory
 //! so that they do not corrupt the screen, and F2 shows them.
+//!
+//! The screen opens before the node starts, because a start can wait for other nodes.
 
 mod app;
 mod changes;
@@ -10,39 +12,44 @@ mod changes;
 mod cluster_tests;
 mod history;
 mod input;
+mod invocation;
 mod majority;
 mod names;
 mod screen;
+mod shell;
+mod startup;
+#[cfg(test)]
+#[cfg(unix)]
+mod startup_tests;
+mod terminal;
 mod view;
 #[cfg(test)]
 mod view_tests;
 mod wrap;
 
 use std::cell::RefCell;
-use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
-use crossterm::event::EventStream;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft_actor::{Compacted, DeliveredBatch};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until};
 
 use self::app::{Action, App, OwnState};
-use self::screen::Screen;
+use self::invocation::Invocation;
+use self::startup::{Startup, find_listening};
+use self::terminal::Terminal;
 use crate::args::{Mode, Settings, Start};
 use crate::chat::{self, Message};
 use crate::gap::Gap;
 use crate::logs::{self, Recent};
 use crate::node::{Event, Exit, Node, Outcome};
+use crate::stderr;
 use crate::wish::WISHES_MAX;
-use crate::{platform, stderr};
 
-const FRAME_TIME: Duration = Duration::from_millis(33);
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a message that was proposed just before an outage. It is the longest timeout that a node accepts.
 const SEND_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -55,43 +62,78 @@ pub(crate) async fn run(settings: Settings) -> Exit {
     let writer = logs.clone();
     logs::start(move || writer.clone());
 
-    // The screen opens only after the node has started. That can take a while, so tell the user what it waits for.
     let Settings { mode, name, .. } = settings;
-    if let Mode::Node { start, .. } = &mode {
-        match start {
-            Start::Join(members) if members.is_empty() => stderr::complain(
-                "waiting until a member adds this node with /add HOST:PORT; press ctrl-c to stop",
-            ),
-            Start::Join(_) | Start::Cluster(_) => {
-                stderr::complain("connecting to the cluster; press ctrl-c to stop")
+    let app = App::new(chat::name(name.clone(), None), startup_of(&mode), logs);
+    let app = Rc::new(RefCell::new(app));
+
+    let mut terminal = match Terminal::open() {
+        Ok(terminal) => terminal,
+        Err(error) => return Exit::failed_start(format!("cannot use the terminal: {error}")),
+    };
+
+    let exit = match start_node(mode, &mut terminal, &app).await {
+        Ok(mut node) => {
+            let name = chat::name(name, node.id().await);
+            terminal.lost = terminal
+                .screen
+                .set_title(&format!("{name} – demo-chat"))
+                .err();
+            app.borrow_mut().name = name;
+
+            let exit = converse(&mut node, &mut terminal, &app).await;
+            node.close(terminal.close(exit)).await
+        }
+        Err(exit) => terminal.close(exit),
+    };
+
+    print_unsent(&app.borrow());
+    exit
+}
+
+fn startup_of(mode: &Mode) -> Startup {
+    let Mode::Node { start, .. } = mode else {
+        return Startup::new(Start::Listed, Invocation::default());
+    };
+
+    let words = std::env::args_os().collect();
+    let invocation = Invocation::parse(words, |name| std::env::var(name).ok());
+    Startup::new(start.clone(), invocation.unwrap_or_default())
+}
+
+/// Starts the node, and runs the screen meanwhile. The messages that the user enters are held.
+async fn start_node(mode: Mode, terminal: &mut Terminal, app: &RefCell<App>) -> Result<Node, Exit> {
+    let mut started = pin!(Node::start(mode, STATUS_INTERVAL));
+    let addresses = app.borrow().startup.other_addresses();
+    let mut check = pin!(find_listening(addresses.clone()));
+
+    // It is safe to interrupt the start, because the next run can repeat it.
+    while terminal.lost.is_none() {
+        tokio::select! {
+            node = &mut started => return node,
+            listening = &mut check => {
+                app.borrow_mut().startup.set_listening(listening);
+                check.set(find_listening(addresses.clone()));
+                terminal.is_stale = true;
             }
-            Start::Lead | Start::Listed => {}
+            action = terminal.next(app) => match action {
+                Some(Action::Quit) => break,
+                Some(Action::Abort) => return Err(aborted()),
+                Some(Action::Ask(_) | Action::Control(..)) => {
+                    app.borrow_mut().notice = Some("this command works when the chat has started".into());
+                }
+                Some(Action::Redraw) => terminal.screen.invalidate(),
+                None => {}
+            },
         }
-        // The log lists the nodes that this node is waiting for.
-        logs.echo(matches!(start, Start::Cluster(_)));
     }
+    Err(Exit::clean())
+}
 
-    let mut node = match Node::start(mode, STATUS_INTERVAL).await {
-        Ok(node) => node,
-        Err(exit) => return exit,
-    };
-    logs.echo(false);
-
-    let name = chat::name(name, node.id().await);
-    let exit = match Screen::open(&format!("{name} – demo-chat")) {
-        Ok(screen) => {
-            let app = Rc::new(RefCell::new(App::new(name, logs)));
-            let exit = converse(&mut node, screen, &app).await;
-            print_unsent(&app.borrow());
-            exit
-        }
-        Err(error) => {
-            node.shut_down();
-            while !matches!(node.next().await, Event::Over(_)) {}
-            Exit::failed_start(format!("cannot use the terminal: {error}"))
-        }
-    };
-    node.close(exit).await
+fn aborted() -> Exit {
+    Exit {
+        code: 131,
+        message: Some("stopped by ctrl-\\".into()),
+    }
 }
 
 /// An actor that adds delivered messages to the history. It runs on the thread that draws the screen.
@@ -136,7 +178,7 @@ impl Handler<Compacted> for Feed {
     }
 }
 
-async fn converse(node: &mut Node, mut screen: Screen, app: &Rc<RefCell<App>>) -> Exit {
+async fn converse(node: &mut Node, terminal: &mut Terminal, app: &Rc<RefCell<App>>) -> Exit {
     app.borrow_mut().connection = node.connection().cloned();
     app.borrow_mut().demo_url = node.demo_url().map(str::to_owned);
 
@@ -149,68 +191,51 @@ async fn converse(node: &mut Node, mut screen: Screen, app: &Rc<RefCell<App>>) -
     node.subscribe(feed.clone().recipient(), feed.recipient())
         .await;
 
-    let mut keys = EventStream::new();
     let mut outcomes = FuturesUnordered::new();
     let mut reports = FuturesUnordered::from_iter([node.report(Duration::ZERO)]);
     let mut wishes = FuturesUnordered::new();
-    let mut hangup = pin!(platform::hangup());
-    let mut lost_terminal = None;
-    let mut is_stale = true;
-    let mut next_frame = Instant::now();
+    terminal.is_stale = true;
 
     loop {
         tokio::select! {
             event = node.next() => match event {
-                Event::Over(exit) => return with_cause(exit, lost_terminal),
+                Event::Over(exit) => return exit,
                 Event::Ending => {
                     app.borrow_mut().is_ending = true;
-                    is_stale = true;
+                    terminal.is_stale = true;
                 }
                 Event::Connection(connection) => {
                     tracing::info!("{connection}");
                     app.borrow_mut().connection = Some(connection);
-                    is_stale = true;
+                    terminal.is_stale = true;
                 }
             },
             Some(report) = reports.next(), if !reports.is_empty() => if let Some(report) = report {
                 app.borrow_mut().set_report(report);
                 reports.push(node.report(STATUS_INTERVAL));
-                is_stale = true;
+                terminal.is_stale = true;
             },
-            key = keys.next(), if lost_terminal.is_none() => match key {
-                Some(Ok(event)) => {
-                    is_stale = true;
-                    let action = app.borrow_mut().on_event(&event);
-                    match action {
-                        Some(Action::Quit) => {
-                            if node.interrupt() {
-                                return Exit {
-                                    code: 130,
-                                    message: Some("stopped by a second ctrl-c, without waiting for the node".into()),
-                                };
-                            }
-                            app.borrow_mut().is_ending = true;
-                        }
-                        Some(Action::Abort) => {
-                            return Exit {
-                                code: 131,
-                                message: Some("stopped by ctrl-\\".into()),
-                            };
-                        }
-                        Some(Action::Ask(wish)) if wishes.len() < WISHES_MAX => wishes.push(node.ask(wish)),
-                        Some(Action::Ask(_)) => {
-                            app.borrow_mut().notice = Some("too many commands are waiting: try again later".into());
-                        }
-                        Some(Action::Control(control, id)) => {
-                            let answer = node.control(control, id).await;
-                            app.borrow_mut().told(answer);
-                        }
-                        Some(Action::Redraw) => screen.invalidate(),
-                        None => {}
+            action = terminal.next(app) => match action {
+                Some(Action::Quit) => {
+                    if node.interrupt() {
+                        return Exit {
+                            code: 130,
+                            message: Some("stopped by a second ctrl-c, without waiting for the node".into()),
+                        };
                     }
+                    app.borrow_mut().is_ending = true;
                 }
-                Some(Err(error)) => lost_terminal = Some(error),
-                None => lost_terminal = Some(io::ErrorKind::UnexpectedEof.into()),
+                Some(Action::Abort) => return aborted(),
+                Some(Action::Ask(wish)) if wishes.len() < WISHES_MAX => wishes.push(node.ask(wish)),
+                Some(Action::Ask(_)) => {
+                    app.borrow_mut().notice = Some("too many commands are waiting: try again later".into());
+                }
+                Some(Action::Control(control, id)) => {
+                    let answer = node.control(control, id).await;
+                    app.borrow_mut().told(answer);
+                }
+                Some(Action::Redraw) => terminal.screen.invalidate(),
+                None => {}
             },
             Some((number, outcome)) = outcomes.next(), if !outcomes.is_empty() => {
                 let state = match outcome {
@@ -227,23 +252,15 @@ async fn converse(node: &mut Node, mut screen: Screen, app: &Rc<RefCell<App>>) -
                     Outcome::Unknown(reason) => OwnState::Unknown(reason),
                 };
                 app.borrow_mut().settle(number, state);
-                is_stale = true;
+                terminal.is_stale = true;
             },
             Some(said) = wishes.next(), if !wishes.is_empty() => {
                 app.borrow_mut().told(said);
-                is_stale = true;
+                terminal.is_stale = true;
             },
             () = news.notified() => {
                 node.has_taken_part();
-                is_stale = true;
-            },
-            () = &mut hangup, if lost_terminal.is_none() => {
-                lost_terminal = Some(io::ErrorKind::UnexpectedEof.into());
-            },
-            () = sleep_until(next_frame), if is_stale && lost_terminal.is_none() => {
-                lost_terminal = screen.draw(&mut app.borrow_mut()).err();
-                is_stale = false;
-                next_frame = Instant::now() + FRAME_TIME;
+                terminal.is_stale = true;
             },
         }
 
@@ -253,7 +270,7 @@ async fn converse(node: &mut Node, mut screen: Screen, app: &Rc<RefCell<App>>) -
             outcomes.push(async move { (number, outcome.await) });
         }
 
-        if lost_terminal.is_some() && !node.is_ending() {
+        if terminal.lost.is_some() && !node.is_ending() {
             node.shut_down();
         }
     }
@@ -269,16 +286,5 @@ fn print_unsent(app: &App) {
         };
         let text = wrap::cut(&chat::one_line(&own.text), MAX_UNSENT_WIDTH);
         stderr::complain(&format!("{outcome}: {text}"));
-    }
-}
-
-/// Adds the cause to a clean exit if the terminal was closed. A closed terminal is not a failure.
-fn with_cause(exit: Exit, lost_terminal: Option<io::Error>) -> Exit {
-    match lost_terminal {
-        Some(error) if exit.code == 0 => Exit {
-            message: Some(format!("the terminal was closed: {error}")),
-            ..exit
-        },
-        _ => exit,
     }
 }

@@ -8,6 +8,7 @@ use super::history::History;
 use super::input::Input;
 use super::majority::Majority;
 use super::names::Names;
+use super::startup::{Startup, Waiting};
 use crate::chat::NAME_LABEL;
 use crate::command::{self, Entry};
 use crate::demo::Control;
@@ -84,6 +85,7 @@ pub(crate) enum Obstacle {
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) name: String,
+    pub(crate) startup: Startup,
     pub(crate) history: History,
     pub(crate) input: Input,
     pub(crate) own: Vec<Own>,
@@ -110,9 +112,10 @@ pub(crate) struct App {
 }
 
 impl App {
-    pub(crate) fn new(name: String, logs: Recent) -> Self {
+    pub(crate) fn new(name: String, startup: Startup, logs: Recent) -> Self {
         Self {
             name,
+            startup,
             history: History::default(),
             input: Input::default(),
             own: Vec::new(),
@@ -172,6 +175,14 @@ impl App {
         }
 
         self.status = Some(status);
+    }
+
+    /// Returns what the node waits for, or `None` if the chat has started or this terminal is not a node.
+    pub(crate) fn waiting(&self) -> Option<Waiting> {
+        if self.connection.is_some() {
+            return None;
+        }
+        self.startup.waiting(self.status.as_ref())
     }
 
     /// Returns why messages cannot be sent now, or `None` if they can.
@@ -299,6 +310,8 @@ impl App {
                 self.input.insert("\n");
             }
             KeyCode::Enter => return self.enter(),
+            // The terminal turns enter into ctrl-j in a line that was typed before the screen opened.
+            KeyCode::Char('j') if ctrl => return self.enter(),
             KeyCode::PageUp => self.history.scroll_up(page, columns, height),
             KeyCode::PageDown => self.history.scroll_down(page, columns),
             KeyCode::Home if ctrl => self.history.scroll_up(usize::MAX, columns, height),

@@ -37,10 +37,11 @@ pub(crate) struct Screen {
     backend: CrosstermBackend<BufWriter<Stdout>>,
     /// The last frame that was written.
     shown: Buffer,
+    is_mouse_captured: bool,
 }
 
 impl Screen {
-    pub(crate) fn open(title: &str) -> io::Result<Self> {
+    pub(crate) fn open() -> io::Result<Self> {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {
             let hook = std::panic::take_hook();
@@ -56,22 +57,28 @@ impl Screen {
         let mut screen = Self {
             backend: CrosstermBackend::new(stdout),
             shown: Buffer::default(),
+            is_mouse_captured: false,
         };
 
         enable_raw_mode()?;
-        execute!(
-            screen.backend,
-            EnterAlternateScreen,
-            EnableMouseCapture,
-            EnableBracketedPaste,
-            SetTitle(title)
-        )?;
+        execute!(screen.backend, EnterAlternateScreen, EnableBracketedPaste)?;
         Ok(screen)
+    }
+
+    /// Sets the title of the window, from the next frame on.
+    pub(crate) fn set_title(&mut self, title: &str) -> io::Result<()> {
+        queue!(self.backend, SetTitle(title))
     }
 
     pub(crate) fn draw(&mut self, app: &mut App) -> io::Result<()> {
         if !IS_TAKEN.load(Ordering::SeqCst) {
             return Ok(());
+        }
+
+        // Until the chat starts, the mouse selects the commands on the screen. Afterwards, its wheel scrolls.
+        if !self.is_mouse_captured && app.waiting().is_none() {
+            execute!(self.backend, EnableMouseCapture)?;
+            self.is_mouse_captured = true;
         }
 
         let size = self.backend.size()?;

@@ -5,8 +5,8 @@
 mod header;
 mod outbox;
 mod overlay;
+mod waiting;
 
-use raft_actor::Phase;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Position, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -16,7 +16,8 @@ use ratatui::widgets::{Paragraph, Widget};
 use self::header::{header_line, members_line};
 use self::outbox::own_rows;
 use self::overlay::draw_overlay;
-use super::app::App;
+use self::waiting::draw_waiting;
+use super::app::{App, Obstacle};
 use super::history::Source;
 use super::majority::Majority;
 use super::wrap;
@@ -75,7 +76,9 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
     } else {
         0
     };
-    let fixed = [1, 3, 7, 8].map(shown_if).iter().sum::<u16>() + demo_rows;
+    let waiting = app.waiting();
+    let member_rows = if waiting.is_none() { shown_if(8) } else { 0 };
+    let fixed = [1, 3, 7].map(shown_if).iter().sum::<u16>() + member_rows + demo_rows;
     let room = height - usize::from(fixed);
     let mut notice = fit(notice_rows(app, columns), room);
     if notice.is_empty() && height >= 12 {
@@ -87,9 +90,9 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
     let mut pending = fit(verdict_rows(app, columns, height), room_for_verdict);
     pending.extend(own_rows(app, columns, room - pending.len()));
 
-    let [header, members, demo, history, rule, waiting, input, hints] = Layout::vertical([
+    let [header, members, demo, history, rule, outbox, input, hints] = Layout::vertical([
         Constraint::Length(shown_if(3)),
-        Constraint::Length(shown_if(8)),
+        Constraint::Length(member_rows),
         Constraint::Length(demo_rows),
         Constraint::Fill(1),
         Constraint::Length(shown_if(7)),
@@ -123,9 +126,10 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
         Paragraph::new(line).render(demo, buffer);
     }
 
-    match app.overlay {
-        None => draw_history(buffer, app, history),
-        Some(overlay) => draw_overlay(buffer, app, overlay, history),
+    match (app.overlay, waiting) {
+        (Some(overlay), _) => draw_overlay(buffer, app, overlay, history),
+        (None, Some(waiting)) => draw_waiting(buffer, app, &waiting, history),
+        (None, None) => draw_history(buffer, app, history),
     }
 
     if rule.height > 0 {
@@ -136,7 +140,7 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
         draw_unseen(buffer, app, last_row(history));
     }
 
-    Paragraph::new(pending).render(waiting, buffer);
+    Paragraph::new(pending).render(outbox, buffer);
     Paragraph::new(notice).render(hints, buffer);
     draw_input(buffer, app, input)
 }
@@ -266,43 +270,18 @@ fn draw_history(buffer: &mut Buffer, app: &mut App, area: Rect) {
 }
 
 /// Returns the placeholder text for an empty history.
-fn why_empty(app: &App) -> Vec<(String, Style)> {
-    let Some(status) = &app.status else {
-        return match app.connection {
-            Some(Connection::Connected { .. }) => vec![("No recent messages.".into(), DIM)],
-            _ => Vec::new(),
-        };
-    };
-
-    match &status.phase {
-        Phase::Forming { waiting_for } => {
-            let mut lines = vec![
-                (
-                    "The chat starts when all nodes are connected.".to_owned(),
-                    PLAIN,
-                ),
-                (String::new(), PLAIN),
-            ];
-            for (id, why) in waiting_for {
-                lines.push((format!("node {id}: {}", crate::chat::one_line(why)), WARN));
-            }
-            lines
+fn why_empty(app: &App) -> &'static str {
+    match app.obstacle() {
+        None => "No recent messages.",
+        Some(Obstacle::NoMajority(_) | Obstacle::NoLeader) => {
+            "The messages appear when the chat works again."
         }
-        Phase::Running if status.leader.is_none() => {
-            vec![("The messages appear when there is a leader.".into(), DIM)]
-        }
-        Phase::Running | Phase::Leaving | Phase::ShuttingDown | Phase::Failed(_) => Vec::new(),
+        Some(Obstacle::NotStarted | Obstacle::NoConnection) => "",
     }
 }
 
-fn draw_centred(buffer: &mut Buffer, area: Rect, lines: Vec<(String, Style)>) {
-    let columns = usize::from(area.width).saturating_sub(2);
-    let mut rows = Vec::new();
-    for (text, style) in lines {
-        for row in wrap::wrap(&text, columns) {
-            rows.push(Line::styled(row, style).centered());
-        }
-    }
+fn draw_centred(buffer: &mut Buffer, area: Rect, text: &str) {
+    let rows = paragraph(text, DIM, usize::from(area.width));
     let rows = fit(rows, usize::from(area.height));
 
     let above = usize::from(area.height).saturating_sub(rows.len()) / 2;
@@ -311,7 +290,7 @@ fn draw_centred(buffer: &mut Buffer, area: Rect, lines: Vec<(String, Style)>) {
         height: area.height - above as u16,
         ..area
     };
-    Paragraph::new(rows).render(area, buffer);
+    Paragraph::new(rows).centered().render(area, buffer);
 }
 
 /// While the history is scrolled up, draws an indicator with the number of new messages below.

@@ -5,14 +5,21 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 
 use super::app::{App, Overlay, OwnState};
+use super::invocation::Invocation;
+use super::startup::Startup;
 use super::view;
+use crate::args::Start;
 use crate::chat::Message;
 use crate::logs::Recent;
 use crate::remote::Connection;
 use crate::status;
 
 pub(super) fn app() -> App {
-    let mut app = App::new("ada".into(), Recent::default());
+    let mut app = App::new(
+        "ada".into(),
+        Startup::new(Start::Listed, Invocation::default()),
+        Recent::default(),
+    );
     let mut status = status::example();
     status.members[2].connected = true;
     app.status = Some(status);
@@ -53,7 +60,11 @@ pub(super) fn draw(app: &mut App, width: u16, height: u16) -> Vec<String> {
 
 #[test]
 fn a_client_shows_its_connection_and_only_its_own_commands() {
-    let mut app = App::new("ada".into(), Recent::default());
+    let mut app = App::new(
+        "ada".into(),
+        Startup::new(Start::Listed, Invocation::default()),
+        Recent::default(),
+    );
     app.connection = Some(Connection::Connected {
         url: "http://a:1".into(),
     });
@@ -79,7 +90,7 @@ fn a_client_shows_its_connection_and_only_its_own_commands() {
 
 fn forming() -> NodeStatus {
     let phase = Phase::Forming {
-        waiting_for: vec![(NodeId(2), "connection refused".into())],
+        waiting_for: vec![(NodeId(2), "it has other peers".into())],
     };
     NodeStatus {
         phase,
@@ -194,8 +205,8 @@ fn who_is_waited_for_is_said() {
     let mut app = app();
     app.status = Some(forming());
     let screen = draw(&mut app, 80, 20).join("\n");
-    assert!(screen.contains("waiting for node 2"), "{screen}");
-    assert!(screen.contains("node 2: connection refused"), "{screen}");
+    assert!(screen.contains("waiting for 1 node"), "{screen}");
+    assert!(screen.contains("Node 2: it has other peers."), "{screen}");
     app.status = Some(NodeStatus {
         leader: None,
         ..status::example()

@@ -5,9 +5,148 @@
 mod emulator;
 mod terminal;
 
+use std::time::Duration;
+
 use test_support::free_address;
 
-use crate::terminal::Folder;
+use crate::terminal::{Folder, Terminal};
+
+const ENTER_SCREEN: &str = "\x1b[?1049h";
+const LEAVE_SCREEN: &str = "\x1b[?1049l";
+
+/// Returns the command of the first node of a new list of `count` nodes.
+fn first_listed_node(count: usize) -> String {
+    let list: Vec<_> = (0..count).map(|_| free_address()).collect();
+    format!("demo-chat start {} --at {}", list.join(","), list[0])
+}
+
+/// Waits until `terminal` shows `count` commands, and returns them as a user would copy them.
+fn shown_commands(terminal: &Terminal, count: usize) -> Vec<String> {
+    let screen = terminal.wait_until(|screen| {
+        let text = screen.text();
+        text.matches("\ndemo-chat ").count() == count && text.contains("instead.")
+    });
+    assert!(!screen.contains("os error"), "{screen}");
+
+    let commands = screen
+        .split("\n\n")
+        .filter_map(|step| step.split_once(":\n"));
+    commands.map(|(_, command)| command.to_owned()).collect()
+}
+
+#[test]
+fn the_shown_commands_start_the_chat_and_early_lines_are_separate_messages() {
+    let folder = Folder::new();
+    let first = first_listed_node(3);
+    let ann = folder.run(&format!(
+        "sleep 1; {first} --data \"ann's data/a\" --name ann"
+    ));
+
+    // The first line is typed before the program runs, and the second one while it waits.
+    ann.press("early\r");
+    let commands = shown_commands(&ann, 2);
+    ann.press("later\r");
+    ann.wait_for("later  will be sent when the chat starts");
+
+    let bob = folder.run(&format!("{} --name bob", commands[0]));
+    assert_eq!(shown_commands(&ann, 1), commands[1..]);
+    let third = folder.run(&commands[1]);
+
+    for terminal in [ann, bob, third].iter() {
+        let screen = terminal.wait_for("ann  later\n");
+        let (before, _) = screen.split_once("ann  later\n").unwrap();
+        assert!(before.contains("ann  early\n"), "{screen}");
+    }
+}
+
+#[test]
+fn a_message_survives_an_outage_and_the_screen_tells_each_step() {
+    let folder = Folder::new();
+    let peers = format!(
+        "1={},2={},3={}",
+        free_address(),
+        free_address(),
+        free_address()
+    );
+    let node = format!("demo-chat node --peers {peers} --propose-timeout 200ms");
+    let ann = folder.run(&format!("{node} --id 1 --data 1 --name ann"));
+
+    let commands = shown_commands(&ann, 2);
+    let start_bob = format!("{} --name bob", commands[0]);
+    let bob = folder.run(&start_bob);
+    let third = folder.run(&commands[1]);
+    ann.wait_for("became the leader");
+    ann.wait_for("bob (node 2) is online");
+    ann.wait_for("node 3 is online");
+
+    third.kill();
+    ann.wait_for("node 3 went offline");
+    ann.wait_for("The chat works with 2 of 3 voters.");
+
+    bob.kill();
+    ann.wait_for("No majority: node 1 reaches 1 of 3 voters, and 2 are needed.");
+    ann.press("anyone?\r");
+
+    // The outage lasts longer than the timeout of a proposal.
+    std::thread::sleep(Duration::from_secs(2));
+    ann.wait_for("anyone?  will be sent when a node returns");
+
+    let bob = folder.run(&start_bob);
+    ann.wait_for("bob (node 2) is back");
+    bob.wait_for("ann  anyone?");
+}
+
+#[test]
+fn a_joining_node_waits_for_the_first_one_and_becomes_a_learner() {
+    let folder = Folder::new();
+    let bob = folder.run(&format!(
+        "demo-chat join {} --at {} --data 2 --name bob",
+        free_address(),
+        free_address()
+    ));
+
+    let commands = shown_commands(&bob, 1);
+    let ann = folder.run(&format!("{} --name ann", commands[0]));
+    bob.wait_for("learner, led by ann (node 1)");
+    ann.wait_for("bob (node 2) is online");
+
+    bob.press("/leave\r");
+    ann.wait_for("bob (node 2) left the cluster");
+}
+
+#[test]
+fn ctrl_c_ends_the_wait_and_lists_the_unsent_messages() {
+    let folder = Folder::new();
+    let mut ann = folder.run(&format!("{} --data a", first_listed_node(2)));
+    ann.wait_for("waiting for 1 node");
+
+    ann.press("hello\r\x03");
+    assert_eq!(ann.exit_code(), 0);
+    assert!(after_the_screen(&ann).contains("demo-chat: not sent: hello"));
+}
+
+#[test]
+fn a_failed_start_restores_the_terminal_and_prints_its_error() {
+    let folder = Folder::new();
+    let start = first_listed_node(2);
+    let mut ann = folder.run(&format!(
+        "touch file; {start} --data file; echo code $?; stty -a"
+    ));
+    ann.exit_code();
+
+    let rest = after_the_screen(&ann);
+    for expected in ["demo-chat: ", "code 2", " icanon", " echo "] {
+        assert!(rest.contains(expected), "{rest}");
+    }
+}
+
+/// Returns what the terminal has received after the chat has restored it.
+fn after_the_screen(terminal: &Terminal) -> String {
+    let output = terminal.output();
+    let (screen, rest) = output.split_once(LEAVE_SCREEN).unwrap();
+    assert!(screen.contains(ENTER_SCREEN));
+    rest.to_owned()
+}
 
 #[test]
 fn combined_characters_are_complete_and_leave_nothing_behind() {

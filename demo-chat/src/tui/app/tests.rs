@@ -3,10 +3,16 @@
 use raft_actor::Term;
 
 use super::*;
+use crate::args::Start;
 use crate::chat::Message;
+use crate::tui::invocation::Invocation;
 
 fn app() -> App {
-    App::new("ada".into(), Recent::default())
+    App::new(
+        "ada".into(),
+        Startup::new(Start::Listed, Invocation::default()),
+        Recent::default(),
+    )
 }
 
 fn press(app: &mut App, code: KeyCode, modifiers: KeyModifiers) -> Option<Action> {

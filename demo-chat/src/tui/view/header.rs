@@ -41,6 +41,12 @@ pub(super) fn header_line(app: &App, columns: u16) -> Line<'static> {
 }
 
 fn facts(app: &App) -> Vec<(String, Style)> {
+    if let Some(waiting) = app.waiting()
+        && !app.is_ending
+    {
+        return vec![(waiting.state, WARN)];
+    }
+
     let Some(status) = &app.status else {
         return vec![match &app.connection {
             None => ("starting".into(), WARN),
@@ -54,11 +60,6 @@ fn facts(app: &App) -> Vec<(String, Style)> {
 
     let state = match (&status.phase, status.role, status.leader) {
         _ if app.is_ending => ("shutting down…".into(), WARN),
-        (Phase::Forming { waiting_for }, ..) => {
-            let ids: Vec<_> = waiting_for.iter().map(|(id, _)| id.to_string()).collect();
-            let nodes = if ids.len() == 1 { "node" } else { "nodes" };
-            (format!("waiting for {nodes} {}", ids.join(", ")), WARN)
-        }
         (Phase::Failed(failure), ..) => (format!("failed: {failure}"), BAD),
         (Phase::Leaving, ..) => ("leaving…".into(), WARN),
         (Phase::ShuttingDown, ..) => ("shutting down…".into(), WARN),
@@ -72,7 +73,9 @@ fn facts(app: &App) -> Vec<(String, Style)> {
                 (format!("learner, led by {leader}"), PLAIN)
             }
         }
-        (Phase::Running, _, None) => ("waiting for a leader".into(), WARN),
+        (Phase::Forming { .. }, ..) | (Phase::Running, _, None) => {
+            ("waiting for a leader".into(), WARN)
+        }
     };
 
     vec![
