@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_actor::{Configuration, NodeId, NodeStatus, Phase, Term};
+use raft_actor::{Configuration, LogIndex, NodeId, NodeStatus, Phase, Term};
 
 use super::names::Names;
 
@@ -15,8 +15,9 @@ use super::names::Names;
 pub(crate) struct Change {
     pub(crate) node: NodeId,
     pub(crate) kind: ChangeKind,
-    /// The term of the last known leader, which determines the place among the messages.
+    /// The change follows the messages of earlier terms, and those of this term up to `index`.
     pub(crate) term: Term,
+    pub(crate) index: LogIndex,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,8 @@ impl Change {
 pub(crate) struct ChangeTracker {
     /// The term of the first status, and then that of the last known leader.
     term: Option<Term>,
+    /// The end of the log in the first status. A restarted node delivers these entries only later.
+    first_end: Option<LogIndex>,
     /// The last term whose leader was reported.
     leader_term: Term,
     /// The last configuration that was not joint.
@@ -71,11 +74,19 @@ impl ChangeTracker {
         }
 
         let term = *self.term.get_or_insert(status.term);
+        let first_end = *self.first_end.get_or_insert(status.last.index);
+        let index = status.commit.max(first_end);
+
         let mut found = self.update_members(status);
         found.extend(self.update_connections(status));
         let mut changes: Vec<_> = found
             .into_iter()
-            .map(|(node, kind)| Change { node, kind, term })
+            .map(|(node, kind)| Change {
+                node,
+                kind,
+                term,
+                index,
+            })
             .collect();
 
         if let Some(leader) = status.leader
@@ -87,6 +98,7 @@ impl ChangeTracker {
                 node: leader,
                 kind: ChangeKind::BecameLeader,
                 term: status.term,
+                index: LogIndex::ZERO,
             });
         }
         changes

@@ -1,6 +1,6 @@
 //! Tests what the screen says about the cluster while its nodes come and go.
 
-use raft_actor::{Configuration, MemberStatus, NodeId, NodeStatus, Phase, Term};
+use raft_actor::{Configuration, LogIndex, MemberStatus, NodeId, NodeStatus, Phase, Term};
 
 use super::app::App;
 use super::view_tests::{app, draw, say, send};
@@ -42,8 +42,10 @@ fn each_change_of_the_cluster_has_a_line() {
     app.names.set(NodeId(2), "bob");
 
     app.set_status(status(3, &[3], Some(2), 3));
-    say(&mut app, 5, "bob", "hello");
-    app.set_status(status(3, &[2], Some(3), 4));
+    say(&mut app, 43, "bob", "hello");
+    let mut without_bob = status(3, &[2], Some(3), 4);
+    without_bob.commit = LogIndex(43);
+    app.set_status(without_bob);
     app.set_status(status(3, &[], Some(3), 4));
 
     let mut with_learner = status(4, &[4], Some(3), 4);
@@ -63,7 +65,7 @@ fn each_change_of_the_cluster_has_a_line() {
         [
             "bob (node 2) became the leader",
             "bob (node 2) is online",
-            "5  bob  hello",
+            "43  bob  hello",
             "bob (node 2) went offline",
             "node 3 is online",
             "node 3 became the leader",
@@ -77,9 +79,9 @@ fn each_change_of_the_cluster_has_a_line() {
 }
 
 #[test]
-fn old_messages_precede_the_leader_that_a_restarted_node_finds() {
+fn old_messages_precede_the_changes_that_a_restarted_node_finds() {
     let mut app = app();
-    app.set_status(status(1, &[], Some(1), 4));
+    app.set_status(status(2, &[], Some(1), 4));
 
     say(&mut app, 5, "bob", "old");
     let new = Message {
@@ -90,7 +92,12 @@ fn old_messages_precede_the_leader_that_a_restarted_node_finds() {
 
     assert_eq!(
         history(&mut app),
-        ["5  bob  old", "node 1 became the leader", "7  bob  new"]
+        [
+            "5  bob  old",
+            "node 1 became the leader",
+            "7  bob  new",
+            "node 2 is online"
+        ]
     );
 }
 

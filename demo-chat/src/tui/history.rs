@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use raft_actor::Term;
 use unicode_segmentation::UnicodeSegmentation;
 
-use super::changes::{Change, ChangeKind};
+use super::changes::Change;
 use super::names::Names;
 use super::wrap;
 use crate::chat::Message;
@@ -37,10 +37,12 @@ pub(crate) enum Source {
 }
 
 impl Entry {
-    /// The key by which the history is sorted.
-    fn order(&self) -> (Term, bool) {
-        let begins_term = matches!(self.source, Source::Change(change) if change.kind == ChangeKind::BecameLeader);
-        (self.term, !begins_term)
+    /// The key by which the history is sorted. A change follows a message with the same index.
+    fn order(&self) -> (Term, u64, bool) {
+        match self.source {
+            Source::Message { index, .. } => (self.term, index, false),
+            Source::Change(change) => (self.term, change.index.0, true),
+        }
     }
 }
 
@@ -107,7 +109,7 @@ impl History {
         }
     }
 
-    /// Inserts `entry` by its term, because a node that restarts knows the leader before it has delivered the old
+    /// Inserts `entry` in its order, because a node that restarts knows the leader before it has delivered the old
     /// messages. Drops the oldest entry if the history is full.
     fn insert(&mut self, entry: Entry) {
         let at = self
