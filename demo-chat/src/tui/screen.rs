@@ -84,6 +84,7 @@ impl Screen {
         let size = self.backend.size()?;
         let mut frame = Buffer::empty(Rect::from(size));
         let position = view::draw(&mut frame, app);
+        remove_trailing_joiners(&mut frame);
 
         // A row that is wider than expected must not continue in the next row.
         queue!(self.backend, cursor::Hide, DisableLineWrap)?;
@@ -130,6 +131,18 @@ impl Screen {
         // The backend does not move the cursor between cells with consecutive numbers.
         let numbered = (0..).zip(visible).map(|(x, cell)| (x, y, cell));
         self.backend.draw(numbered)
+    }
+}
+
+/// Removes a zero width joiner from the end of each character, because tmux would join the next cell to it.
+fn remove_trailing_joiners(frame: &mut Buffer) {
+    const JOINER: char = '\u{200d}';
+
+    for cell in &mut frame.content {
+        if cell.symbol().ends_with(JOINER) {
+            let symbol = cell.symbol().trim_end_matches(JOINER).to_owned();
+            cell.set_symbol(&symbol);
+        }
     }
 }
 

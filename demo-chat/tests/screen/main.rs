@@ -163,7 +163,8 @@ fn combined_characters_are_complete_and_leave_nothing_behind() {
     ann.press(EMOJI);
     ann.wait_until(|screen| screen.text().contains(EMOJI) && screen.column == 21);
 
-    ann.press("\rx\r");
+    // A joiner at the end of a text is not written.
+    ann.press("\rx\u{200d}\r");
     let screen = ann.wait_for("ann  x\n");
     assert!(screen.contains(&format!("ann  {EMOJI}\n")), "{screen}");
     assert_eq!(screen.matches(['🇩', '🇪']).count(), 2, "{screen}");
