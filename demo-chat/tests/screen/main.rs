@@ -97,6 +97,27 @@ fn a_message_survives_an_outage_and_the_screen_tells_each_step() {
 }
 
 #[test]
+fn a_message_that_was_proposed_to_a_frozen_node_waits_for_it() {
+    let folder = Folder::new();
+    let peers = format!("1={},2={}", free_address(), free_address());
+    let node = format!("demo-chat node --peers {peers} --propose-timeout 200ms");
+    let ann = folder.run(&format!("{node} --id 1 --data 1 --name ann"));
+
+    // `script` would stop together with its own child, so the node is the child of a shell.
+    let bob = folder.run(&format!(
+        "sh -c 'echo $$ > pid; exec {node} --id 2 --data 2'; true"
+    ));
+    ann.wait_for("became the leader");
+
+    assert_eq!(folder.run("kill -STOP $(cat pid)").exit_code(), 0);
+    ann.press("hello\r");
+    ann.wait_for("hello  will be sent when a node returns");
+
+    assert_eq!(folder.run("kill -CONT $(cat pid)").exit_code(), 0);
+    bob.wait_for("ann  hello");
+}
+
+#[test]
 fn a_joining_node_waits_for_the_first_one_and_becomes_a_learner() {
     let folder = Folder::new();
     let bob = folder.run(&format!(
