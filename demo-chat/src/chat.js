@@ -267,6 +267,8 @@ chatLog.addEventListener("scroll", () => {
 });
 new ResizeObserver(scrollChat).observe(chatLog);
 panel().append(chatBox);
+// On a narrow screen, the box is below the state of the cluster, which should stay in view.
+chatText.focus({ preventScroll: true });
 onReport((report) => {
   reading.commit = report.commit;
   showChatEvents(report.history);

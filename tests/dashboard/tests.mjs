@@ -376,6 +376,7 @@ test("the demo kills and restarts nodes, in light, dark and on a phone", async (
   const { url, data } = await startDemo(t);
   const page = await open(t, url);
   const [, leader] = await waitForText(page, "#verdict", /^Node ([23]) leads. One more voter can fail.$/);
+  assert.equal(await page.locator("#chat-text:focus").count(), 1, "the message box has the focus");
   await send(page, "ann", "hello");
   await waitForMessages(page, [], ["ann: hello"]);
   await checkAppearance(page, "light");
