@@ -27,7 +27,9 @@ ctrl-\\         stop at once, without a shutdown, as kill -9 does
 
 The number on the left is the position of a message in the log, which is the
 same on all nodes. Your own messages that are not committed yet are shown below
-the others. Hold shift to select text with the mouse, if the terminal allows it.";
+the others. Hold shift to select text with the mouse, if the terminal allows it.
+★ marks the leader, which orders the messages. The chat works while a majority
+of the voters runs. A learner receives the messages, but does not vote.";
 
 /// The beginnings of the lines of [`HELP`] that apply only to a node.
 const NODE_COMMANDS: [&str; 4] = ["/members", "/remove", "/promote", "/priority"];
