@@ -160,6 +160,7 @@ fn members_have_their_names_and_roles() {
         "{rows:?}"
     );
     assert!(rows[1].starts_with(" ● ada (node 1) learner "), "{rows:?}");
+    assert_eq!(draw(&mut app, 40, 12)[1], " ●1 ada learner ●2 bob★ ○3");
 }
 
 #[test]

@@ -93,6 +93,8 @@ enum Detail {
     Id,
     /// `●2 bob★`
     Name,
+    /// Also the word `learner`.
+    Role,
     /// `● bob (node 2) ★`, with the words `learner` and `offline`.
     Words,
     /// Also the address, and which member is this node.
@@ -111,7 +113,7 @@ pub(super) fn members_line(status: &NodeStatus, names: &Names, columns: u16) -> 
         line
     };
 
-    [Detail::Address, Detail::Words, Detail::Name]
+    [Detail::Address, Detail::Words, Detail::Role, Detail::Name]
         .into_iter()
         .map(line)
         .find(|line| line.width() <= usize::from(columns))
@@ -134,7 +136,9 @@ fn member_spans(
     };
     let label = match (detail, names.get(id)) {
         (Detail::Words | Detail::Address, _) => format!(" {}", names.describe(id)),
-        (Detail::Name, Some(name)) => format!("{id} {}", wrap::cut(name, MAX_SHORT_NAME_WIDTH)),
+        (Detail::Name | Detail::Role, Some(name)) => {
+            format!("{id} {}", wrap::cut(name, MAX_SHORT_NAME_WIDTH))
+        }
         _ => id.to_string(),
     };
     let mut spans = vec![dot, Span::raw(label)];
@@ -145,7 +149,7 @@ fn member_spans(
     if status.leader == Some(id) {
         spans.push(Span::styled(if has_words { " ★" } else { "★" }, WARN));
     }
-    if has_words
+    if detail >= Detail::Role
         && matches!(
             member.role,
             Some(MemberRole::Learner | MemberRole::Joining { .. })
