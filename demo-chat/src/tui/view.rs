@@ -171,6 +171,11 @@ fn notice_rows(app: &App, columns: usize) -> Vec<Line<'static>> {
 
 /// While voters are offline, says whether the chat works and what to do.
 fn verdict_rows(app: &App, columns: usize, height: usize) -> Vec<Line<'static>> {
+    // An overlay needs the rows, and the header still shows a lost majority.
+    if app.overlay.is_some() {
+        return Vec::new();
+    }
+
     if let Some(refusal) = app.refusal() {
         return paragraph(&refusal.to_string(), BAD, columns);
     }
