@@ -90,9 +90,9 @@ impl Invocation {
     /// Returns what the user adds to a command to choose a name.
     pub(crate) fn name_option(&self) -> &'static str {
         if self.template.is_some() {
-            "NAME=bob"
+            "NAME=…"
         } else {
-            "--name bob"
+            "--name NAME"
         }
     }
 

@@ -49,7 +49,7 @@ fn a_listed_node_shows_the_commands_of_the_missing_nodes() {
             r"demo-chat start 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 \",
             "--at 127.0.0.1:7003 --data data/c",
             "",
-            " Add --name bob to choose a name. If a node has run before, use its earlier",
+            " Add --name NAME to choose a name. If a node has run before, use its earlier",
         ]
     );
 
@@ -60,6 +60,12 @@ fn a_listed_node_shows_the_commands_of_the_missing_nodes() {
         "{screen}"
     );
     assert!(!screen.contains("data/b"), "{screen}");
+}
+
+#[test]
+fn a_small_screen_also_says_how_to_choose_a_name() {
+    let screen = words(&mut listed_app(7003), 40, 12);
+    assert!(screen.contains("data/b Add --name NAME"), "{screen}");
 }
 
 #[test]

@@ -338,3 +338,12 @@ fn no_size_and_no_content_panics() {
         }
     }
 }
+
+#[test]
+fn the_whole_help_fits_into_a_standard_terminal() {
+    let mut app = app();
+    app.overlay = Some(Overlay::Help);
+    let screen = draw(&mut app, 80, 24).join("\n");
+    assert!(screen.contains("Numbers are missing"), "{screen}");
+    assert!(!screen.contains("enlarge the window"), "{screen}");
+}

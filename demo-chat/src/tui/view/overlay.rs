@@ -25,11 +25,10 @@ F1 /help       this help              F2             log of this node
 //text         send /text             ctrl-l         redraw the screen
 ctrl-\\         stop at once, without a shutdown, as kill -9 does
 
-The number on the left is the position of a message in the log, which is the
-same on all nodes. Your own messages that are not committed yet are shown below
-the others. Hold shift to select text with the mouse, if the terminal allows it.
 ★ marks the leader, which orders the messages. The chat works while a majority
-of the voters runs. A learner receives the messages, but does not vote.";
+of the voters runs. All nodes are voters, except for learners, which only
+receive. A message has the same number on all nodes. Numbers are missing where
+the cluster has recorded something else. Hold shift to select with the mouse.";
 
 /// The beginnings of the lines of [`HELP`] that apply only to a node.
 const NODE_COMMANDS: [&str; 4] = ["/members", "/remove", "/promote", "/priority"];

@@ -37,11 +37,11 @@ pub(super) fn draw_waiting(buffer: &mut Buffer, app: &App, waiting: &Waiting, ar
     let rows = if steps.is_empty() {
         fit(explanation, height)
     } else {
-        let footnote = format!(
-            "Add {} to choose a name. If a node has run before, use its earlier command instead.",
+        let name_hint = format!(
+            "Add {} to choose a name.",
             app.startup.invocation.name_option()
         );
-        choose_layout(explanation, &steps, &footnote, columns, height)
+        choose_layout(explanation, &steps, &name_hint, columns, height)
     };
     Paragraph::new(rows).render(area, buffer);
 }
@@ -50,11 +50,13 @@ pub(super) fn draw_waiting(buffer: &mut Buffer, app: &App, waiting: &Waiting, ar
 fn choose_layout(
     explanation: Vec<Line<'static>>,
     steps: &[Vec<Line<'static>>],
-    footnote: &str,
+    name_hint: &str,
     columns: usize,
     height: usize,
 ) -> Vec<Line<'static>> {
-    let footnote = paragraph(footnote, DIM, columns);
+    let footnote =
+        format!("{name_hint} If a node has run before, use its earlier command instead.");
+    let footnote = paragraph(&footnote, DIM, columns);
     let blank = Line::default();
 
     let mut layouts = Vec::new();
@@ -72,8 +74,9 @@ fn choose_layout(
         layouts.push([explanation.clone(), shown.concat(), footnote.clone()].concat());
     }
     for count in (1..=steps.len()).rev() {
-        layouts.push(steps[..count].concat());
+        layouts.push([steps[..count].concat(), paragraph(name_hint, DIM, columns)].concat());
     }
+    layouts.push(steps[0].clone());
 
     layouts
         .into_iter()
