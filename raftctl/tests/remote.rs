@@ -912,6 +912,7 @@ fn ignored_responses_fail_no_comparison_and_trust_makes_them_equal() {
         cluster.runtime.block_on(raft.apply::<Byte>(&())).unwrap();
 
         let output = cluster.until(&["compare"], 0, summary);
+        assert!(output.contains("is off on nodes 1, 2, 3."), "{output}");
         assert!(output.contains("trust a node"), "{output}");
         cluster.until(&["status"], 0, "All 3 voters are healthy");
         cluster.until(&["compare", "--trust", "1"], 2, "from node 1: 3.");

@@ -632,7 +632,7 @@ pub enum NodeFailure {
          `apply` depends on the clock, on random numbers or on the order of a `HashMap`, or that a snapshot is wrong. \
          Correct that in the program: `testing::check` finds such mistakes. The majority can be wrong, so keep this \
          node's data folder, start it again, and run `raftctl compare`, or call `Raft::compare` if there is no HTTP \
-         server. If the difference is harmless, you can turn the setting `compare_responses` off on all nodes. They can \
+         server. If only the responses differ, and harmlessly, you can turn the setting `compare_responses` off on all nodes. They can \
          then give different responses unnoticed, a wrong state is found only by the next comparison, and nothing at \
          all is compared if the state machine has no fingerprint"
     )]

@@ -96,6 +96,8 @@ pub struct ComparedMember {
     /// The member's hash of each part of the state in which any members differ. The part `(responses)` covers all
     /// responses so far.
     pub parts: BTreeMap<String, PartHash>,
+    /// `false` if the member has turned [`compare_responses`](crate::Config::compare_responses) off.
+    pub compares_responses: bool,
     /// The hash of the member's responses so far, if the comparison does not [cover](Comparison::covers_responses) them.
     /// The responses can be compared again when all members have the same hash.
     pub ignored_responses: Option<PartHash>,

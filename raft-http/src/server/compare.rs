@@ -124,17 +124,28 @@ fn summarize(found: &Comparison, verdict: &str) -> String {
         return format!("At entry {index}, {verdict}.");
     };
 
+    let ignoring: Vec<_> = found
+        .members
+        .iter()
+        .filter(|member| !member.compares_responses)
+        .map(|member| member.id.to_string())
+        .collect();
+    let plural = if ignoring.len() == 1 { "" } else { "s" };
+    let setting = format!(
+        "`compare_responses` is off on node{plural} {}",
+        ignoring.join(", ")
+    );
+
     let mut summary = match (found.covers_state, found.covers_responses) {
         (true, true) => format!("At entry {index}, {verdict}."),
         (false, true) => format!(
             "At entry {index}, {verdict}. Only the responses were compared, because the state machine has no fingerprint."
         ),
         (true, false) => format!(
-            "At entry {index}, {verdict}. Only the states were compared, because `compare_responses` is off."
+            "At entry {index}, {verdict}. Only the states were compared, because {setting}."
         ),
         (false, false) => format!(
-            "At entry {index}, nothing was compared, because the state machine has no fingerprint, and \
-             `compare_responses` is off."
+            "At entry {index}, nothing was compared, because the state machine has no fingerprint, and {setting}."
         ),
     };
 

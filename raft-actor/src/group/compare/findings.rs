@@ -59,11 +59,16 @@ impl<P: Ports> Group<P> {
             self.note_difference(serving.progress.index);
         }
 
+        let compares_responses = self.view.config.compare_responses;
+        if self.view.has_machine && !self.comparer.has_fingerprints && !compares_responses {
+            tracing::info!(
+                "this node compares nothing with the other replicas, because the state machine has no fingerprint, and \
+                 `compare_responses` is off"
+            );
+        }
+
         // The difference stays noted, so the next comparison shows whether the state differs too.
-        if notes.outvoted_at.is_some()
-            && !notes.is_declared_wrong
-            && !self.view.config.compare_responses
-        {
+        if notes.outvoted_at.is_some() && !notes.is_declared_wrong && !compares_responses {
             tracing::warn!("this node serves again, because it no longer compares responses");
             self.set_note(OUTVOTED, None);
         }

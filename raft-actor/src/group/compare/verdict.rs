@@ -27,6 +27,7 @@ struct Ballot<'a> {
     fingerprint: Result<Parts, &'a str>,
     /// The hash of the member's responses, if it was left out of `fingerprint`.
     ignored_responses: Option<PartHash>,
+    compares_responses: bool,
     /// Whether the member's state came from another node, and no comparison has confirmed it since.
     is_copy: bool,
 }
@@ -137,6 +138,7 @@ impl<'a> Ballot<'a> {
         Self {
             fingerprint: fingerprint.map(|parts| compared_parts(parts, covers_responses)),
             ignored_responses,
+            compares_responses: current.is_none_or(|status| !status.ignores_responses),
             is_copy: current.is_some_and(|status| status.is_copy),
         }
     }
@@ -161,6 +163,7 @@ impl<'a> Ballot<'a> {
             is_copy: self.is_copy,
             is_in_minority: false,
             parts: Default::default(),
+            compares_responses: self.compares_responses,
             ignored_responses: self.ignored_responses,
         };
 

@@ -92,7 +92,8 @@ impl DigestDisagreement {
                 tracing::error!(
                     "{}. The usual cause is a state machine that does not depend on the log alone: its responses or its state \
                      follow the iteration order of a HashMap, the time or random numbers. If only some nodes have a state \
-                     machine, stop all nodes, and then start them all with it",
+                     machine, stop all nodes, and then start them all with it. If only the responses differ, and harmlessly, \
+                     see the setting `compare_responses`",
                     warning
                 );
             }
