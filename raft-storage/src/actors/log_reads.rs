@@ -13,8 +13,8 @@ use crate::{LogReader, StorageError};
 /// is dropped and all requests are answered.
 pub struct LogReads {
     reader: Arc<dyn LogReader>,
-    /// Whether the last handled message was a read request. If so, the mailbox may contain more requests.
-    last_was_request: bool,
+    /// Whether the last handled message was a [`Wake`], so that all requests before it are answered.
+    is_drained: bool,
     has_own_thread: bool,
 }
 
@@ -43,7 +43,7 @@ impl LogReads {
     fn new(reader: Arc<dyn LogReader>, has_own_thread: bool) -> Self {
         Self {
             reader,
-            last_was_request: false,
+            is_drained: false,
             has_own_thread,
         }
     }
@@ -53,13 +53,12 @@ impl Actor for LogReads {
     type Context = Context<Self>;
 
     fn stopping(&mut self, ctx: &mut Self::Context) -> Running {
-        if !self.last_was_request {
+        if self.is_drained {
             return Running::Stop;
         }
-        self.last_was_request = false;
 
-        // Actix handles 256 messages at a time, and then calls `stopping` again. Keep running until all read requests
-        // are answered.
+        // Actix calls this while the mailbox may still have requests: it handles 256 messages at a time, and requests can
+        // arrive just before the last address is dropped.
         ctx.address().do_send(Wake);
         Running::Continue
     }
@@ -71,7 +70,7 @@ impl Actor for LogReads {
     }
 }
 
-/// A message without content that makes actix poll the actor again.
+/// A message without content that makes actix poll the actor again, and marks the end of its requests.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Wake;
@@ -79,7 +78,9 @@ struct Wake;
 impl Handler<Wake> for LogReads {
     type Result = ();
 
-    fn handle(&mut self, _: Wake, _: &mut Self::Context) {}
+    fn handle(&mut self, _: Wake, _: &mut Self::Context) {
+        self.is_drained = true;
+    }
 }
 
 /// Requests entries. The response is that of [`LogReader::read`]. The sender has to limit the number of requests in
@@ -100,7 +101,7 @@ impl Handler<ReadEntries> for LogReads {
     type Result = Result<Vec<Entry>, StorageError>;
 
     fn handle(&mut self, read: ReadEntries, _: &mut Self::Context) -> Self::Result {
-        self.last_was_request = true;
+        self.is_drained = false;
         self.reader.read(read.from, read.through, read.bytes_max)
     }
 }
