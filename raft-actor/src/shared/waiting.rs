@@ -1,4 +1,7 @@
 //! Proposals that this node has appended as the leader, and whose entries are not applied yet.
+//!
+//! Invariant: no proposal stays here after the applier has ended. The node's handles keep this memory alive, so the
+//! proposal's caller would wait forever.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -16,13 +19,28 @@ use crate::shared::proposal::Proposal;
 pub(crate) struct SharedProposals {
     /// Newly appended proposals that are not merged into `waiting` yet. They have their own lock, so the node is not
     /// blocked while the applier sends answers.
-    newly_added: Mutex<Vec<AppendedProposals>>,
+    newly_added: Mutex<NewlyAdded>,
     waiting: Mutex<WaitingProposals>,
+}
+
+#[derive(Default)]
+struct NewlyAdded {
+    batches: Vec<AppendedProposals>,
+    has_ended: bool,
 }
 
 impl SharedProposals {
     pub(crate) fn add(&self, proposals: AppendedProposals) {
-        lock(&self.newly_added).push(proposals);
+        let mut newly_added = lock(&self.newly_added);
+        if !newly_added.has_ended {
+            newly_added.batches.push(proposals);
+        }
+    }
+
+    /// Drops all waiting and later proposals, whose callers then learn that the node has ended.
+    pub(crate) fn end(&self) {
+        lock(&self.newly_added).has_ended = true;
+        self.lock().take(|_| true);
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, WaitingProposals> {
@@ -37,7 +55,7 @@ impl SharedProposals {
         &self,
         mut waiting: MutexGuard<'w, WaitingProposals>,
     ) -> MutexGuard<'w, WaitingProposals> {
-        let added = std::mem::take(&mut *lock(&self.newly_added));
+        let added = std::mem::take(&mut lock(&self.newly_added).batches);
         for added in added {
             waiting.add(added.first_index, added.term, added.proposals);
         }
@@ -168,5 +186,52 @@ impl WaitingProposals {
             self.runs.pop_front();
         }
         taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::ledger::Request;
+    use crate::message::reply::Reply;
+    use crate::shared::proposal::{Budget, ReplyTo, Waiter, node_ended};
+    use crate::{Committed, ProposeError};
+
+    /// Adds one proposal at `index`, and returns the channel on which its caller waits.
+    fn append(
+        proposals: &SharedProposals,
+        index: u64,
+    ) -> oneshot::Receiver<Result<Committed, ProposeError>> {
+        let (caller, outcome) = oneshot::channel();
+        let reply = ReplyTo::Propose(Reply::for_caller(caller, node_ended));
+        let permit = Budget::new(1, 1).try_reserve(0).unwrap();
+        let now = Instant::now();
+        let request = Request::Plain {
+            command: Bytes::new(),
+        };
+
+        proposals.add(AppendedProposals {
+            first_index: LogIndex(index),
+            term: Term(1),
+            proposals: vec![Proposal::new(request, Waiter::new(reply, now, now, permit))],
+        });
+        outcome
+    }
+
+    /// `System::stop` ends the threads in any order, so the node can still append after the applier has gone.
+    #[test]
+    fn no_caller_keeps_waiting_after_the_applier_has_ended() {
+        let proposals = SharedProposals::default();
+        let mut earlier = append(&proposals, 1);
+        assert!(earlier.try_recv().is_err());
+
+        proposals.end();
+        assert_eq!(earlier.try_recv(), Ok(node_ended()));
+
+        let mut later = append(&proposals, 2);
+        assert_eq!(later.try_recv(), Ok(node_ended()));
     }
 }
