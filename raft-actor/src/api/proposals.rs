@@ -9,8 +9,10 @@ use std::time::Instant;
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
 use raft_core::NodeId;
+use tokio::sync::oneshot;
 
 use crate::group::proposals::queue::{ProposalsQueued, QueuedReply};
+use crate::message::OnBusy;
 use crate::message::reply::{Caller, DeferredReply, Observer};
 use crate::shared::warnings::LimitedWarning;
 use crate::{
@@ -105,6 +107,33 @@ impl Handler<ProposeBatch> for RaftActor {
         let queued = self.queue.propose_batch(batch, Instant::now);
         let reply = notify_node_of_proposal(self, queued);
         LoggedReply(reply, Rc::clone(&self.failure_log))
+    }
+}
+
+/// The request of [`Raft::queue_batch`](crate::Raft::queue_batch). It is answered at once, with a channel for the
+/// outcomes.
+#[derive(Message)]
+#[rtype(result = "Result<oneshot::Receiver<Vec<Outcome>>, ProposeError>")]
+pub(super) struct QueueBatch(pub(super) Vec<Propose>);
+
+impl Handler<QueueBatch> for RaftActor {
+    type Result = Result<oneshot::Receiver<Vec<Outcome>>, ProposeError>;
+
+    fn handle(&mut self, QueueBatch(mut batch): QueueBatch, _: &mut Self::Context) -> Self::Result {
+        for propose in &mut batch {
+            propose.on_busy = OnBusy::Wait;
+            if self.has_database {
+                propose.escape_prefix();
+            }
+        }
+        self.queue.check_room_for_batch(&batch)?;
+
+        let queued = self.queue.queue_batch(batch, Instant::now);
+        let reply = notify_node_of_proposal(self, queued);
+
+        let (caller, outcomes) = oneshot::channel();
+        reply.attach_caller(Caller::or_observer(Some(caller), &self.failure_log.batch));
+        Ok(outcomes)
     }
 }
 

@@ -102,6 +102,21 @@ async fn a_session_keeps_the_order_while_the_leader_is_busy() {
 }
 
 #[tokio::test]
+async fn queued_batches_keep_the_order_while_the_leader_is_busy() {
+    let (nodes, _) = start_cluster(with_small_backlog).await;
+    let senders = nodes.iter().map(async |raft| {
+        let batch = vec![Propose::of(&Command::Sleep(1)).unwrap(); 15];
+        let mut queued = Vec::new();
+        for _ in 0..10 {
+            let queue = async || raft.queue_batch(batch.clone()).await.ok();
+            queued.push(wait_for("room for a batch", queue).await);
+        }
+        assert_in_order(join_all(queued).await.concat());
+    });
+    timeout(2 * LIMIT, join_all(senders)).await.unwrap();
+}
+
+#[tokio::test]
 async fn channels_keep_the_order_while_the_nodes_are_busy() {
     const COUNT: u64 = 200;
     let configure = |config| with_small_backlog(config).max_pending_proposals(40, 1 << 20);

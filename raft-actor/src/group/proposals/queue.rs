@@ -148,23 +148,36 @@ impl ProposalQueue {
         ProposeBatch(messages): ProposeBatch,
         now: impl FnOnce() -> Instant,
     ) -> Queued<Vec<Result<Committed, ProposeError>>> {
-        let refuse_all = |error: ProposeError| {
-            let refuse = |_| {
-                self.budget.record_refusal(&error);
-                Err(error.clone())
-            };
-            let results = messages.iter().map(refuse).collect();
-            (DeferredReply::ready(results), false)
+        match self.check_room_for_batch(&messages) {
+            Ok(()) => self.queue_batch(messages, now),
+            Err(error) => {
+                let outcomes = vec![Err(error); messages.len()];
+                (DeferredReply::ready(outcomes), false)
+            }
+        }
+    }
+
+    /// Fails if a batch must be refused as a whole, and counts that refusal.
+    pub(crate) fn check_room_for_batch(&self, messages: &[Propose]) -> Result<(), ProposeError> {
+        let bytes = messages.iter().map(|message| message.command.len()).sum();
+        let error = match self.check_accepting(OnBusy::Fail) {
+            Ok(()) if self.budget.has_room(messages.len(), bytes) => return Ok(()),
+            Ok(()) => ProposeError::Busy,
+            Err(error) => error,
         };
 
-        let bytes = messages.iter().map(|message| message.command.len()).sum();
-        if let Err(error) = self.check_accepting(OnBusy::Fail) {
-            return refuse_all(error);
+        for _ in messages {
+            self.budget.record_refusal(&error);
         }
-        if !self.budget.has_room(messages.len(), bytes) {
-            return refuse_all(ProposeError::Busy);
-        }
+        Err(error)
+    }
 
+    /// Queues a batch for which [there is room](Self::check_room_for_batch).
+    pub(crate) fn queue_batch(
+        &self,
+        messages: Vec<Propose>,
+        now: impl FnOnce() -> Instant,
+    ) -> Queued<Vec<Result<Committed, ProposeError>>> {
         self.note_batch_start(now);
         let (reply, answer) = deferred_reply(Vec::new);
         let slots = replies(messages.len(), answer);

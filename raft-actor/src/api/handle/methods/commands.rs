@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use actix::Addr;
 
+use crate::api::proposals::QueueBatch;
 use crate::machine::codec;
 use crate::message::IdSource;
+use crate::shared::proposal::node_ended;
 use crate::{
     CommandError, Committed, Consistency, ProposalId, Propose, ProposeBatch, ProposeError, Raft,
     RaftActor, Read, ReadError, ReadValue, StateMachine, TypedRaft, UnknownCause,
@@ -88,6 +90,24 @@ impl Raft {
         self.send_proposal(None, |node| node.send(ProposeBatch(proposals)))
             .await
             .unwrap_or_else(|error| vec![Err(error); count])
+    }
+
+    /// Like [`propose_batch`](Self::propose_batch), but returns as soon as the node has accepted the batch, with a future
+    /// for the outcomes. The commands then keep their position before later ones, even while the leader is busy.
+    ///
+    /// # Errors
+    /// The node has refused the whole batch, or has ended.
+    #[doc(hidden)]
+    pub async fn queue_batch(
+        &self,
+        proposals: Vec<Propose>,
+    ) -> Result<impl Future<Output = Vec<Result<Committed, ProposeError>>> + use<>, ProposeError>
+    {
+        let count = proposals.len();
+        let outcomes = self
+            .send_proposal(None, |node| node.send(QueueBatch(proposals)))
+            .await??;
+        Ok(async move { outcomes.await.unwrap_or_else(|_| vec![node_ended(); count]) })
     }
 
     /// Calls `read` with this node's state machine, whose type is `S`. The state includes every command that any node
