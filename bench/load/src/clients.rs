@@ -5,12 +5,14 @@
 //! - [`library`] callers of `raft_http::Client`
 //! - [`open`] open loop: proposals are due at a fixed rate, whether or not earlier ones have completed
 //! - [`sql`] callers of `Db` inside a node
+//! - [`transactions`] merges concurrent puts into one command
 
 mod closed;
 mod http;
 mod library;
 mod open;
 mod sql;
+mod transactions;
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -126,9 +126,14 @@ impl Setup {
     }
 
     fn dataset(&self) -> Dataset {
-        match (self.state, self.keys) {
+        self.dataset_of(self.keys)
+    }
+
+    fn dataset_of(&self, keys: Option<u64>) -> Dataset {
+        match (self.state, keys) {
             (_, None) => Dataset::Log,
             (State::Tpcb, Some(accounts)) => Dataset::Accounts(accounts),
+            (State::RocksdbTransactions, Some(keys)) => Dataset::KeysInTransactions(keys),
             (_, Some(keys)) => Dataset::Keys(keys),
         }
     }
@@ -407,14 +412,20 @@ impl Cluster {
         // The large values go to few keys, and are replaced below.
         let few_keys = self
             .setup
-            .keys
-            .map_or(Dataset::Log, |keys| Dataset::Keys(keys.min(32)));
+            .dataset_of(self.setup.keys.map(|keys| keys.min(32)));
         while self.committed_count < WARM_UP_BYTES / workload.payload as u64 {
             self.measure_on(ClientLocation::Leader, workload, few_keys)?;
         }
 
         if let Some(keys) = self.setup.keys {
-            self.fill(Request::Fill { keys }, keys)?;
+            let in_transactions = self.setup.state == State::RocksdbTransactions;
+            self.fill(
+                Request::Fill {
+                    keys,
+                    in_transactions,
+                },
+                keys,
+            )?;
             self.committed_count += keys;
         }
         self.setup

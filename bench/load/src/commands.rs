@@ -18,6 +18,7 @@ const FILLING_CLIENTS: u64 = 2_048;
 pub(crate) enum Commands {
     Bytes(CommandGenerator),
     Puts(Puts),
+    Transactions(Puts),
     Payments { accounts: u64 },
 }
 
@@ -29,6 +30,9 @@ impl Commands {
             Dataset::Keys(keys) => {
                 Self::Puts(Puts::new(keys, workload.payload, workload.compressible))
             }
+            Dataset::KeysInTransactions(keys) => {
+                Self::Transactions(Puts::new(keys, workload.payload, workload.compressible))
+            }
         }
     }
 
@@ -36,17 +40,28 @@ impl Commands {
         match self {
             Self::Bytes(bytes) => Ok(Propose::new(bytes.next())),
             Self::Puts(puts) => Propose::of(&puts.next()),
+            Self::Transactions(puts) => Propose::of(&[puts.next()]),
             Self::Payments { accounts } => Propose::of(&Payment::random(*accounts)),
         }
     }
 }
 
-/// Sets each of `keys` keys once.
-pub(crate) async fn fill_state(raft: &Addr<RaftActor>, keys: u64) -> Result<()> {
+/// Sets each of `keys` keys once. With `in_transactions`, each command is a list of one put.
+pub(crate) async fn fill_state(
+    raft: &Addr<RaftActor>,
+    keys: u64,
+    in_transactions: bool,
+) -> Result<()> {
     let puts = &Puts::new(keys, PAYLOAD_BYTES, false);
     let clients = (0..FILLING_CLIENTS).map(async |client| {
         for number in (client..keys).step_by(FILLING_CLIENTS as usize) {
-            raft.send(Propose::of(&puts.with_key(number))?).await??;
+            let put = puts.with_key(number);
+            let proposal = if in_transactions {
+                Propose::of(&[put])?
+            } else {
+                Propose::of(&put)?
+            };
+            raft.send(proposal).await??;
         }
         anyhow::Ok(())
     });

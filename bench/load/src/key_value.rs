@@ -33,6 +33,9 @@ pub(crate) enum State {
     Sqlite,
     /// A RocksDB database.
     Rocksdb,
+    /// A RocksDB database, in which one command sets several keys. It needs `--http-client`, whose calls are then merged
+    /// into commands of up to 128 puts.
+    RocksdbTransactions,
     /// The tables of TPC-B in SQLite. Each key is an account, and each command is the transaction of TPC-B.
     Tpcb,
 }
@@ -46,6 +49,7 @@ impl State {
             Self::PersistentMap => "persistent-map",
             Self::Sqlite => "sqlite",
             Self::Rocksdb => "rocksdb",
+            Self::RocksdbTransactions => "rocksdb-transactions",
             Self::Tpcb => "tpcb",
         }
     }
@@ -62,6 +66,9 @@ impl State {
                 start_with(config, members, Db::<Table>::with(options)).await
             }
             Self::Rocksdb => start_with(config, members, OnDisk::<Rocks<Table>>::new()).await,
+            Self::RocksdbTransactions => {
+                start_with(config, members, OnDisk::<Rocks<Transactions>>::new()).await
+            }
             Self::Tpcb => {
                 let options = Options::new().initial_schema(tpcb::SCHEMA);
                 start_with(config, members, Db::<tpcb::Bank>::with(options)).await
@@ -77,6 +84,7 @@ impl State {
         };
         match self {
             Self::None => Api::new(),
+            Self::RocksdbTransactions => Api::of::<OnDisk<Rocks<Transactions>>>(),
             Self::Tpcb => tpcb::api(),
             Self::Map => api.queries(|map: &Map, key: String| map.0.get(&key).cloned()),
             Self::PersistentMap => {
@@ -175,6 +183,25 @@ impl rocks::Application for Table {
         (key, value): Self::Command,
     ) -> Result<Self::Response, ApplyError> {
         tx.put(key, value);
+        Ok(())
+    }
+}
+
+/// The application whose commands set several keys, as a transaction of etcd does.
+struct Transactions;
+
+impl rocks::Application for Transactions {
+    type Command = Vec<(String, String)>;
+    type Response = ();
+
+    fn apply(
+        tx: &rocks::Transaction<'_>,
+        _: EntryContext,
+        puts: Self::Command,
+    ) -> Result<Self::Response, ApplyError> {
+        for (key, value) in puts {
+            tx.put(key, value);
+        }
         Ok(())
     }
 }

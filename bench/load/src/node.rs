@@ -288,8 +288,12 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                 let measured = wait_for_clients(&members, clients, window, None).await;
                 measured.map(Response::Measured)
             }
-            Request::Fill { keys } => {
-                let filled = fill_state(&raft(0).context("no such node")?, keys).await;
+            Request::Fill {
+                keys,
+                in_transactions,
+            } => {
+                let filled =
+                    fill_state(&raft(0).context("no such node")?, keys, in_transactions).await;
                 filled.map(|()| Response::Done)
             }
             Request::FillBank { accounts } => {

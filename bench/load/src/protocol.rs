@@ -34,6 +34,8 @@ pub(crate) enum Dataset {
     Log,
     /// This many keys of a key-value state.
     Keys(u64),
+    /// This many keys of a state whose commands are lists of puts.
+    KeysInTransactions(u64),
     /// This many accounts of TPC-B.
     Accounts(u64),
 }
@@ -66,7 +68,7 @@ pub(crate) enum Request {
         data: Dataset,
     },
     /// Sets each key once. The child responds with [`Response::Done`].
-    Fill { keys: u64 },
+    Fill { keys: u64, in_transactions: bool },
     /// Creates the rows of TPC-B. The child responds with [`Response::Done`].
     FillBank { accounts: u64 },
     /// Checks the balances of TPC-B after this many payments. The child responds with [`Response::Done`].

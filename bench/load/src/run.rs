@@ -204,7 +204,10 @@ impl Options {
 
 /// Measures each workload. Returns whether no request failed and all subscribers received every command.
 pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
-    let on_disk = matches!(options.state, State::Sqlite | State::Rocksdb | State::Tpcb);
+    let on_disk = matches!(
+        options.state,
+        State::Sqlite | State::Rocksdb | State::RocksdbTransactions | State::Tpcb
+    );
     ensure!(
         options.slow_disk.is_none() || !on_disk,
         "--slow-disk needs a state in memory, because it slows only the log down"
@@ -217,6 +220,16 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         !options.http_client || options.reads.is_none() || options.state != State::None,
         "--reads with --http-client needs a state machine"
     );
+    if options.state == State::RocksdbTransactions {
+        ensure!(
+            options.http_client && !options.unmerged && options.reads.is_none(),
+            "--state rocksdb-transactions needs --http-client, without --unmerged and --reads"
+        );
+        ensure!(
+            options.subscribers.is_none(),
+            "--state rocksdb-transactions counts puts, so it cannot check the commands of --subscribers"
+        );
+    }
     ensure!(
         !options.db || matches!(options.state, State::Sqlite | State::Tpcb),
         "--db needs --state sqlite or --state tpcb"

@@ -71,6 +71,7 @@ pub(crate) struct Comparison {
 #[rustfmt::skip]
 pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Writes, "ours_rocksdb", "etcd_transactions", &[(64, 1.5), (1_024, 1.2)]),
+    compare(Writes, "ours_rocksdb_transactions", "etcd_transactions", &[(1_024, 1.8)]),
     compare(Writes, "ours_rocksdb", "etcd", &[(1, 1.2), (64, 2.5), (1_024, 5.0)]),
     compare(Writes, "ours_rocksdb_unmerged", "etcd", &[(1, 1.2), (64, 1.2), (1_024, 1.0)]),
     compare(Writes, "ours_sqlite", "etcd", &[(1, 1.0), (64, 1.5), (1_024, 2.0)]),

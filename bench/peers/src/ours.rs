@@ -50,6 +50,12 @@ const MODES: &[RunMode] = &[
         description: "like `ours_rocksdb`, with the SQLite crate",
     },
     RunMode {
+        name: "ours_rocksdb_transactions",
+        arguments: "--state rocksdb-transactions --http-client",
+        description: "like `ours_rocksdb`, but calls are merged into commands of up to 128 puts, each of which has its own \
+                      request and one outcome",
+    },
+    RunMode {
         name: "ours_rocksdb_unmerged",
         arguments: "--state rocksdb --http",
         description: "like `ours_rocksdb`, but each client has its own connection, and sends one request per command",

@@ -139,7 +139,7 @@ impl RunPlan {
             _ => vec![1, 64, 1_024],
         };
         // A single client has no concurrent calls to merge.
-        counts.retain(|count| *count > 1 || subject.system != "etcd_transactions");
+        counts.retain(|count| *count > 1 || !subject.system.ends_with("_transactions"));
         // hiqlite answers many clients in bursts, and a short measurement can fall between two bursts.
         counts.retain(|count| *count <= 64 || self.secs >= 10 || subject.system != "hiqlite");
         counts

@@ -6,7 +6,7 @@
 use std::io::Write as _;
 use std::net::SocketAddr;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -131,6 +131,7 @@ impl HttpClient {
                             let (key, value) = puts.next();
                             json.extend([r#"{"command":[""#, &key, r#"",""#, value, r#""]},"#]);
                         }
+                        Commands::Transactions(_) => bail!("transactions need --http-client"),
                     }
                 }
                 json.pop();

@@ -9,6 +9,7 @@ use bench_common::{MeasurementWindow, Operation, Responses, Workload};
 use raft_http::{Client, Command};
 
 use super::closed::PAUSE_AFTER_ERROR;
+use super::transactions::MergingClient;
 use crate::commands::Commands;
 use crate::protocol::HttpClients;
 use crate::tpcb::Payment;
@@ -27,6 +28,7 @@ pub(crate) fn run_with_library(
 
     runtime.block_on(async {
         let shared = Client::new([server])?;
+        let merging = MergingClient::new(shared.clone(), workload);
         let responses = Arc::new(Mutex::new(Responses::new()?));
         let mut tasks = tokio::task::JoinSet::new();
         for _ in 0..workload.concurrency() {
@@ -36,6 +38,7 @@ pub(crate) fn run_with_library(
             };
             tasks.spawn(call(
                 client,
+                merging.clone(),
                 workload.operation,
                 commands.clone(),
                 window,
@@ -50,11 +53,20 @@ pub(crate) fn run_with_library(
     })
 }
 
-async fn send(client: &Client, operation: Operation, commands: &Commands) -> Result<()> {
+async fn send(
+    client: &Client,
+    merging: &MergingClient,
+    operation: Operation,
+    commands: &Commands,
+) -> Result<()> {
     match (commands, operation) {
         (Commands::Bytes(bytes), _) => drop(client.propose(bytes.next()).await?),
         (Commands::Puts(puts), Operation::Propose) => {
             client.propose(Command::of(&puts.next())?).await?;
+        }
+        (Commands::Transactions(puts), _) => {
+            let (key, value) = puts.next();
+            merging.put((key, value.to_owned())).await?;
         }
         (Commands::Payments { accounts }, Operation::Propose) => {
             client
@@ -78,6 +90,7 @@ async fn send(client: &Client, operation: Operation, commands: &Commands) -> Res
 
 async fn call(
     client: Client,
+    merging: MergingClient,
     operation: Operation,
     commands: Commands,
     window: MeasurementWindow,
@@ -88,7 +101,7 @@ async fn call(
         if sent_at >= window.end {
             return;
         }
-        let outcome = send(&client, operation, &commands).await;
+        let outcome = send(&client, &merging, operation, &commands).await;
         let now = Instant::now();
         let failed = outcome.is_err();
         let outcome = outcome.map(|()| 1).map_err(|error| error.to_string());

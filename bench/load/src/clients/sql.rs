@@ -29,6 +29,7 @@ pub(crate) fn run_with_db(
         Commands::Payments { accounts } => {
             run_on_accounts(&Db::new(raft), workload, *accounts, window)
         }
+        Commands::Transactions(_) => bail!("transactions need --http-client"),
         Commands::Bytes(_) => bail!("a plain log has no database"),
     }
 }
