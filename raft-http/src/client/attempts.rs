@@ -108,6 +108,17 @@ impl Attempts {
         &self.client.shared.endpoints[self.node]
     }
 
+    /// Whether new calls still start at the node of this call.
+    pub(super) fn is_at_current_node(&self) -> bool {
+        self.client.shared.current.load(Relaxed) == self.node
+    }
+
+    /// Restores the first timeout and pause, after the node has answered.
+    pub(super) fn forget_failures(&mut self) {
+        self.timeout = self.client.shared.attempt_timeout;
+        self.failures = 0;
+    }
+
     /// Makes this call and later ones use the next node.
     pub(super) fn skip_node(&mut self) {
         let next = (self.node + 1) % self.client.shared.endpoints.len();

@@ -1,8 +1,8 @@
 //! The client: proposals and queries that are repeated on any node, and streams.
 //!
 //! `endpoint.rs` connects to one server, and `attempts.rs` takes a call from one server to the next. `session.rs` makes
-//! proposals safe to repeat, and `queue.rs` merges concurrent ones. `queries` merges concurrent queries, and `events.rs`
-//! reads streams.
+//! proposals safe to repeat, `queue.rs` merges concurrent ones into batches, and `sender.rs` sends those. `queries`
+//! merges concurrent queries, and `events.rs` reads streams.
 //!
 //! Invariants:
 //! - A request that changes something is repeated only if it has a proposal id, or certainly had no effect.
@@ -15,6 +15,7 @@ mod error;
 mod events;
 mod queries;
 mod queue;
+mod sender;
 mod session;
 #[cfg(feature = "tls")]
 mod tls;
@@ -69,9 +70,12 @@ use crate::wire::{Answer, Effect, Json};
 ///
 /// # Batches
 ///
-/// A `Client` sends one batch at a time, of up to about 1 MB. A single call of `propose` is sent at once. Calls that start
-/// while a batch is in flight go into the next batch. Each call has its own outcome and timeout, and dropping a call does
-/// not affect the other calls.
+/// A single call of `propose` is sent at once. Calls that start while a batch is in flight go into the next batch, of up to
+/// about 1 MB. Each call has its own outcome and timeout, and dropping a call does not affect the other calls.
+///
+/// With about 256 or more concurrent calls, the client has two batches in flight, so that the cluster works on one while the
+/// other is being sent or answered. The batches have at most 1,024 commands together. After a batch has failed, the client
+/// returns to one batch for ten seconds. That includes the refusal by a server of an earlier release.
 ///
 /// The server answers a batch as a whole. So a call waits for the earlier batches and for the slowest command of its own
 /// batch, and **its timeout runs meanwhile**. Send slow or large commands with `propose_batch`, or with a separate

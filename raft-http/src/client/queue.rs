@@ -1,7 +1,9 @@
-//! The running calls of [`Client::propose`], and the task that sends them in batches.
+//! The running calls of [`Client::propose`], how they are divided into batches, and what an answer means for them.
 //!
 //! Invariants:
-//! - One request is in flight, and it contains the oldest calls. A second one would be faster, but could overtake it.
+//! - The batches in flight contain the oldest calls. A second batch names the first as its predecessor, so it cannot
+//!   overtake it.
+//! - Calls that are repeated are sent in a batch that has no successor.
 //! - All that is known about a call is in the queue. So any caller can replace the task if the task's runtime has
 //!   stopped.
 //! - A call leaves the queue when it has an outcome, times out or is dropped. Its sequence number then counts as done.
@@ -11,23 +13,30 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::attempts::Attempts;
-use super::session::{Proposal, Reserved, SessionState, is_repeat, send_batch};
-use super::{Client, ClientError, Command, lock};
+use super::session::{
+    BatchOutcomes, MIN_SESSION_TIMEOUT, Proposal, Reserved, SessionState, is_repeat,
+};
+use super::{Client, ClientError, Command, lock, sender};
 use crate::wire::{Applied, Batch, Code, Effect};
 
-const MAX_COMMANDS: usize = 1024;
-/// The intended limit for the total size of a batch's responses. The cluster stores only twice this many bytes of
-/// responses.
+/// The limit for the commands of all batches in flight.
+pub(super) const MAX_COMMANDS: usize = 1024;
+/// The fewest calls for which a second request is worth its CPU time.
+const MIN_PIPELINED_COMMANDS: usize = 128;
+/// How long the client has only one batch in flight after a batch has failed.
+const PIPELINING_PAUSE: Duration = Duration::from_secs(10);
+/// The intended limit for the total size of the responses of all batches in flight. The cluster stores only twice this
+/// many bytes of responses.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// The size that responses are assumed to have before the first one has arrived.
 const FIRST_RESPONSE_BYTES: usize = 1 << 20;
 /// The size limit for a batch. Nodes accept 6 MiB, but many proxies accept only 1 MiB. A larger command is sent alone.
 const MAX_BYTES: usize = 1_000_000;
 /// How often the task records that it is running, and how often callers check that it is.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 type Outcome = Result<Applied, ClientError>;
 
@@ -35,13 +44,59 @@ type Outcome = Result<Applied, ClientError>;
 pub(super) struct Queue {
     calls: BTreeMap<u64, Call>,
     next_key: u64,
-    /// The current attempt serves the calls whose keys are lower than this key.
+    /// The task waits for an answer for the calls whose keys are lower than this key.
     attempt_end: u64,
-    /// Wakes the task. Only the task keeps a strong reference, so this field also shows whether the task still exists.
-    task: Weak<Notify>,
+    /// Only the task keeps a strong reference, so this field also shows whether the task still exists.
+    task: Weak<Signals>,
     task_seen: Option<Instant>,
     /// The size of the largest response in the last batch.
     response_bytes: Option<usize>,
+    /// When the last answer with an applied command arrived.
+    applied_at: Option<Instant>,
+    /// Until this time, only one batch is in flight.
+    single_batches_until: Option<Instant>,
+}
+
+/// The events that wake the task.
+#[derive(Default)]
+pub(super) struct Signals {
+    /// All calls of the current attempt may have left the queue.
+    pub(super) attempt_unwanted: Notify,
+    /// There may be enough new calls for a second batch.
+    pub(super) enough_calls: Notify,
+}
+
+/// A batch that has been taken from the queue, and whose outcomes must be [recorded](Queue::record_outcomes).
+pub(super) struct SentBatch {
+    keys: Vec<u64>,
+    last_sequence: u64,
+    /// Whether the request has the field `after`.
+    is_pipelined: bool,
+    sent_at: Instant,
+}
+
+impl SentBatch {
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the lowest key of the calls after this batch.
+    fn end(&self) -> u64 {
+        self.keys.last().map_or(0, |key| key + 1)
+    }
+}
+
+/// What is left to do after the answer to a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BatchEnd {
+    /// Each call of the batch has its outcome.
+    Complete,
+    /// Some calls must be sent again, although the node works.
+    Incomplete,
+    /// The whole request was refused, and its calls must be sent in another form.
+    Refused,
+    /// Some calls must be sent to another node.
+    Failed,
 }
 
 struct Call {
@@ -83,14 +138,33 @@ impl Drop for Waiting<'_> {
         if let Some(task) = queue.task.upgrade()
             && queue.is_attempt_unwanted()
         {
-            task.notify_one();
+            task.attempt_unwanted.notify_one();
         }
     }
 }
 
 impl Queue {
-    fn is_attempt_unwanted(&self) -> bool {
+    pub(super) fn len(&self) -> usize {
+        self.calls.len()
+    }
+
+    pub(super) fn is_attempt_unwanted(&self) -> bool {
         self.calls.range(..self.attempt_end).next().is_none()
+    }
+
+    /// Adds a call, and returns its key.
+    fn push(&mut self, call: Call) -> u64 {
+        let key = self.next_key;
+        self.next_key += 1;
+        self.calls.insert(key, call);
+
+        let new_calls = self.next_key - self.attempt_end;
+        if new_calls.is_multiple_of(MIN_PIPELINED_COMMANDS as u64)
+            && let Some(task) = self.task.upgrade()
+        {
+            task.enough_calls.notify_one();
+        }
+        key
     }
 
     /// Starts a task, unless one is running. The runtime of the previous task may have ended, or may have stopped
@@ -102,25 +176,125 @@ impl Queue {
             let task = Arc::default();
             self.task = Arc::downgrade(&task);
             self.task_seen = Some(Instant::now());
-            tokio::spawn(run(client.with_timeout(Duration::MAX), task));
+            tokio::spawn(sender::run(client.with_timeout(Duration::MAX), task));
         }
     }
 
-    /// Returns the oldest calls that fit into a request of `session`, and their keys.
-    fn next_batch(&mut self, session: &Arc<Mutex<SessionState>>) -> (Vec<u64>, Batch) {
-        let max_commands = self
-            .calls
-            .values()
-            .next()
-            .map_or(0, |call| call.max_commands);
-        let fitting = MAX_RESPONSE_BYTES / self.response_bytes.unwrap_or(FIRST_RESPONSE_BYTES);
-        let limit = max_commands.min(fitting.max(1));
+    /// Whether `task` is still the task of this queue.
+    pub(super) fn is_served_by(&self, task: &Arc<Signals>) -> bool {
+        std::ptr::eq(self.task.as_ptr(), Arc::as_ptr(task))
+    }
 
+    pub(super) fn record_task_activity(&mut self) {
+        self.task_seen = Some(Instant::now());
+    }
+
+    /// Begins an attempt for all calls. Returns `false` if there are none, in which case the task must end.
+    pub(super) fn begin_attempt(&mut self) -> bool {
+        if self.calls.is_empty() {
+            self.task = Weak::new();
+            return false;
+        }
+
+        self.attempt_end = self.next_key;
+        self.record_task_activity();
+        true
+    }
+
+    /// Narrows the attempt to the oldest batch in flight, so that the task gives it up when none of its calls is left.
+    pub(super) fn wait_for(&mut self, oldest: &SentBatch) {
+        self.attempt_end = oldest.end();
+    }
+
+    /// Returns the session in which the oldest call has been sent, if any.
+    pub(super) fn session_of_oldest_call(&self) -> Option<Arc<Mutex<SessionState>>> {
+        let Reserved(session, _) = self.calls.values().next()?.reserved.as_ref()?;
+        Some(Arc::clone(session))
+    }
+
+    /// Records an error that has prevented any request.
+    pub(super) fn fail_all(&mut self, error: &ClientError) {
+        for call in self.calls.values_mut() {
+            call.fail(error.clone());
+        }
+        self.attempt_end = self.next_key;
+        self.finish_closed();
+    }
+
+    /// Returns how many commands may be in flight, judging by the size of recent responses.
+    fn max_in_flight(&self) -> usize {
+        let response_bytes = self.response_bytes.unwrap_or(FIRST_RESPONSE_BYTES);
+        (MAX_RESPONSE_BYTES / response_bytes).clamp(1, MAX_COMMANDS)
+    }
+
+    /// Takes the oldest calls that fit into a request of `session`, for a batch that is in flight alone.
+    pub(super) fn next_batch(
+        &mut self,
+        session: &Arc<Mutex<SessionState>>,
+    ) -> Option<(SentBatch, Batch)> {
+        let oldest = self.calls.values().next()?;
+        let limit = oldest.max_commands.min(self.max_in_flight());
+        let (sent, batch) = self.take_batch(session, 0, limit, None)?;
+        self.wait_for(&sent);
+        Some((sent, batch))
+    }
+
+    fn may_pipeline(&self) -> bool {
+        let is_paused = self
+            .single_batches_until
+            .is_some_and(|until| Instant::now() < until);
+
+        // A call whose batch is refused or given up may have been applied, so it could not move to a new session.
+        let is_session_alive = self
+            .applied_at
+            .is_some_and(|at| at.elapsed() < MIN_SESSION_TIMEOUT);
+        is_session_alive && !is_paused
+    }
+
+    /// Takes a batch that can have a successor, unless one batch at a time is better. `previous` is the batch in flight.
+    pub(super) fn next_pipelined_batch(
+        &mut self,
+        session: &Arc<Mutex<SessionState>>,
+        previous: Option<&SentBatch>,
+    ) -> Option<(SentBatch, Batch)> {
+        if !self.may_pipeline() {
+            return None;
+        }
+
+        // Callers that wait for their outcomes return together. A batch with all of them would leave none for the next.
+        let half = self.calls.len().min(self.max_in_flight()).div_ceil(2);
+        let in_flight = previous.map_or(0, SentBatch::len);
+        let room = self.max_in_flight().saturating_sub(in_flight);
+        let limit = half.min(room);
+
+        let first_key = previous.map_or(0, SentBatch::end);
+        let new_calls = self
+            .calls
+            .range(first_key..)
+            .take(limit)
+            .take_while(|(_, call)| call.reserved.is_none());
+        if new_calls.take(MIN_PIPELINED_COMMANDS).count() < MIN_PIPELINED_COMMANDS {
+            return None;
+        }
+
+        let after = previous.map_or(0, |previous| previous.last_sequence);
+        self.take_batch(session, first_key, limit, Some(after))
+    }
+
+    /// Takes up to `limit` calls from `first_key` on, as far as they fit into a request of `session`.
+    fn take_batch(
+        &mut self,
+        session: &Arc<Mutex<SessionState>>,
+        first_key: u64,
+        limit: usize,
+        after: Option<u64>,
+    ) -> Option<(SentBatch, Batch)> {
         let mut keys = Vec::new();
-        let mut batch = Batch::default();
+        let mut commands = Vec::new();
+        let mut last_sequence = None;
         let mut bytes = 0;
         let mut state = lock(session);
-        for (&key, call) in self.calls.iter_mut().take(limit) {
+        for (&key, call) in self.calls.range_mut(first_key..).take(limit) {
             bytes += call.proposal.size();
             let is_of_session = match &call.reserved {
                 Some(Reserved(reserved_in, _)) => Arc::ptr_eq(reserved_in, session),
@@ -136,19 +310,133 @@ impl Queue {
             }
 
             if call.is_in_flight {
-                // An earlier task has not recorded the outcome of its request.
+                // An earlier request with this call was given up before its outcome was recorded.
                 call.proposal.may_be_applied = true;
                 call.proposal.is_number_new = false;
             }
             call.is_in_flight = true;
 
-            batch.commands.push(call.proposal.with_id(&state));
+            commands.push(call.proposal.with_id(&state));
+            last_sequence = Some(call.proposal.sequence());
             keys.push(key);
-            self.attempt_end = key + 1;
         }
 
-        batch.done_below = state.outstanding.first().copied();
-        (keys, batch)
+        let sent = SentBatch {
+            keys,
+            last_sequence: last_sequence?,
+            is_pipelined: after.is_some(),
+            sent_at: Instant::now(),
+        };
+        let batch = Batch {
+            done_below: state.outstanding.first().copied(),
+            after,
+            commands,
+        };
+        Some((sent, batch))
+    }
+
+    /// Records the answer to a batch, and finishes the calls that have their outcome.
+    pub(super) fn record_outcomes(
+        &mut self,
+        session: &Mutex<SessionState>,
+        sent: &SentBatch,
+        outcomes: BatchOutcomes,
+    ) -> BatchEnd {
+        let count = sent.len();
+        let can_change_request = count > 1 || sent.is_pipelined;
+        let end = match outcomes {
+            Err(error) if can_change_request && is_refusal(&error) => self.record_refusal(sent),
+            Err(error) => self.settle_calls(session, sent, vec![Err(error); count]),
+            Ok(outcomes) => self.settle_calls(session, sent, outcomes),
+        };
+        if end == BatchEnd::Failed {
+            self.pause_pipelining();
+        }
+
+        self.finish_closed();
+        end
+    }
+
+    fn pause_pipelining(&mut self) {
+        self.single_batches_until = Some(Instant::now() + PIPELINING_PAUSE);
+    }
+
+    /// Prepares the calls of a batch for another attempt, after a node or a proxy has refused the whole request.
+    fn record_refusal(&mut self, sent: &SentBatch) -> BatchEnd {
+        self.pause_pipelining();
+
+        for key in &sent.keys {
+            let Some(call) = self.calls.get_mut(key) else {
+                continue;
+            };
+            call.is_in_flight = false;
+
+            if sent.is_pipelined {
+                // Earlier releases refuse the field `after`. A proxy may also have sent the request to a newer node.
+                call.proposal.may_be_applied = true;
+                call.proposal.is_number_new = false;
+            } else {
+                // One command can be the cause, and halving the batch finds that command.
+                call.max_commands = sent.len() / 2;
+            }
+        }
+        BatchEnd::Refused
+    }
+
+    fn settle_calls(
+        &mut self,
+        session: &Mutex<SessionState>,
+        sent: &SentBatch,
+        outcomes: Vec<Outcome>,
+    ) -> BatchEnd {
+        if let Some(largest) = outcomes.iter().flatten().map(response_size).max() {
+            self.response_bytes = Some(largest);
+            self.applied_at = Some(Instant::now());
+        }
+
+        let elapsed = sent.sent_at.elapsed();
+        let mut has_failed = false;
+        let mut is_complete = true;
+        let mut fitting = None;
+        for (position, (key, outcome)) in sent.keys.iter().zip(outcomes).enumerate() {
+            let Some(call) = self.calls.get_mut(key) else {
+                continue;
+            };
+            call.is_in_flight = false;
+
+            let proposal = &mut call.proposal;
+            let code = outcome.as_ref().err().and_then(ClientError::code);
+            let is_reused = proposal.is_number_new && is_repeat(&outcome);
+            if code == Some(Code::ResponseForgotten) && position > 0 && !is_reused {
+                proposal.may_be_applied = true;
+                proposal.is_number_new = false;
+                call.forgotten = outcome.err();
+                call.max_commands = *fitting.get_or_insert(position);
+            } else {
+                // Servers of earlier releases always reject a batch beyond their limits of pending proposals.
+                if code == Some(Code::Busy) && !sent.is_pipelined {
+                    call.max_commands = sent.len().div_ceil(2);
+                }
+
+                proposal.settle(session, outcome, elapsed);
+                has_failed |= proposal.is_open();
+
+                if proposal.needs_new_session() && call.may_renew {
+                    call.may_renew = false;
+                    proposal.outcome = None;
+                    call.reserved = None;
+                }
+            }
+            is_complete &= !call.proposal.is_open();
+        }
+
+        if has_failed {
+            BatchEnd::Failed
+        } else if is_complete {
+            BatchEnd::Complete
+        } else {
+            BatchEnd::Incomplete
+        }
     }
 
     fn finish_closed(&mut self) {
@@ -167,6 +455,21 @@ impl Queue {
     }
 }
 
+/// Whether a node or a proxy has refused a whole request for its content.
+fn is_refusal(error: &ClientError) -> bool {
+    matches!(error.code(), None | Some(Code::Invalid | Code::TooLarge))
+        && !error.is_temporary()
+        && error.effect() == Effect::None
+}
+
+fn response_size(applied: &Applied) -> usize {
+    let bytes = applied
+        .response_base64
+        .as_ref()
+        .map_or(0, |bytes| bytes.0.len());
+    applied.response.as_str().len() + bytes
+}
+
 pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
     let proposal = Proposal::new(command);
     // Reject an oversized command here, because merely encoding it would delay the other calls.
@@ -174,22 +477,16 @@ pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
 
     let mut attempts = Attempts::new(client);
     let (reply, mut outcome) = oneshot::channel();
-    let waiting = {
-        let mut queue = lock(&client.shared.queue);
-        let key = queue.next_key;
-        queue.next_key += 1;
-        let call = Call {
-            proposal,
-            reserved: None,
-            is_in_flight: false,
-            may_renew: true,
-            max_commands: MAX_COMMANDS,
-            forgotten: None,
-            reply,
-        };
-        queue.calls.insert(key, call);
-        Waiting(&client.shared.queue, key)
-    };
+    let key = lock(&client.shared.queue).push(Call {
+        proposal,
+        reserved: None,
+        is_in_flight: false,
+        may_renew: true,
+        max_commands: MAX_COMMANDS,
+        forgotten: None,
+        reply,
+    });
+    let waiting = Waiting(&client.shared.queue, key);
 
     loop {
         if Instant::now() < attempts.deadline {
@@ -209,173 +506,4 @@ pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
             });
         }
     }
-}
-
-/// Makes attempts until the queue is empty, or another task has replaced this one.
-async fn run(client: Client, task: Arc<Notify>) {
-    let queue = &client.shared.queue;
-    let me = Arc::downgrade(&task);
-    let mut attempts = Attempts::new(&client);
-
-    loop {
-        {
-            let mut queue = lock(queue);
-            if !queue.task.ptr_eq(&me) {
-                return;
-            } else if queue.calls.is_empty() {
-                queue.task = Weak::new();
-                return;
-            }
-            queue.attempt_end = queue.next_key;
-            queue.task_seen = Some(Instant::now());
-        }
-
-        // New calls share this attempt, so its timeout must not keep growing during an outage.
-        attempts.timeout = attempts
-            .timeout
-            .min(client.shared.attempt_timeout.saturating_mul(8));
-
-        let unwanted = async {
-            while !lock(queue).is_attempt_unwanted() {
-                lock(queue).task_seen = Some(Instant::now());
-                let _ = timeout(CHECK_INTERVAL, task.notified()).await;
-            }
-        };
-        let attempt_and_pause = async {
-            match attempt(&client, &mut attempts, &me).await {
-                Some(true) => attempts.advance().await,
-                Some(false) | None => false,
-            }
-        };
-        let is_retry = tokio::select! {
-            biased;
-            () = unwanted => false,
-            is_retry = attempt_and_pause => is_retry,
-        };
-
-        if !is_retry {
-            collect_calls(queue).await;
-            attempts = Attempts::new(&client);
-        }
-    }
-}
-
-/// Lets the callers that have just received an outcome make their next call. Otherwise, they would miss the next batch,
-/// and two groups of callers would take turns. This never waits for a timer.
-async fn collect_calls(queue: &Mutex<Queue>) {
-    let mut before = 0;
-    loop {
-        let count = lock(queue).calls.len();
-        if count <= before || count >= MAX_COMMANDS {
-            return;
-        }
-
-        before = count;
-        tokio::task::yield_now().await;
-    }
-}
-
-/// Sends one batch. Returns whether another node should be tried, or `None` if there is nothing to do for this task.
-async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) -> Option<bool> {
-    let queue = || {
-        let queue = lock(&client.shared.queue);
-        queue.task.ptr_eq(me).then_some(queue)
-    };
-    let session = queue()?
-        .calls
-        .values()
-        .next()?
-        .reserved
-        .as_ref()
-        .map(|Reserved(session, _)| Arc::clone(session));
-
-    // A call that times out before there is a connection has certainly had no effect.
-    let prepared = async {
-        let session = match session {
-            Some(session) => session,
-            None => client.own_session(attempts, false).await?,
-        };
-        let connection = attempts.connect().await?;
-        attempts.endpoint().release(connection);
-        Ok::<_, ClientError>(session)
-    };
-    let session = match prepared.await {
-        Ok(session) => session,
-        Err(error) => {
-            let mut queue = queue()?;
-            for call in queue.calls.values_mut() {
-                call.fail(error.clone());
-            }
-            queue.attempt_end = queue.next_key;
-            queue.finish_closed();
-            return Some(error.is_temporary());
-        }
-    };
-
-    let (keys, batch) = queue()?.next_batch(&session);
-    if keys.is_empty() {
-        return None;
-    }
-
-    let started = Instant::now();
-    let outcomes = send_batch(attempts, batch).await;
-
-    // One command can make a node or a proxy reject the whole request. Halving the batch finds that command.
-    let is_refusal = |error: &ClientError| {
-        matches!(error.code(), None | Some(Code::Invalid | Code::TooLarge))
-            && !error.is_temporary()
-            && error.effect() == Effect::None
-    };
-    let must_split = keys.len() > 1 && outcomes.as_ref().is_err_and(is_refusal);
-    let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); keys.len()]);
-
-    let mut queue = queue()?;
-    let size = |applied: &Applied| {
-        let bytes = applied
-            .response_base64
-            .as_ref()
-            .map_or(0, |bytes| bytes.0.len());
-        applied.response.as_str().len() + bytes
-    };
-    if let Some(largest) = outcomes.iter().flatten().map(size).max() {
-        queue.response_bytes = Some(largest);
-    }
-
-    let mut has_failed = false;
-    let mut fitting = None;
-    for (position, (key, outcome)) in keys.iter().zip(outcomes).enumerate() {
-        let Some(call) = queue.calls.get_mut(key) else {
-            continue;
-        };
-        call.is_in_flight = false;
-
-        let proposal = &mut call.proposal;
-        let code = outcome.as_ref().err().and_then(ClientError::code);
-        let is_reused = proposal.is_number_new && is_repeat(&outcome);
-        if must_split {
-            call.max_commands = keys.len() / 2;
-        } else if code == Some(Code::ResponseForgotten) && position > 0 && !is_reused {
-            proposal.may_be_applied = true;
-            proposal.is_number_new = false;
-            call.forgotten = outcome.err();
-            call.max_commands = *fitting.get_or_insert(position);
-        } else {
-            // Servers of earlier releases always reject a batch beyond their limits of pending proposals.
-            if code == Some(Code::Busy) {
-                call.max_commands = keys.len().div_ceil(2);
-            }
-
-            proposal.settle(&session, outcome, started.elapsed());
-            has_failed |= proposal.is_open();
-
-            if proposal.needs_new_session() && call.may_renew {
-                call.may_renew = false;
-                proposal.outcome = None;
-                call.reserved = None;
-            }
-        }
-    }
-
-    queue.finish_closed();
-    Some(has_failed)
 }

@@ -21,7 +21,7 @@ use crate::wire::{
 };
 
 /// No session expires sooner after its last command.
-const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A command for [`Client::propose`]. Create it from a typed command with [`of`](Self::of), or convert it from
 /// JSON, or from bytes, which the cluster stores as they are.
@@ -134,6 +134,10 @@ impl Proposal {
     pub(super) fn number(&mut self, session: &mut SessionState) -> u64 {
         self.sequence = session.reserve();
         self.is_number_new = true;
+        self.sequence
+    }
+
+    pub(super) fn sequence(&self) -> u64 {
         self.sequence
     }
 
@@ -275,6 +279,7 @@ async fn submit(
             let session = lock(session);
             Batch {
                 done_below: session.outstanding.first().copied(),
+                after: None,
                 commands: open.iter().map(|it| it.with_id(&session)).collect(),
             }
         };
@@ -294,13 +299,25 @@ async fn submit(
     }
 }
 
-pub(super) async fn send_batch(
-    attempts: &mut Attempts,
-    batch: Batch,
-) -> Result<Vec<Result<Applied, ClientError>>, ClientError> {
-    let request = Request::new(Method::POST, "/v1/batches").json(&batch)?;
-    let BatchResults { results } = attempts.send(&request).await?;
-    if results.len() != batch.commands.len() {
+/// The outcome of each command of a batch, or an error for the whole request.
+pub(super) type BatchOutcomes = Result<Vec<Result<Applied, ClientError>>, ClientError>;
+
+pub(super) async fn send_batch(attempts: &mut Attempts, batch: Batch) -> BatchOutcomes {
+    let results = attempts.send(&batch_request(&batch)?).await?;
+    batch_outcomes(attempts, results, batch.commands.len())
+}
+
+pub(super) fn batch_request(batch: &Batch) -> Result<Request, ClientError> {
+    Request::new(Method::POST, "/v1/batches").json(batch)
+}
+
+/// Converts the response to a batch of `count` commands.
+pub(super) fn batch_outcomes(
+    attempts: &Attempts,
+    BatchResults { results }: BatchResults,
+    count: usize,
+) -> BatchOutcomes {
+    if results.len() != count {
         return Err(attempts.malformed("it does not have one result for each command"));
     }
 

@@ -8,7 +8,7 @@ use axum::extract::Request;
 use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
 use http::header::CONNECTION;
-use raft_actor::{Cancellation, Committed, OpenSession, Propose, ProposeError, Raft};
+use raft_actor::{Cancellation, Committed, OpenSession, ProposalId, Propose, ProposeError, Raft};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
@@ -149,9 +149,13 @@ async fn propose_batch(
 ) -> Result<impl IntoResponse, Problem> {
     let Batch {
         done_below,
+        after,
         commands,
     } = parse_batch(&body)?;
     let cluster = node.cluster().await?;
+    let position = after
+        .map(|after| BatchPosition::new(cluster, after, &commands))
+        .transpose()?;
 
     let mut proposals = Vec::with_capacity(commands.len());
     let mut accept = |item: &BatchCommand| {
@@ -175,7 +179,10 @@ async fn propose_batch(
         .map(|item| (accept(&item), item.proposal))
         .collect();
 
-    let proposed = propose_in_parts(&node.raft, &proposals).await;
+    let proposed = match position {
+        Some(position) => propose_at(&node, position, &proposals, body.bytes.len()).await?,
+        None => propose_in_parts(&node.raft, &proposals).await,
+    };
 
     let mut response_bytes = 0;
     let mut outcomes = proposed.into_iter().enumerate().map(|(position, outcome)| {
@@ -215,6 +222,58 @@ async fn propose_batch(
         .any(|error| closes_connection(error.status));
     let close = must_close.then_some((CONNECTION, "close"));
     Ok((AppendHeaders(close), Reply(BatchResults { results })))
+}
+
+/// The position of a batch with the field `after` among the batches of its session.
+struct BatchPosition {
+    predecessor: Option<ProposalId>,
+    /// The predecessor of the next batch.
+    last: ProposalId,
+}
+
+impl BatchPosition {
+    fn new(cluster: &Cluster, after: u64, commands: &[BatchCommand]) -> Result<Self, Problem> {
+        let all_have_ids = commands.iter().all(|command| command.proposal.is_some());
+        let last = match commands.last().and_then(|last| last.proposal.as_deref()) {
+            Some(last) if all_have_ids => cluster.proposal(last)?,
+            _ => {
+                return Err(invalid(
+                    "with `after`, a batch needs commands, and each command needs `proposal`",
+                ));
+            }
+        };
+
+        let predecessor = (after > 0).then_some(ProposalId {
+            session: last.session,
+            sequence: after,
+        });
+        Ok(Self { predecessor, last })
+    }
+}
+
+/// Proposes a batch of `bytes` bytes after its predecessor, and lets the next batch follow.
+async fn propose_at(
+    node: &Node,
+    position: BatchPosition,
+    proposals: &[Propose],
+    bytes: usize,
+) -> Result<Vec<Result<Committed, ProposeError>>, Problem> {
+    if let Some(predecessor) = position.predecessor {
+        node.predecessors
+            .wait_for(&node.raft, predecessor, bytes)
+            .await?;
+    }
+
+    let outcomes = match node.raft.queue_batch(proposals.to_vec()).await {
+        Ok(outcomes) => {
+            node.predecessors.record_accepted(position.last);
+            outcomes.await
+        }
+        // The next batch could get between two parts, so it stays held until the last part is applied.
+        Err(ProposeError::Busy) => propose_in_parts(&node.raft, proposals).await,
+        Err(error) => vec![Err(error); proposals.len()],
+    };
+    Ok(outcomes)
 }
 
 /// Proposes a batch. If the node has no room for the whole batch, it is proposed in consecutive parts, because a batch
@@ -285,18 +344,19 @@ fn parse_batch(body: &Body) -> Result<Batch, Problem> {
     let batch: Batch = parse(text)?;
     check_length(batch.commands.len())?;
 
-    // A number that is right for one session would make the cluster forget outcomes that another one still needs.
+    // A number that is right for one session would make the cluster forget outcomes that another one still needs, or
+    // would name the wrong predecessor.
     let mut sessions = batch
         .commands
         .iter()
         .filter_map(|command| command.proposal.as_ref())
         .map(|id| id.split('.').next());
-    if batch.done_below.is_some()
+    if (batch.done_below.is_some() || batch.after.is_some())
         && let Some(first) = sessions.next()
         && sessions.any(|other| other != first)
     {
         return Err(invalid(
-            "with done_below, all proposals must be of one session",
+            "with done_below or after, all proposals must be of one session",
         ));
     }
     Ok(batch)

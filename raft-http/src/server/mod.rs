@@ -31,6 +31,7 @@ mod observe;
 mod pacing;
 mod panics;
 mod platform;
+mod predecessors;
 mod prediction;
 mod queries;
 mod request;

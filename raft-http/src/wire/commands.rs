@@ -34,6 +34,12 @@ wire_types! {
         /// The lowest sequence number whose outcome the client still needs. All proposals must then be of one session.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub done_below: Option<u64>,
+        /// Lets a client send this batch before the previous one is answered, without changing their order. Give the last
+        /// sequence number of the previous batch, or 0 if there is none. All commands must then have proposal ids of one
+        /// session. If the node has neither accepted nor applied that proposal within 500 ms, it refuses this batch as
+        /// `busy`. Earlier releases refuse this field as `invalid`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub after: Option<u64>,
         /// At most 1,024 commands.
         pub commands: Vec<BatchCommand>,
     }

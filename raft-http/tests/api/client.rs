@@ -5,12 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::StatusCode;
 use raft_actor::{NodeId, SnapshotPolicy};
-use raft_http::axum::response::{IntoResponse as _, Response};
+use raft_http::axum::response::IntoResponse as _;
 use raft_http::axum::{self, Router, body::Body};
 use raft_http::wire::{Code, Effect, LogEntry};
 use raft_http::{Access, Api, Client, ClientConfig, ClientError, Command, LogEvent, Method, Right};
@@ -20,89 +19,12 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::limits::{MIB, Padding};
-use crate::support::{
-    Add, Counters, Http, PATIENCE, SHORT_TIMEOUT, Served, counters_api, in_time, patient_cluster,
+use crate::proxies::{
+    Batches, Received, add, broken, connect, failure, lengths, patient, proxy, start, sum, total,
 };
-
-fn add(by: u64) -> Value {
-    json!({"key": "a", "by": by})
-}
-
-/// Settings with which a busy machine causes no second attempt.
-fn patient<A: ToString>(addresses: impl IntoIterator<Item = A>) -> ClientConfig {
-    ClientConfig::new(addresses)
-        .timeout(PATIENCE)
-        .attempt_timeout(PATIENCE)
-}
-
-fn connect<A: ToString>(addresses: impl IntoIterator<Item = A>) -> Client {
-    Client::with_config(patient(addresses)).unwrap()
-}
-
-async fn sum(client: &Client) -> u64 {
-    client.query("a").await.unwrap().value.parse().unwrap()
-}
-
-fn failure<T: std::fmt::Debug>(result: Result<T, ClientError>) -> (Option<Code>, Effect) {
-    let error = result.unwrap_err();
-    (error.code(), error.effect())
-}
-
-/// A request that a proxy has received.
-struct Received {
-    method: Method,
-    path: String,
-    body: Bytes,
-}
-
-impl Received {
-    async fn forward(&self, to: &Http) -> Response {
-        let to = to.with("content-type", "application/json");
-        let answer = to
-            .send(self.method.as_str(), &self.path, self.body.clone())
-            .await;
-        (StatusCode::from_u16(answer.status).unwrap(), answer.bytes).into_response()
-    }
-
-    fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_default()
-    }
-
-    /// Returns the session, if this request proposes a command.
-    fn session(&self) -> Option<String> {
-        Some(
-            self.json()["commands"][0]["proposal"]
-                .as_str()?
-                .split_once('.')?
-                .0
-                .to_owned(),
-        )
-    }
-}
-
-/// Starts a server that removes a prefix from each request and passes it to `handle`. Returns its URL.
-async fn proxy<F>(handle: impl FnOnce(Received) -> F + Clone + Send + Sync + 'static) -> String
-where
-    F: Future<Output = Response> + Send + 'static,
-{
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/raft/", listener.local_addr().unwrap());
-    let router = Router::new().fallback(move |method, uri: http::Uri, body| {
-        let path = uri.to_string().strip_prefix("/raft").unwrap().to_owned();
-        handle(Received { method, path, body })
-    });
-    tokio::spawn(axum::serve(listener, router).into_future());
-    url
-}
-
-/// A response that breaks its connection.
-fn broken() -> Response {
-    Body::from_stream(stream::iter([
-        Ok("{"),
-        Err(std::io::Error::other("broken")),
-    ]))
-    .into_response()
-}
+use crate::support::{
+    Add, Counters, PATIENCE, SHORT_TIMEOUT, Served, counters_api, in_time, patient_cluster,
+};
 
 async fn next_command(
     events: &mut BoxStream<'static, Result<LogEvent, ClientError>>,
@@ -631,64 +553,6 @@ async fn a_typed_node_can_be_served_and_receives_typed_commands() {
     });
     let applied = connect([server.url()]).propose(command.unwrap()).await;
     assert_eq!(applied.unwrap().response.as_str(), "3");
-}
-
-fn total(result: Result<raft_http::wire::Applied, ClientError>) -> u64 {
-    result.unwrap().response.parse().unwrap()
-}
-
-/// The batches that a proxy has received, each with the means to answer it.
-struct Batches(
-    mpsc::UnboundedReceiver<(Received, oneshot::Sender<Response>)>,
-    Http,
-);
-
-impl Batches {
-    /// Starts a proxy that passes each batch to the test, which answers it.
-    async fn start(cluster: &Served) -> (String, Self) {
-        let node = cluster.http(1);
-        let (hold, held) = mpsc::unbounded_channel();
-        let url = proxy(async move |request| {
-            if request.session().is_none() {
-                return request.forward(&node).await;
-            }
-            let (answer, response) = oneshot::channel();
-            hold.send((request, answer)).unwrap();
-            response.await.unwrap_or_else(|_| broken())
-        });
-        (url.await, Self(held, cluster.http(1)))
-    }
-
-    async fn next(&mut self) -> (Received, oneshot::Sender<Response>) {
-        in_time(self.0.recv()).await.unwrap()
-    }
-
-    /// Forwards all batches until `calls` has ended. Also returns the batches.
-    async fn serve<T>(&mut self, calls: impl Future<Output = T>) -> (T, Vec<Value>) {
-        let mut calls = Box::pin(calls);
-        let mut seen = Vec::new();
-        loop {
-            tokio::select! {
-                result = &mut calls => return (result, seen),
-                (request, answer) = self.next() => {
-                    seen.push(request.json());
-                    let _ = answer.send(request.forward(&self.1).await);
-                }
-            }
-        }
-    }
-}
-
-fn lengths(batches: &[Value]) -> Vec<usize> {
-    let length = |batch: &Value| batch["commands"].as_array().unwrap().len();
-    batches.iter().map(length).collect()
-}
-
-/// Polls a call once, which puts it into the client's queue.
-fn start<F: Future>(call: F) -> impl Future<Output = F::Output> {
-    let mut call = Box::pin(tokio::task::unconstrained(call));
-    assert!((&mut call).now_or_never().is_none());
-    call
 }
 
 #[tokio::test]

@@ -14,6 +14,8 @@ mod limits;
 mod log;
 mod operation;
 mod permissions;
+mod pipelining;
+mod proxies;
 mod queries;
 mod restored;
 mod retries;
