@@ -101,8 +101,7 @@ pub(crate) trait ApplierPorts {
 /// Drops the waiting proposals, so their callers learn that the node has ended even if the applier's thread has died.
 impl<P: ApplierPorts> Drop for Applier<P> {
     fn drop(&mut self) {
-        self.memory.proposals.end();
-        self.memory.direct_reads.end();
+        self.memory.drop_waiting_callers();
     }
 }
 

@@ -59,6 +59,13 @@ pub(crate) struct Node {
     pub(crate) timer: Option<SpawnHandle>,
 }
 
+/// The applier does the same when it ends, but its thread may stop before it has started.
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.group.memory.drop_waiting_callers();
+    }
+}
+
 /// Asks the node to queue a read and confirm it with Raft.
 #[derive(Message)]
 #[rtype(result = "()")]

@@ -63,6 +63,12 @@ impl SharedMemory {
         self.unapplied_bytes.load(Ordering::Acquire) >= self.max_unapplied_bytes
     }
 
+    /// Drops all waiting and later proposals and direct reads, whose callers then learn that the node has ended.
+    pub(crate) fn drop_waiting_callers(&self) {
+        self.proposals.end();
+        self.direct_reads.end();
+    }
+
     pub(crate) fn add_warning_source(&self, source: &WarningSource) {
         let mut sources = raft_net::lock(&self.warning_sources);
         sources.retain(|it| it.strong_count() > 0);

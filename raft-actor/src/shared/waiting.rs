@@ -1,7 +1,7 @@
 //! Proposals that this node has appended as the leader, and whose entries are not applied yet.
 //!
-//! Invariant: no proposal stays here after the applier has ended. The node's handles keep this memory alive, so the
-//! proposal's caller would wait forever.
+//! Invariant: no proposal stays here after the applier or the node has ended. The node's handles keep this memory alive,
+//! so the proposal's caller would wait forever.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};

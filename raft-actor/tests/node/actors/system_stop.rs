@@ -1,5 +1,7 @@
 //! `System::stop`, which actix-web calls after a signal, shuts a node down cleanly.
 
+use raft_actor::{ProposalId, SessionId};
+
 use super::*;
 use crate::support::{Host, election_timeout, patient};
 
@@ -153,4 +155,41 @@ fn a_node_outlives_a_system_that_is_dropped_without_a_stop() {
         node.commit("one").await;
         node.stop().await;
     });
+}
+
+#[test]
+fn a_proposal_is_answered_if_the_system_stops_before_the_applier_has_started() {
+    let (unblock, blocked) = std::sync::mpsc::channel::<()>();
+    let system = System::new();
+    let (raft, call) = system.block_on(async {
+        let arbiter = Arbiter::new().handle();
+        arbiter.spawn_fn(move || _ = blocked.recv());
+        let cluster = Cluster::without_sockets(1)
+            .configure(|config| patient(config).delivery_arbiter(arbiter.clone()));
+        let node = RaftActor::spawn(cluster.config(1)).unwrap();
+        let raft = Raft::from_addr(node).await.unwrap();
+
+        let commit_index = async || raft.status().await.unwrap().commit;
+        wait_until("a leader", async || commit_index().await.0 > 0).await;
+        let before = commit_index().await;
+
+        // With an id, the proposal needs no session of the node, which only the applier could open.
+        let id = ProposalId {
+            session: SessionId(1),
+            sequence: 1,
+        };
+        let call = raft.addr().send(Propose::new("one").with_id(id));
+        wait_until("the commit", async || commit_index().await > before).await;
+
+        System::current().stop();
+        (raft, call)
+    });
+    system.run().unwrap();
+
+    let outcome = System::new().block_on(in_time(call)).unwrap();
+    assert!(
+        matches!(outcome, Err(ProposeError::Unknown { .. })),
+        "{outcome:?}"
+    );
+    drop((raft, unblock));
 }
