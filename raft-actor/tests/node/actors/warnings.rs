@@ -119,12 +119,11 @@ async fn a_subscription_that_needs_removed_commands_names_the_remedy() {
         .configure(|config| config.retention(1))
         .start();
     commit(&cluster[1], 0..300).await;
-    cluster[1]
-        .wait_for("a compaction", |status| status.log_start.0 > 1)
-        .await;
 
+    // The status shows a compaction a moment before it causes refusals, so this waits for the refusal itself.
     let worker = Record::default().worker(Kind::Sync).start();
-    let error = cluster[1].ask(with_cursor(&worker)).await.unwrap_err();
+    let refusal = async || cluster[1].ask(from_start(&worker)).await.err();
+    let error = wait_for("a refused subscription", refusal).await;
     assert!(error.to_string().contains("`or_compacted`"), "{error}");
 }
 
