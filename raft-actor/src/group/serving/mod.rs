@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{LogId, LogIndex, NodeId, Role, Term};
+use raft_core::{LogId, LogIndex, NodeId, Raft, Role, Term};
 use raft_net::Abilities;
 use serde::{Deserialize, Serialize};
 
@@ -293,54 +293,85 @@ impl<L> GroupView<L> {
 
     /// Updates the log index up to which entries should have been applied by now.
     pub(crate) fn update_required_index(&mut self) {
-        let now = self.now.instant;
-        let max_lag = self.max_lag();
         let Some(raft) = self.life.raft() else { return };
-        let serving = &mut self.serving;
         if raft.leader().is_some() {
-            serving.first_term.get_or_insert(raft.term());
+            self.serving.first_term.get_or_insert(raft.term());
         }
 
+        let now = self.now.instant;
+        let max_lag = self.max_lag();
         let commit = raft.commit();
-        let delayed = serving.commits.update(commit, now, max_lag);
-        serving.own_due = delayed.max(commit.min(serving.last_at_start));
 
-        let members = self
-            .peers
+        // The age of the entries from before the start is unknown, so they are due as soon as they are committed.
+        let committed_earlier = self.serving.commits.update(commit, now, max_lag);
+        let committed_before_start = commit.min(self.serving.last_at_start);
+        self.serving.own_due = committed_earlier.max(committed_before_start);
+
+        // The peers' values count too, because this node may not have learned what is committed.
+        self.serving.missed = self.applied_by_peers_at_start(raft);
+        self.serving.due = self.serving.own_due.max(self.due_according_to_peers(raft));
+
+        // A node that was cut off has also missed the earlier reports of the best voter.
+        let best_now = self.applied_by_best_voter(raft);
+        let own_best = self.serving.own_best.update(best_now, now, max_lag);
+        self.serving.best = own_best.max(self.best_according_to_peers(raft));
+    }
+
+    /// Returns the peers whose status reports count: the members, and the leader even if it is not known as a member yet.
+    fn counted_peers(&self, raft: &Raft) -> impl Iterator<Item = (NodeId, &Peer<L>)> {
+        let leader = raft.leader();
+        self.peers
             .iter()
-            .filter(|(id, peer)| !peer.is_provisional || raft.leader() == Some(**id));
-        serving.missed = members
-            .clone()
+            .map(|(id, peer)| (*id, peer))
+            .filter(move |(id, peer)| !peer.is_provisional || leader == Some(*id))
+    }
+
+    /// Returns the highest index that a peer had applied when this node started.
+    fn applied_by_peers_at_start(&self, raft: &Raft) -> LogIndex {
+        self.counted_peers(raft)
             .filter_map(|(_, peer)| peer.reported.as_ref())
             .map(|state| state.applied_at_start)
             .max()
-            .unwrap_or_default();
+            .unwrap_or_default()
+    }
 
-        let reports = members.clone().filter_map(|(_, peer)| peer.report());
-        serving.due = reports
-            .clone()
+    fn due_according_to_peers(&self, raft: &Raft) -> LogIndex {
+        self.counted_peers(raft)
+            .filter_map(|(_, peer)| peer.report())
             .map(|report| report.due)
-            .fold(serving.own_due, Ord::max);
+            .max()
+            .unwrap_or_default()
+    }
 
-        let applied = members.filter_map(|(id, peer)| match peer.report() {
-            Some(report) => Some((*id, report.applied)),
-            None if peer.connected && !peer.reports() => Some((*id, commit)),
-            None => None,
-        });
-        let best = applied
-            .chain([(self.id, serving.progress.index)])
-            .filter(|(id, _)| raft.configuration().votes(*id) || raft.leader() == Some(*id))
-            .fold(LogIndex::ZERO, |best, (_, index)| best.max(index));
-        let own_best = serving.own_best.update(best, now, max_lag);
-
-        // Also use the peers' values, because a node that was cut off has missed their earlier reports. An older
-        // release sends no `best`, but it serves only if it has applied `due`.
-        serving.best = reports
+    fn best_according_to_peers(&self, raft: &Raft) -> LogIndex {
+        self.counted_peers(raft)
+            .filter_map(|(_, peer)| peer.report())
             .filter_map(|report| match report.best {
+                // An older release sends no `best`, but it serves only if it has applied `due`.
                 None if report.serves => Some(report.due),
                 best => best,
             })
-            .fold(own_best, Ord::max);
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Returns the highest index that a voter or the leader has applied by now, as far as this node knows.
+    fn applied_by_best_voter(&self, raft: &Raft) -> LogIndex {
+        let peers = self
+            .counted_peers(raft)
+            .filter_map(|(id, peer)| match peer.report() {
+                Some(report) => Some((id, report.applied)),
+                // A release that sends no reports is assumed to keep up.
+                None if peer.connected && !peer.reports() => Some((id, raft.commit())),
+                None => None,
+            });
+
+        peers
+            .chain([(self.id, self.serving.progress.index)])
+            .filter(|(id, _)| raft.configuration().votes(*id) || raft.leader() == Some(*id))
+            .map(|(_, applied)| applied)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Whether the applier's thread is stuck, for example in a command or in the closure of a read.
@@ -394,44 +425,72 @@ impl<L> GroupView<L> {
 
     /// Whether node `id` can serve requests: see the [module](self).
     pub(crate) fn can_serve(&self, id: NodeId) -> bool {
-        let serving = &self.serving;
-        let progress = &serving.progress;
-        let due_under_backlog = serving.due.min(serving.best);
         let Some(raft) = self.raft() else {
             return false;
         };
-
         if id != self.id {
-            return self.peers.get(&id).is_some_and(|peer| match peer.report() {
-                Some(report) => report.serves && report.applied >= due_under_backlog,
-                None => !peer.reports() && Versions::of(peer.abilities).supports(progress.versions),
-            });
+            return self.can_peer_serve(id);
         }
 
-        // A follower also needs a recent status report from the leader. Heartbeats are not enough: they use a separate
-        // connection, and do not reveal entries that the follower lacks.
+        let progress = &self.serving.progress;
+        let has_usable_state = !progress.is_waiting_for_upgrade && !self.serving.is_outvoted;
+
+        has_usable_state
+            && !self.is_applier_blocked()
+            && self.knows_what_is_due(raft)
+            && progress.index >= self.required_index()
+    }
+
+    fn can_peer_serve(&self, id: NodeId) -> bool {
+        let Some(peer) = self.peers.get(&id) else {
+            return false;
+        };
+
+        // A release without reports cannot say whether it serves, so only its versions count.
+        if !peer.reports() {
+            return Versions::of(peer.abilities).supports(self.serving.progress.versions);
+        }
+
+        // The peer's own opinion is not enough, because the peer may not know what is committed.
+        peer.report()
+            .is_some_and(|report| report.serves && report.applied >= self.due_under_backlog())
+    }
+
+    /// A follower needs a recent status report from the leader. Heartbeats are not enough: they use a separate
+    /// connection, and do not reveal entries that the follower lacks.
+    fn knows_what_is_due(&self, raft: &Raft) -> bool {
         let leader = raft.leader().and_then(|leader| self.peers.get(&leader));
-        let is_informed = match leader {
+        match leader {
             Some(peer) if peer.reports() => peer
                 .reported
                 .as_ref()
                 .is_some_and(|last| self.now.instant < last.received + self.max_lag()),
             _ => true,
-        };
+        }
+    }
 
-        let is_working_off_backlog = serving.not_applying.duration < self.max_lag()
-            && serving.first_term.is_some_and(|term| progress.term >= term);
-        let due = if is_working_off_backlog {
-            due_under_backlog
+    /// Returns the index that this node must have applied to serve.
+    fn required_index(&self) -> LogIndex {
+        let serving = &self.serving;
+
+        // Only a node that keeps applying, and has got past the terms before its start, is excused by a backlog.
+        let keeps_applying = serving.not_applying.duration < self.max_lag();
+        let has_reached_first_term = serving
+            .first_term
+            .is_some_and(|term| serving.progress.term >= term);
+        let due = if keeps_applying && has_reached_first_term {
+            self.due_under_backlog()
         } else {
             serving.due
         };
 
-        is_informed
-            && !progress.is_waiting_for_upgrade
-            && !serving.is_outvoted
-            && !self.is_applier_blocked()
-            && progress.index >= due.max(serving.last_at_start).max(serving.missed)
+        // No backlog excuses the entries from before the start.
+        due.max(serving.last_at_start).max(serving.missed)
+    }
+
+    /// Under a backlog, no node has applied what is due. A node then only has to keep up with the best voter.
+    fn due_under_backlog(&self) -> LogIndex {
+        self.serving.due.min(self.serving.best)
     }
 
     /// Returns the state that follows `previous`. A leader that falls behind remains [`LeaderState::Leading`] until it
