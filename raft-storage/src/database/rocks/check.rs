@@ -7,68 +7,99 @@ use std::{fs::File, sync::atomic::Ordering};
 
 use raft_core::LogIndex;
 
-use super::{RocksDb, options};
+use super::{RocksDb, options, tables::TableFile};
 use crate::{
     database::{CHECK_STEP_BYTES, CheckResult, Database},
     format::run::{self, MAX_RUN_ENTRIES},
     platform,
 };
 
+/// The position of the check before its first step.
+const START_OF_PASS: u64 = 0;
 /// The position of the check after its last step.
 const END_OF_PASS: u64 = u64::MAX;
 
+/// The entries from the start of one table file to the start of the next. Files can overlap, so several of them can
+/// contain entries of one section.
+struct Section {
+    first: LogIndex,
+    last: LogIndex,
+    /// The first entry of the section before this one.
+    previous: Option<LogIndex>,
+}
+
+impl Section {
+    /// Returns the section that contains the entry `index`. `tables` are sorted, and the log begins at `log_first`.
+    fn containing(index: LogIndex, tables: &[TableFile], log_first: LogIndex) -> Option<Self> {
+        let starts = || tables.iter().map(|table| first_entry(table).max(log_first));
+
+        let first = starts().rfind(|start| *start <= index)?;
+        let last = match starts().find(|start| *start > index) {
+            Some(next) => next.prev(),
+            None => tables.iter().map(last_entry_bound).max()?,
+        };
+        let previous = starts().rfind(|start| *start < first);
+
+        Some(Self {
+            first,
+            last,
+            previous,
+        })
+    }
+}
+
 impl RocksDb {
     /// Implements [`Database::check`]. `position` is the index of the next entry to check.
+    ///
+    /// A pass goes from the newest [`Section`] to the oldest one, and reads each of them forwards.
     pub(super) fn check_next(&self, first: LogIndex, position: &mut u64) -> CheckResult {
         let tables = self.log_tables().map_err(|error| (LogIndex::ZERO, error))?;
-        let starts = || tables.iter().map(|table| table.run_starts().0.max(first));
 
-        let from = match *position {
-            0 => starts().next_back(),
-            END_OF_PASS => None,
-            index => Some(LogIndex(index).max(first)),
+        let from = match (*position, tables.last()) {
+            (END_OF_PASS, _) | (_, None) => return Ok(None),
+            (START_OF_PASS, Some(newest)) => first_entry(newest),
+            (index, _) => LogIndex(index),
         };
-        let Some(from) = from else {
-            return Ok(None);
-        };
-        let Some(start) = starts().rfind(|start| *start <= from) else {
+        // The log may have been compacted since the last step.
+        let from = from.max(first);
+        let Some(section) = Section::containing(from, &tables, first) else {
             return Ok(None);
         };
 
-        let mut last = LogIndex::ZERO;
-        for table in tables.iter().filter(|table| table.run_starts().0 <= from) {
-            let table_last = last_possible_entry(table.run_starts().1);
-            last = last.max(table_last);
-            if from == start
-                && from <= table_last
-                && let Ok(file) = File::open(self.path.join(&table.name))
-            {
-                platform::drop_cache(&file);
-            }
+        if from == section.first {
+            self.drop_cached_tables(&tables, from);
         }
-        let through = starts()
-            .find(|start| *start > from)
-            .map_or(last, LogIndex::prev);
 
+        // Reading a run verifies its checksum.
         let mut next = from;
         let mut bytes = 0;
-        let read = (self as &dyn Database).for_each_run(from, through, |run, value| {
+        let read = (self as &dyn Database).for_each_run(from, section.last, |run, value| {
             next = run.last_index().next();
             bytes += value.len() as u64;
             Ok(bytes < CHECK_STEP_BYTES)
         });
 
-        *position = if bytes >= CHECK_STEP_BYTES && next <= through {
+        // After an error, the check continues with the previous section, so that it also finds older damage.
+        let is_section_unfinished = bytes >= CHECK_STEP_BYTES && next <= section.last;
+        *position = if is_section_unfinished {
             next.0
         } else {
-            starts()
-                .rfind(|older| *older < start)
-                .map_or(END_OF_PASS, |older| older.0)
+            section.previous.map_or(END_OF_PASS, |previous| previous.0)
         };
 
         match read {
             Ok(()) => Ok(Some(bytes)),
             Err(error) => Err((self.isolate_table(next), error)),
+        }
+    }
+
+    /// Removes the table files that can contain `index` from the page cache, which would hide damage on the disk.
+    fn drop_cached_tables(&self, tables: &[TableFile], index: LogIndex) {
+        for table in tables {
+            let can_contain = first_entry(table) <= index && index <= last_entry_bound(table);
+            if can_contain && let Ok(file) = File::open(self.path.join(&table.name)) {
+                platform::drop_cache(&file);
+            }
         }
     }
 
@@ -97,6 +128,17 @@ impl RocksDb {
         let next = runs.key().and_then(run::first_index_from_key);
         next.map_or(latest, LogIndex::prev).max(index)
     }
+}
+
+fn first_entry(table: &TableFile) -> LogIndex {
+    let (first_run, _) = table.run_starts();
+    first_run
+}
+
+/// Returns the highest index that a table file can contain. Its keys only say where its last run starts.
+fn last_entry_bound(table: &TableFile) -> LogIndex {
+    let (_, last_run) = table.run_starts();
+    last_possible_entry(last_run)
 }
 
 /// Returns the highest index that a run can contain if it starts at `first`.
