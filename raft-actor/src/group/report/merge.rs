@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
+use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
 use raft_core::{LogIndex, NodeId, Raft};
 
@@ -13,16 +14,30 @@ use super::summary::{MemberView, Summary, clean_text};
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::membership::tolerance::compute_tolerance;
-use crate::ledger::Versions;
+use crate::ledger::{ApplyProgress, Versions};
 use crate::message::labels::is_valid_url;
 use crate::metrics::duration_limits;
 use crate::{
     ClusterReport, MemberDetails, MemberReport, MemberRole, MemberStatus, NodeResources,
-    UnhealthyReason,
+    NodeStatus, UnhealthyReason,
 };
 
 /// An older view of the leader is ignored.
 const MAX_VIEW_AGE: Duration = Duration::from_secs(2);
+
+/// A node's summary, and when it has arrived.
+type Answer = (Instant, Summary);
+
+/// What the reports of all members are made from.
+struct Sources<'a> {
+    status: &'a NodeStatus,
+    own: &'a Answer,
+    /// The leader's summary, if it is recent and of the current term.
+    leader: Option<&'a Answer>,
+    /// The highest index that a member knows to be committed.
+    commit: LogIndex,
+    progress: ApplyProgress,
+}
 
 impl<P: Ports> Group<P> {
     pub(super) fn summary(&mut self) -> Summary {
@@ -144,136 +159,22 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         let status = self.status();
         let own = (now, self.summary());
-        let answer_of = |id: NodeId| match self.view.peers.get(&id) {
-            Some(peer) => peer.record.answer.as_ref(),
-            None => (id == status.id).then_some(&own),
-        };
 
-        let is_there = |id: &NodeId| {
-            !self.is_silent(*id) && self.view.peers.get(id).is_none_or(|peer| peer.connected)
-        };
-        let leader = status
-            .leader
-            .filter(is_there)
-            .and_then(answer_of)
-            .filter(|(at, summary)| summary.term == status.term && now < *at + MAX_VIEW_AGE);
-
-        let configuration = &status.configuration;
-        let listed = status
-            .members
-            .iter()
-            .filter(|member| member.role.is_some() || configuration.voters.is_empty());
-        let commit = listed
-            .clone()
-            .filter_map(|member| answer_of(member.id))
-            .map(|(_, summary)| summary.commit)
-            .fold(status.commit, Ord::max);
-
-        let progress = self.ports.applied();
-        let report = |member: &MemberStatus| {
-            let id = member.id;
-            let answer = answer_of(id);
-            let summary = answer.map(|(_, summary)| summary);
-            let lag = summary.map(|it| commit.0.saturating_sub(it.applied.0));
-
-            let of_leader = leader.and_then(|(at, it)| Some((now - *at, it.members.get(&id)?)));
-            let mut view = match of_leader {
-                // The leader needs two election timeouts to notice that a member is silent.
-                Some((_, view)) if view.unreachable_for.is_none() && self.is_silent(id) => {
-                    self.member_view(member, None, view.lag)
-                }
-                Some((age, view)) => MemberView {
-                    // A leader that has just started does not know how long a member was missing before.
-                    unreachable_for: view.unreachable_for.map(|reported| {
-                        let lost_at = self
-                            .view
-                            .peers
-                            .get(&id)
-                            .and_then(|peer| peer.record.lost_at);
-                        let observed = lost_at.map_or(Duration::ZERO, |at| now - at);
-                        reported.saturating_add(age).max(observed)
-                    }),
-                    lag: view.lag.or(lag),
-                    ..view.clone()
-                },
-                None => self.member_view(member, self.own_opinion(member, summary), lag),
-            };
-
-            // An outnumbered node is the only member, so no other node reports on it.
-            let is_outnumbered = id == status.id && self.is_outnumbered();
-            if is_outnumbered {
-                view.unhealthy.get_or_insert(UnhealthyReason::Behind(0));
-            }
-
-            let versions = match self.view.peers.get(&id) {
-                Some(peer) if peer.record.has_connected => Some(Versions::of(peer.abilities)),
-                None if id == status.id => Some(progress.supported),
-                _ => None,
-            };
-            let is_behind = matches!(view.unhealthy, Some(UnhealthyReason::Behind(_)));
-            let missing_variants = self.view.missing_variants(id);
-            let is_too_old = versions.is_some_and(|versions| {
-                let is_as_old =
-                    progress.supported.supports(versions) && (id == status.id || is_behind);
-                !versions.supports(progress.versions)
-                    || (progress.is_waiting_for_upgrade && is_as_old)
-                    || (is_behind && !missing_variants.is_empty())
-            });
-
-            MemberReport {
-                id,
-                address: member.address.clone(),
-                labels: self.labels_of(id).unwrap_or_default(),
-                role: view.role,
-                priority: member.priority,
-                unhealthy: view.unhealthy,
-                is_damaged: match self.view.peers.get(&id) {
-                    Some(peer) => peer.report().is_some_and(|it| it.is_damaged),
-                    None => id == status.id && self.is_damaged(),
-                },
-                has_damaged_database: self.has_damaged_database(id),
-                is_outvoted: self.is_outvoted(id),
-                is_in_minority: self.is_in_minority(id),
-                is_outnumbered,
-                is_too_old,
-                missing_variants,
-                waits_at_removed_variant: status
-                    .leader
-                    .is_some_and(|leader| self.waits_at_removed_variant(id, leader)),
-                unreachable_for: view.unreachable_for,
-                lag: view.lag,
-                round_trip: view.round_trip,
-                library_version: versions.map(|it| it.library),
-                machine_version: versions.map(|it| it.machine),
-                details: answer.map(|answer| details(answer, &member.address, now)),
-            }
-        };
-        let members: Vec<_> = listed.map(report).collect();
+        let sources = self.report_sources(&status, &own);
+        let commit = sources.commit;
+        let members: Vec<_> = listed_members(&status)
+            .map(|member| self.member_report(member, &sources))
+            .collect();
 
         let unhealthy: BTreeMap<_, _> = members
             .iter()
             .filter_map(|member| Some((member.id, member.unhealthy.clone()?)))
             .collect();
-        let tolerance = compute_tolerance(configuration, &unhealthy);
-        let healthy_voters = [&configuration.voters, &configuration.voters_outgoing]
-            .into_iter()
-            .filter(|voters| voters.len() == tolerance.voters)
-            .map(|voters| {
-                voters
-                    .iter()
-                    .filter(|id| !unhealthy.contains_key(id))
-                    .count()
-            })
-            .min()
-            .unwrap_or(0);
+        let tolerance = compute_tolerance(&status.configuration, &unhealthy);
+        let healthy_voters =
+            count_healthy_voters(&status.configuration, tolerance.voters, &unhealthy);
 
-        // A measurement waits for the applier, so the warnings must not depend on it.
-        let warnings = self.publish_warnings();
-        let mut resources = self.reporter.resources.clone();
-        if resources.is_none() && !warnings.is_empty() {
-            resources = Some((now, NodeResources::default()));
-        }
-
+        let resources = self.resources_with_warnings();
         let name = &self.view.config.cluster_name;
         ClusterReport {
             time,
@@ -281,11 +182,7 @@ impl<P: Ports> Group<P> {
             health: self.observer.shared.health(),
             missing_leader: self.observer.shared.missing_leader(),
             versions: self.version_status(),
-            resources: resources.map(|(at, it)| NodeResources {
-                age: now - at,
-                warnings,
-                ..it
-            }),
+            resources,
             commit,
             healthy_voters,
             needed_voters: majority(tolerance.voters),
@@ -297,9 +194,217 @@ impl<P: Ports> Group<P> {
             status,
         }
     }
+
+    fn report_sources<'a>(&'a self, status: &'a NodeStatus, own: &'a Answer) -> Sources<'a> {
+        let commit = listed_members(status)
+            .filter_map(|member| self.answer_of(member.id, status, own))
+            .map(|(_, summary)| summary.commit)
+            .fold(status.commit, Ord::max);
+
+        Sources {
+            status,
+            own,
+            leader: self.answer_of_leader(status, own),
+            commit,
+            progress: self.ports.applied(),
+        }
+    }
+
+    /// Returns the latest summary of node `id`. `own` is the summary of this node.
+    fn answer_of<'a>(
+        &'a self,
+        id: NodeId,
+        status: &NodeStatus,
+        own: &'a Answer,
+    ) -> Option<&'a Answer> {
+        match self.view.peers.get(&id) {
+            Some(peer) => peer.record.answer.as_ref(),
+            None => (id == status.id).then_some(own),
+        }
+    }
+
+    /// Returns the leader's summary, unless the leader may have been replaced since.
+    fn answer_of_leader<'a>(&'a self, status: &NodeStatus, own: &'a Answer) -> Option<&'a Answer> {
+        let leader = status.leader?;
+        let is_connected = self
+            .view
+            .peers
+            .get(&leader)
+            .is_none_or(|peer| peer.connected);
+        if !is_connected || self.is_silent(leader) {
+            return None;
+        }
+
+        let answer = self.answer_of(leader, status, own)?;
+        let (at, summary) = answer;
+        let is_current = summary.term == status.term && self.view.now.instant < *at + MAX_VIEW_AGE;
+        is_current.then_some(answer)
+    }
+
+    fn member_report(&self, member: &MemberStatus, sources: &Sources<'_>) -> MemberReport {
+        let id = member.id;
+        let status = sources.status;
+        let peer = self.view.peers.get(&id);
+        let answer = self.answer_of(id, status, sources.own);
+        let mut view = self.merged_view(member, answer, sources);
+
+        // An outnumbered node is the only member, so no other node reports on it.
+        let is_outnumbered = id == status.id && self.is_outnumbered();
+        if is_outnumbered {
+            view.unhealthy.get_or_insert(UnhealthyReason::Behind(0));
+        }
+
+        let versions = match peer {
+            Some(peer) if peer.record.has_connected => Some(Versions::of(peer.abilities)),
+            None if id == status.id => Some(sources.progress.supported),
+            _ => None,
+        };
+        let is_too_old =
+            versions.is_some_and(|versions| self.is_too_old(id, versions, &view, sources));
+        let is_damaged = match peer {
+            Some(peer) => peer.report().is_some_and(|report| report.is_damaged),
+            None => id == status.id && self.is_damaged(),
+        };
+
+        MemberReport {
+            id,
+            address: member.address.clone(),
+            labels: self.labels_of(id).unwrap_or_default(),
+            role: view.role,
+            priority: member.priority,
+            unhealthy: view.unhealthy,
+            is_damaged,
+            has_damaged_database: self.has_damaged_database(id),
+            is_outvoted: self.is_outvoted(id),
+            is_in_minority: self.is_in_minority(id),
+            is_outnumbered,
+            is_too_old,
+            missing_variants: self.view.missing_variants(id),
+            waits_at_removed_variant: status
+                .leader
+                .is_some_and(|leader| self.waits_at_removed_variant(id, leader)),
+            unreachable_for: view.unreachable_for,
+            lag: view.lag,
+            round_trip: view.round_trip,
+            library_version: versions.map(|versions| versions.library),
+            machine_version: versions.map(|versions| versions.machine),
+            details: answer.map(|answer| details(answer, &member.address, self.view.now.instant)),
+        }
+    }
+
+    /// Returns the leader's view of a member, brought up to date, or else this node's own view. `answer` is the member's
+    /// summary.
+    fn merged_view(
+        &self,
+        member: &MemberStatus,
+        answer: Option<&Answer>,
+        sources: &Sources<'_>,
+    ) -> MemberView {
+        let now = self.view.now.instant;
+        let summary = answer.map(|(_, summary)| summary);
+        let lag = summary.map(|summary| sources.commit.0.saturating_sub(summary.applied.0));
+
+        let of_leader = sources
+            .leader
+            .and_then(|(at, leader)| Some((now - *at, leader.members.get(&member.id)?)));
+        let Some((age, view)) = of_leader else {
+            return self.member_view(member, self.own_opinion(member, summary), lag);
+        };
+
+        // The leader needs two election timeouts to notice that a member is silent.
+        if view.unreachable_for.is_none() && self.is_silent(member.id) {
+            return self.member_view(member, None, view.lag);
+        }
+
+        // A leader that has just started does not know how long a member was missing before.
+        let peer = self.view.peers.get(&member.id);
+        let lost_at = peer.and_then(|peer| peer.record.lost_at);
+        let unreachable_for = view.unreachable_for.map(|reported| {
+            let observed = lost_at.map_or(Duration::ZERO, |at| now - at);
+            reported.saturating_add(age).max(observed)
+        });
+
+        MemberView {
+            unreachable_for,
+            lag: view.lag.or(lag),
+            ..view.clone()
+        }
+    }
+
+    /// Whether the program of member `id`, which supports `versions`, cannot apply the log.
+    fn is_too_old(
+        &self,
+        id: NodeId,
+        versions: Versions,
+        view: &MemberView,
+        sources: &Sources<'_>,
+    ) -> bool {
+        let progress = &sources.progress;
+        if !versions.supports(progress.versions) {
+            return true;
+        }
+
+        // If this node waits at a switch, it has not applied the new versions. A member that is behind, and supports no
+        // more than this node, waits there too.
+        let is_behind = matches!(view.unhealthy, Some(UnhealthyReason::Behind(_)));
+        let is_as_old =
+            progress.supported.supports(versions) && (id == sources.status.id || is_behind);
+        if progress.is_waiting_for_upgrade && is_as_old {
+            return true;
+        }
+
+        is_behind && !self.view.missing_variants(id).is_empty()
+    }
+
+    /// Returns the last measurement of the resources, with the current warnings.
+    fn resources_with_warnings(&mut self) -> Option<NodeResources> {
+        let now = self.view.now.instant;
+        let warnings = self.publish_warnings();
+
+        let (measured_at, resources) = match self.reporter.resources.clone() {
+            Some(measurement) => measurement,
+            // A measurement waits for the applier, so the warnings must not depend on it.
+            None if !warnings.is_empty() => (now, NodeResources::default()),
+            None => return None,
+        };
+        Some(NodeResources {
+            age: now - measured_at,
+            warnings,
+            ..resources
+        })
+    }
 }
 
-fn details((at, summary): &(Instant, Summary), address: &str, now: Instant) -> MemberDetails {
+/// Returns the members that a report lists. While the cluster forms, those are all listed nodes, which have no role yet.
+fn listed_members(status: &NodeStatus) -> impl Iterator<Item = &MemberStatus> {
+    let is_forming = status.configuration.voters.is_empty();
+    status
+        .members
+        .iter()
+        .filter(move |member| member.role.is_some() || is_forming)
+}
+
+/// Counts the healthy voters in the set that has `size` voters. During a change, there are two sets. If both have that
+/// size, the one with fewer healthy voters counts.
+fn count_healthy_voters(
+    configuration: &Configuration,
+    size: usize,
+    unhealthy: &BTreeMap<NodeId, UnhealthyReason>,
+) -> usize {
+    [&configuration.voters, &configuration.voters_outgoing]
+        .into_iter()
+        .filter(|voters| voters.len() == size)
+        .map(|voters| {
+            voters
+                .iter()
+                .filter(|id| !unhealthy.contains_key(id))
+                .count()
+        })
+        .min()
+        .unwrap_or(0)
+}
+
+fn details((at, summary): &Answer, address: &str, now: Instant) -> MemberDetails {
     let counts = summary.latency_counts.iter().copied();
     MemberDetails {
         age: now - *at,
