@@ -1,11 +1,7 @@
 //! The server's threads and connections. `axum::serve` has no limit on connections, and no timeouts.
 //!
-//! Invariants:
-//! - The connections never use up the files that the process may open.
-//! - At the limit, a new connection still gets an answer. It replaces an idle connection, or the oldest connection in a
-//!   small reserve.
+//! Invariant: the connections never use up the files that the process may open.
 
-use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
@@ -17,20 +13,16 @@ use futures_util::future::select_all;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, Id, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::access::{Peer, host_name};
 use super::connection::{Activity, Connections};
+use super::connection_tasks::{ConnectionTasks, RESERVE_CONNECTIONS};
 use super::node::Shared;
 use super::platform;
 use super::tls::Tls;
 use super::{HttpConfig, ServeError, routes};
 
-/// The number of connections that are accepted beyond the limit, for one request each.
-const RESERVE_CONNECTIONS: usize = 64;
-/// A connection is replaced only after this much idle time. A busy client may have sent its next request already.
-const MIN_IDLE_TIME: Duration = Duration::from_millis(100);
 /// How often the files and the metrics are updated while no connection opens or closes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long running requests may take when the server stops.
@@ -203,57 +195,28 @@ fn connection_limit(configured: usize) -> usize {
     configured
 }
 
+/// Accepts connections until the server stops, and then lets the running requests finish.
 async fn accept(
     listeners: Vec<TcpListener>,
     mut tls: Option<Tls>,
     limit: usize,
     connections: Arc<Connections>,
 ) {
-    let mut stop = connections.shared.stop.subscribe();
-    let mut regular = JoinSet::new();
-    let mut reserve = JoinSet::new();
-    let mut oldest_first = VecDeque::<AbortHandle>::new();
-    let mut activities = HashMap::new();
+    let shared = &connections.shared;
+    let mut stop = shared.stop.subscribe();
+    let mut tasks = ConnectionTasks::new(limit);
 
     loop {
-        if let Some(metrics) = connections.shared.metrics() {
-            metrics.set(
-                "raft_http_connections",
-                (regular.len() + reserve.len()) as u64,
-            );
-            metrics.set("raft_http_connections_limit", limit as u64);
-            if let Some(tls) = &tls {
-                metrics.set(
-                    "raft_http_certificate_expiry_timestamp_seconds",
-                    tls.expiry(),
-                );
-                connections.shared.set_certificate_warnings(tls.warnings());
-            }
-        }
+        publish_state(shared, tasks.len(), limit, tls.as_ref());
 
-        // A connection that was aborted keeps its file descriptor until its task has ended.
-        let has_room = regular.len() <= limit && reserve.len() <= RESERVE_CONNECTIONS;
+        let has_room = tasks.has_room();
         let accepting = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
         let accepted = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => break,
-            Some(ended) = regular.join_next_with_id() => {
-                let id = match ended {
-                    Ok((id, ())) => id,
-                    Err(error) => error.id(),
-                };
-                activities.remove(&id);
-                continue;
-            }
-            Some(_) = reserve.join_next() => continue,
+            () = tasks.remove_next_ended() => continue,
             () = sleep(CHECK_INTERVAL) => {
-                if let Some(tls) = &mut tls {
-                    tls.reload();
-                }
-                if let Some(file) = &connections.shared.access.token_file {
-                    // This reads the file again if it has changed.
-                    file.tokens(false);
-                }
+                reload_files(shared, tls.as_mut());
                 continue;
             }
             (accepted, ..) = accepting, if has_room => accepted,
@@ -262,56 +225,57 @@ async fn accept(
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
+                // The cause, such as too many open files, usually lasts for a while.
                 tracing::warn!("cannot accept an HTTP connection: {error}");
                 sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
 
-        let is_over_limit = regular.len() >= limit && !close_longest_idle(&activities);
+        let is_over_limit = !tasks.make_room();
         let peer = Peer {
             is_loopback: address.ip().to_canonical().is_loopback(),
             certificate: None,
             is_over_limit,
         };
         let activity = Activity::new();
-        let tls = tls.as_mut().map(Tls::acceptor);
-        let serving = Arc::clone(&connections).serve(stream, tls, peer, activity.clone());
+        let acceptor = tls.as_mut().map(Tls::acceptor);
+        let serving = Arc::clone(&connections).serve(stream, acceptor, peer, activity.clone());
 
-        if !is_over_limit {
-            let task = regular.spawn(serving);
-            activities.insert(task.id(), (task, activity));
-            continue;
-        }
-
-        oldest_first.retain(|task| !task.is_finished());
-        oldest_first.push_back(reserve.spawn(serving));
-        if reserve.len() > RESERVE_CONNECTIONS
-            && let Some(oldest) = oldest_first.pop_front()
-        {
-            oldest.abort();
+        if is_over_limit {
+            tasks.spawn_in_reserve(serving);
+        } else {
+            tasks.spawn(serving, activity);
         }
     }
 
     listeners.into_iter().for_each(platform::close_listener);
-    let _ = timeout(SHUTDOWN_TIMEOUT, async {
-        while regular.join_next().await.is_some() || reserve.join_next().await.is_some() {}
-    })
-    .await;
+    let _ = timeout(SHUTDOWN_TIMEOUT, tasks.wait_for_all()).await;
 }
 
-/// Closes the connection that has waited longest for a request, and returns whether there was one.
-fn close_longest_idle(activities: &HashMap<Id, (AbortHandle, Activity)>) -> bool {
-    let longest = activities
-        .values()
-        .filter_map(|(task, activity)| Some((activity.idle_since()?, task)))
-        .min_by_key(|(since, _)| *since);
+/// Updates the metrics of the server, and the warnings about its certificate.
+fn publish_state(shared: &Shared, connections: usize, limit: usize, tls: Option<&Tls>) {
+    let Some(metrics) = shared.metrics() else {
+        return;
+    };
+    metrics.set("raft_http_connections", connections as u64);
+    metrics.set("raft_http_connections_limit", limit as u64);
 
-    match longest {
-        Some((since, task)) if since.elapsed() >= MIN_IDLE_TIME => {
-            task.abort();
-            true
-        }
-        _ => false,
+    if let Some(tls) = tls {
+        metrics.set(
+            "raft_http_certificate_expiry_timestamp_seconds",
+            tls.expiry(),
+        );
+        shared.set_certificate_warnings(tls.warnings());
+    }
+}
+
+/// Reads the certificate and the tokens again if their files have changed. So an idle server also warns of a bad file.
+fn reload_files(shared: &Shared, tls: Option<&mut Tls>) {
+    if let Some(tls) = tls {
+        tls.reload();
+    }
+    if let Some(file) = &shared.access.token_file {
+        file.tokens(false);
     }
 }

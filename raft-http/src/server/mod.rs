@@ -1,8 +1,8 @@
 //! The server: a listener with threads of its own, or a router for an existing axum application.
 //!
-//! A request passes through `listener.rs` (the limit of connections), `connection.rs` (timeouts), `observe.rs` (metrics
-//! and the log), `routes.rs` (which permission a route needs), `access.rs` (whether the client has it) and `request.rs`
-//! (limits on the body) to its handler.
+//! A request passes through `listener.rs` and `connection_tasks.rs` (the limit of connections), `connection.rs` (timeouts),
+//! `observe.rs` (metrics and the log), `routes.rs` (which permission a route needs), `access.rs` (whether the client has
+//! it) and `request.rs` (limits on the body) to its handler.
 //!
 //! Invariants:
 //! - The server uses only the public API of raft-actor, and sends the node nothing while it is idle.
@@ -21,6 +21,7 @@ mod commands;
 mod compare;
 mod config;
 mod connection;
+mod connection_tasks;
 mod dashboard;
 mod events;
 mod health;
