@@ -100,7 +100,8 @@ impl fmt::Debug for Signals {
     }
 }
 
-/// Returns the exit code for a program that ends with `error`. It also looks at the sources of the error.
+/// Returns the exit code for a program that ends with `error`. It also looks at the sources of the error. A program
+/// with an HTTP server calls `raft_http::exit_code` instead.
 ///
 /// Needs the feature `cli`.
 ///

@@ -21,6 +21,7 @@
 //! |---|---|
 //! | run a node as a service, with its settings, log, signals and exit codes | `Service` (feature `cli`) |
 //! | run actors or actix-web in such a service | `Service::run_actors` |
+//! | choose the exit code in your own `main` | `exit_code` (feature `cli`) |
 //! | serve a running node | [`serve`] |
 //! | answer `/livez` while the node starts | [`Server::bind`], [`Server::attach`] |
 //! | add the routes to an axum application | [`router`] |
@@ -35,7 +36,7 @@
 //! - `server` (on by default): the server and the router. They do not need RocksDB.
 //! - `client` (on by default): the client. Without `server`, it does not depend on raft-actor.
 //! - `tls`: `https` for the client. `server` includes it.
-//! - `cli`: `Service`, and `HttpArgs`, which reads the settings of a server from flags.
+//! - `cli`: `Service`, `exit_code`, and `HttpArgs`, which reads the settings of a server from flags.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 #[cfg(feature = "client")]

@@ -65,7 +65,7 @@ pub use config::{HttpConfig, ServeError};
 pub use node::NodeHandle;
 use node::{Node, Shared};
 #[cfg(feature = "cli")]
-pub use service::{ActorProgram, Service};
+pub use service::{ActorProgram, Service, exit_code};
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use {service::ServiceFlags, stderr::StderrQueue};

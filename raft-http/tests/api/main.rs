@@ -10,6 +10,8 @@ mod cluster;
 mod commands;
 mod dashboard;
 mod effects;
+#[cfg(feature = "cli")]
+mod exit_code;
 mod limits;
 mod log;
 mod operation;

@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::actor_thread::ActorThread;
+use super::exit_code;
 use super::failure::Failure;
 use super::program::{NewApi, NodeParts, Program, RunningProgram};
 use super::{Hooks, Service, Task, locate};
@@ -34,13 +35,8 @@ impl Service {
         }
 
         let server = Server::bind(http).map_err(|error| {
-            let is_temporary = error.is_temporary();
-            let error = locate(error, self.sources.as_ref());
-            if is_temporary {
-                Failure::while_running(error)
-            } else {
-                Failure::at_start(error)
-            }
+            let code = exit_code(&error);
+            Failure(code, locate(error, self.sources.as_ref()))
         })?;
         let RunningProgram { parts, actors } = program.begin().map_err(Failure::of)?;
         let actors = actors.as_ref();

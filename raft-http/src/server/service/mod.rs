@@ -26,6 +26,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 use super::{Api, HttpArgs, HttpConfig, ServeError, Server, StderrQueue};
 pub use actor_program::ActorProgram;
+pub use failure::exit_code;
 use failure::{Failure, error_line, exit_at_start};
 pub use flags::ServiceFlags;
 use program::{NodeParts, Program};
