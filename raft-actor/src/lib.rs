@@ -202,6 +202,7 @@ pub mod errors {
         CodecError, MembershipError, NodeFailure, ReadTimeoutReason, SnapshotError, SubscribeError,
         UnknownCause,
     };
+    pub use crate::message::shorten_log::ShortenLogError;
 }
 
 /// The members of a cluster: their roles, labels and versions, and the requests that change them.
@@ -240,12 +241,14 @@ pub mod members {
 /// | monitor the cluster | [`report`](Raft::report), [`local_report`](Raft::local_report) | [`GetReport`] |
 /// | publish labels | [`set_label`](Raft::set_label), [`watch_labels`](Raft::watch_labels), [`advertise_url`](Raft::advertise_url) | [`SetLabel`], [`WatchLabels`], [`AdvertiseUrl`] |
 /// | monitor a node | [`status`](Raft::status), [`watch`](Raft::watch), [`health`](Raft::health), [`health_warnings`](Raft::health_warnings), [`missing_leader`](Raft::missing_leader), [`metrics`](Raft::metrics) | [`GetStatus`], [`Watch`], [`WatchStatus`], [`GetHealth`], [`GetHealthWarnings`], [`GetMissingLeader`], [`GetMetrics`] |
-/// | take a snapshot, stop a node | [`take_snapshot`](Raft::take_snapshot), [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`TakeSnapshot`], [`Shutdown`], [`WaitForEnd`] |
+/// | take a snapshot, shorten the log | [`take_snapshot`](Raft::take_snapshot), [`shorten_log`](Raft::shorten_log) | [`TakeSnapshot`], [`ShortenLog`] |
+/// | stop a node | [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`Shutdown`], [`WaitForEnd`] |
 pub mod messages {
     pub use crate::api::metrics::GetMetrics;
     pub use crate::message::health::{GetHealth, GetHealthWarnings};
     pub use crate::message::missing_leader::GetMissingLeader;
     pub use crate::message::report::{AdvertiseUrl, GetReport};
+    pub use crate::message::shorten_log::ShortenLog;
     pub use crate::message::watch::{StatusChanged, Watch, WatchStatus};
     pub use crate::message::{
         Consistency, GetStatus, ProposeBatch, Read, ReadIndex, Shutdown, TakeSnapshot, WaitForEnd,

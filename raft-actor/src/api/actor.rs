@@ -33,8 +33,8 @@ use crate::{
     AdvertiseUrl, AllowUpgrade, ChangeMembership, Compare, CompareError, GetHealth,
     GetHealthWarnings, GetMembers, GetMissingLeader, GetReport, GetStatus, GetVersions, Invite,
     LabelError, MembershipError, NodeEnded, NodeFailure, NodeStatus, Phase, Read, ReadIndex,
-    Resolve, SetLabel, SnapshotError, TakeSnapshot, TransferLeadership, VersionStatus, Watch,
-    WatchLabels,
+    Resolve, SetLabel, ShortenLog, SnapshotError, TakeSnapshot, TransferLeadership, VersionStatus,
+    Watch, WatchLabels,
 };
 
 /// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
@@ -190,6 +190,7 @@ pub(crate) use forward;
 
 forward! {
     TakeSnapshot => node, Err(SnapshotError::NodeEnded);
+    ShortenLog => node, Err(SnapshotError::NodeEnded.into());
     Invite => node, Err(MembershipError::NodeEnded);
     ChangeMembership => node, Err(MembershipError::NodeEnded);
     TransferLeadership => node, Err(MembershipError::NodeEnded);

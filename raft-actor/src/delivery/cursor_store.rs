@@ -48,8 +48,8 @@ impl CursorStore {
         self.next_id += 1;
 
         let name = name.to_owned();
+        lock(&self.memory.cursors).insert(name.clone(), position);
         self.saved.insert(id, SavedCursor { name, position });
-        lock(&self.memory.cursors).push(position);
         id
     }
 
@@ -69,27 +69,23 @@ impl CursorStore {
             {
                 saved.position = position;
                 update.cursors.insert(saved.name.clone(), Some(position));
+                lock(&self.memory.cursors).insert(saved.name.clone(), position);
             }
         }
 
         if !update.cursors.is_empty() {
             self.storage.do_send(update);
-            self.publish_positions();
         }
     }
 
     pub(super) fn delete(&mut self, id: CursorId) -> Request<LogStorage, MetadataUpdate> {
         let mut update = MetadataUpdate::default();
         if let Some(saved) = self.saved.remove(&id) {
+            lock(&self.memory.cursors).remove(&saved.name);
             update.cursors.insert(saved.name, None);
         }
-        self.publish_positions();
 
         // A new address puts the message into the mailbox even if that is full, so no later save overtakes it.
         self.storage.clone().send(update)
-    }
-
-    fn publish_positions(&self) {
-        *lock(&self.memory.cursors) = self.saved.values().map(|saved| saved.position).collect();
     }
 }

@@ -11,6 +11,7 @@ mod propose;
 mod read;
 pub(crate) mod reply;
 pub(crate) mod report;
+pub(crate) mod shorten_log;
 pub(crate) mod status;
 mod subscribe;
 pub(crate) mod update;

@@ -48,8 +48,8 @@ use crate::shared::message::{ComponentFailed, FromDelivery};
 use crate::shared::reads::ReadJob;
 use crate::{
     AdvertiseUrl, AllowUpgrade, ClusterReport, Compare, CompareError, Comparison, GetReport,
-    GetStatus, GetVersions, Invite, Leave, MembershipError, NodeEnded, Shutdown, SnapshotError,
-    TakeSnapshot, WaitForEnd,
+    GetStatus, GetVersions, Invite, Leave, MembershipError, NodeEnded, ShortenLog, ShortenLogError,
+    Shutdown, SnapshotError, TakeSnapshot, WaitForEnd,
 };
 
 /// The actor that runs a [`Group`]. See the [module documentation](self).
@@ -199,6 +199,7 @@ requests! {
     SnapshotArrived => bool, || false, Event::SnapshotArrived;
     TakeSnapshot => Result<LogId, SnapshotError>, || Err(SnapshotError::NodeEnded),
         |_, answer| Event::TakeSnapshot(answer);
+    ShortenLog => Result<(), ShortenLogError>, || Err(SnapshotError::NodeEnded.into()), Event::ShortenLog;
     Compare => Result<Comparison, CompareError>, || Err(CompareError::NodeEnded), Event::Compare;
     Invite => Result<NodeId, MembershipError>, node_ended, Event::Invite;
     GetReport => Result<ClusterReport, NodeEnded>, || Err(NodeEnded),

@@ -2,6 +2,7 @@
 //!
 //! Invariant: no lock in here is held while the state machine runs.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -39,7 +40,7 @@ pub(crate) struct SharedMemory {
     beginning_index: AtomicU64,
     pub(crate) log_sizes: LogSizes,
     /// The positions of the named cursors. They are updated whenever the cursors are saved.
-    pub(crate) cursors: Mutex<Vec<LogIndex>>,
+    pub(crate) cursors: Mutex<BTreeMap<String, LogIndex>>,
     pub(crate) stop_failures: StopFailures,
     /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
     is_outnumbered: AtomicBool,
@@ -150,10 +151,14 @@ impl SharedMemory {
         self.beginning_index.load(Ordering::Relaxed)
     }
 
-    /// The position of the oldest named cursor that can continue in a log that begins after `log_start`.
-    pub(crate) fn oldest_cursor(&self, log_start: LogIndex) -> Option<LogIndex> {
+    /// The name and the position of the oldest cursor that can continue in a log that begins after `log_start`.
+    pub(crate) fn oldest_cursor(&self, log_start: LogIndex) -> Option<(String, LogIndex)> {
         let cursors = raft_net::lock(&self.cursors);
-        cursors.iter().copied().filter(|at| *at >= log_start).min()
+        let (name, position) = cursors
+            .iter()
+            .filter(|(_, position)| **position >= log_start)
+            .min_by_key(|(_, position)| **position)?;
+        Some((name.clone(), *position))
     }
 
     /// The total size of the unapplied committed entries in memory, in bytes.

@@ -7,6 +7,7 @@ mod outnumbered;
 mod reads;
 mod replay;
 mod serving;
+mod shorten_log;
 mod single;
 mod subscriptions;
 mod time;

@@ -16,7 +16,11 @@ async fn the_node_knows_the_oldest_cursor_that_can_continue() {
     let stored = [("a", 5), ("b", 9)].map(|(name, at)| (name.to_owned(), LogIndex(at)));
     let memory = Arc::<SharedMemory>::default();
     let mut cursors = Cursors::new(stored.into(), storage.addr, Arc::clone(&memory));
-    let oldest = |log_start| memory.oldest_cursor(LogIndex(log_start)).map(|it| it.0);
+    let oldest = |log_start| {
+        memory
+            .oldest_cursor(LogIndex(log_start))
+            .map(|(_, at)| at.0)
+    };
     assert_eq!([0, 5, 6, 10].map(oldest), [Some(5), Some(5), Some(9), None]);
 
     cursors

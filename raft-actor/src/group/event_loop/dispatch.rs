@@ -67,6 +67,7 @@ impl<P: Ports> Group<P> {
             Event::ReadsQueued => self.confirm_reads(),
             Event::AllowUpgrade => self.version_upgrade.allow_upgrade(),
             Event::TakeSnapshot(answer) => self.take_snapshot(answer),
+            Event::ShortenLog(request, reply) => self.shorten_log(request, reply),
             Event::PrepareBackup(index, answer) => self.request_full_snapshot(index, Some(answer)),
             Event::LeaderRequest(op, timeout, requester) => self.ask_leader(op, timeout, requester),
             Event::Invite(invite, answer) => self.invite(invite, answer),

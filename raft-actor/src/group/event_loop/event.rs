@@ -16,6 +16,7 @@ use crate::group::membership::joining::{InquiryAnswer, Invitation, JoinRequest, 
 use crate::group::membership::leaving::LeaveResult;
 use crate::group::membership::requests::{Op, Requester};
 use crate::group::report::exchange::ReportCaller;
+use crate::group::snapshots::shorten::ShortenReply;
 use crate::machine::disk::damage::StateError;
 use crate::machine::snapshot_file::WrittenSnapshot;
 use crate::message::reply::Reply;
@@ -85,6 +86,7 @@ pub(crate) enum Event {
     AllowUpgrade,
     /// The application has requested a snapshot. The reply is the last entry that the snapshot covers.
     TakeSnapshot(Reply<Result<raft_core::LogId, SnapshotError>>),
+    ShortenLog(crate::ShortenLog, ShortenReply),
     /// Prepares a backup: the snapshot and the log must contain the whole state. With a state machine, the snapshot
     /// should also cover this index. The reply is `NothingNew` if no new snapshot is needed.
     PrepareBackup(

@@ -40,6 +40,8 @@ impl<P: Ports> Group<P> {
             return;
         }
 
+        self.review_shorten_requests();
+
         let is_full_snapshot_in_use = self.serve_snapshot_requests();
         let needs = self.snapshot_needs(is_full_snapshot_in_use);
         let kind = needs.kind(self.snapshots.is_on_disk);
@@ -87,14 +89,18 @@ impl<P: Ports> Group<P> {
     /// If the node needs a snapshot regardless of the thresholds, returns the index that the snapshot must cover. The
     /// index 0 means that any new snapshot is enough.
     ///
-    /// There are three reasons: a snapshot would repair damage, the database must be checked, or an unused full snapshot
-    /// of the database wastes space.
+    /// There are four reasons: a snapshot would repair damage, an operator wants a shorter log, the database must be
+    /// checked, or an unused full snapshot of the database wastes space.
     fn urgent_snapshot_target(&self, applied: LogIndex, needs: SnapshotNeeds) -> Option<LogIndex> {
         if let Some(target) = self.healing.snapshot_target(applied, self.view.now.instant) {
             return Some(target);
         }
 
         let schedule = &self.snapshots;
+        if let Some(target) = schedule.shorten_requests.target() {
+            return Some(target);
+        }
+
         let has_full_copy = schedule.is_on_disk && schedule.has_full_snapshot();
         let wastes_space = has_full_copy && !needs.are_checkpoints_paused;
         (wastes_space || needs.must_check_database).then_some(LogIndex::ZERO)

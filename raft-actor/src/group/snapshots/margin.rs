@@ -152,9 +152,11 @@ impl<P: Ports> Group<P> {
             .min(self.share_of_room(2));
         let held = sizes.entries_within(last, held_bytes);
 
+        // Entries that are damaged, or that an operator wants removed, do not stay in any case.
         let damaged = self.healing.compaction_target();
-        let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
-        (margin.min(intact), held.min(intact))
+        let unwanted = damaged.max(self.snapshots.shorten_requests.target());
+        let most = unwanted.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
+        (margin.min(most), held.min(most))
     }
 
     /// On a small disk, returns how many entries up to `last` the named cursors need. A cursor keeps only as many as the
@@ -168,7 +170,7 @@ impl<P: Ports> Group<P> {
 
         let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
         let cursor = self.memory.oldest_cursor(log_start.unwrap_or_default());
-        let needed = cursor.map_or(0, |cursor| last.0.saturating_sub(cursor.0));
+        let needed = cursor.map_or(0, |(_, position)| last.0.saturating_sub(position.0));
         let longest = margin
             .saturating_add(schedule.interval_entries)
             .min(sizes.entries_within(last, allowed.saturating_add(schedule.interval_bytes)));

@@ -16,6 +16,7 @@ mod due;
 pub(crate) mod incoming;
 pub(crate) mod margin;
 pub(crate) mod retention;
+pub(crate) mod shorten;
 mod transfer;
 
 use std::collections::VecDeque;
@@ -27,6 +28,7 @@ use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task, ToDelivery};
 use crate::group::snapshots::checkpoints::Checkpoints;
 use crate::group::snapshots::retention::Retention;
+use crate::group::snapshots::shorten::ShortenRequests;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::snapshot_file::substitute_id;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot};
@@ -86,6 +88,7 @@ pub(crate) struct SnapshotSchedule {
     failed_with: Option<Damage>,
     /// The callers that wait for a full snapshot.
     waiting_callers: Vec<Reply<Result<LogId, SnapshotError>>>,
+    shorten_requests: ShortenRequests,
     /// The pending writes that record a snapshot, each with the position at which the log will then begin.
     pending_writes: VecDeque<(WriteId, NewLogStart)>,
 }
@@ -133,6 +136,7 @@ impl SnapshotSchedule {
             retries: Default::default(),
             failed_with: None,
             waiting_callers: Vec::new(),
+            shorten_requests: ShortenRequests::default(),
             pending_writes: VecDeque::new(),
         }
     }
@@ -192,6 +196,13 @@ impl SnapshotSchedule {
     fn may_try(&self, kind: SnapshotKind, now: Instant) -> bool {
         let (retry_at, _) = self.retries[kind as usize];
         retry_at.is_none_or(|at| at <= now)
+    }
+
+    /// Allows the next attempt at once, but keeps the warning about the failed ones.
+    fn end_retry_pauses(&mut self, now: Instant) {
+        for (retry_at, _) in &mut self.retries {
+            *retry_at = retry_at.map(|at| at.min(now));
+        }
     }
 
     /// Ends the warning and the pause after a failure whose cause a new database has removed.
@@ -269,6 +280,10 @@ impl SnapshotSchedule {
 
     fn finish(&mut self, result: &Result<LogId, SnapshotError>) {
         self.stage = SnapshotStage::Idle;
+
+        if let Err(error @ (SnapshotError::Write(_) | SnapshotError::NodeEnded)) = result {
+            self.shorten_requests.fail(&error.clone().into());
+        }
 
         // If a backup has asked for later entries in the meantime, all callers wait for the next snapshot.
         let is_outdated = match (result, self.checkpoints.wanted_index) {
@@ -502,6 +517,7 @@ impl<P: Ports> Group<P> {
             if matches!(schedule.stage, SnapshotStage::Recording(at) if at == begins.snapshot) {
                 schedule.finish(&Ok(begins.snapshot));
             }
+            schedule.shorten_requests.on_log_start(begins.first);
 
             self.memory.log_sizes.remove_through(begins.first.prev());
             self.healing.on_snapshot_recorded(&begins);

@@ -4,8 +4,8 @@ use raft_core::{LogId, NodeId};
 
 use crate::{
     AllowUpgrade, BackupError, BackupStream, Compare, CompareError, Comparison, Consistency,
-    GetVersions, NodeEnded, OpenBackup, Raft, ReadError, ReleaseUpgrade, SnapshotError,
-    TakeSnapshot, VersionStatus,
+    GetVersions, NodeEnded, OpenBackup, Raft, ReadError, ReleaseUpgrade, ShortenLog,
+    ShortenLogError, SnapshotError, TakeSnapshot, VersionStatus,
 };
 
 /// # Maintenance
@@ -40,6 +40,17 @@ impl Raft {
             .send(TakeSnapshot)
             .await
             .unwrap_or(Err(SnapshotError::NodeEnded))
+    }
+
+    /// Removes old entries from this node's log at once. **This deletes history**; see [`ShortenLog`].
+    ///
+    /// # Errors
+    /// [`ShortenLogError`]. You can always repeat the call.
+    pub async fn shorten_log(&self, request: ShortenLog) -> Result<(), ShortenLogError> {
+        self.addr()
+            .send(request)
+            .await
+            .unwrap_or(Err(SnapshotError::NodeEnded.into()))
     }
 
     /// Compares the [fingerprints](crate::StateMachine::fingerprint) of all replicas at one log entry. The cluster also

@@ -105,7 +105,8 @@ async fn a_cursor_keeps_the_entries_that_it_would_find_on_a_large_disk() {
     ] {
         let mut node = node(config, is_on_disk, room_mib);
         let cursors = lags.iter().map(|lag| LogIndex(SNAPSHOT.0 - lag));
-        *raft_net::lock(&node.group().memory.cursors) = cursors.collect();
+        *raft_net::lock(&node.group().memory.cursors) =
+            cursors.map(|at| (at.to_string(), at)).collect();
         assert_eq!(margin(&mut node), expected, "{room_mib} MiB, {lags:?}");
     }
 }
