@@ -47,6 +47,16 @@ pub(crate) enum Command {
     },
     /// Take a snapshot on each listed node. With a subcommand, export one from a data folder, or import one.
     Snapshot {
+        /// Also remove all old entries from the log of every member, so that new nodes start from a snapshot.
+        ///
+        /// This deletes history, so make a backup before and after. List the URLs of all members. The command compares
+        /// the replicas, and refuses unless the members are healthy, the replicas are equal, and all cursors catch up
+        /// within 10 s. It needs the permissions `admin` and `read`.
+        #[arg(long)]
+        shorten_log: bool,
+        /// Carry out --shorten-log. Without --yes, it only says what would happen.
+        #[arg(long, requires = "shorten_log")]
+        yes: bool,
         #[command(subcommand)]
         command: Option<SnapshotCommand>,
     },

@@ -79,7 +79,20 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
     match command {
         Command::Cluster(command) => remote::run(nodes, Task::Cluster(command), out),
         Command::Members { dir: None } => remote::run(nodes, Task::Members, out),
-        Command::Snapshot { command: None } => remote::run(nodes, Task::Snapshot, out),
+        Command::Snapshot {
+            command: None,
+            shorten_log: true,
+            yes,
+        } => remote::run(nodes, Task::ShortenLog { yes }, out),
+        Command::Snapshot {
+            shorten_log: true, ..
+        } => {
+            let message = "--shorten-log works on a running cluster, so it cannot be used with `export` or `import`";
+            Args::command()
+                .error(ErrorKind::ArgumentConflict, message)
+                .exit()
+        }
+        Command::Snapshot { command: None, .. } => remote::run(nodes, Task::Snapshot, out),
         Command::Backup(BackupArgs {
             path: file,
             to: None,
@@ -103,6 +116,7 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
         Command::Members { dir: Some(dir) } => members::members(&dir, out),
         Command::Snapshot {
             command: Some(command),
+            ..
         } => match command {
             SnapshotCommand::Export(args) => {
                 with_cleanup(&args.to, || snapshot::export(&args, out))

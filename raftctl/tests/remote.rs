@@ -5,6 +5,8 @@ use std::net::TcpListener;
 use std::time::Duration;
 use std::{fs, thread};
 
+mod shorten_log;
+
 use crate::common::{patient, run, told};
 use processes::{Capture, Process, Signal};
 use raft_actor::testing::TestCluster;

@@ -1,4 +1,4 @@
-//! The routes that change the members and the leader, and take snapshots.
+//! The routes that change the members and the leader, take snapshots, and shorten the log.
 //!
 //! Invariants:
 //! - Every change of the members begins with its dry run, so both have the same errors and the same prediction.
@@ -7,9 +7,11 @@
 
 use std::collections::BTreeSet;
 
+use raft_actor::errors::ShortenLogError;
+use raft_actor::messages;
 use raft_actor::{
-    ChangeError, ChangeMembership, Configuration, DryRun, Invite, MembershipError, NodeFailure,
-    NodeId, SnapshotError,
+    ChangeError, ChangeMembership, Configuration, DryRun, Invite, LogIndex, MembershipError,
+    NodeFailure, NodeId, SnapshotError,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -21,8 +23,8 @@ use super::request::{Body, Id, Nothing, Query};
 use super::response::Reply;
 use super::routes::Routes;
 use crate::wire::{
-    AddMember, ChangeMembers, Code, Effect, LeaderChanged, MembersChanged, Problem, SnapshotTaken,
-    TransferLeader, UpgradeAllowed,
+    AddMember, ChangeMembers, Code, Effect, LeaderChanged, LogShortened, MembersChanged, Problem,
+    ShortenLog, SnapshotTaken, TransferLeader, UpgradeAllowed,
 };
 
 pub(super) fn routes() -> Routes {
@@ -31,6 +33,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(remove_member))
         .routes(routes!(transfer_leadership))
         .routes(routes!(take_snapshot))
+        .routes(routes!(shorten_log))
         .routes(routes!(allow_upgrade))
 }
 
@@ -49,7 +52,7 @@ struct ChangeParameters {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-struct TransferParameters {
+struct DryRunParameter {
     /// Whether to return only what would happen.
     #[serde(default)]
     dry_run: bool,
@@ -283,13 +286,13 @@ async fn change(
 #[utoipa::path(
     post,
     path = "/v1/leader",
-    params(TransferParameters),
+    params(DryRunParameter),
     request_body(content = Option<TransferLeader>),
     responses((status = 200, description = "The node leads, or would lead", body = LeaderChanged)),
 )]
 async fn transfer_leadership(
     node: Node,
-    Query(TransferParameters { dry_run }): Query<TransferParameters>,
+    Query(DryRunParameter { dry_run }): Query<DryRunParameter>,
     body: Body,
 ) -> Result<Reply<LeaderChanged>, Problem> {
     let request: Option<TransferLeader> = optional_json(&body)?;
@@ -349,6 +352,60 @@ async fn take_snapshot(
         is_new,
         summary,
     }))
+}
+
+/// Remove old entries from this node's log
+///
+/// This deletes history: subscribers cannot receive the removed commands any more. The node takes a snapshot, and
+/// responds when its shorter log is on disk. It refuses with 409 if it has no state machine, if it knows that the replicas
+/// differ, or if it or one of its cursors has not reached the entry.
+///
+/// First check that all members are healthy, and take `through` from a comparison that has found the replicas equal. Then
+/// send the request to every member. `raftctl snapshot --shorten-log` does all of that.
+#[utoipa::path(
+    post,
+    path = "/v1/node/shorten-log",
+    params(DryRunParameter),
+    request_body = ShortenLog,
+    responses((status = 200, description = "The entries are gone", body = LogShortened)),
+)]
+async fn shorten_log(
+    node: Node,
+    Query(DryRunParameter { dry_run }): Query<DryRunParameter>,
+    body: Body,
+) -> Result<Reply<LogShortened>, Problem> {
+    let ShortenLog { through } = body.json()?;
+
+    let mut request = messages::ShortenLog::through(LogIndex(through));
+    if dry_run {
+        request = request.dry_run();
+    }
+    node.raft.shorten_log(request).await?;
+
+    // A node that has stopped meanwhile has still done what was asked.
+    let status = node.raft.status().await;
+    let log_start = status.map_or(0, |status| status.log_start.0);
+    let first = log_start.max(through).saturating_add(1);
+
+    let begins = if dry_run { "would begin" } else { "begins" };
+    let summary = format!("The log of node {} {begins} at entry {first}.", node.id);
+    Ok(Reply(LogShortened {
+        dry_run,
+        first,
+        summary,
+    }))
+}
+
+impl From<ShortenLogError> for Problem {
+    fn from(error: ShortenLogError) -> Self {
+        let code = match error {
+            ShortenLogError::NoLeader => Code::NoLeader,
+            ShortenLogError::Snapshot(SnapshotError::NodeEnded) => return unknown_outcome(error),
+            ShortenLogError::Snapshot(_) => Code::Internal,
+            _ => Code::Conflict,
+        };
+        Self::new(code, error)
+    }
 }
 
 /// Allow this node to switch the cluster to newer versions

@@ -117,6 +117,23 @@ wire_types! {
         pub summary: String,
     }
 
+    /// The body of `POST /v1/node/shorten-log`.
+    #[serde(deny_unknown_fields)]
+    pub struct ShortenLog {
+        /// The index of the last entry to remove.
+        pub through: u64,
+    }
+
+    /// The response of `POST /v1/node/shorten-log`.
+    pub struct LogShortened {
+        /// Whether this is only a preview.
+        pub dry_run: bool,
+        /// The index of the first entry that the node's log has afterwards.
+        pub first: u64,
+        /// One sentence for people.
+        pub summary: String,
+    }
+
     /// The response of `POST /v1/node/allow-upgrade`.
     pub struct UpgradeAllowed {
         /// Whether this node is the leader. Only the leader switches the cluster to newer versions.

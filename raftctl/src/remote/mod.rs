@@ -10,6 +10,7 @@ mod backup;
 mod compare;
 mod nodes;
 mod secrets;
+mod shorten;
 mod sql;
 mod status;
 mod upgrade;
@@ -35,11 +36,12 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The timeout for a snapshot or a backup. Writing a large state takes a long time.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// What to do with a running cluster. The last three commands also have a form for data folders.
+/// What to do with a running cluster. `members`, `snapshot` and `backup` also have a form for data folders.
 pub(crate) enum Task {
     Cluster(ClusterCommand),
     Members,
     Snapshot,
+    ShortenLog { yes: bool },
     Backup { file: PathBuf, stale: bool },
 }
 
@@ -127,6 +129,7 @@ pub(crate) fn run(args: &NodeArgs, task: Task, out: &mut Out) -> anyhow::Result<
             Task::Snapshot => on_each_node(&nodes, "/v1/node/snapshot", out)
                 .await
                 .map(|_| Exit::Good),
+            Task::ShortenLog { yes } => shorten::run(&nodes, yes, out).await,
             Task::Backup { file, stale } => backup::backup(&nodes, &file, stale, out).await,
         }
     });

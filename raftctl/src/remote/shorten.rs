@@ -1,0 +1,200 @@
+//! `snapshot --shorten-log`: removes the old log entries on all members.
+//!
+//! Invariants:
+//! - Without `--yes`, nothing changes.
+//! - Only entries are removed after which a comparison has found the replicas equal.
+//! - No node removes anything before all members have accepted a dry run.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use raft_http::wire::{ClusterReport, Code, Comparison, Effect, Json, MemberState};
+use raft_http::{Client, ClientError, Method};
+use serde_json::{Value, json};
+
+use super::{Failure, SNAPSHOT_TIMEOUT, nodes, print_answer, printable};
+use crate::out::{Exit, Out};
+
+const PATH: &str = "/v1/node/shorten-log";
+/// How long the nodes and their cursors get to reach the entry of the comparison.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A member of the cluster, and the listed URL at which it answers.
+struct Member {
+    id: String,
+    node: Client,
+}
+
+pub(super) async fn run(nodes: &[Client], yes: bool, out: &mut Out) -> anyhow::Result<Exit> {
+    // A comparison can take minutes, so the obstacles that need none are reported first.
+    let members = find_members(nodes).await.map_err(unchanged)?;
+    for member in &members {
+        let checked = dry_run(member, 0).await;
+        checked.map_err(|error| unchanged(refusal(member, error)))?;
+    }
+    if !yes {
+        return preview(&members, out);
+    }
+
+    let through = compare(&members[0].node).await.map_err(unchanged)?;
+    out.line(format!("At entry {through}, the replicas are equal."))?;
+    out.finish()?;
+
+    // The cluster can have changed during the comparison.
+    let members = find_members(nodes).await.map_err(unchanged)?;
+    wait_for_cursors(&members, through)
+        .await
+        .map_err(unchanged)?;
+
+    for member in &members {
+        shorten(member, through, out).await?;
+    }
+    out.line("Make a new backup now, because the earlier ones no longer connect to the log.")?;
+    Ok(Exit::Good)
+}
+
+fn unchanged(mut failure: Failure) -> Failure {
+    failure.effect = Effect::None;
+    failure.with_outcome("No log was shortened.")
+}
+
+fn preview(members: &[Member], out: &mut Out) -> anyhow::Result<Exit> {
+    let ids: Vec<_> = members.iter().map(|member| member.id.as_str()).collect();
+    out.json(|| json!({ "dry_run": true, "members": ids }))?;
+    out.line(printable(&format!(
+        "These members would remove all entries from their logs: {}.",
+        ids.join(", ")
+    )))?;
+    out.line(
+        "First, the replicas would be compared, and the cursors would have to catch up.\n\
+         Afterwards, subscribers cannot receive the removed commands, and only earlier backups contain them.\n\
+         Nothing was changed. To do this, make a backup, and add --yes.",
+    )?;
+    Ok(Exit::NotDone)
+}
+
+/// Returns all members, of which there is at least one. Fails unless each of them is healthy and has a listed URL.
+async fn find_members(nodes: &[Client]) -> Result<Vec<Member>, Failure> {
+    let clusters = nodes::clusters(nodes).await?;
+    nodes::check_same(&clusters)?;
+    let report = clusters[0].report();
+    check_health(report)?;
+
+    // `clusters` waits only briefly for the slower nodes, but here every member counts.
+    let ask =
+        async |node: &Client| nodes::node_report(&node.with_timeout(nodes::ANSWER_TIMEOUT)).await;
+    let answers = join_all(nodes.iter().map(ask)).await;
+
+    let mut members = Vec::new();
+    for member in &report.members {
+        let id = member.id.clone();
+        let position = answers.iter().position(|answer| {
+            answer
+                .as_ref()
+                .is_ok_and(|node| node.id == id && node.cluster == report.node.cluster)
+        });
+        let Some(position) = position else {
+            let message = format!(
+                "node {id} answers at none of these URLs. List all members, because any of them can send its log to a \
+                 new node"
+            );
+            return Err(Failure::new(Exit::Bad, message));
+        };
+
+        let node = nodes[position].clone();
+        members.push(Member { id, node });
+    }
+    Ok(members)
+}
+
+fn check_health(report: &ClusterReport) -> Result<(), Failure> {
+    if report.node.leader.is_none() || report.members.is_empty() {
+        let message = "the cluster has no leader: see `raftctl status`";
+        return Err(Failure::new(Exit::Bad, message));
+    }
+
+    let unhealthy = report
+        .members
+        .iter()
+        .find(|member| member.state != MemberState::Healthy || member.damaged == Some(true));
+    match unhealthy {
+        Some(member) => {
+            let id = &member.id;
+            let message = format!("node {id} is not healthy: see `raftctl status`");
+            Err(Failure::new(Exit::Bad, message))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Compares the replicas, and returns the index at which all of them are equal.
+async fn compare(node: &Client) -> Result<u64, Failure> {
+    let found: Comparison = node
+        .with_timeout(SNAPSHOT_TIMEOUT)
+        .call(Method::POST, "/v1/compare", None)
+        .await?;
+
+    if found.verdict != "equal" {
+        let message = format!("{} `raftctl compare` says what to do", found.summary);
+        return Err(Failure::new(Exit::Bad, message));
+    }
+    Ok(found.index)
+}
+
+/// Waits until every member would accept the request.
+async fn wait_for_cursors(members: &[Member], through: u64) -> Result<(), Failure> {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    for member in members {
+        while let Err(error) = dry_run(member, through).await {
+            if error.code() != Some(Code::Conflict) || Instant::now() >= deadline {
+                return Err(refusal(member, error));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+async fn dry_run(member: &Member, through: u64) -> Result<Value, ClientError> {
+    let body = Json::new(&json!({ "through": through })).ok();
+    member
+        .node
+        .with_timeout(nodes::ANSWER_TIMEOUT)
+        .call(Method::POST, &format!("{PATH}?dry_run=true"), body.as_ref())
+        .await
+}
+
+async fn shorten(member: &Member, through: u64, out: &mut Out) -> anyhow::Result<()> {
+    let body = Json::new(&json!({ "through": through }))?;
+    let node = member.node.with_timeout(SNAPSHOT_TIMEOUT);
+
+    match node.call::<Value>(Method::POST, PATH, Some(&body)).await {
+        Ok(mut answer) => {
+            if let Some(fields) = answer.as_object_mut() {
+                fields.insert("url".to_owned(), node.url().into());
+            }
+            print_answer(&answer, out)
+        }
+        Err(error) => {
+            let mut failure = refusal(member, error);
+            // The members before this one have already shortened their logs.
+            failure.effect = Effect::Unknown;
+            let outcome = "Some members may still have their old entries, so correct the cause, and repeat the command.";
+            Err(failure.with_outcome(outcome).into())
+        }
+    }
+}
+
+/// Describes why `member` has not accepted a request.
+fn refusal(member: &Member, error: ClientError) -> Failure {
+    let id = &member.id;
+    if error.code() == Some(Code::NotFound) {
+        let message = format!("node {id} runs an earlier release: upgrade all members first");
+        return Failure::new(Exit::Bad, message);
+    }
+
+    let mut failure = Failure::from(error);
+    failure.message = printable(&format!("node {id}: ")) + &failure.message;
+    failure
+}

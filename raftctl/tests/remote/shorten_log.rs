@@ -1,0 +1,104 @@
+//! `snapshot --shorten-log`.
+
+use raft_actor::{LogIndex, Position, Propose};
+
+use super::*;
+
+const SHORTEN: [&str; 3] = ["snapshot", "--shorten-log", "--yes"];
+
+impl Cluster {
+    /// Commits a command, and returns its index.
+    fn commit(&self) -> LogIndex {
+        let proposed = self.nodes[0].0.propose(Propose::of(&()).unwrap());
+        self.runtime.block_on(proposed).unwrap().index
+    }
+
+    /// Returns the last removed entry of each running node.
+    fn log_starts(&self) -> Vec<LogIndex> {
+        self.nodes
+            .iter()
+            .filter_map(|(raft, _)| self.runtime.block_on(raft.status()).ok())
+            .map(|status| status.log_start)
+            .collect()
+    }
+
+    #[track_caller]
+    fn assert_refused(&self, urls: &str, cause: &str) {
+        let error = until(urls, &SHORTEN, 1, cause);
+        assert!(error.contains("No log was shortened."), "{error}");
+        assert!(self.log_starts().iter().all(|start| start.0 == 0));
+    }
+}
+
+#[test]
+fn all_members_shorten_their_logs_but_only_with_yes() {
+    let cluster = cluster_of([Some(1); 3]);
+    let command = cluster.commit();
+    cluster.until(&["snapshot"], 0, "");
+
+    cluster.until(&SHORTEN[..2], 2, "from their logs: 1, 2, 3.");
+    assert_eq!(cluster.log_starts(), [LogIndex::ZERO; 3]);
+
+    let output = cluster.until(&SHORTEN, 0, "Make a new backup");
+    for (id, start) in (1..).zip(cluster.log_starts()) {
+        assert!(start >= command);
+        let line = format!("The log of node {id} begins at entry {}.", start.next());
+        assert!(output.contains(&line), "{output}");
+    }
+}
+
+#[test]
+fn every_member_must_be_listed_and_healthy() {
+    let cluster = cluster_of([Some(1); 3]);
+    let two = [cluster.url(0), cluster.url(1)].join(",");
+    cluster.assert_refused(&two, "node 3 answers at none of these URLs");
+
+    cluster.stop(2);
+    cluster.assert_refused(&cluster.urls(), "node 3 is not healthy");
+}
+
+#[test]
+fn the_replicas_must_be_equal() {
+    let cluster = cluster_of([Some(1), Some(2), Some(1)]);
+    cluster.assert_refused(&cluster.urls(), "`raftctl compare` says what to do");
+}
+
+#[test]
+fn a_log_without_a_state_machine_stays() {
+    let cluster = Cluster::start();
+    cluster.assert_refused(&cluster.urls(), "set `retention_entries`");
+}
+
+#[test]
+fn a_cursor_on_the_last_member_keeps_all_logs_until_it_has_caught_up() {
+    let cluster = cluster_of([Some(1); 3]);
+    let (last, _) = &cluster.nodes[2];
+    let subscribed = last.updates(Position::Cursor("archive".into()));
+    let mut updates = cluster.runtime.block_on(subscribed).unwrap();
+    let command = cluster.commit();
+
+    cluster.assert_refused(&cluster.urls(), "node 3: ");
+    let body = json!({ "through": command.0 });
+    let client = raft_http::Client::new([cluster.url(2)]).unwrap();
+    let body = raft_http::wire::Json::new(&body).unwrap();
+    let direct = client.call::<Value>(raft_http::Method::POST, "/v1/node/shorten-log", Some(&body));
+    let error = cluster.runtime.block_on(direct).unwrap_err();
+    assert_eq!(error.code(), Some(Code::Conflict));
+    assert!(
+        error.to_string().contains("the cursor \"archive\""),
+        "{error}"
+    );
+
+    cluster
+        .runtime
+        .spawn(async move { while updates.recv().await.is_ok() {} });
+    cluster.until(&SHORTEN, 0, "Make a new backup");
+    assert!(cluster.log_starts().iter().all(|start| *start >= command));
+}
+
+#[test]
+fn the_flag_needs_a_running_cluster() {
+    let (code, _, error) = told(&["snapshot", "--shorten-log", "export", "data", "--to=file"]);
+    assert_eq!(code, 2);
+    assert!(error.contains("works on a running cluster"), "{error}");
+}
