@@ -31,6 +31,22 @@ use crate::Error;
 /// The SQL in these methods has the same protection as plain statements. The Rust code must be deterministic: it must
 /// not read a clock, a file or the order of a `HashMap`, and must not reconfigure the connection. A method can run more
 /// than once for the same entry, so it must have no effect outside the database.
+///
+/// Use `prepare_cached`, and pass values as parameters. The connection then keeps up to 128 compiled statements.
+/// `Connection::execute` and `Connection::query_row` compile their SQL again for each call, on every node. The methods of
+/// [`Db`](crate::Db) already use the cache.
+///
+/// The type of the state machine is `OnDisk<Sqlite<Seats>>`. For example, `db.raft().of::<OnDisk<Sqlite<Seats>>>().updates(…)`
+/// subscribes to the typed commands, and its `recv_applied` skips plain SQL and migrations. HTTP clients can send typed commands,
+/// but no SQL. If a constraint fails, they learn its kind, such as `UNIQUE`, but not its name.
+///
+/// # Timers
+/// [`next_deadline`](Self::next_deadline) runs after each command, so create an index on the column with the deadlines.
+/// [`on_deadline`](Self::on_deadline) must delete or mark the rows that it handles, and `next_deadline` must skip the marked rows.
+/// A call has the same limits as a command, so handle the rows in portions, with `LIMIT`. The timer fires again while rows are
+/// due. If it keeps failing, other commands continue, and `raftctl status` shows the error.
+///
+/// A log time is not a date. To show users when something expires, also store [`Context::unix_time_ms`] plus the duration.
 pub trait Application: 'static {
     /// The commands that clients propose.
     type Command: Serialize + DeserializeOwned;

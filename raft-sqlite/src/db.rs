@@ -274,7 +274,8 @@ impl<A: Application> Db<A> {
     /// every write that any node has acknowledged before the call.
     ///
     /// Eight reads run at a time, and further reads wait. Reads never delay writes. Dropping the future interrupts the
-    /// query.
+    /// query, so `tokio::time::timeout` gives a read a time limit. Under heavy writes, one long read can pause new reads for
+    /// 1 to 8 s; see [the WAL](crate::Sqlite#the-wal).
     ///
     /// # Errors
     /// [`Error::Read`] if this node cannot reach a majority in time, and the error of `read`. A query fails with

@@ -1,5 +1,5 @@
-//! Replicated SQLite. Whatever SQL a command contains, every node applies it or every node refuses it, and the cluster
-//! keeps running. `docs/sqlite.md` in the repository is the manual, and says where this promise ends.
+//! Replicated SQLite. Every node applies a command, or every node refuses it. The [rules for SQL](#rules-for-sql) have the
+//! exceptions, such as a statement that exhausts the memory. `docs/sqlite.md` in the repository is the manual.
 //!
 //! ```
 //! use raft_sqlite::{Db, Migration};
@@ -27,6 +27,8 @@
 //! Instead, the crate controls what SQLite can see while a command runs: the clock, the random numbers and the state of the
 //! connection are the same on every node, and whatever could differ is denied. Each command runs in a savepoint, so a
 //! refusal changes nothing. Only a fault of one node's own disk or memory stops that node.
+//!
+#![doc = include_str!("rules.md")]
 
 mod application;
 mod authorizer;

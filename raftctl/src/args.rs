@@ -46,6 +46,10 @@ pub(crate) enum Command {
         dir: Option<PathBuf>,
     },
     /// Take a snapshot on each listed node. With a subcommand, export one from a data folder, or import one.
+    ///
+    /// On a data folder with a database, `backup`, `convert`, `extract` and `snapshot export` need a recent snapshot. A running
+    /// node keeps it for five minutes, so stop the node if you need more time. Without a state machine, a snapshot has none of
+    /// the commands that it replaces.
     Snapshot {
         /// Also remove all old entries from the log of every member, so that new nodes start from a snapshot.
         ///
@@ -80,6 +84,11 @@ pub(crate) enum Command {
     ///
     /// With --before, the new cluster has only the entries before a command or a time. That needs an earlier backup or
     /// snapshot, and the log from there on. Find the command with `raftctl log entries DIR --last 15m`.
+    ///
+    /// If --before takes a database from a data folder, that folder's node must be stopped.
+    ///
+    /// The new cluster's term is a million higher than the backup's. The restored node has the cursors of the node that has
+    /// made the backup, and the command lists them.
     Restore(RestoreArgs),
     /// Write the state machine's own bytes from a backup, a snapshot or a data folder to a file.
     ///
@@ -116,6 +125,9 @@ pub(crate) enum Command {
     ///
     /// To keep several folders instead, list all their nodes in --voters, and recover each folder with that same list.
     /// Folders that were recovered with different lists become separate clusters.
+    ///
+    /// A change of several voters needs a majority of the old voters and of the new ones. So you also need this command if
+    /// either majority is lost during such a change.
     Recover(RecoverArgs),
     /// Create a secret, which encrypts and authenticates the connections between the nodes of a cluster.
     ///

@@ -28,6 +28,9 @@ impl EntryContext {
     /// Returns `None` outside of a call by the node, and before [library version](crate::VersionStatus::library) 3. A new
     /// cluster with [`automatic_upgrade`](crate::Config::automatic_upgrade) off stays at version 2 until an operator allows
     /// the switch. So refuse the command instead of calling `unwrap`, which would stop every node.
+    ///
+    /// The time is within a second of the leader's clock. A leader hands over if its clock is about 5 s or more from a time on
+    /// which a majority of the voters agree. Until then, commands get the wrong time.
     #[must_use]
     #[inline]
     pub fn unix_time_ms(&self) -> Option<u64> {

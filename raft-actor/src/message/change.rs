@@ -80,6 +80,9 @@ impl ChangeMembership {
     /// higher priority when that voter is at most 2,048 entries behind and [ready](crate::Health::ready). After an
     /// interruption, the voter must first be ready for six seconds with the default timeouts, and for up to 192 s if it
     /// has failed as the leader several times. The successor of a leader with a slow disk waits as long.
+    ///
+    /// A priority does not count while its node has damaged data or a wrong clock, cannot take a snapshot, or differs from the
+    /// majority.
     #[must_use]
     pub fn priority(self, node: NodeId, priority: u32) -> Self {
         self.with_step(MemberChange::SetPriority(node, priority))

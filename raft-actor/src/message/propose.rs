@@ -128,6 +128,9 @@ impl Propose {
     /// [`Config::propose_timeout`](crate::Config::propose_timeout), the maximum 1 day. If the outcome is not known in
     /// this time, the response is [`ProposeError::NoLeader`] or [`ProposeError::Unknown`]. Unlike the default, a
     /// timeout that is set here also runs while a new cluster is still forming.
+    ///
+    /// Prefer this to the `timeout` of actix's request. That one only stops waiting, and does not say whether the command can
+    /// still be applied.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);

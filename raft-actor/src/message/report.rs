@@ -102,7 +102,7 @@ pub struct MemberReport {
     /// Whether the member has a database and the leader's program, but waits at a command that this program no longer
     /// has. [`Raft::trust`](crate::Raft::trust) rebuilds such a member.
     pub waits_at_removed_variant: bool,
-    /// Whether the member is [outvoted](crate::HealthWarning::Outvoted), so that it applies nothing.
+    /// Whether the member is [outvoted](crate::HealthWarning::Outvoted), so that it does not serve.
     pub is_outvoted: bool,
     /// Whether a comparison has found that a majority of the voters has another state than the member.
     pub is_in_minority: bool,

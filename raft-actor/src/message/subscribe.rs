@@ -121,6 +121,68 @@ impl std::fmt::Debug for SnapshotReader {
 /// If the next commands were removed from the log, a subscriber that has called [`or_compacted`](Self::or_compacted)
 /// receives [`Compacted`] in their place. Otherwise the subscription does not start ([`SubscribeError::Compacted`]), or
 /// ends ([`SubscriptionEnd::Compacted`]).
+///
+/// With `ResponseFuture`, `ResponseActFuture` or several threads of a `SyncArbiter`, events can finish in any order. A
+/// subscription keeps its actor running. The metric `raft_subscriber_lag_entries` shows a handler that is stuck.
+///
+/// # Clients that connect and return
+/// For a new client, send [`ReadIndex`](crate::ReadIndex), and subscribe [from](Self::from_index) the `next()` of that index.
+/// [`from_now`](Self::from_now) can deliver old commands, because a restarted node applies its log again, and then the
+/// commands that it has missed.
+///
+/// For a client that returns, subscribe from the index after its last event. The node accepts an index beyond the end of its
+/// log, and waits for it. So let the client also remember [`NodeStatus::cluster`](crate::NodeStatus::cluster), and start over
+/// if that id has changed, as it does after a reset of the cluster.
+///
+/// A node without a majority keeps its subscriptions, so its clients just receive nothing. To notice that, send `ReadIndex`
+/// with a timeout every few seconds.
+///
+/// # Supervisors
+/// Keep the address that `Supervisor::start` returns, because actix does not restart an actor without one. Actix never
+/// restarts an actor that panics. To notice that, await [`Subscription::ended`].
+///
+/// **With a cursor**, subscribe in `started`, and wait for the response. That replaces the earlier subscription, and
+/// withdraws the events that are still in the mailbox. To retry an event through a restart, call `ctx.stop`, and return a
+/// future that never finishes, because a result would mark the event as handled. The restarted actor receives the event
+/// again, at most ten times a second, and often the previous event too. The example `board` does this.
+///
+/// **Without a cursor**, add a stream in `started`. The stream ends with each restart, whereas each `Subscribe` would add one
+/// more subscription. Start this actor with `next: LogIndex(1)`:
+///
+/// ```
+/// use actix::prelude::*;
+/// use raft_actor::{LogIndex, Position, Raft, SubscriptionEnd, Update};
+///
+/// struct Feed { raft: Raft, next: LogIndex }
+/// impl Supervised for Feed {}
+///
+/// impl Actor for Feed {
+///     type Context = Context<Self>;
+///     fn started(&mut self, ctx: &mut Context<Self>) {
+///         let raft = self.raft.clone();
+///         let from = Position::Index(self.next);
+///         let updates = async move { raft.updates(from).await };
+///         ctx.wait(updates.into_actor(self).map(|updates, _, ctx| match updates {
+///             Ok(updates) => _ = ctx.add_stream(updates),
+///             Err(error) => eprintln!("cannot subscribe: {error}"),
+///         }));
+///     }
+/// }
+///
+/// impl StreamHandler<Result<Update, SubscriptionEnd>> for Feed {
+///     fn handle(&mut self, update: Result<Update, SubscriptionEnd>, _: &mut Context<Self>) {
+///         match update.map(Update::decode::<String>) {
+///             Ok(Update::Command { at, command, .. }) => {
+///                 self.next = at.index.next(); // Do this first, or a failing command restarts the actor in a loop.
+///                 println!("{command}");
+///             }
+///             other => eprintln!("{other:?}"), // Such as a snapshot, or the end of the subscription.
+///         }
+///     }
+///
+///     fn finished(&mut self, _: &mut Context<Self>) {} // The default would restart the actor.
+/// }
+/// ```
 #[derive(Message)]
 #[rtype(result = "Result<Subscription, SubscribeError>")]
 pub struct Subscribe {

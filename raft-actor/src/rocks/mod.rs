@@ -33,6 +33,24 @@
 //!
 //! The database is the folder `db` in the node's state folder. Its default column family belongs to the application, and
 //! `raft_records` to the library.
+//!
+//! Wherever the library asks for the type of your state machine, as in `of` and `Api::of`, write `OnDisk<Rocks<Names>>`. A
+//! [`Transaction`] reads its own writes. [`Application::options`] tunes the cache, the write buffer and the number of open files.
+//!
+//! If you need RocksDB's own transactions or options, copy the example `rocks.rs`, which implements
+//! [`DiskStateMachine`](crate::DiskStateMachine). Code that opens RocksDB itself must call [`Raft::shutdown`] before the program
+//! exits, because closing that database during the exit can abort the process.
+//!
+//! # Start from an existing database
+//! 1. Stop the program that uses the database. The database must have only the default column family, the default
+//!    comparator and no merge operator. If it uses Snappy, run
+//!    `cargo add rocksdb@0.25 --no-default-features --features snappy`.
+//! 2. Convert the keys and values to the format that your new program uses at its `supported_version`, because the node
+//!    imports them unchanged. The cluster's log time starts at 0, so store each deadline as the milliseconds that remain.
+//! 3. Start the first node with an empty data folder and `--cluster-start lead --first-state FOLDER`, or with
+//!    `config.lead().first_state(folder)`. The node does not change that folder.
+//! 4. Rename that folder, or a node that loses its data folder imports the old data again.
+//! 5. Start the other nodes with `--cluster-start join=ADDRESS`, and without `--first-state`.
 
 mod database;
 mod deletions;

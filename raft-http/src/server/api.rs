@@ -250,6 +250,9 @@ impl Api {
     ///
     /// [`Server::attach`](crate::Server::attach) panics if a route exists twice. A route `/` needs
     /// [`without_dashboard`](Self::without_dashboard).
+    ///
+    /// Call this once for each permission. The header `Raft-Proposal` has no effect on your routes, so a client that retries
+    /// after a 504 sends a second command. To use axum's `Json`, add `axum` 0.8 to your own dependencies.
     #[must_use]
     pub fn routes(mut self, right: Right, routes: Router) -> Self {
         self.routes.push((right, routes));

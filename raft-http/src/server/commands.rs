@@ -100,6 +100,11 @@ fn to_wire(
 ///
 /// The response comes when the command is committed and applied. A retry with the same proposal id, on any node, gets
 /// the same response, with `repeated` set to `true`.
+///
+/// If a first attempt is `repeated`, another sender has used its id, for example a forked process. A session stores up
+/// to 65,536 outcomes. Without a proposal id, a 504 has an id in its field `proposal`, with which you can retry.
+///
+/// With the content type `application/octet-stream`, the body is the command's raw bytes.
 #[utoipa::path(
     post,
     path = "/v1/commands",

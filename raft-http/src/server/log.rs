@@ -94,6 +94,12 @@ struct LogOptions {
 /// every node. A stream reports problems with the status 503 as `end`, so that `EventSource` reconnects.
 ///
 /// After `compacted`, run a query and continue after the position of its answer.
+///
+/// Timers send no event. A stream ends after 3 s in which its node has no leader or lags behind. To continue, send the
+/// last id in the header `Last-Event-ID`, or in the parameter `lastEventId` or `after`.
+///
+/// `EventSource` cannot send the header `Authorization`, so this route also accepts the parameter `access_token`. Proxies
+/// log URLs, so `read` must be that token's only permission.
 #[utoipa::path(
     get,
     path = "/v1/log",

@@ -37,7 +37,9 @@ pub(super) type Routes = OpenApiRouter<Arc<Shared>>;
     info(
         title = "raft-actor",
         description = "A replicated log. Every node takes every request. Each error says whether the request had an \
-                       effect. Ignore fields and codes that you do not know."
+                       effect. For a single command with a proposal id, that also covers your earlier attempts. Errors \
+                       have the format of RFC 9457. After a 504 for a change of the members or the leader, look at \
+                       `/v1/cluster` before you repeat it. Ignore fields and codes that you do not know."
     ),
     components(schemas(Problem))
 )]

@@ -28,6 +28,10 @@ impl<A: Application> Db<A> {
     /// migrations is accepted if it has no new ones, so that an older program can still start. In an adopted database, the
     /// migrations that sqlx, diesel, refinery, goose or dbmate has recorded count as applied.
     ///
+    /// Each migration must fit into `max_command_bytes`. A change between LF and CRLF does not count as an edit. The
+    /// migrations are refused if they leave more violations of foreign keys than there were before, if one substitutes
+    /// environment variables, or if a `--` comment ends with only a carriage return, which hides the next lines.
+    ///
     /// # Errors
     /// [`Error::Refused`] if a migration fails or cannot run, or if an applied one was edited. After any error, it is safe
     /// to call this again.

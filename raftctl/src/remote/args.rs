@@ -125,11 +125,35 @@ pub(crate) enum ClusterCommand {
     ///
     /// Each node reads its whole state, which can take minutes. Without --trust, no state is changed.
     /// The exit code is 0 if the replicas are equal, and 3 if they differ or not all voters were compared.
+    ///
+    /// Commands continue meanwhile. The result names parts, such as tables or fields, and not rows. Beyond 400 parts, the rest
+    /// is `(other parts)`. The part `(responses)` covers the responses to all commands so far. The hash of a state in memory
+    /// ignores the order of lists. A difference that only comes from a changed field ends when all nodes run the same release.
+    ///
+    /// A majority is more than half of all voters, and at least two nodes. Without one, the verdict is `tie`. Learners do not
+    /// count. Nor does a node that has received its state in a snapshot, until a comparison finds all replicas equal.
+    ///
+    /// A node whose state differs from the majority's hands over the leadership, and `backup` prefers the other nodes. The
+    /// nodes repeat the comparison until they are equal. Meanwhile, `remove` needs --force, and a node that needs a snapshot
+    /// first sets its state aside. An outvoted node delivers nothing and does not compact its log. It serves again when a
+    /// majority has its responses, or when you trust a node. If it is too far behind to be compared, trust another node, and
+    /// read its state in the folder `set-aside`. That folder has snapshots, or the files of a damaged database. A node without
+    /// a data folder sets nothing aside.
+    ///
+    /// This needs the permissions `admin` and `read`. docs/compare.md in the manual has the steps.
     Compare(CompareArgs),
     /// Run SQL on a program with SQLite: one query, or with --write, statements as one transaction.
     ///
     /// A query needs the permission `admin`, and a write also `write`. A server without tokens needs --http-sql. The
     /// result of a query can have up to 16 MiB. A write is sent once, and never repeated.
+    ///
+    /// This also works while the program's migrations are running. A node runs two queries at a time, and rejects further ones.
+    /// The limit on the result does not limit the memory with which SQLite computes a row. A script can have up to
+    /// `max_command_bytes`.
+    ///
+    /// Foreign keys are always on, so DELETE and DROP TABLE cascade. A script is therefore refused if it turns them off and can
+    /// run the action of a key, or if it drops and recreates a table that such a key refers to. Run those as migrations. It is
+    /// also refused if it leaves changes in an open savepoint, or if a `--` comment ends with only a carriage return.
     Sql(SqlArgs),
     /// Add a node that was started with `join` and without addresses, and is waiting.
     Add {
@@ -184,6 +208,9 @@ pub(crate) enum ClusterCommand {
     ///
     /// List all voters, because only the leader makes the switch. The command waits for the switch. After 10 s, it fails,
     /// and names the members that prevent it. A node keeps the permission until it restarts.
+    ///
+    /// If a member, including a learner, is down or runs the old program, the command allows nothing. If it fails after it has
+    /// given the permission, it says so, and the nodes switch as soon as they can. `members` shows each member's versions.
     Upgrade,
 }
 
@@ -222,6 +249,9 @@ pub(crate) struct SqlArgs {
     #[arg(long)]
     pub(super) write: bool,
     /// Change nothing unless the statements insert, update or delete exactly this many rows in total.
+    ///
+    /// Rows that a trigger or a foreign key changes do not count. A script with several statements appears in the log twice,
+    /// because it first runs as a trial that is undone.
     #[arg(long, value_name = "ROWS", requires = "write")]
     pub(super) expect: Option<u64>,
     /// Print CSV. A text that a spreadsheet would run as a formula gets a leading `'`. NULL is an empty field, or `""` if

@@ -66,6 +66,10 @@ const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// A number that you have [reserved](Self::reserve) or chosen is never given up, and makes the session refuse numbers that
 /// are too high with [`ProposeError::BeyondWindow`]. So determine its outcome with [`propose_as`](Self::propose_as),
 /// [`resolve`](Self::resolve) or [`cancel`](Self::cancel).
+///
+/// # Large responses
+/// The cluster keeps only the latest 64 MiB of responses, for all sessions together. If a response is no longer kept, a retry
+/// gets [`ProposeError::ResponseForgotten`], which means that the command was applied or refused.
 #[derive(Clone)]
 pub struct Session(Arc<SessionState>);
 

@@ -118,7 +118,7 @@ impl Config {
     /// machine has no [fingerprint](crate::StateMachine::fingerprint), nothing at all is compared.**
     ///
     /// Responses that have differed once keep counting as different. So before you turn the setting on again, correct the
-    /// program, [trust](crate::Raft::trust) one node, and shorten the log. `docs/compare.md` has the steps.
+    /// program, [trust](crate::Raft::trust) one node, and [shorten the log](crate::ShortenLog). `docs/compare.md` has the steps.
     #[must_use]
     pub fn compare_responses(mut self, compare: bool) -> Self {
         self.compare_responses = compare;

@@ -22,7 +22,7 @@ const BYTES_PER_VALUE: usize = 8;
 /// ignores what can differ between correct replicas:
 ///
 /// - The order of maps and lists, because serde does not distinguish a `HashSet` from a `Vec`. The order of tuples,
-///   arrays, strings and `serde_bytes` counts.
+///   arrays, strings and `serde_bytes` counts. A plain `Vec<u8>` is a list, so the bytes of `8081` and `8018` are equal.
 /// - The type of a number, the sign of zero, the bits of a NaN, and a `Some` around `None`.
 /// - Fields that are empty, zero, `false` or `None`. So a new release can add such a field with `#[serde(default)]`.
 ///   For any other change to the state's type, raise [`supported_version`](crate::StateMachine::supported_version).

@@ -49,6 +49,10 @@ struct QueryOptions {
 ///
 /// With the content type `application/x-ndjson`, the body has up to 256 queries, one in each line. The response then has
 /// a line for each query, in any order: `query` is its number from 0, and `result` or `error` is its outcome.
+///
+/// Blank lines are not counted. The queries are independent, and can see different positions of the log. For the metrics
+/// and the limits, they count like concurrent requests. If the connection breaks, discard an incomplete last line, and
+/// repeat the unanswered queries. After a line with the status 503, use a new connection.
 #[utoipa::path(
     post,
     path = "/v1/queries",

@@ -118,6 +118,9 @@ impl Service {
 
     /// Like [`from_args`](Self::from_args), but also returns your own flags, which work in the settings file too. If
     /// the file has a mistake, the process exits with 2.
+    ///
+    /// The names of the node's settings and of the server's, such as `--listen` and `--http`, are taken. If you use the name
+    /// of a flag for extractions, such as `--from`, the service's own flag becomes `--raft-from`.
     pub fn with_flags<F: clap::Args>() -> (Self, F) {
         let args = parse_args::<ServiceArgs<F>>().unwrap_or_else(|error| exit_at_start(&error));
         let service =
@@ -240,6 +243,7 @@ impl Service {
     /// 0, or prints the error and returns its [exit code](raft_actor::service::exit_code).
     ///
     /// `RUST_LOG` selects the log lines. If 4,096 lines wait for the standard error, further ones are dropped and counted.
+    /// Waiting lines are also lost if your code calls `process::exit`.
     /// To log in another way, install your subscriber before this call.
     ///
     /// # Panics
@@ -278,6 +282,10 @@ impl Service {
     /// The service is ready when `code` returns `Ok`, or awaits
     /// [`ready_until_shutdown`](ActorProgram::ready_until_shutdown). The system keeps running until the node has stopped.
     /// A panic in an actor ends only that actor, so let `code` watch [`Subscription::ended`](raft_actor::Subscription::ended).
+    ///
+    /// A blocked actor delays neither the node nor its health checks. The part of `code` before the node's start also runs
+    /// for `--extract`, so it should open no ports. After SIGTERM or ctrl-c, the library's HTTP server closes first, then
+    /// `code` has 10 s to return, then the node stops, and the actors end last.
     ///
     /// | event | exit code |
     /// |---|---|

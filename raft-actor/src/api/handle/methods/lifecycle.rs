@@ -22,6 +22,8 @@ impl Raft {
     /// cluster. It does not wait for a leader. If the future is dropped before it returns, the node is shut down,
     /// and you can repeat the call at once.
     ///
+    /// To add a state machine to a cluster that has none, stop all its nodes first.
+    ///
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads. It is
     /// [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be restored.
