@@ -1,4 +1,7 @@
-//! The deployable program of docs/actors.md: actors and actix-web in a `Service`.
+//! Actors and actix-web in a `Service`.
+//!
+//! To add a state machine, call `program.start_with(Posts::default(), |_| Api::of::<Posts>())`. The handler of `Compacted`
+//! expects a state such as `struct Posts(Vec<Post>)`.
 
 use actix::prelude::*;
 use actix_web::error::{ErrorInternalServerError, ErrorServiceUnavailable};

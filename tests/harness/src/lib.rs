@@ -55,10 +55,13 @@ mod documents {
     struct HttpReadmeDoctests;
     #[doc = include_str!("../../../raft-sqlite/README.md")]
     struct SqliteReadmeDoctests;
+    #[cfg(feature = "rocksdb")]
     #[doc = include_str!("../../../docs/guide.md")]
     struct GuideDoctests;
-    #[doc = include_str!("../../../docs/actors.md")]
-    struct ActorsDoctests;
+    #[doc = include_str!("../../../docs/patterns.md")]
+    struct PatternsDoctests;
+    #[doc = include_str!("../../../docs/testing.md")]
+    struct TestingDoctests;
     #[doc = include_str!("../../../docs/migrating.md")]
     struct MigratingDoctests;
     #[doc = include_str!("../../../docs/http.md")]
@@ -69,9 +72,4 @@ mod documents {
     struct SqliteDoctests;
     #[doc = include_str!("../../../docs/sqlite-move.md")]
     struct SqliteMoveDoctests;
-    #[cfg(feature = "rocksdb")]
-    #[doc = include_str!("../../../docs/database.md")]
-    struct DatabaseDoctests;
-    #[doc = include_str!("../../../docs/groups.md")]
-    struct GroupsDoctests;
 }

@@ -4,7 +4,6 @@
 mod client;
 mod cluster;
 mod failover;
-mod manual;
 mod operations;
 mod requests;
 mod resuming;

@@ -39,7 +39,7 @@ fn example(name: &str) -> PathBuf {
     chat.with_file_name("examples").join(name)
 }
 
-/// Compiles the example after adding a state machine to it, as the manual describes.
+/// Compiles the example after adding a state machine to it, as its comment describes.
 fn build_with_state_machine() -> Result<PathBuf> {
     let start = "program.start(|_| Api::of_commands::<Post>())";
     let start_with = "program.start_with(Posts::default(), |_| Api::of::<Posts>())";

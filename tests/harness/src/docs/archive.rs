@@ -1,4 +1,4 @@
-//! Follows the instructions in docs/stores.md for linking a prebuilt RocksDB archive into a project, and checks what
+//! Follows the instructions in docs/install.md for linking a prebuilt RocksDB archive into a project, and checks what
 //! cargo links.
 //!
 //! Only the package that would compile RocksDB is built, because its build script decides and reports what is linked.
@@ -8,12 +8,12 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const STORES_DOC: &str = include_str!("../../../../docs/stores.md");
+const INSTALL_DOC: &str = include_str!("../../../../docs/install.md");
 
-/// Returns the first code block of docs/stores.md that is in `language` and contains `word`.
+/// Returns the first code block of docs/install.md that is in `language` and contains `word`.
 fn find_code_block<'a>(language: &str, word: &str) -> &'a str {
     let opening = format!("```{language}\n");
-    let body = STORES_DOC
+    let body = INSTALL_DOC
         .split(opening.as_str())
         .skip(1)
         .filter_map(|rest| rest.split("```").next())
@@ -28,7 +28,7 @@ fn cargo_target_dir() -> PathBuf {
 }
 
 /// Runs `script` in `folder` and returns its output. As in a new terminal, the variables that other commands in
-/// docs/stores.md export are not set.
+/// docs/install.md export are not set.
 fn run_script(folder: &Path, script: &str) -> String {
     let output = Command::new("bash")
         .args(["-euo", "pipefail", "-c", script])
@@ -49,7 +49,7 @@ fn run_script(folder: &Path, script: &str) -> String {
     printed
 }
 
-/// Creates a cargo project in `folder` with the dependencies that docs/stores.md lists.
+/// Creates a cargo project in `folder` with the dependencies that docs/install.md lists.
 fn create_project(folder: &Path) {
     let dependencies = find_code_block("toml", "[dependencies]");
     fs::create_dir_all(folder.join("src")).unwrap();
