@@ -159,13 +159,10 @@ fn intercept(command: &str, text: &str, action: &str) -> String {
 fn recipe(text: &str) -> &'static str {
     let block = MANUAL
         .split("```")
-        .find(|block| block.starts_with("sh\nraftctl-undo upload") && block.contains(text))
+        .filter_map(|block| block.strip_prefix("sh\n"))
+        .find(|block| block.trim_start().starts_with("raftctl-undo upload") && block.contains(text))
         .unwrap();
-    block["sh".len()..]
-        .split(" --expect")
-        .next()
-        .unwrap()
-        .trim()
+    block.split(" --expect").next().unwrap().trim()
 }
 
 mod slow {

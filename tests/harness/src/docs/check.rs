@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::document::{Document, DocumentStep, Reference, TerminalAction};
+use super::links::is_valid_link;
 use super::ports::PortMap;
 use super::project::{self, PROJECT_ENV};
 use super::stubs::Repository;
@@ -128,36 +129,19 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
 }
 
 fn parse(root: &Path, text: &str) -> Result<Document> {
-    const PRACTICE: &str = "<!-- practice cluster -->";
-    let mut document = Document::parse(&text.replace(PRACTICE, ""))?;
-    if text.contains(PRACTICE) {
+    let mut document = Document::parse(text)?;
+    if document.uses_practice_cluster {
+        // The first block of that page defines the shell functions.
         let mut practice = Document::parse(&fs::read_to_string(root.join("docs/practice.md"))?)?;
         document.steps.splice(..0, practice.steps.drain(..1));
+
+        let mut stop = Document::parse("<!-- run: stop_cluster -->")?.steps;
+        for step in &mut stop {
+            step.line_number = text.lines().count();
+        }
+        document.steps.append(&mut stop);
     }
     Ok(document)
-}
-
-/// Whether `link` leads from the document `from` to a file, and to a heading in that file if it names one.
-fn is_valid_link(from: &Path, link: &str) -> bool {
-    let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-    let file = if file.is_empty() {
-        from.to_owned()
-    } else {
-        from.with_file_name(file)
-    };
-    let anchor = |line: &str| {
-        let words = line
-            .trim_start_matches('#')
-            .trim()
-            .to_lowercase()
-            .replace(' ', "-");
-        words.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
-    };
-    let has_heading = |text: String| {
-        text.lines()
-            .any(|it| it.starts_with('#') && anchor(it) == heading)
-    };
-    file.exists() && (heading.is_empty() || fs::read_to_string(file).is_ok_and(has_heading))
 }
 
 /// Lists the documents to check, with the README first.

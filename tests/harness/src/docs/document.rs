@@ -15,8 +15,15 @@
 //! | `<!-- file: PATH -->` | write the block to this file: see [`project`](super::project) |
 //! | `<!-- below: TEXT -->` | with `file`: insert the block after the line that contains this text |
 //!
-//! `<!-- ctrl-c in terminal 2 -->` and `<!-- ctrl-\ in terminal 2 -->` need no code block. Nor does
-//! `<!-- practice cluster -->`, with which a document first runs the first block of `docs/practice.md`.
+//! These comments need no code block. They do what a reader would do without a command from the document:
+//!
+//! | comment | meaning |
+//! |---|---|
+//! | `<!-- ctrl-c in terminal 2 -->`, `<!-- ctrl-\ in terminal 2 -->` | press this key |
+//! | `<!-- run: COMMAND -->` | run this like an `sh` block |
+//! | `<!-- practice cluster -->`, `<!-- practice cluster: FLAGS -->` | start the cluster of `docs/practice.md`, and stop it at the end of the document |
+//!
+//! Code blocks and comments can be indented, as in a numbered list.
 //!
 //! Invariant: nothing is skipped silently. An unknown comment, a comment with no block after it, and a block without a
 //! language are errors, each reported with its line number.
@@ -90,6 +97,7 @@ pub(crate) enum Reference {
 pub(crate) struct Document {
     pub(crate) steps: Vec<DocumentStep>,
     pub(crate) references: Vec<Mention>,
+    pub(crate) uses_practice_cluster: bool,
 }
 
 /// The directives that control how a code block is run. They are written as HTML comments before the block.
@@ -118,25 +126,20 @@ impl Document {
         let mut markers = BlockDirectives::default();
         let mut lines = (1..).zip(text.lines());
         while let Some((line, text)) = lines.next() {
+            let (indent, text) = text.split_at(text.len() - text.trim_start().len());
             if let Some(language) = text.strip_prefix("```") {
-                let mut body = String::new();
-                loop {
-                    let (_, text) = lines
-                        .next()
-                        .with_context(|| format!("line {line}: unclosed code block"))?;
-                    if text.starts_with("```") {
-                        break;
-                    }
-                    body.push_str(text);
-                    body.push('\n');
-                }
+                let body = read_block(&mut lines, indent)
+                    .with_context(|| format!("line {line}: unclosed code block"))?;
 
                 if markers.is_output {
                     document.set_expected_output(line, body)?;
                     markers = BlockDirectives::default();
                     continue;
                 }
-                if language.starts_with("rust") && markers.file.is_none() {
+                if language.starts_with("rust")
+                    && language != "rust,ignore"
+                    && markers.file.is_none()
+                {
                     let target = Reference::RustBlock;
                     document.references.push(Mention {
                         line_number: line,
@@ -144,16 +147,7 @@ impl Document {
                     });
                 }
 
-                let action = std::mem::take(&mut markers)
-                    .into_action(language, body)
-                    .with_context(|| format!("line {line}"))?;
-                document
-                    .steps
-                    .extend(action.map(|(terminal_number, action)| DocumentStep {
-                        line_number: line,
-                        terminal_number,
-                        action,
-                    }));
+                document.add_block(line, std::mem::take(&mut markers), language, body)?;
             } else if let Some(comment) = text.strip_prefix("<!--") {
                 let comment = comment.strip_suffix("-->").with_context(|| {
                     format!("line {line}: the comment does not end on this line")
@@ -165,6 +159,18 @@ impl Document {
                         terminal_number,
                         action,
                     });
+                } else if let Some(command) = comment.trim().strip_prefix("run: ") {
+                    let directives = std::mem::take(&mut markers);
+                    document.add_block(line, directives, "sh", format!("{command}\n"))?;
+                } else if let Some(flags) = parse_practice_cluster(comment.trim()) {
+                    document.uses_practice_cluster = true;
+                    let directives = std::mem::take(&mut markers);
+                    document.add_block(
+                        line,
+                        directives,
+                        "sh",
+                        format!("start_cluster {flags}\n"),
+                    )?;
                 } else {
                     markers
                         .add_directive(line, comment.trim())
@@ -180,6 +186,27 @@ impl Document {
 
         markers.ensure_empty()?;
         Ok(document)
+    }
+
+    fn add_block(
+        &mut self,
+        line: usize,
+        directives: BlockDirectives,
+        language: &str,
+        body: String,
+    ) -> Result<()> {
+        let action = directives
+            .into_action(language, body)
+            .with_context(|| format!("line {line}"))?;
+
+        if let Some((terminal_number, action)) = action {
+            self.steps.push(DocumentStep {
+                line_number: line,
+                terminal_number,
+                action,
+            });
+        }
+        Ok(())
     }
 
     /// Whether the document writes files, which its commands then compile.
@@ -294,6 +321,31 @@ impl BlockDirectives {
 
         ensure!(line.is_none(), "a comment before a block that is not run");
         Ok(None)
+    }
+}
+
+/// Reads the rest of a code block, and removes `indent` from its lines. Returns `None` if the block does not end.
+fn read_block<'a>(
+    lines: &mut impl Iterator<Item = (usize, &'a str)>,
+    indent: &str,
+) -> Option<String> {
+    let mut body = String::new();
+    loop {
+        let (_, text) = lines.next()?;
+        let text = text.strip_prefix(indent).unwrap_or(text);
+        if text.starts_with("```") {
+            return Some(body);
+        }
+        body.push_str(text);
+        body.push('\n');
+    }
+}
+
+/// Returns the flags of the directive `practice cluster`, or `None` for another comment.
+fn parse_practice_cluster(comment: &str) -> Option<&str> {
+    match comment.strip_prefix("practice cluster")? {
+        "" => Some(""),
+        rest => rest.strip_prefix(": "),
     }
 }
 
@@ -442,5 +494,29 @@ mod tests {
                 Reference::RustBlock,
             ]
         );
+    }
+
+    #[test]
+    fn indented_blocks_and_hidden_commands_are_run() {
+        let text = "<!-- practice cluster: --learner -->\n1. Step\n\n   ```sh\n   one \\\n     two\n   ```\n   <!-- run: stop_node 1 -->\n";
+        let document = Document::parse(text).unwrap();
+
+        let scripts: Vec<_> = document
+            .steps
+            .iter()
+            .filter_map(|step| match &step.action {
+                TerminalAction::RunScript { script, .. } => Some(script.as_str()),
+                _ => None,
+            })
+            .collect();
+        assert_eq!(
+            scripts,
+            [
+                "start_cluster --learner\n",
+                "one \\\n  two\n",
+                "stop_node 1\n"
+            ]
+        );
+        assert!(document.uses_practice_cluster);
     }
 }

@@ -10,6 +10,7 @@ mod alerts;
 mod archive;
 mod check;
 mod document;
+mod links;
 mod output;
 mod ports;
 mod project;
