@@ -51,7 +51,7 @@ pub(crate) enum Command {
     /// node keeps it for five minutes, so stop the node if you need more time. Without a state machine, a snapshot has none of
     /// the commands that it replaces.
     Snapshot {
-        /// Also remove all old entries from the log of every member, so that new nodes start from a snapshot.
+        /// Remove all old entries from the log of every member, so that new nodes start from a snapshot.
         ///
         /// This deletes history, so make a backup before and after. List the URLs of all members. The command compares
         /// the replicas, and refuses unless the members are healthy, the replicas are equal, and all cursors catch up
@@ -119,7 +119,7 @@ pub(crate) enum Command {
     /// If a majority of the voters can still be started, start it instead. Entries that only the lost nodes had are
     /// lost, even if they were acknowledged.
     ///
-    /// Stop all remaining nodes. On each of them, run this command with the node's own id in --voters, and without
+    /// Stop all remaining nodes. On each of them, run this command with the node's own id or address in --voters, and without
     /// --yes: it then only prints the consequences and the rank of the log. Add --yes ONLY on the node with the highest
     /// rank, and start that node. The other nodes join it with empty folders.
     ///

@@ -69,23 +69,32 @@ impl CursorStore {
             {
                 saved.position = position;
                 update.cursors.insert(saved.name.clone(), Some(position));
-                lock(&self.memory.cursors).insert(saved.name.clone(), position);
             }
         }
 
         if !update.cursors.is_empty() {
             self.storage.do_send(update);
+            // Only now, or a compaction that relies on the new positions could be written before them.
+            self.publish_positions();
         }
     }
 
     pub(super) fn delete(&mut self, id: CursorId) -> Request<LogStorage, MetadataUpdate> {
         let mut update = MetadataUpdate::default();
         if let Some(saved) = self.saved.remove(&id) {
-            lock(&self.memory.cursors).remove(&saved.name);
             update.cursors.insert(saved.name, None);
         }
+        self.publish_positions();
 
         // A new address puts the message into the mailbox even if that is full, so no later save overtakes it.
         self.storage.clone().send(update)
+    }
+
+    fn publish_positions(&self) {
+        let positions = self
+            .saved
+            .values()
+            .map(|saved| (saved.name.clone(), saved.position));
+        *lock(&self.memory.cursors) = positions.collect();
     }
 }

@@ -7,7 +7,7 @@ use crate::SnapshotError;
 
 /// Removes the entries up to an index from this node's log, whatever [`keep_log`](crate::Config::keep_log) and the
 /// [margin](crate::SnapshotPolicy::margin_entries) say. The node takes a snapshot for that. The response comes when the
-/// shorter log is on disk, or at once if the entries are already gone.
+/// shorter log is on disk, or at once if the entries are already gone. The node continues if you stop waiting.
 ///
 /// **This deletes history.** Subscribers cannot receive the removed commands any more, and only earlier backups contain
 /// them. It does not erase data, because files and free database pages can still contain deleted values.
@@ -73,10 +73,12 @@ pub enum ShortenLogError {
         /// Its saved position. A node saves the positions twice a second.
         position: LogIndex,
     },
-    /// The node needs a further entry for its snapshot, but knows no leader that could append one.
-    #[error("this node knows no leader")]
-    NoLeader,
-    /// The snapshot has failed, or the node has ended. If it has ended, the entries may be gone nevertheless.
+    /// The node needs a further entry for its snapshot, and the cluster has committed none within
+    /// [`propose_timeout`](crate::Config::propose_timeout).
+    #[error("the node needs a further entry for its snapshot, but the cluster commits nothing")]
+    TimedOut,
+    /// The snapshot has failed, another request is under way, or the node has ended. Only if the node has ended, the
+    /// entries may be gone nevertheless.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
 }

@@ -38,7 +38,7 @@
 //! [`Transaction`] reads its own writes. [`Application::options`] tunes the cache, the write buffer and the number of open files.
 //!
 //! If you need RocksDB's own transactions or options, copy the example `rocks.rs`, which implements
-//! [`DiskStateMachine`](crate::DiskStateMachine). Code that opens RocksDB itself must call [`Raft::shutdown`] before the program
+//! [`DiskStateMachine`]. Code that opens RocksDB itself must call [`Raft::shutdown`] before the program
 //! exits, because closing that database during the exit can abort the process.
 //!
 //! # Start from an existing database

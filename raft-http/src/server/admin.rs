@@ -367,7 +367,7 @@ async fn take_snapshot(
     path = "/v1/node/shorten-log",
     params(DryRunParameter),
     request_body = ShortenLog,
-    responses((status = 200, description = "The entries are gone", body = LogShortened)),
+    responses((status = 200, description = "The entries are gone, or a dry run has found no obstacle", body = LogShortened)),
 )]
 async fn shorten_log(
     node: Node,
@@ -399,7 +399,8 @@ async fn shorten_log(
 impl From<ShortenLogError> for Problem {
     fn from(error: ShortenLogError) -> Self {
         let code = match error {
-            ShortenLogError::NoLeader => Code::NoLeader,
+            ShortenLogError::TimedOut => Code::NotReady,
+            ShortenLogError::Snapshot(SnapshotError::UnderWay) => Code::Busy,
             ShortenLogError::Snapshot(SnapshotError::NodeEnded) => return unknown_outcome(error),
             ShortenLogError::Snapshot(_) => Code::Internal,
             _ => Code::Conflict,

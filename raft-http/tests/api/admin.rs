@@ -512,6 +512,39 @@ async fn snapshots_and_upgrades_concern_the_node_that_is_asked() {
 }
 
 #[tokio::test]
+async fn the_log_is_shortened_through_an_index_unless_that_is_a_dry_run() {
+    let served = Served::counters(1).await;
+    let http = served.http(1);
+    let applied = http
+        .post("/v1/commands", json!({"key": "a", "by": 1}))
+        .await
+        .ok();
+    let index = applied["index"].as_u64().unwrap();
+    let log_start = async || served.raft(1).status().await.unwrap().log_start.0;
+
+    for (body, status, code) in [
+        (json!({"through": index + 1000}), 409, "conflict"),
+        (json!({"through": index, "dry_run": true}), 400, "invalid"),
+        (json!({}), 400, "invalid"),
+    ] {
+        let answer = http.post("/v1/node/shorten-log", body).await;
+        answer.problem(status, code, "none");
+    }
+
+    let body = json!({"through": index});
+    let preview = http
+        .post("/v1/node/shorten-log?dry_run=true", body.clone())
+        .await
+        .ok();
+    assert_eq!(preview["first"], index + 1);
+    assert_eq!(log_start().await, 0);
+
+    let done = http.post("/v1/node/shorten-log", body).await.ok();
+    assert_eq!(done["first"], index + 1);
+    assert_eq!(log_start().await, index);
+}
+
+#[tokio::test]
 async fn a_comparison_is_returned_and_then_appears_in_the_report() {
     let served = Served::counters(3).await;
     let http = served.http(2);

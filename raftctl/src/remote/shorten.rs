@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Without `--yes`, nothing changes.
-//! - Only entries are removed after which a comparison has found the replicas equal.
+//! - Entries are removed only up to an index at which the replicas of all members were equal.
 //! - No node removes anything before all members have accepted a dry run.
 
 use std::time::{Duration, Instant};
@@ -37,8 +37,9 @@ pub(super) async fn run(nodes: &[Client], yes: bool, out: &mut Out) -> anyhow::R
         return preview(&members, out);
     }
 
-    let through = compare(&members[0].node).await.map_err(unchanged)?;
-    out.line(format!("At entry {through}, the replicas are equal."))?;
+    let found = compare(&members[0].node).await.map_err(unchanged)?;
+    let through = found.index;
+    out.line(printable(&found.summary))?;
     out.finish()?;
 
     // The cluster can have changed during the comparison.
@@ -128,18 +129,48 @@ fn check_health(report: &ClusterReport) -> Result<(), Failure> {
     }
 }
 
-/// Compares the replicas, and returns the index at which all of them are equal.
-async fn compare(node: &Client) -> Result<u64, Failure> {
+/// Compares the replicas, and fails unless all of them are known to be equal.
+async fn compare(node: &Client) -> Result<Comparison, Failure> {
     let found: Comparison = node
         .with_timeout(SNAPSHOT_TIMEOUT)
         .call(Method::POST, "/v1/compare", None)
         .await?;
 
-    if found.verdict != "equal" {
-        let message = format!("{} `raftctl compare` says what to do", found.summary);
-        return Err(Failure::new(Exit::Bad, message));
+    match doubt(&found) {
+        Some(doubt) => Err(Failure::new(Exit::Bad, doubt)),
+        None => Ok(found),
     }
-    Ok(found.index)
+}
+
+/// Returns why a comparison does not show that all replicas are equal.
+fn doubt(found: &Comparison) -> Option<String> {
+    if found.verdict != "equal" {
+        return Some(format!(
+            "{} `raftctl compare` says what to do",
+            found.summary
+        ));
+    }
+
+    // The verdict needs only the voters.
+    for member in &found.members {
+        if let Some(why) = &member.missing {
+            return Some(format!("node {} was not compared: {why}", member.id));
+        }
+    }
+
+    // The verdict ignores the responses while `compare_responses` is off. Without a fingerprint, they are all there is.
+    let responses: Vec<_> = found
+        .members
+        .iter()
+        .map(|member| &member.ignored_responses)
+        .collect();
+    let responses_differ = responses.windows(2).any(|pair| pair[0] != pair[1]);
+    if !found.covers_state && responses_differ {
+        let doubt = "the state machine has no fingerprint, and the nodes' responses have differed: follow \
+                     docs/compare.md#turn-the-comparison-on-again";
+        return Some(doubt.to_owned());
+    }
+    None
 }
 
 /// Waits until every member would accept the request.
@@ -178,7 +209,7 @@ async fn shorten(member: &Member, through: u64, out: &mut Out) -> anyhow::Result
         }
         Err(error) => {
             let mut failure = refusal(member, error);
-            // The members before this one have already shortened their logs.
+            // Other members can have shortened their logs already.
             failure.effect = Effect::Unknown;
             let outcome = "Some members may still have their old entries, so correct the cause, and repeat the command.";
             Err(failure.with_outcome(outcome).into())
@@ -197,4 +228,26 @@ fn refusal(member: &Member, error: ClientError) -> Failure {
     let mut failure = Failure::from(error);
     failure.message = printable(&format!("node {id}: ")) + &failure.message;
     failure
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_http::wire::ComparedMember;
+
+    use super::*;
+
+    #[test]
+    fn a_learner_that_was_not_compared_is_a_doubt() {
+        let mut found = Comparison::default();
+        found.verdict = "equal".to_owned();
+        found.members = vec![ComparedMember::default(); 2];
+        assert_eq!(doubt(&found), None);
+
+        found.members[1].id = "4".to_owned();
+        found.members[1].missing = Some("it is behind".to_owned());
+        assert_eq!(
+            doubt(&found).unwrap(),
+            "node 4 was not compared: it is behind"
+        );
+    }
 }

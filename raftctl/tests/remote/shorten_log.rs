@@ -64,6 +64,20 @@ fn the_replicas_must_be_equal() {
 }
 
 #[test]
+fn without_a_fingerprint_the_responses_must_be_equal_even_if_the_nodes_ignore_them() {
+    let machines = [1, 2, 1].map(|response| Byte {
+        value: None,
+        response,
+    });
+    let cluster = cluster_with(machines, |config| patient(config).compare_responses(false));
+    cluster.commit();
+    cluster.assert_refused(&cluster.urls(), "responses have differed");
+
+    cluster.until(&["compare", "--trust", "1", "--yes"], 0, "is trusted");
+    cluster.until(&SHORTEN, 0, "Make a new backup");
+}
+
+#[test]
 fn a_log_without_a_state_machine_stays() {
     let cluster = Cluster::start();
     cluster.assert_refused(&cluster.urls(), "set `retention_entries`");

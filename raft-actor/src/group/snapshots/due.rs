@@ -19,13 +19,19 @@ struct SnapshotNeeds {
     is_follower_waiting: bool,
     /// The database is damaged, or was damaged before a restart.
     must_check_database: bool,
+    /// An operator [waits](super::shorten) for the next snapshot.
+    is_operator_waiting: bool,
 }
 
 impl SnapshotNeeds {
     /// A node with a database prefers a checkpoint. But only a full snapshot can be sent to a follower, and only writing
-    /// one checks the whole database.
+    /// one checks the whole database. An operator does not have to wait until checkpoints resume, either.
     fn kind(self, has_database: bool) -> SnapshotKind {
-        if has_database && !self.is_follower_waiting && !self.must_check_database {
+        let needs_full_snapshot = self.is_follower_waiting
+            || self.must_check_database
+            || (self.is_operator_waiting && self.are_checkpoints_paused);
+
+        if has_database && !needs_full_snapshot {
             SnapshotKind::Checkpoint
         } else {
             SnapshotKind::Full
@@ -40,7 +46,7 @@ impl<P: Ports> Group<P> {
             return;
         }
 
-        self.review_shorten_requests();
+        self.review_shorten_request();
 
         let is_full_snapshot_in_use = self.serve_snapshot_requests();
         let needs = self.snapshot_needs(is_full_snapshot_in_use);
@@ -83,6 +89,7 @@ impl<P: Ports> Group<P> {
             is_follower_waiting: self.healing.is_follower_waiting(now) && may_try_full,
             must_check_database: self.healing.database.stops_checkpoints()
                 || (self.needs_database_check() && may_try_full),
+            is_operator_waiting: self.snapshots.shorten_target().is_some(),
         }
     }
 
@@ -97,7 +104,7 @@ impl<P: Ports> Group<P> {
         }
 
         let schedule = &self.snapshots;
-        if let Some(target) = schedule.shorten_requests.target() {
+        if let Some(target) = schedule.shorten_target() {
             return Some(target);
         }
 

@@ -152,11 +152,17 @@ impl<P: Ports> Group<P> {
             .min(self.share_of_room(2));
         let held = sizes.entries_within(last, held_bytes);
 
-        // Entries that are damaged, or that an operator wants removed, do not stay in any case.
-        let damaged = self.healing.compaction_target();
-        let unwanted = damaged.max(self.snapshots.shorten_requests.target());
-        let most = unwanted.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
-        (margin.min(most), held.min(most))
+        // A snapshot that is too old for an operator's request keeps its margin, because that request can still fail.
+        let requested = self
+            .snapshots
+            .shorten_target()
+            .filter(|through| *through <= last);
+
+        // Damaged entries and the requested ones are always removed.
+        let unwanted = self.healing.compaction_target().max(requested);
+        let max_kept_entries =
+            unwanted.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
+        (margin.min(max_kept_entries), held.min(max_kept_entries))
     }
 
     /// On a small disk, returns how many entries up to `last` the named cursors need. A cursor keeps only as many as the

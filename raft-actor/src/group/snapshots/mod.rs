@@ -28,7 +28,7 @@ use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task, ToDelivery};
 use crate::group::snapshots::checkpoints::Checkpoints;
 use crate::group::snapshots::retention::Retention;
-use crate::group::snapshots::shorten::ShortenRequests;
+use crate::group::snapshots::shorten::ShortenRequest;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::snapshot_file::substitute_id;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot};
@@ -88,7 +88,7 @@ pub(crate) struct SnapshotSchedule {
     failed_with: Option<Damage>,
     /// The callers that wait for a full snapshot.
     waiting_callers: Vec<Reply<Result<LogId, SnapshotError>>>,
-    shorten_requests: ShortenRequests,
+    shorten_request: Option<ShortenRequest>,
     /// The pending writes that record a snapshot, each with the position at which the log will then begin.
     pending_writes: VecDeque<(WriteId, NewLogStart)>,
 }
@@ -136,7 +136,7 @@ impl SnapshotSchedule {
             retries: Default::default(),
             failed_with: None,
             waiting_callers: Vec::new(),
-            shorten_requests: ShortenRequests::default(),
+            shorten_request: None,
             pending_writes: VecDeque::new(),
         }
     }
@@ -282,7 +282,7 @@ impl SnapshotSchedule {
         self.stage = SnapshotStage::Idle;
 
         if let Err(error @ (SnapshotError::Write(_) | SnapshotError::NodeEnded)) = result {
-            self.shorten_requests.fail(&error.clone().into());
+            self.answer_shorten_request(Err(error.clone().into()));
         }
 
         // If a backup has asked for later entries in the meantime, all callers wait for the next snapshot.
@@ -429,6 +429,7 @@ impl<P: Ports> Group<P> {
             .on_written(last.index, took, self.view.now.instant);
 
         self.snapshots.stage = SnapshotStage::Recording(last);
+        self.recheck_shorten_request();
         self.limit_log(last.index, bytes);
         self.step(Input::SnapshotTaken(meta));
 
@@ -517,7 +518,7 @@ impl<P: Ports> Group<P> {
             if matches!(schedule.stage, SnapshotStage::Recording(at) if at == begins.snapshot) {
                 schedule.finish(&Ok(begins.snapshot));
             }
-            schedule.shorten_requests.on_log_start(begins.first);
+            schedule.on_durable_log_start(begins.first);
 
             self.memory.log_sizes.remove_through(begins.first.prev());
             self.healing.on_snapshot_recorded(&begins);

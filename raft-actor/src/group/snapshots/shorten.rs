@@ -3,13 +3,15 @@
 //! A waiting request makes the next snapshot [urgent](super::due), and reduces its [margin](super::margin).
 //!
 //! Invariants:
-//! - A request removes no entry after its index that the usual margin would keep.
+//! - At most one request waits.
+//! - A request takes effect in a single write, and its conditions are checked right before that write.
 //! - A request is answered with `Ok` only when the shorter log is durable.
-//! - A request that has failed has no later effect.
+
+use std::time::Instant;
 
 use raft_core::LogIndex;
 
-use super::{STALLED, SnapshotStage};
+use super::{STALLED, SnapshotSchedule, SnapshotStage};
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::message::reply::Reply;
@@ -17,53 +19,69 @@ use crate::{ShortenLog, ShortenLogError, SnapshotError};
 
 pub(crate) type ShortenReply = Reply<Result<(), ShortenLogError>>;
 
-/// The requests that wait for a snapshot.
-#[derive(Default)]
-pub(super) struct ShortenRequests {
-    waiting: Vec<ShortenRequest>,
-}
-
-struct ShortenRequest {
+/// A request that waits for a snapshot.
+pub(super) struct ShortenRequest {
     through: LogIndex,
+    /// When the request has arrived, or when the node was last seen working on a snapshot.
+    progress_at: Instant,
     reply: ShortenReply,
 }
 
-impl ShortenRequests {
+impl SnapshotSchedule {
     /// Returns the last entry that a waiting request wants removed.
-    pub(super) fn target(&self) -> Option<LogIndex> {
-        self.waiting.iter().map(|request| request.through).max()
+    pub(super) fn shorten_target(&self) -> Option<LogIndex> {
+        self.shorten_request.as_ref().map(|request| request.through)
     }
 
-    /// Answers the requests that a durable log fulfils if its first entry is `first`.
-    pub(super) fn on_log_start(&mut self, first: LogIndex) {
-        let is_done = |request: &mut ShortenRequest| request.through < first;
-        for request in self.waiting.extract_if(.., is_done) {
-            request.reply.send(Ok(()));
+    pub(super) fn answer_shorten_request(&mut self, result: Result<(), ShortenLogError>) {
+        if let Some(request) = self.shorten_request.take() {
+            request.reply.send(result);
         }
     }
 
-    pub(super) fn fail(&mut self, error: &ShortenLogError) {
-        for request in self.waiting.drain(..) {
-            request.reply.send(Err(error.clone()));
+    /// Answers the waiting request if the log on disk, whose first entry is `first`, is short enough.
+    pub(super) fn on_durable_log_start(&mut self, first: LogIndex) {
+        if self.shorten_target().is_some_and(|through| through < first) {
+            self.answer_shorten_request(Ok(()));
+        }
+    }
+
+    /// Whether a snapshot is on its way without a further entry. A checkpoint is captured only with the next batch.
+    fn is_making_progress(&self) -> bool {
+        match self.stage {
+            SnapshotStage::Idle => false,
+            SnapshotStage::Capturing => !self.is_taking_checkpoint(),
+            SnapshotStage::Writing(_) | SnapshotStage::Recording(_) => true,
         }
     }
 }
 
 impl<P: Ports> Group<P> {
     pub(crate) fn shorten_log(&mut self, request: ShortenLog, reply: ShortenReply) {
+        let now = self.view.now.instant;
         let through = request.through;
+
+        if self.snapshots.shorten_request.is_some() {
+            reply.send(Err(SnapshotError::UnderWay.into()));
+            return;
+        }
         let checked = self.check_shortening(through);
         if checked.is_err() || request.is_dry_run {
             reply.send(checked);
             return;
         }
 
-        // An operator who has freed disk space should not have to wait for the pause after a failed snapshot.
-        self.snapshots.end_retry_pauses(self.view.now.instant);
+        self.snapshots.shorten_request = Some(ShortenRequest {
+            through,
+            progress_at: now,
+            reply,
+        });
+        self.review_shorten_request();
 
-        let request = ShortenRequest { through, reply };
-        self.snapshots.shorten_requests.waiting.push(request);
-        self.review_shorten_requests();
+        // An operator who has freed disk space should not have to wait for the pause after a failed snapshot.
+        if self.snapshots.shorten_request.is_some() {
+            self.snapshots.end_retry_pauses(now);
+        }
     }
 
     /// Checks that nothing needs the entries up to `through` any more.
@@ -96,40 +114,41 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Answers the requests that are fulfilled, or that can no longer be fulfilled. Called on every tick, because a
-    /// snapshot can take minutes.
-    pub(super) fn review_shorten_requests(&mut self) {
+    /// Fails the waiting request if a cursor or a difference has appeared since it was accepted.
+    pub(super) fn recheck_shorten_request(&mut self) {
+        if let Some(through) = self.snapshots.shorten_target()
+            && let Err(error) = self.check_shortening(through)
+        {
+            self.snapshots.answer_shorten_request(Err(error));
+        }
+    }
+
+    /// Answers the waiting request if it is fulfilled, or can no longer be fulfilled. Called on every tick.
+    pub(super) fn review_shorten_request(&mut self) {
+        let now = self.view.now.instant;
         let Some(raft) = self.view.life.running() else {
             return;
         };
 
-        // Raft's log begins later than the one on disk until the write is done, and then that write answers.
+        // During a write, the entries that Raft has removed are still on the disk. The end of the write answers then.
         let schedule = &mut self.snapshots;
         if schedule.has_pending_write() {
             return;
         }
-        let first = raft.log_start().index.next();
-        schedule.shorten_requests.on_log_start(first);
+        schedule.on_durable_log_start(raft.log_start().index.next());
 
-        let Some(through) = schedule.shorten_requests.target() else {
+        let is_making_progress = schedule.is_making_progress();
+        let Some(request) = &mut schedule.shorten_request else {
             return;
         };
-        if let Err(error) = self.check_shortening(through) {
-            self.snapshots.shorten_requests.fail(&error);
-        } else if self.view.leader().is_none() && self.may_need_further_entry() {
-            self.snapshots
-                .shorten_requests
-                .fail(&ShortenLogError::NoLeader);
+        if is_making_progress {
+            request.progress_at = now;
         }
-    }
 
-    /// Whether the next snapshot may have to wait for another entry. A snapshot must be newer than the current one, and a
-    /// checkpoint needs a further batch for its sync.
-    fn may_need_further_entry(&self) -> bool {
-        let schedule = &self.snapshots;
-        if matches!(schedule.stage, SnapshotStage::Writing(_)) {
-            return false;
+        // A snapshot can take minutes, so only the wait for a further entry has a timeout.
+        if now >= request.progress_at + self.view.config.propose_timeout {
+            schedule.answer_shorten_request(Err(ShortenLogError::TimedOut));
         }
-        schedule.is_on_disk || self.ports.applied().index <= schedule.snapshot_index
+        self.recheck_shorten_request();
     }
 }

@@ -1,6 +1,8 @@
 //! Shortening the log at an operator's request.
 
 use super::*;
+use crate::config::TICK;
+use crate::simulation::cluster::Cluster;
 use crate::{ShortenLog, ShortenLogError};
 
 /// MessagePack for `()`, which both state machines accept.
@@ -8,11 +10,42 @@ const COMMAND: &[u8] = &[0xc0];
 
 type Answer = Receiver<Result<(), ShortenLogError>>;
 
+fn ask_to_shorten(node: &mut Node, now: Duration, request: ShortenLog) -> Answer {
+    let fallback = || Err(SnapshotError::NodeEnded.into());
+    node.request(now, fallback, |reply| Event::ShortenLog(request, reply))
+}
+
 impl SingleNode {
     fn ask_to_shorten(&mut self, request: ShortenLog) -> Answer {
-        let fallback = || Err(SnapshotError::NodeEnded.into());
-        let event = |reply| Event::ShortenLog(request, reply);
-        self.node.request(self.now, fallback, event)
+        ask_to_shorten(&mut self.node, self.now, request)
+    }
+
+    /// Runs the node until it wants to write a snapshot, and returns that task instead of running it.
+    fn hold_snapshot(&mut self) -> Task {
+        for _ in 0..10_000 {
+            let tasks = &mut self.node.group.ports.pending_tasks;
+            let position = tasks
+                .iter()
+                .position(|task| matches!(task, Task::WriteSnapshot { .. }));
+            if let Some(position) = position {
+                return tasks.remove(position).unwrap();
+            }
+
+            match Work::ALL.into_iter().find(|work| self.node.has(*work)) {
+                Some(work) => self.node.run(work, self.now),
+                None => {
+                    self.now += TICK;
+                    self.node.tick(self.now, true);
+                }
+            }
+        }
+        panic!("the node takes no snapshot");
+    }
+
+    /// Writes a held snapshot, and does all further work before the next tick.
+    fn release_snapshot(&mut self, task: Task) {
+        self.node.group.ports.pending_tasks.push_back(task);
+        self.settle();
     }
 
     fn shorten(&mut self, request: ShortenLog) -> Result<(), ShortenLogError> {
@@ -135,4 +168,120 @@ fn a_difference_that_is_found_meanwhile_ends_the_request() {
         single.take_snapshot();
         assert_eq!(single.log_start(), LogIndex::ZERO);
     }
+}
+
+#[test]
+fn a_cursor_that_appears_just_before_the_write_keeps_its_entries() {
+    let _runtime = enter_runtime();
+    for (mut single, indexes) in both_kinds() {
+        let answer = single.ask_to_shorten(ShortenLog::through(indexes[4]));
+        let snapshot = single.hold_snapshot();
+        single.set_cursor(LogIndex::ZERO);
+        single.release_snapshot(snapshot);
+
+        let result = single.wait_for(answer);
+        assert!(matches!(result, Err(ShortenLogError::CursorBehind { .. })));
+        assert_eq!(single.log_start(), LogIndex::ZERO);
+    }
+}
+
+#[test]
+fn a_snapshot_from_before_the_request_keeps_its_margin() {
+    let _runtime = enter_runtime();
+    for (mut single, _) in both_kinds() {
+        let _older = single.node.take_snapshot(single.now);
+        let snapshot = single.hold_snapshot();
+        let through = single.commit(COMMAND);
+
+        let answer = single.ask_to_shorten(ShortenLog::through(through));
+        single.release_snapshot(snapshot);
+        assert_eq!(single.log_start(), LogIndex::ZERO);
+
+        single.wait_for(answer).unwrap();
+        assert_eq!(single.log_start(), through);
+    }
+}
+
+#[test]
+fn a_slow_snapshot_has_no_timeout_and_a_second_request_is_rejected_meanwhile() {
+    let _runtime = enter_runtime();
+    for (mut single, indexes) in both_kinds() {
+        let request = ShortenLog::through(indexes[4]);
+        let answer = single.ask_to_shorten(request);
+        let snapshot = single.hold_snapshot();
+        single.run_for(Duration::from_secs(30));
+        assert_eq!(single.shorten(request), Err(SnapshotError::UnderWay.into()));
+
+        single.release_snapshot(snapshot);
+        assert_eq!(single.wait_for(answer), Ok(()));
+    }
+}
+
+#[test]
+fn a_failed_snapshot_is_reported_and_can_be_repeated_at_once() {
+    let _runtime = enter_runtime();
+    for (mut single, indexes) in both_kinds() {
+        let request = ShortenLog::through(indexes[4]);
+        let answer = single.ask_to_shorten(request);
+        let Task::WriteSnapshot { meta, .. } = single.hold_snapshot() else {
+            unreachable!()
+        };
+        let error = crate::StateError {
+            message: "the disk is full".to_owned(),
+            damage: None,
+        };
+        single
+            .node
+            .group
+            .on_snapshot_written(meta, Err(error), Duration::ZERO);
+
+        let failed = SnapshotError::Write("the disk is full".to_owned());
+        assert_eq!(single.wait_for(answer), Err(failed.into()));
+        assert_eq!(single.log_start(), LogIndex::ZERO);
+
+        let failed_at = single.now;
+        single.shorten(request).unwrap();
+        assert!(single.now < failed_at + Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_full_snapshot_that_a_backup_may_still_need_is_not_replaced_by_a_checkpoint() {
+    let _runtime = enter_runtime();
+    let (mut single, _) = SingleNode::with_database(config(), 4);
+    let full = single.take_snapshot();
+
+    single.shorten(ShortenLog::through(full.index)).unwrap();
+    let newest = single.node.last_snapshot().unwrap();
+    assert!(!single.node.is_checkpoint(newest));
+}
+
+#[test]
+fn the_leader_and_the_followers_of_an_idle_cluster_shorten_their_logs() {
+    let _runtime = enter_runtime();
+    let mut cluster = Cluster::new(3);
+    for id in [2, 1, 3] {
+        let last = cluster.ask(id, Node::take_snapshot).unwrap().index;
+        let now = cluster.now;
+        let answer = ask_to_shorten(&mut cluster[id], now, ShortenLog::through(last));
+
+        cluster.wait_for(answer).unwrap();
+        assert_eq!(cluster[id].status().log_start, last);
+    }
+}
+
+#[test]
+fn a_request_times_out_for_good_if_the_cluster_commits_nothing() {
+    let _runtime = enter_runtime();
+    let mut cluster = Cluster::new(3);
+    let last = cluster.ask(1, Node::take_snapshot).unwrap().index;
+    cluster.held_disks.extend([2, 3]);
+
+    let now = cluster.now;
+    let answer = ask_to_shorten(&mut cluster[1], now, ShortenLog::through(last));
+    assert_eq!(cluster.wait_for(answer), Err(ShortenLogError::TimedOut));
+
+    cluster.held_disks.clear();
+    cluster.run_for(Duration::from_secs(5));
+    assert_eq!(cluster[1].status().log_start, LogIndex::ZERO);
 }
