@@ -60,7 +60,7 @@ pub use batch::Batch;
 pub use database::StoreKind;
 #[cfg(feature = "rocksdb")]
 #[doc(hidden)]
-pub use database::rocks::exit::{ExitGuard, GuardedDb};
+pub use database::rocks::{exit::ExitGuard, exit::GuardedDb, stall::write_batch};
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use deprecated::{Claim, Durable, Item, Misfit, Opened, Record, Written};

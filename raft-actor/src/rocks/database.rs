@@ -155,7 +155,13 @@ impl Database {
         // The current file of the write-ahead log exists if a write makes it grow. Each running flush needs one
         // older file.
         let before = log_bytes()?;
-        self.db.write(WriteBatch::default())?;
+        let empty = || Ok(WriteBatch::default());
+        raft_storage::write_batch(
+            &self.db,
+            rocksdb::WriteOptions::default(),
+            empty,
+            Fatal::from,
+        )?;
 
         let count = |property| -> Result<u64, Fatal> {
             let records = self

@@ -75,8 +75,6 @@ pub(super) fn first_state(own: &Database, path: &Path) -> Result<SnapshotWriter,
 
     let folder = own.temporary_folder()?;
     let target = Database::open(folder.path(), &Options::new())?;
-    let mut without_log = WriteOptions::default();
-    without_log.disable_wal(true);
 
     let mut rows = full_scan(|options| source.raw_iterator_opt(options));
     while rows.valid() {
@@ -87,7 +85,11 @@ pub(super) fn first_state(own: &Database, path: &Path) -> Result<SnapshotWriter,
             batch.put(key, value);
             rows.next();
         }
-        target.db.write_opt(batch, &without_log)?;
+
+        let mut without_log = WriteOptions::default();
+        without_log.disable_wal(true);
+        let copy = || Ok(WriteBatch::from_data(batch.data()));
+        raft_storage::write_batch(&target.db, without_log, copy, Fatal::from)?;
     }
     rows.status().map_err(read_error)?;
 

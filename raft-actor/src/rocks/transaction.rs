@@ -103,9 +103,22 @@ impl<'a> Transaction<'a> {
     }
 
     pub(super) fn commit(self, record: &Record) -> Result<(), Fatal> {
+        let mut options = WriteOptions::default();
+        options.set_sync(self.sync);
+
+        // After a compaction has met damage, RocksDB fails every write with that error.
+        let failed = |error| read_error(error).into();
+        raft_storage::write_batch(
+            &self.database.db,
+            options,
+            || self.batch_with(record),
+            failed,
+        )
+    }
+
+    fn batch_with(&self, record: &Record) -> Result<WriteBatch, Fatal> {
         let mut batch = WriteBatch::default();
-        let records = self.database.record_family()?;
-        for (key, write) in self.writes.into_inner() {
+        for (key, write) in self.writes.borrow().iter() {
             match write {
                 Some(value) => batch.put(key, value),
                 None => batch.delete(key),
@@ -113,19 +126,12 @@ impl<'a> Transaction<'a> {
         }
 
         // Big-endian keys have the same order as their numbers.
+        let records = self.database.record_family()?;
         batch.put_cf(records, record.key.to_be_bytes(), &record.value);
         for key in &record.obsolete {
             batch.delete_cf(records, key.to_be_bytes());
         }
-
-        let mut options = WriteOptions::default();
-        options.set_sync(self.sync);
-        // After a compaction has met damage, RocksDB fails every write with that error.
-        self.database
-            .db
-            .write_opt(batch, &options)
-            .map_err(read_error)?;
-        Ok(())
+        Ok(batch)
     }
 }
 

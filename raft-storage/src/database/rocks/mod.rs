@@ -14,6 +14,7 @@ mod check;
 pub(crate) mod exit;
 mod options;
 mod scan;
+pub(crate) mod stall;
 mod tables;
 
 use std::{
@@ -53,8 +54,8 @@ const MERGE_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct RocksDb {
     db: GuardedDb<DB>,
     path: PathBuf,
-    /// `None` if the database is read-only. A read-only database shows the data as it was when it was opened.
-    write_options: Option<WriteOptions>,
+    /// A read-only database shows the data as it was when it was opened.
+    is_writable: bool,
     /// The MANIFEST, if a power failure has damaged its end.
     torn_manifest: Option<TornManifest>,
     /// Table files that begin before this index are not merged. These files can be damaged, and merging a damaged file
@@ -128,7 +129,7 @@ impl RocksDb {
         let families = options::column_families(&existing_families(path)?, u64::MAX);
         let options = options::read_only_options(purpose == OpenMode::ReadWhileInUse);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false);
-        Self::from_db(path, db, &guard, None)
+        Self::from_db(path, db, &guard, false)
     }
 
     /// Opens the database for writing. If `fresh` is set, a missing database is created.
@@ -136,20 +137,20 @@ impl RocksDb {
         let guard = ExitGuard::acquire();
         let families = options::column_families(&existing_families(path)?, max_file_bytes(path));
         let db = DB::open_cf_descriptors(&options::database_options(fresh), path, families);
-        Self::from_db(path, db, &guard, Some(options::write_options()))
+        Self::from_db(path, db, &guard, true)
     }
 
     fn from_db(
         path: &Path,
         db: Result<DB, rocksdb::Error>,
         guard: &ExitGuard,
-        write_options: Option<WriteOptions>,
+        is_writable: bool,
     ) -> Result<Self, StorageError> {
         let db = db.map_err(database_error(path, "be opened"))?;
         Ok(Self {
             db: GuardedDb::new(db, guard),
             path: path.to_owned(),
-            write_options,
+            is_writable,
             torn_manifest: None,
             merge_from: 0.into(),
         })
@@ -179,6 +180,24 @@ impl RocksDb {
             Ok(true)
         })
     }
+
+    fn batch_of(&self, change: &Change) -> Result<WriteBatch, StorageError> {
+        let log = self.family(LOG);
+        let state = self.family(STATE);
+
+        // Allocate the batch's buffer up front. Otherwise, it would grow step by step, and copy its content each time.
+        let mut batch = WriteBatch::with_capacity_bytes(change.size_bytes() + 1024);
+        for item in change.items() {
+            match item {
+                Item::PutRecord { key, value } => batch.put_cf(state, key, value),
+                Item::DeleteRecord { key } => batch.delete_cf(state, key),
+                Item::PutRun { first, value } => batch.put_cf(log, run::key(first), value),
+                Item::DeleteRuns { from, last } => self.delete_entries(&mut batch, from, last)?,
+                Item::Unknown => unreachable!("a change has no method that adds one"),
+            }
+        }
+        Ok(batch)
+    }
 }
 
 impl Database for RocksDb {
@@ -207,7 +226,7 @@ impl Database for RocksDb {
     }
 
     fn into_writable(self: Box<Self>) -> Result<Box<dyn Database>, StorageError> {
-        if self.write_options.is_some() {
+        if self.is_writable {
             return Ok(self);
         }
 
@@ -225,25 +244,17 @@ impl Database for RocksDb {
     }
 
     fn write(&self, change: &mut Change) -> Result<Written, StorageError> {
-        let log = self.family(LOG);
-        let state = self.family(STATE);
-
-        // Allocate the batch's buffer up front. Otherwise, it would grow step by step, and copy its content each time.
-        let mut batch = WriteBatch::with_capacity_bytes(change.size_bytes() + 1024);
-        for item in change.items() {
-            match item {
-                Item::PutRecord { key, value } => batch.put_cf(state, key, value),
-                Item::DeleteRecord { key } => batch.delete_cf(state, key),
-                Item::PutRun { first, value } => batch.put_cf(log, run::key(first), value),
-                Item::DeleteRuns { from, last } => self.delete_entries(&mut batch, from, last)?,
-                Item::Unknown => unreachable!("a change has no method that adds one"),
-            }
+        if !self.is_writable {
+            return Err(StorageError::Closed);
         }
 
-        let write_options = self.write_options.as_ref().ok_or(StorageError::Closed)?;
-        self.db
-            .write_opt(batch, write_options)
-            .map_err(database_error(&self.path, "write"))?;
+        let failed = database_error(&self.path, "write");
+        stall::write_batch(
+            &self.db,
+            options::write_options(),
+            || self.batch_of(change),
+            failed,
+        )?;
         Ok(Written::default())
     }
 
@@ -262,9 +273,9 @@ impl Database for RocksDb {
         // Until RocksDB has recovered, every write returns the cause of the background error. The file LOG may lack the
         // cause, because RocksDB cannot write to that file on a full disk.
         let action = "flush or compact in the background";
-        self.db
-            .write(WriteBatch::default())
-            .map_err(database_error(&self.path, action))?;
+        let failed = database_error(&self.path, action);
+        let empty = || Ok(WriteBatch::default());
+        stall::write_batch(&self.db, WriteOptions::default(), empty, failed)?;
 
         let log = self.path.join("LOG");
         let cause = format!("{errors} errors; see {}", log.display());
