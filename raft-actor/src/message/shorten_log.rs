@@ -9,8 +9,8 @@ use crate::SnapshotError;
 /// [margin](crate::SnapshotPolicy::margin_entries) say. The node takes a snapshot for that. The response comes when the
 /// shorter log is on disk, or at once if the entries are already gone. The node continues if you stop waiting.
 ///
-/// **This deletes history.** Subscribers cannot receive the removed commands any more, and only earlier backups contain
-/// them. It does not erase data, because files and free database pages can still contain deleted values.
+/// **This deletes history.** Subscribers cannot receive the removed commands any more, and you can undo them only
+/// with a backup that has them. It does not erase data, because files and free database pages can still contain deleted values.
 ///
 /// A new node replays the leader's log as long as that log begins at entry 1. So send this to every member before you
 /// remove the code for old commands. Take the index from a [comparison](crate::Raft::compare) that has found the replicas

@@ -32,7 +32,7 @@ pub enum Right {
     /// Propose commands, and manage sessions and proposals.
     Write,
     /// Change the members and the leader, take snapshots, allow upgrades, download backups and run SQL queries. With
-    /// [`Write`](Self::Write), also run SQL that writes.
+    /// the permission to write, also run SQL that writes.
     Admin,
 }
 

@@ -48,6 +48,8 @@ pub(super) async fn run(nodes: &[Client], yes: bool, out: &mut Out) -> anyhow::R
         .await
         .map_err(unchanged)?;
 
+    out.line("Each member now takes a snapshot, which can take minutes. If you interrupt this, repeat the command.")?;
+    out.finish()?;
     for member in &members {
         shorten(member, through, out).await?;
     }
@@ -69,7 +71,7 @@ fn preview(members: &[Member], out: &mut Out) -> anyhow::Result<Exit> {
     )))?;
     out.line(
         "First, the replicas would be compared, and the cursors would have to catch up.\n\
-         Afterwards, subscribers cannot receive the removed commands, and only earlier backups contain them.\n\
+         Afterwards, subscribers cannot receive the removed commands, and only a backup that has them can undo them.\n\
          Nothing was changed. To do this, make a backup, and add --yes.",
     )?;
     Ok(Exit::NotDone)
@@ -97,8 +99,8 @@ async fn find_members(nodes: &[Client]) -> Result<Vec<Member>, Failure> {
         });
         let Some(position) = position else {
             let message = format!(
-                "node {id} answers at none of these URLs. List all members, because any of them can send its log to a \
-                 new node"
+                "node {id} answers at none of these URLs. Check that it runs, and list all members, because any of them can \
+                 send its log to a new node"
             );
             return Err(Failure::new(Exit::Bad, message));
         };
@@ -211,7 +213,7 @@ async fn shorten(member: &Member, through: u64, out: &mut Out) -> anyhow::Result
             let mut failure = refusal(member, error);
             // Other members can have shortened their logs already.
             failure.effect = Effect::Unknown;
-            let outcome = "Some members may still have their old entries, so correct the cause, and repeat the command.";
+            let outcome = "Some members may still have their old entries, so correct the cause, and repeat the command. Then make a new backup.";
             Err(failure.with_outcome(outcome).into())
         }
     }
