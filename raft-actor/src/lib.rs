@@ -206,6 +206,22 @@ pub mod errors {
 }
 
 /// The members of a cluster: their roles, labels and versions, and the requests that change them.
+///
+/// To add a node, start it with an empty folder and the same [`Config::cluster`] list as the others. It starts as a learner,
+/// and the leader [promotes](ChangeMembership::promote) it when that lets the cluster tolerate more failures. You can call
+/// these methods on any node:
+///
+/// | call | effect |
+/// |---|---|
+/// | [`Raft::report`] | describes this node and the members, and says how many more voters can fail |
+/// | [`Raft::leave`] | removes this node for good, and stops it |
+/// | [`Raft::remove`] | removes another node for good; the cluster never removes a failed voter by itself |
+/// | [`Raft::promote`], [`Raft::demote`] | makes a learner a voter, or a voter a learner |
+/// | [`Raft::transfer_leadership`] | makes another voter the leader |
+/// | [`Raft::set_priority`] | sets a node's priority; the healthy voter with the highest priority leads |
+///
+/// You can safely repeat a change after any error. A change that would leave no healthy majority fails with
+/// [`MembershipError::NoHealthyQuorum`].
 pub mod members {
     pub use raft_core::membership::{Configuration, Member};
     pub use raft_core::{ClusterId, Incarnation, Role};

@@ -23,6 +23,7 @@ mod elections;
 mod exit;
 mod first;
 mod forming;
+mod groups;
 mod handle;
 mod handovers;
 mod identity;

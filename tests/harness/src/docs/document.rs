@@ -136,10 +136,7 @@ impl Document {
                     markers = BlockDirectives::default();
                     continue;
                 }
-                if language.starts_with("rust")
-                    && language != "rust,ignore"
-                    && markers.file.is_none()
-                {
+                if language.starts_with("rust") && markers.file.is_none() {
                     let target = Reference::RustBlock;
                     document.references.push(Mention {
                         line_number: line,
