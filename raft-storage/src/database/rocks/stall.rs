@@ -15,7 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often a stopped write is tried again. Only an attempt tells whether the flush has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Writes the batch that `build` returns. An attempt consumes its batch, so `build` can be called several times.
+/// Writes the batch that `build` returns. An attempt consumes its batch, so `build` can be called several times. Only
+/// one thread may add data to `db`, or another one could cause a new stop between two attempts.
 ///
 /// # Errors
 /// The error of `build`, or what `convert` makes of RocksDB's error.
@@ -29,13 +30,18 @@ pub fn write_batch<E>(
     loop {
         options.set_no_slowdown(!may_wait);
         match db.write_opt(build()?, &options) {
-            Err(error) if error.kind() == ErrorKind::Incomplete && !may_wait => {}
+            Err(error) if is_stall(&error) && !may_wait => {}
             result => return result.map_err(convert),
         }
 
-        // The attempt has replaced any full memtable, so the next one does not cause a new stop.
+        // The attempt has replaced any full memtable, so the next one does not cause a new stop. During a slowdown, RocksDB
+        // adds a delay for each attempt, so the next one waits instead of polling.
         may_wait = wait_until_writes_resume(db);
     }
+}
+
+fn is_stall(error: &rocksdb::Error) -> bool {
+    error.kind() == ErrorKind::Incomplete && error.as_ref().contains("Write stall")
 }
 
 /// Returns `false` if writes are still stopped after [`RETRY_INTERVAL`].
@@ -54,9 +60,10 @@ fn are_writes_stopped(db: &DB) -> bool {
     db.property_int_value("rocksdb.is-write-stopped") == Ok(Some(1))
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
-    use std::path::Path;
+    use std::path::{Path, PathBuf};
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::{Arc, mpsc};
 
@@ -67,13 +74,34 @@ mod tests {
 
     const WRITER: &str = "writer";
     const WRITES: u8 = 5;
+    /// The table files up to this number are on a full disk.
+    const LAST_FULL_TABLE: u32 = 99;
 
-    /// Opens a database whose flushes wait until `may_flush` is set.
-    fn open(path: &Path, may_flush: Arc<AtomicBool>) -> DB {
+    /// Decides when RocksDB may flush.
+    #[derive(Default)]
+    struct FlushControl {
+        may_begin: AtomicBool,
+        /// While this is set, no flush may succeed.
+        must_fail: AtomicBool,
+    }
+
+    fn table_path(folder: &Path, number: u32) -> PathBuf {
+        folder.join(format!("{number:06}.sst"))
+    }
+
+    fn open(path: &Path, control: Arc<FlushControl>) -> DB {
+        // A second after a failure, RocksDB deletes the links to the full disk, and flushes again.
+        let last_link = table_path(path, LAST_FULL_TABLE);
+        let may_flush = move || {
+            let would_succeed = !last_link.is_symlink();
+            control.may_begin.load(Ordering::Relaxed)
+                && !(would_succeed && control.must_fail.load(Ordering::Relaxed))
+        };
+
         let compare = move |a: &[u8], b: &[u8]| {
             // RocksDB's own threads have no name in Rust.
             if thread::current().name().is_none() {
-                wait_until("the flush may begin", || may_flush.load(Ordering::Relaxed));
+                wait_until("the flush may continue", &may_flush);
             }
             a.cmp(b)
         };
@@ -90,12 +118,12 @@ mod tests {
         path: &Path,
         is_disk_full: bool,
     ) -> (Arc<DB>, Result<(), rocksdb::Error>) {
-        let may_flush = Arc::new(AtomicBool::new(false));
-        let db = Arc::new(open(path, Arc::clone(&may_flush)));
+        let control = Arc::<FlushControl>::default();
+        let db = Arc::new(open(path, Arc::clone(&control)));
         if is_disk_full {
-            for number in 1..100 {
-                std::os::unix::fs::symlink("/dev/full", path.join(format!("{number:06}.sst")))
-                    .unwrap();
+            control.must_fail.store(true, Ordering::Relaxed);
+            for number in 1..=LAST_FULL_TABLE {
+                std::os::unix::fs::symlink("/dev/full", table_path(path, number)).unwrap();
             }
         }
 
@@ -113,14 +141,17 @@ mod tests {
         let for_writer = Arc::clone(&db);
         let write_all =
             move || sender.send((0..WRITES).try_for_each(|key| write(&for_writer, key)));
-        thread::Builder::new()
+        let writer = thread::Builder::new()
             .name(WRITER.to_owned())
             .spawn(write_all)
             .unwrap();
 
         wait_until("writes are stopped", || are_writes_stopped(&db));
-        may_flush.store(true, Ordering::Relaxed);
+        control.may_begin.store(true, Ordering::Relaxed);
         let result = result.recv_timeout(TIMEOUT).expect("the write hangs");
+
+        control.must_fail.store(false, Ordering::Relaxed);
+        writer.join().unwrap().unwrap();
         (db, result)
     }
 
