@@ -73,9 +73,9 @@ pub enum ShortenLogError {
         /// Its saved position. A node saves the positions twice a second.
         position: LogIndex,
     },
-    /// The node needs a further entry for its snapshot, and the cluster has committed none within
-    /// [`propose_timeout`](crate::Config::propose_timeout).
-    #[error("the node needs a further entry for its snapshot, but the cluster commits nothing")]
+    /// The node could not begin its snapshot within [`propose_timeout`](crate::Config::propose_timeout). Usually, it
+    /// needs a further entry for that, and the cluster has committed none.
+    #[error("the node could not begin a snapshot in time: check that the cluster can commit")]
     TimedOut,
     /// The snapshot has failed, another request is under way, or the node has ended. Only if the node has ended, the
     /// entries may be gone nevertheless.

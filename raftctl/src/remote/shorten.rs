@@ -59,7 +59,7 @@ pub(super) async fn run(nodes: &[Client], yes: bool, out: &mut Out) -> anyhow::R
 
 fn unchanged(mut failure: Failure) -> Failure {
     failure.effect = Effect::None;
-    failure.with_outcome("No log was shortened.")
+    failure.with_outcome("This command has shortened no log.")
 }
 
 fn preview(members: &[Member], out: &mut Out) -> anyhow::Result<Exit> {
@@ -224,6 +224,13 @@ fn refusal(member: &Member, error: ClientError) -> Failure {
     let id = &member.id;
     if error.code() == Some(Code::NotFound) {
         let message = format!("node {id} runs an earlier release: upgrade all members first");
+        return Failure::new(Exit::Bad, message);
+    }
+
+    if error.code() == Some(Code::Busy) {
+        let message = format!(
+            "node {id} is busy, and may still be shortening its log for an earlier command: try again later"
+        );
         return Failure::new(Exit::Bad, message);
     }
 

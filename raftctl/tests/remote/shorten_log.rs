@@ -25,7 +25,10 @@ impl Cluster {
     #[track_caller]
     fn assert_refused(&self, urls: &str, cause: &str) {
         let error = until(urls, &SHORTEN, 1, cause);
-        assert!(error.contains("No log was shortened."), "{error}");
+        assert!(
+            error.contains("This command has shortened no log."),
+            "{error}"
+        );
         assert!(self.log_starts().iter().all(|start| start.0 == 0));
     }
 }

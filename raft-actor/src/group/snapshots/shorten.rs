@@ -130,13 +130,7 @@ impl<P: Ports> Group<P> {
             return;
         };
 
-        // During a write, the entries that Raft has removed are still on the disk. The end of the write answers then.
         let schedule = &mut self.snapshots;
-        if schedule.has_pending_write() {
-            return;
-        }
-        schedule.on_durable_log_start(raft.log_start().index.next());
-
         let is_making_progress = schedule.is_making_progress();
         let Some(request) = &mut schedule.shorten_request else {
             return;
@@ -144,9 +138,16 @@ impl<P: Ports> Group<P> {
         if is_making_progress {
             request.progress_at = now;
         }
+        let deadline = request.progress_at + self.view.config.propose_timeout;
+
+        // During a write, the entries that Raft has removed are still on the disk. The end of the write answers then.
+        if schedule.has_pending_write() {
+            return;
+        }
+        schedule.on_durable_log_start(raft.log_start().index.next());
 
         // A snapshot can take minutes, so only the wait for a further entry has a timeout.
-        if now >= request.progress_at + self.view.config.propose_timeout {
+        if now >= deadline {
             schedule.answer_shorten_request(Err(ShortenLogError::TimedOut));
         }
         self.recheck_shorten_request();
