@@ -230,8 +230,9 @@ fn the_manual_lists_all_settings() {
     let (tables, _) = manual.split_once("\n## HTTP settings").unwrap();
     // A row can end with the method of `Config`, which the help does not name.
     let mut rows: Vec<_> = tables
-        .lines()
-        .filter(|line| line.starts_with("| ") && !line.starts_with("| setting |"))
+        .split("\n\n")
+        .filter(|paragraph| paragraph.starts_with("| setting |"))
+        .flat_map(|table| table.lines().skip(2))
         .map(|line| match line.split_once(" Method: ") {
             Some((start, _)) => format!("{start} |"),
             None => line.to_owned(),
