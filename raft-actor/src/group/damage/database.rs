@@ -123,8 +123,10 @@ impl<P: Ports> Group<P> {
 
             match view.peers.get(id).and_then(|peer| peer.report()) {
                 Some(report) if view.has_reported(*id) => {
-                    // A voter that needs a snapshot itself cannot provide one.
-                    if !report.is_damaged && report.applied >= log_start {
+                    // A voter that needs a snapshot itself cannot provide one. Right after a compaction, the last report
+                    // of a voter that keeps up can also be from before the start of the log.
+                    let keeps_up = report.applied >= log_start || view.can_serve(*id);
+                    if !report.is_damaged && keeps_up {
                         return None;
                     }
                 }
