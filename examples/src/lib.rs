@@ -1,7 +1,6 @@
 //! `rocks` is a state machine with RocksDB's own transactions, for copying. The rest finds free ports and
 //! starts processes, for the tests and for `counter`, which kills its own nodes.
 
-mod deprecated;
 mod processes;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
@@ -11,9 +10,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use raft_actor::NodeId;
 
-pub use deprecated::*;
 pub use processes::{Processes, stdin_lines};
-pub use raft_actor::store::sync_folder;
 
 /// Returns the first of three consecutive free ports.
 ///

@@ -87,7 +87,6 @@
 mod api;
 mod config;
 mod delivery;
-mod deprecated;
 mod error;
 mod group;
 mod ledger;
@@ -117,8 +116,6 @@ pub use config::Config;
 pub use config::args::ConfigArgs;
 #[doc(hidden)]
 pub use config::step::Step;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::{ProposeError, ReadError, StartError};
 #[doc(hidden)]
 pub use machine::disk::prefix::split as split_prefix;
@@ -309,7 +306,7 @@ pub mod settings {
 /// The details of [`Updates`], and other ways to receive committed commands.
 pub mod subscriptions {
     pub use crate::api::handle::{
-        CommandReceiver, CommandSender, Event, Events, RecvAppliedError, TypedEvent, TypedEvents,
+        CommandReceiver, CommandSender, Event, Events, RecvAppliedError,
     };
     pub use crate::delivery::applied_log::{AppliedLog, GetAppliedLog};
     pub use crate::message::catch_up::CatchUpError;

@@ -200,7 +200,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod config;
-mod deprecated;
 mod effect;
 mod entry;
 mod id;
@@ -214,8 +213,6 @@ mod rng;
 mod status;
 
 pub use config::{Config, ConfigError};
-#[allow(deprecated)]
-pub use deprecated::{StepDown, Unsound, Withheld};
 pub use effect::{
     Commit, Effect, HardState, Input, Persist, ReadFailure, ReadReady, Rejection, SnapshotWrite,
     StepDownReason, WithheldMessages,

@@ -42,7 +42,6 @@
 //! | `snapshot`, `inquiry` | snapshots, and requests without a handshake |
 //! | `platform` | what differs between operating systems |
 
-mod deprecated;
 mod dial;
 mod event;
 mod frame;
@@ -70,12 +69,6 @@ pub mod fuzz;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use deprecated::{
-    Dialled, Ending, Held, Known, Local, Shown, Stop, VISIT_ANSWER_LEN_MAX, VISIT_LEN_MAX, Visit,
-    VisitError, Visited, visit,
-};
 #[doc(hidden)]
 pub use dial::is_unexpected_loopback;
 #[cfg(feature = "slow-names")]

@@ -25,7 +25,6 @@
 mod actors;
 mod batch;
 mod database;
-mod deprecated;
 mod error;
 mod folder;
 mod format;
@@ -61,9 +60,6 @@ pub use database::StoreKind;
 #[cfg(feature = "rocksdb")]
 #[doc(hidden)]
 pub use database::rocks::{exit::ExitGuard, exit::GuardedDb, stall::write_batch};
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use deprecated::{Claim, Durable, Item, Misfit, Opened, Record, Written};
 pub use error::{Cause, Damage, DurableState, InvalidWrite, OpenError, StorageError, StoredItem};
 pub use folder::space::{FolderSpace, folder_bytes};
 pub use folder::state::StateFolders;

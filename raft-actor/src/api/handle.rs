@@ -27,7 +27,7 @@ pub use leader_task::{Leadership, WatchLeadership};
 pub use session::Session;
 pub(crate) use system::HandleSystem;
 use system::{NodeSystem, SharedState};
-pub use typed::{TypedEvent, TypedEvents, TypedRaft};
+pub use typed::TypedRaft;
 pub use updates::{RecvAppliedError, Updates};
 
 use crate::machine::MachineKind;

@@ -22,7 +22,6 @@ pub use membership::MembershipError;
 
 /// Why a node did not start. The node has released its threads, its data folder and its address.
 #[derive(Debug, thiserror::Error)]
-#[allow(clippy::manual_non_exhaustive)] // The hidden variant is only deprecated.
 pub enum StartError {
     /// No actix system runs on this thread. Start the node in a function with `#[actix::main]`, or use
     /// [`Raft`](crate::Raft), which needs none.
@@ -96,16 +95,6 @@ pub enum StartError {
     /// loaded or does not match the log. The text is the reason.
     #[error("cannot use the state machine's own storage: {0}")]
     OwnDisk(String),
-    /// This variant is never returned. A folder that needs RocksDB is reported as [`OpenError::NoRocksDb`].
-    // This variant exists only without the feature `rocksdb`, because applications with the feature match this enum
-    // exhaustively and do not list it.
-    #[cfg(not(feature = "rocksdb"))]
-    #[doc(hidden)]
-    #[deprecated = "data folders no longer need the feature `rocksdb`: see `OpenError::NoRocksDb`"]
-    #[error(
-        "this program cannot use a data folder, because it was built without the feature `rocksdb` of raft-actor"
-    )]
-    NoRocksDb,
 }
 
 impl StartError {

@@ -248,9 +248,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Returns whether this state machine stores its state itself. The default is `false`; see
     /// [`BytesStateMachine::is_persistent`].
-    #[allow(deprecated)]
     fn is_persistent(&self) -> bool {
-        StateMachine::has_own_disk(self)
+        false
     }
 
     /// Returns the `ledger` bytes that [`persist`](Self::persist) stored last; see
@@ -258,18 +257,17 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// Return an error if the state cannot be read. The node then does not start.
-    #[allow(deprecated)]
     fn load_persisted(&mut self) -> io::Result<Option<Bytes>> {
-        StateMachine::kept(self)
+        Ok(None)
     }
 
     /// Stores the state together with the library's own records; see [`BytesStateMachine::persist`].
     ///
     /// # Errors
     /// Return an error if the state cannot be stored. The node then stops.
-    #[allow(deprecated)]
     fn persist(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
-        StateMachine::keep(self, through, ledger)
+        let _ = (through, ledger);
+        Ok(())
     }
 
     #[doc(hidden)]
@@ -285,27 +283,6 @@ pub trait StateMachine: Send + 'static {
     #[doc(hidden)]
     fn disk_machine(&self) -> Option<&dyn Any> {
         None
-    }
-
-    // Former names of `is_persistent`, `load_persisted` and `persist`. By default, those methods call the ones below,
-    // so that old implementations keep working.
-    #[doc(hidden)]
-    #[deprecated(note = "use `is_persistent`")]
-    fn has_own_disk(&self) -> bool {
-        false
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `load_persisted`")]
-    fn kept(&mut self) -> io::Result<Option<Bytes>> {
-        Ok(None)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `persist`")]
-    fn keep(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
-        let _ = (through, ledger);
-        Ok(())
     }
 }
 
@@ -390,9 +367,8 @@ pub trait BytesStateMachine: Send + 'static {
     ///
     /// If it returns `true`, the node calls [`persist`](Self::persist) after each batch of commands and after each
     /// [`restore`](Self::restore), and [`load_persisted`](Self::load_persisted) when it starts.
-    #[allow(deprecated)]
     fn is_persistent(&self) -> bool {
-        self.has_own_disk()
+        false
     }
 
     /// Reads back the `ledger` bytes that [`persist`](Self::persist) stored and returns them unchanged, or `None` if
@@ -402,9 +378,8 @@ pub trait BytesStateMachine: Send + 'static {
     /// # Errors
     /// Return an error if the storage cannot be read. The node then does not start
     /// ([`StartError::OwnDisk`](crate::StartError::OwnDisk)).
-    #[allow(deprecated)]
     fn load_persisted(&mut self) -> io::Result<Option<Bytes>> {
-        self.kept()
+        Ok(None)
     }
 
     /// Stores the effects of all commands that were applied since the last call, together with `ledger`, in one
@@ -421,26 +396,7 @@ pub trait BytesStateMachine: Send + 'static {
     /// # Errors
     /// Return an error if the state cannot be stored. The node then stops with
     /// [`NodeFailure::StateMachine`](crate::NodeFailure::StateMachine).
-    #[allow(deprecated)]
     fn persist(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
-        self.keep(through, ledger)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `is_persistent`")]
-    fn has_own_disk(&self) -> bool {
-        false
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `load_persisted`")]
-    fn kept(&mut self) -> io::Result<Option<Bytes>> {
-        Ok(None)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `persist`")]
-    fn keep(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
         let _ = (through, ledger);
         Ok(())
     }
@@ -542,19 +498,6 @@ impl<S: StateMachine> BytesStateMachine for S {
     }
 
     fn persist(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
-        StateMachine::persist(self, through, ledger)
-    }
-
-    // A state machine that wraps another one may still call the following methods by their former names.
-    fn has_own_disk(&self) -> bool {
-        StateMachine::is_persistent(self)
-    }
-
-    fn kept(&mut self) -> io::Result<Option<Bytes>> {
-        StateMachine::load_persisted(self)
-    }
-
-    fn keep(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
         StateMachine::persist(self, through, ledger)
     }
 }

@@ -68,11 +68,6 @@ pub struct Metric {
     pub meaning: &'static str,
 }
 
-/// The first 48 metrics of [`ALL`].
-#[doc(hidden)]
-#[deprecated(note = "use `ALL`, which has every metric")]
-pub const METRICS: [Metric; 48] = *ALL.first_chunk().expect("metrics are never removed");
-
 impl DeliveryMetrics {
     /// Records how long it took to apply a batch of committed entries.
     pub(crate) fn applied(&self, took: Duration) {

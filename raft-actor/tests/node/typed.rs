@@ -5,7 +5,7 @@ use std::io;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, CodecError, CommandError, EntryContext, Event, Members, MemoryDisk, NodeId,
-    NodeStatus, Position, Propose, ProposeError, Raft, SnapshotWriter, StateMachine, TypedEvent,
+    NodeStatus, Position, Propose, ProposeError, Raft, SnapshotWriter, StateMachine,
     UnknownCause, read_snapshot, write_snapshot,
 };
 
@@ -34,7 +34,7 @@ impl StateMachine for QueueMachine {
 }
 
 #[actix::test]
-async fn typed_subscriptions_report_unreadable_commands() {
+async fn a_delivered_command_is_decoded_only_as_its_own_type() {
     let cluster = TestCluster::new(1).unwrap();
     let config = cluster.patient_config(NodeId(1)).memory(MemoryDisk::new());
     let raft = Raft::start_with(config, QueueMachine::default())
@@ -42,25 +42,13 @@ async fn typed_subscriptions_report_unreadable_commands() {
         .unwrap();
     let queue = raft.of::<QueueMachine>();
     assert_eq!(queue.apply(&"one".to_owned()).await.unwrap(), 1);
-    raft.propose(Propose::of(&5).unwrap()).await.unwrap_err();
-    #[allow(deprecated)]
-    let mut events = queue.subscribe(Position::Start).await.unwrap();
-    let TypedEvent::Command { command, index, .. } = events.recv().await.unwrap() else {
-        panic!("no command");
-    };
-    assert_eq!(command, "one");
-    let unreadable = events.recv().await.unwrap();
-    assert!(
-        matches!(unreadable, TypedEvent::Unreadable { .. }),
-        "{unreadable:?}"
-    );
-    events.close().await;
 
-    let mut events = raft.subscribe(Position::Index(index)).await.unwrap();
+    let mut events = raft.subscribe(Position::Start).await.unwrap();
     let Event::Delivered(delivered) = events.recv().await.unwrap() else {
         panic!("nothing was delivered");
     };
     assert_eq!(delivered.command_as::<String>().unwrap(), "one");
+    assert!(delivered.command_as::<u64>().is_err());
     raft.shutdown().await.unwrap();
 }
 

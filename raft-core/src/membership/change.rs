@@ -26,9 +26,6 @@ pub enum MemberChange {
     Describe(NodeId, Member),
 }
 
-// The old name. It is a re-export, because variants cannot be imported from a type alias.
-pub use self::MemberChange as Step;
-
 /// A change to a [`Configuration`]. If two of its steps conflict, the later step wins.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {

@@ -24,7 +24,7 @@ mod change;
 mod encode;
 mod member;
 
-pub use change::{Change, ChangeError, MemberChange, Step, apply};
+pub use change::{Change, ChangeError, MemberChange, apply};
 pub use encode::DecodeError;
 pub use member::{ADDRESS_LEN_MAX, Member, TLS_NAME_LEN_MAX, is_address};
 

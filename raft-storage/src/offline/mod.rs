@@ -27,7 +27,6 @@ mod backup;
 mod backup_file;
 mod consistent;
 mod convert;
-mod deprecated;
 mod error;
 mod export;
 mod extract;
@@ -46,11 +45,6 @@ pub use backup::{BackupSummary, backup, remove_unfinished, restore};
 pub use backup_file::{BackupStream, check_backup_file};
 pub use consistent::{EntryRange, entries};
 pub use convert::convert;
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use deprecated::{
-    Checked, Content, Copied, Effect, Export, Exported, Form, Range, Recovered, Report, Status, Use,
-};
 pub use error::OfflineError;
 pub use export::{ExportFormat, ExportSummary, ExportTarget, export};
 #[doc(hidden)]

@@ -3,14 +3,12 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use raft_core::{LogIndex, Term};
-
-use super::{CommandError, Event, Events, Raft, Updates};
+use super::{CommandError, Raft, Updates};
 use crate::machine::codec;
 use crate::message::Position;
 use crate::{
-    CodecError, Delivered, Propose, ReadError, ReadValue, SnapshotReader, StateMachine,
-    SubscribeError, SubscriptionEnd, Update,
+    CodecError, Propose, ReadError, ReadValue, StateMachine,
+    SubscribeError, Update,
 };
 
 /// A [`Raft`] handle whose methods use the types of the state machine `M`. [`Raft::of`] returns it.
@@ -129,19 +127,6 @@ impl<M: StateMachine> TypedRaft<M> {
     pub fn proposal(command: &M::Command) -> Result<Propose, CodecError> {
         codec::proposal(command)
     }
-
-    /// Subscribes to committed commands and decodes them; see [`Raft::subscribe`].
-    ///
-    /// # Errors
-    /// The same errors as [`Raft::updates`].
-    #[deprecated(note = "use `updates`: this also delivers refused commands, without saying so")]
-    pub async fn subscribe(&self, from: Position) -> Result<TypedEvents<M>, SubscribeError> {
-        let events = self.raft.subscribe(from).await?;
-        Ok(TypedEvents {
-            events,
-            machine: PhantomData,
-        })
-    }
 }
 
 impl<M> Clone for TypedRaft<M> {
@@ -156,88 +141,5 @@ impl<M> Clone for TypedRaft<M> {
 impl<M> fmt::Debug for TypedRaft<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TypedRaft").finish_non_exhaustive()
-    }
-}
-
-/// A subscription whose commands are decoded. [`TypedRaft::subscribe`] returns it. Batches and cursors work as for
-/// [`Events`].
-pub struct TypedEvents<M> {
-    events: Events,
-    machine: PhantomData<fn() -> M>,
-}
-
-/// An event of [`TypedEvents`]. `C` is the type of the commands.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum TypedEvent<C> {
-    /// A committed command.
-    #[non_exhaustive]
-    Command {
-        /// The index of the command's log entry.
-        index: LogIndex,
-        /// The term of the command's log entry.
-        term: Term,
-        /// Whether the command may have been delivered before; see [`Delivered::replay`].
-        replay: bool,
-        /// The command, decoded from MessagePack.
-        command: C,
-    },
-    /// A committed command that cannot be decoded as `C`, for example because a newer version of the application
-    /// proposed it. Usually, it had no effect, because state machines refuse commands that they cannot decode.
-    #[non_exhaustive]
-    Unreadable {
-        /// The undecoded command, as it was delivered.
-        delivered: Delivered,
-        /// Why the command cannot be decoded.
-        error: CodecError,
-    },
-    /// A snapshot that replaces commands which were removed from the log. The reader returns the state that they have
-    /// produced. Pass it to [`StateMachine::restore`].
-    Snapshot(SnapshotReader),
-}
-
-impl<M: StateMachine> TypedEvents<M> {
-    /// Waits for the next event. If the returned future is dropped, no event is lost.
-    ///
-    /// # Errors
-    /// [`SubscriptionEnd`], the reason why the subscription has ended. Each further call returns the same error.
-    pub async fn recv(&mut self) -> Result<TypedEvent<M::Command>, SubscriptionEnd> {
-        let delivered = match self.events.recv().await? {
-            Event::Delivered(delivered) => delivered,
-            Event::Snapshot(snapshot) => return Ok(TypedEvent::Snapshot(snapshot)),
-            // A gap occurs only on a node without a state machine, and such a node has no typed commands.
-            Event::Gap { first, .. } => {
-                let end = SubscriptionEnd::Compacted { first };
-                self.events.end_with(end);
-                return Err(end);
-            }
-        };
-
-        Ok(match delivered.command_as() {
-            Ok(command) => TypedEvent::Command {
-                index: delivered.index,
-                term: delivered.term,
-                replay: delivered.replay,
-                command,
-            },
-            Err(error) => TypedEvent::Unreadable { delivered, error },
-        })
-    }
-
-    /// Ends the subscription and waits until its cursor is free for another subscription.
-    pub async fn close(self) {
-        self.events.close().await;
-    }
-
-    /// Like [`close`](Self::close), but the cursor moves past all events that you have received; see
-    /// [`Events::finish`].
-    pub async fn finish(self) {
-        self.events.finish().await;
-    }
-}
-
-impl<M> fmt::Debug for TypedEvents<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("TypedEvents").field(&self.events).finish()
     }
 }
