@@ -1,9 +1,6 @@
-//! `rocks` is a state machine with RocksDB's own transactions, for copying. The rest finds free ports and
-//! starts processes, for the tests and for `counter`, which kills its own nodes.
+//! Finds free ports and starts processes, for the tests and for `counter`, which kills its own nodes.
 
 mod processes;
-#[cfg(feature = "rocksdb")]
-pub mod rocks;
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};

@@ -11,10 +11,8 @@ mod documents;
 mod external_state;
 mod kv;
 mod orders;
-mod rocks;
 mod settings;
 mod small;
-mod transactions;
 
 // The tests inside the examples' own files.
 #[allow(dead_code)]

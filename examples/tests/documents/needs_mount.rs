@@ -5,8 +5,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
-use examples::rocks::write_first_state;
 use processes::command;
+use raft_actor::rocksdb;
 use serde_json::json;
 use test_support::wait_for;
 
@@ -73,12 +73,12 @@ impl Node {
     }
 }
 
-/// Writes a database of 32 MiB to the file `first`.
+/// Writes a database of 32 MiB to the folder `first`.
 fn write_first_database(folder: &Path) {
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::None);
-    let existing = rocksdb::DB::open(&options, folder.join("old")).unwrap();
+    let existing = rocksdb::DB::open(&options, folder.join("first")).unwrap();
     // The bytes are random, because a compaction in the node would compress regular data.
     let mut large = vec![0; 32 << 20];
     raft_actor::testing::Rng::with_seed(1).fill(&mut large);
@@ -87,7 +87,6 @@ fn write_first_database(folder: &Path) {
     let mut rewrite = rocksdb::CompactOptions::default();
     rewrite.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
     existing.compact_range_opt(None::<&str>, None::<&str>, &rewrite);
-    write_first_state(&existing, &folder.join("first")).unwrap();
 }
 
 const FIRST_STATE: [&str; 2] = ["--first-state=first", "--store=segments"];

@@ -37,9 +37,8 @@
 //! Wherever the library asks for the type of your state machine, as in `of` and `Api::of`, write `OnDisk<Rocks<Names>>`. A
 //! [`Transaction`] reads its own writes. [`Application::options`] tunes the cache, the write buffer and the number of open files.
 //!
-//! If you need RocksDB's own transactions or options, copy the example `rocks.rs`, which implements
-//! [`DiskStateMachine`]. Code that opens RocksDB itself must call [`Raft::shutdown`] before the program
-//! exits, because closing that database during the exit can abort the process.
+//! If you need RocksDB's own transactions or options, implement [`DiskStateMachine`]. Code that opens RocksDB itself
+//! must call [`Raft::shutdown`] before the program exits, because closing that database during the exit can abort the process.
 //!
 //! # Start from an existing database
 //! 1. Stop the program that uses the database. The database must have only the default column family, the default
