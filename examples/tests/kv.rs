@@ -19,20 +19,20 @@ struct Node {
 }
 
 impl Node {
-    /// Starts a node and waits until it accepts requests.
+    /// Starts a node that joins `member` or creates a cluster, and waits until it accepts requests.
     fn start(port: u16, folder: &Path, member: Option<u16>) -> Self {
-        let join = member.map(|member| format!("--join=127.0.0.1:{member}"));
+        let join = member.map(|member| format!("--cluster-start=join=127.0.0.1:{member}"));
         Self::start_with(port, folder, join)
     }
 
-    /// Starts a node with further flags, and waits until it accepts requests.
+    /// Starts a node with further flags, and waits until it accepts requests. By default, it creates a cluster.
     fn start_with(port: u16, folder: &Path, flags: impl IntoIterator<Item = String>) -> Self {
         let mut command = patient_command(KV);
         // The operating system chooses the port of the HTTP server, and the program prints it.
         command.args(["--http", "127.0.0.1:0"]);
         command.args(["--at", &format!("127.0.0.1:{port}")]);
         command.arg("--data").arg(folder.join(port.to_string()));
-        command.args(flags);
+        command.env("RAFT_CLUSTER_START", "lead").args(flags);
         let output = Capture::in_memory().unwrap();
         command.stdout(output.stdio().unwrap());
         let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
@@ -48,7 +48,7 @@ impl Node {
 
     /// Sends a request, and returns the status and the body of the response.
     fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let (status, body) = self.exchange(&format!("{method} {path}"), &["host: kv"], body);
+        let (status, body) = self.exchange(&format!("{method} {path}"), &[], body);
         (status, body.trim_end().to_owned())
     }
 
@@ -155,7 +155,7 @@ fn writes_are_read_on_all_nodes_while_nodes_are_killed_and_removed() {
     // The same ports serve a new cluster that starts from a list. One command also replaces a lost folder.
     let folder = tempfile::tempdir().unwrap();
     let list = [0, 1, 2].map(|n| format!("127.0.0.1:{}", port + n));
-    let flag = format!("--cluster={}", list.join(","));
+    let flag = format!("--cluster-start={}", list.join(","));
     let start = &|n: u16| Node::start_with(port + n, folder.path(), Some(flag.clone()));
     let [first, second, third] = std::thread::scope(|scope| {
         let starts = [0, 1, 2].map(|n| scope.spawn(move || start(n)));
@@ -249,7 +249,6 @@ fn a_node_that_waits_for_its_cluster_is_live_and_obeys_signals() {
     command
         .args(["--http", &http, "--at", &at, "--data"])
         .arg(folder.path());
-    // A list from the environment also replaces the default, which is to start a new cluster.
     command.env("RAFT_CLUSTER_START", format!("{at},{absent}"));
     let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
     wait_for(TIMEOUT, || http::connect(ports[1]).ok()).unwrap();
@@ -271,16 +270,15 @@ fn wrong_arguments_are_reported_with_their_flag() {
     let data = folder.path().join("data");
     let at = ["--at", "127.0.0.1:7001", "--data", data.to_str().unwrap()];
     let no_address = "--http: cannot listen on \"8001\" (host:port)";
-    for (http, code, expected) in [
-        ("", 2, "--http <ADDRESS>"),
-        ("--http", 2, "a value is required for '--http <ADDRESS>'"),
-        ("--http 8001", 1, no_address),
-        ("--http 8001 --cluster 127.0.0.1:7001", 2, no_address),
+    for (http, expected) in [
+        ("", "--http <ADDRESS>"),
+        ("--http", "a value is required for '--http <ADDRESS>'"),
+        ("--http 8001 --cluster-start lead", no_address),
     ] {
         let mut command = command(KV);
         command.args(at).args(http.split_whitespace());
         let ended = processes::run("kv", command, TIMEOUT).unwrap();
-        assert_eq!(ended.status.code(), Some(code), "{http:?}");
+        assert_eq!(ended.status.code(), Some(2), "{http:?}");
         assert!(ended.stderr.contains(expected), "{}", ended.stderr);
     }
     // No node was started.
@@ -329,7 +327,7 @@ fn a_node_without_a_majority_answers_only_stale_reads() {
     let first = Node::start(ports[0], folder.path(), None);
     // The reads that fail wait for this timeout.
     let timeout = "--propose-timeout=10s".to_owned();
-    let join = format!("--join=127.0.0.1:{}", ports[0]);
+    let join = format!("--cluster-start=join=127.0.0.1:{}", ports[0]);
     let second = Node::start_with(ports[1], folder.path(), [join, timeout]);
     first.put("a", "1");
     wait_until("the value", || second.get("a").0 == 200);
@@ -370,7 +368,7 @@ fn concurrent_reads_share_a_large_value() {
     node.process.signal(Signal::STOP);
     let streams = [(); READS].map(|()| {
         let stream = http::connect(node.http).unwrap();
-        http::write_request(&stream, "GET /kv/a", &["host: kv", "connection: close"], "").unwrap();
+        http::write_request(&stream, "GET /kv/a", &["connection: close"], "").unwrap();
         stream
     });
     node.process.signal(Signal::CONT);
@@ -417,29 +415,40 @@ fn sighup_keeps_the_node_running_with_the_new_tokens() {
 }
 
 #[test]
-fn routes_that_are_open_to_other_hosts_cause_a_warning() {
+fn a_forgotten_cluster_start_creates_no_cluster() {
     let folder = tempfile::tempdir().unwrap();
-    let tokens = folder.path().join("tokens");
-    std::fs::write(&tokens, "read token-of-a-reader").unwrap();
-    let tokens = format!("--http-tokens={}", tokens.display());
-    for (flags, warns) in [
-        (["--http=0.0.0.0:0"].as_slice(), true),
-        (&["--http=0.0.0.0:0", &tokens], false),
-        (&["--http=127.0.0.1:0"], false),
-    ] {
-        let mut command = command(KV);
-        let at = format!("--at=127.0.0.1:{}", test_support::free_ports(1).unwrap()[0]);
-        // The node cannot start in a folder that is a file, so the server never serves the routes.
-        command
-            .args(flags)
-            .arg(at)
-            .arg("--data")
-            .arg(folder.path().join("tokens"));
-        let log = processes::run("kv", command, TIMEOUT).unwrap().stderr;
-        let is_warning =
-            |line: &str| line.contains("WARN") && line.contains("any host that reaches");
-        assert_eq!(log.lines().any(is_warning), warns, "{flags:?}: {log}");
+    let mut command = command(KV);
+    command.args(["--http=127.0.0.1:0", "--at", &test_support::free_address()]);
+    command.arg("--data").arg(folder.path());
+
+    let ended = processes::run("kv", command, TIMEOUT).unwrap();
+    assert_eq!(ended.status.code(), Some(2), "{}", ended.stderr);
+    assert!(ended.stderr.contains("--cluster-start"), "{}", ended.stderr);
+}
+
+#[test]
+fn no_route_is_open_to_other_hosts_without_credentials() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = command(KV);
+    command.args(["--http=0.0.0.0:0", "--cluster-start=lead"]);
+    command.args(["--at", &test_support::free_address()]);
+    command.arg("--data").arg(folder.path());
+
+    let ended = processes::run("kv", command, TIMEOUT).unwrap();
+    assert_eq!(ended.status.code(), Some(2), "{}", ended.stderr);
+    assert!(ended.stderr.contains("--http-insecure"), "{}", ended.stderr);
+}
+
+#[test]
+fn every_route_refuses_a_foreign_host_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::alone(folder.path());
+
+    for line in ["PUT /kv/a", "GET /kv/a", "GET /members", "GET /metrics", "POST /leave"] {
+        let (_, body) = node.exchange(line, &["host: foreign.example"], "");
+        assert!(body.contains("--http-host"), "{line}: {body}");
     }
+    assert_eq!(node.get("a").0, 404);
 }
 
 #[test]

@@ -192,7 +192,6 @@ fn the_short_help_has_only_the_flags_of_a_first_start() {
     };
 
     let first = [
-        "join",
         "at",
         "cluster-start",
         "data",

@@ -129,7 +129,7 @@ fn answer(view: View, query: Query, now_ms: u64) -> Result<Value, Fatal> {
 }
 
 fn main() -> ExitCode {
-    let code = Service::from_args()
+    Service::from_args()
         .on_serving(|_, server| {
             let url = server.url().to_owned();
             // Print on another thread, because a write to a full pipe blocks.
@@ -138,14 +138,7 @@ fn main() -> ExitCode {
         .run(OnDisk::<Rocks<Documents>>::new(), |_| {
             Api::of::<OnDisk<Rocks<Documents>>>()
                 .blocking_queries(|db: &Rocks<Documents>| Ok(db.view()), answer)
-        });
-
-    // Scripts for earlier versions expect 1 for every failure. Your own program should return `code`.
-    if code == ExitCode::SUCCESS {
-        code
-    } else {
-        ExitCode::from(1)
-    }
+        })
 }
 
 #[cfg(test)]

@@ -1,18 +1,15 @@
 //! A replicated key-value store with an HTTP server on every node. `kv --help` explains how to start it.
 //!
-//! `Service` runs the node and the server. This program adds a few routes, and keeps its earlier command lines working.
+//! `Service` runs the node and the server. This program adds a few routes.
 
-use std::{collections::BTreeMap, ffi::OsString, process::ExitCode, sync::Arc};
+use std::{collections::BTreeMap, process::ExitCode, sync::Arc};
 
-use clap::{CommandFactory as _, Parser, error::ErrorKind};
-use raft_actor::service::parse_args_from;
-use raft_actor::{ApplyError, Config, ConfigArgs, ConfigArgsError, EntryContext, LogIndex};
-use raft_actor::{MemberRole, Propose, Raft, SimpleStateMachine};
+use raft_actor::{ApplyError, EntryContext, LogIndex, MemberRole, NodeId, Propose, Raft, SimpleStateMachine};
 use raft_http::axum::extract::{DefaultBodyLimit, Path, Query, State};
 use raft_http::axum::response::{IntoResponse, Response};
 use raft_http::axum::routing::{get, post, put};
 use raft_http::axum::{Router, body::Bytes, http::StatusCode};
-use raft_http::{Api, HttpArgs, Right, Service};
+use raft_http::{Api, Right, Server, Service};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -142,88 +139,22 @@ fn unknown(error: impl std::error::Error) -> (StatusCode, String) {
     (StatusCode::GATEWAY_TIMEOUT, format!("{error}\n"))
 }
 
-/// Runs one node of a replicated key-value store, with an HTTP server. The short form is `kv HTTP AT DATA [JOIN...]`.
-///
-/// If the command line has --http but not --cluster-start, every failure has the exit code 1.
-/// An example: kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 --cluster-start lead
-#[derive(Parser)]
-#[command(name = "kv", next_line_help = true)]
-#[command(mut_arg("cluster_start", |flag| flag.visible_alias("cluster")))]
-// This program lets the cluster assign the ids, so its help does not offer fixed ones.
-#[command(mut_arg("id", |flag| flag.hide(true)))]
-#[command(mut_arg("peers", |flag| flag.hide(true)))]
-struct Args {
-    /// Instead of --cluster-start: members of the cluster to join. Without either, a new node starts a new cluster.
-    #[arg(long, value_delimiter = ',', conflicts_with = "cluster_start")]
-    join: Vec<String>,
-    #[command(flatten)]
-    node: ConfigArgs,
-    #[command(flatten)]
-    server: HttpArgs,
-    #[command(flatten)]
-    flags: raft_http::ServiceFlags,
-}
+fn print_addresses(id: NodeId, server: &Server) {
+    let scheme = server.url().split(':').next().unwrap_or("http");
+    let lines: String = server
+        .addresses()
+        .iter()
+        .map(|address| format!("node {id} serves {scheme}://{address}/kv/\n"))
+        .collect();
 
-/// Supports the command lines of earlier versions. A new program calls `Service::from_args` instead.
-fn service(words: &[OsString]) -> Result<Service, raft_actor::Fatal> {
-    let args: Args = parse_args_from(words)?;
-    if args.flags.extracts() {
-        return Ok(Service::new(Config::at(""), "").flags(args.flags));
-    }
-
-    let mut config = match args.node.config_over(Config::lead) {
-        Err(error @ ConfigArgsError::Missing { .. }) => Args::command()
-            .error(ErrorKind::MissingRequiredArgument, error)
-            .exit(),
-        config => config?,
-    };
-    if !args.join.is_empty() {
-        config = config.join(args.join);
-    }
-
-    let service = Service::with_open_routes(config, args.node, args.server);
-    Ok(service.on_serving(|id, server| {
-        let scheme = server.url().split(':').next().unwrap_or("http");
-        let lines: String = server
-            .addresses()
-            .iter()
-            .map(|address| format!("node {id} serves {scheme}://{address}/kv/\n"))
-            .collect();
-        // Print on another thread, because a write to a full pipe blocks.
-        std::thread::spawn(move || print!("{lines}"));
-    }))
+    // Print on another thread, because a write to a full pipe blocks.
+    std::thread::spawn(move || print!("{lines}"));
 }
 
 fn main() -> ExitCode {
-    let mut rest = std::env::args_os().peekable();
-    let mut words = Vec::new();
-    if let Some(program) = rest.next() {
-        words.push(program);
-    }
-
-    let mut flags = ["--http", "--at", "--data"].into_iter();
-    while let Some(value) = rest.next_if(|word| !word.as_encoded_bytes().starts_with(b"-")) {
-        let flag = flags.next().unwrap_or("--join");
-        words.extend([OsString::from(flag), value]);
-    }
-    words.extend(rest);
-
-    let code = match service(&words) {
-        Ok(service) => service.run(Store::default(), api),
-        Err(error) => {
-            eprintln!("Error: {error}");
-            ExitCode::from(2)
-        }
-    };
-
-    // Scripts for earlier versions, which did not have --cluster-start, expect 1 for every failure.
-    let given = Args::command().ignore_errors(true).get_matches_from(words);
-    let is_old_form = given.contains_id("http") && !given.contains_id("cluster_start");
-    if is_old_form && code != ExitCode::SUCCESS {
-        ExitCode::from(1)
-    } else {
-        code
-    }
+    Service::from_args()
+        .on_serving(print_addresses)
+        .run(Store::default(), api)
 }
 
 #[cfg(test)]

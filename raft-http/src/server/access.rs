@@ -65,7 +65,6 @@ pub struct Access {
     pub(super) allows_sql: bool,
     /// The permissions of clients with a certificate, or `None` if there is no client CA.
     pub(super) certificate_rights: Option<Vec<Right>>,
-    pub(super) keeps_own_routes_open: bool,
 }
 
 /// What the listener knows about the connection of a request.
@@ -254,7 +253,6 @@ impl Access {
         &self,
         request: &Request,
         right: Right,
-        is_open: bool,
         name: &mut Option<ClientName>,
     ) -> Result<(), Problem> {
         let header = |name| Some(request.headers().get(name)?.to_str().unwrap_or_default());
@@ -277,15 +275,13 @@ impl Access {
                 .get::<ConnectInfo<SocketAddr>>()
                 .is_none_or(|address| address.ip().to_canonical().is_loopback()),
         };
-        if !(is_loopback || self.is_insecure || is_open) {
+        if !(is_loopback || self.is_insecure) {
             let detail = "this server accepts other hosts only if it has TLS and credentials, or trusts the network";
             return Err(Problem::new(Code::Forbidden, detail));
         }
 
-        let accepts_any_host = is_open && origin.is_none();
         if let Some(host) = host
             && !self.is_safe_host(host)
-            && !accepts_any_host
         {
             return Err(Problem::new(
                 Code::ForeignHost,

@@ -33,7 +33,6 @@ pub struct HttpConfig {
     pub(super) idle_timeout: Duration,
     pub(super) keep_alive: Duration,
     pub(super) threads: usize,
-    pub(super) keeps_own_routes_open: bool,
     /// The warnings about the settings. They are logged at the start, because a service has no log before that.
     pub(super) warnings: Vec<String>,
 }
@@ -52,7 +51,6 @@ impl HttpConfig {
             idle_timeout: Duration::from_secs(10),
             keep_alive: Duration::from_secs(120),
             threads: (processors / 2).clamp(1, 8),
-            keeps_own_routes_open: false,
             warnings: Vec::new(),
         }
     }
@@ -119,15 +117,6 @@ impl HttpConfig {
     #[must_use]
     pub fn threads(mut self, count: usize) -> Self {
         self.threads = count.max(1);
-        self
-    }
-
-    /// For programs that served their own routes and `/metrics` to any client before they used this crate. Without
-    /// credentials, the server then listens on any address, and other hosts can use only these routes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn keep_own_routes_open(mut self) -> Self {
-        self.keeps_own_routes_open = true;
         self
     }
 }

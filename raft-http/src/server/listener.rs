@@ -52,7 +52,6 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     let mut access = config.access.clone();
     access.check()?;
     access.certificate_rights = config.client_ca.as_ref().map(|(_, rights)| rights.clone());
-    access.keeps_own_routes_open = config.keeps_own_routes_open && !access.needs_credentials();
     let tls = Tls::load(&config)?;
 
     let mut addresses = look_up(&config.address).map_err(failed)?;
@@ -62,13 +61,7 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         .find(|address| !address.ip().to_canonical().is_loopback())
         && !(is_protected || access.is_insecure)
     {
-        if !access.keeps_own_routes_open {
-            return Err(ServeError::Unprotected(*public));
-        }
-        tracing::warn!(
-            "any host that reaches {public} can use this program's own routes without credentials, including those that \
-             change data or remove the node: listen on 127.0.0.1, or set --http-tokens, --http-cert and --http-key"
-        );
+        return Err(ServeError::Unprotected(*public));
     }
 
     addresses.sort();

@@ -68,7 +68,7 @@ use node::{Node, Shared};
 pub use service::{ActorProgram, Service, exit_code};
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use {service::ServiceFlags, stderr::StderrQueue};
+pub use stderr::StderrQueue;
 
 /// Serves `node` at an address, or with an [`HttpConfig`]. This is [`Server::bind`] followed by [`Server::attach`].
 ///

@@ -137,8 +137,6 @@ async fn guard(
     next: Next,
 ) -> Response {
     let proposal = commands::proposal_id(&request);
-    let is_open =
-        shared.access.keeps_own_routes_open && matches!(group, Group::Metrics | Group::Own);
 
     let peer = request.extensions().get::<Peer>();
     let admitted = match group {
@@ -155,7 +153,7 @@ async fn guard(
     let mut client = None;
     let authorized = shared
         .access
-        .authorize(&request, right, is_open, &mut client);
+        .authorize(&request, right, &mut client);
 
     let response = match authorized.and(admitted) {
         Err(problem)

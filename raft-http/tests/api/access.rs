@@ -157,8 +157,7 @@ async fn a_public_address_needs_protection() {
     for config in [
         public,
         with_tls,
-        with_tokens.clone(),
-        with_tokens.keep_own_routes_open(),
+        with_tokens,
     ] {
         assert!(matches!(
             Server::bind(config),

@@ -9,7 +9,7 @@ use raft_actor::service::{Before, Extraction};
 
 /// Add these flags after the program's own and those of the server.
 #[derive(Debug, Default)]
-pub struct ServiceFlags {
+pub(super) struct ServiceFlags {
     pub(super) allows_sql: bool,
     /// What to extract instead of running a node, and to which file.
     pub(super) extraction: Option<(Extraction, PathBuf)>,
@@ -18,14 +18,6 @@ pub struct ServiceFlags {
 /// Returns clap's id for a flag. No field of a program can have this id.
 fn id(name: &str) -> String {
     format!("raft.{name}")
-}
-
-impl ServiceFlags {
-    /// Whether the program only extracts a state, and so needs no settings.
-    #[must_use]
-    pub fn extracts(&self) -> bool {
-        self.extraction.is_some()
-    }
 }
 
 /// Returns the usage, with a complete command line. clap shows it in the help and after each mistake. Its own usage would

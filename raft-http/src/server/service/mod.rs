@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use raft_actor::service::{Extraction, parse_args};
-use raft_actor::{BytesStateMachine, Config, ConfigArgs, ConfigArgsError, Fatal, Raft};
+use raft_actor::{BytesStateMachine, Config, ConfigArgs, Fatal, Raft};
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -28,7 +28,7 @@ use super::{Api, HttpArgs, HttpConfig, ServeError, Server, StderrQueue};
 pub use actor_program::ActorProgram;
 pub use failure::exit_code;
 use failure::{Failure, error_line, exit_at_start};
-pub use flags::ServiceFlags;
+use flags::ServiceFlags;
 use program::{NodeParts, Program};
 
 /// How long the program's blocking work can delay the exit.
@@ -109,9 +109,7 @@ impl Service {
     /// Reads the settings of the node and the server. After `--help` or an unknown flag, the process exits.
     pub fn from_args() -> Self {
         match parse_args::<ServiceArgs<NoFlags>>() {
-            Ok(args) => {
-                Self::from_parsed(args.node.config(), args.node, args.server).flags(args.flags)
-            }
+            Ok(args) => Self::from_parsed(args).0,
             Err(error) => Self::from_settings(Err(error.into())),
         }
     }
@@ -123,9 +121,7 @@ impl Service {
     /// of a flag for extractions, such as `--from`, the service's own flag becomes `--raft-from`.
     pub fn with_flags<F: clap::Args>() -> (Self, F) {
         let args = parse_args::<ServiceArgs<F>>().unwrap_or_else(|error| exit_at_start(&error));
-        let service =
-            Self::from_parsed(args.node.config(), args.node, args.server).flags(args.flags);
-        (service, args.own)
+        Self::from_parsed(args)
     }
 
     /// Uses these settings, and reads no flags.
@@ -133,48 +129,28 @@ impl Service {
         Self::from_settings(Ok((node, http.into())))
     }
 
-    /// Opens the program's own routes to any host. This exists for the example `kv`, whose earlier versions did so.
-    #[doc(hidden)]
-    pub fn with_open_routes(config: Config, node: ConfigArgs, server: HttpArgs) -> Self {
-        let mut service = Self::from_parsed(Ok(config), node, server);
-        service.settings = service
-            .settings
-            .map(|(node, http)| (node, http.keep_own_routes_open()));
-        service
-    }
+    /// Returns the service that `args` describe, and the program's own flags.
+    fn from_parsed<F: clap::Args>(args: ServiceArgs<F>) -> (Self, F) {
+        let config = args.node.config();
+        let http = args.server.config();
+        let sources = Some((args.node, args.server));
 
-    /// Adopts the flags that only a service has. The example `kv` parses its own command line, so it calls this itself.
-    #[doc(hidden)]
-    pub fn flags(mut self, flags: ServiceFlags) -> Self {
-        if let Ok((_, http)) = &mut self.settings {
-            http.access.allows_sql = flags.allows_sql;
-            if !flags.allows_sql {
-                http.warnings
-                    .extend(super::args::ignored_variable("http-sql"));
-            }
-        }
-        self.extraction = flags.extraction;
-        self
-    }
-
-    fn from_parsed(
-        config: Result<Config, ConfigArgsError>,
-        node: ConfigArgs,
-        server: HttpArgs,
-    ) -> Self {
-        let http = server.config();
-        let sources = Some((node, server));
         let settings = match (config, http) {
             (_, Err(error)) => Err(locate(error, sources.as_ref())),
             (Err(error), _) => Err(error.into()),
             (_, Ok(None)) => Err("--http is missing".into()),
-            (Ok(config), Ok(Some(http))) => Ok((config, http)),
+            (Ok(config), Ok(Some(mut http))) => {
+                http.access.allows_sql = args.flags.allows_sql;
+                Ok((config, http))
+            }
         };
 
-        Self {
+        let service = Self {
             sources,
+            extraction: args.flags.extraction,
             ..Self::from_settings(settings)
-        }
+        };
+        (service, args.own)
     }
 
     fn from_settings(settings: Result<(Config, HttpConfig), Fatal>) -> Self {

@@ -147,7 +147,7 @@ impl Cluster {
                 ),
                 Program::Kv => (
                     programs::programs_dir()?.join("kv"),
-                    format!("--at={address} --cluster={}", addresses.join(",")),
+                    format!("--at={address} --cluster-start={}", addresses.join(",")),
                 ),
             };
 

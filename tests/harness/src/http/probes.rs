@@ -256,7 +256,7 @@ fn start_slowly(report: &mut Report, tokens_flag: &str) -> Result<()> {
         Ok(status(node, "/readyz")? == 503)
     };
     let mut joining = Cluster::new(Program::Kv, &report.dir().join("joining"), 2, &[])?;
-    let join = format!("--join={}", joining.nodes[1].address);
+    let join = format!("--cluster-start=join={}", joining.nodes[1].address);
     let node = &mut joining.nodes[0];
     node.command_line
         .retain(|flag| !flag.starts_with("--cluster"));
