@@ -175,7 +175,15 @@ impl Demo {
     }
 
     fn spawn(&self, id: NodeId) -> io::Result<Child> {
-        Command::new(&self.program)
+        // Only node 1 has an HTTP server.
+        let mut command = Command::new(&self.program);
+        for (name, _) in std::env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"RAFT_HTTP") {
+                command.env_remove(name);
+            }
+        }
+
+        command
             .args(self.arguments(id))
             .args(["--plain", "--supervised"])
             .stdin(Stdio::piped())

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use processes::{Capture, Process};
 use tempfile::TempDir;
-use test_support::{TIMEOUT, free_address, wait_for};
+use test_support::{TIMEOUT, free_address, http, wait_for, wait_until};
 
 /// Returns the command for a node in `folder`. Variables have its required settings, so that a test can replace them.
 fn kv(folder: &TempDir, http: &str, start: &str) -> Command {
@@ -27,15 +27,17 @@ fn wait_for_log(command: Command, texts: &[&str]) -> String {
 }
 
 #[test]
-fn ignored_variables_and_quotes_cause_warnings() {
+fn unknown_variables_and_quotes_cause_warnings() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = kv(&folder, "127.0.0.1:0", "lead");
     command.arg("--http-insecure").envs([
-        ("RAFT_HTTP_TOKENS", "admin a-secret-in-a-variable"),
-        ("RAFT_HTTP_INSECURE", "on"),
+        ("RAFT_JOINS", "off"),
+        ("RAFT_HTTP_TOKEN", "admin a-secret-in-a-variable"),
+        // A flag overrides the first of these, and the second is empty.
+        ("RAFT_HTTP", "not an address"),
         ("RAFT_HTTP_CERT", ""),
-        ("RAFT_HTTP_KEY_FILE", "key"),
-        ("RAFT_HTTP_CLIENT_RIGHT", "read"),
+        ("RAFT_HTTP_SQL", "off"),
+        ("RAFT_HTTP_KEEP_ALIVE", "1min"),
         ("RAFT_DATA", "'/data'"),
         ("RAFT_CLUSTER_NAME", "'shop'"),
     ]);
@@ -45,14 +47,54 @@ fn ignored_variables_and_quotes_cause_warnings() {
     let log = wait_for_log(
         command,
         &[
-            "ignoring RAFT_HTTP_TOKENS",
+            "ignores RAFT_JOINS,",
+            "ignores RAFT_HTTP_TOKEN,",
             &in_folder,
             "`cluster_name`",
             "serving clients",
         ],
     );
-    assert_eq!(log.matches("ignoring RAFT_").count(), 3, "{log}");
+    assert_eq!(log.matches("ignores RAFT_").count(), 2, "{log}");
     assert!(!log.contains("a-secret"), "{log}");
+}
+
+#[test]
+fn a_variable_sets_up_the_server_and_overrides_the_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name, content| std::fs::write(folder.path().join(name), content).unwrap();
+    write("tokens", "read token-of-a-reader\n");
+    write("kv.toml", "http = 'not an address'\nhttp_tokens = 'missing'\n");
+
+    let port = test_support::free_ports(1).unwrap()[0];
+    let mut command = processes::command(env!("CARGO_BIN_EXE_kv"));
+    command.current_dir(&folder);
+    command.args(["--config=kv.toml", "--data=data", "--cluster-start=lead"]);
+    command.env("RAFT_AT", free_address());
+    command.env("RAFT_HTTP", format!("127.0.0.1:{port}"));
+    command.env("RAFT_HTTP_TOKENS", "tokens");
+    let _node = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
+
+    let status = |headers: &[&str]| Some(http::exchange(port, "GET /members", headers, "").ok()?.0);
+    let token = ["authorization: Bearer token-of-a-reader"];
+    wait_until("the node to serve", || status(&token) == Some(200));
+    assert_eq!(status(&[]), Some(401));
+}
+
+#[test]
+fn a_wrong_variable_of_the_server_is_named_but_not_printed() {
+    let folder = tempfile::tempdir().unwrap();
+
+    for (argument, code) in [("--data=data", 2), ("--help", 0)] {
+        let mut command = kv(&folder, "127.0.0.1:0", "lead");
+        command.arg(argument);
+        command.env("RAFT_HTTP_TOKENS", "admin c2VjcmV0c2VjcmV0");
+
+        let ended = processes::run("kv", command, TIMEOUT).unwrap();
+        let output = ended.stdout + &ended.stderr;
+        assert_eq!(ended.status.code(), Some(code), "{output}");
+        assert!(output.contains("RAFT_HTTP_TOKENS"), "{output}");
+        assert!(!output.contains("c2VjcmV0"), "{output}");
+    }
 }
 
 #[test]

@@ -10,19 +10,20 @@ mod error;
 mod file;
 mod flags;
 pub(crate) mod program;
-pub(crate) mod renamed;
 pub(crate) mod secrets;
+mod unknown_variables;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+
+use clap::parser::ValueSource;
 
 pub use self::error::{ConfigArgsError, SettingSource};
 use self::file::FileValues;
 use super::settings::SETTINGS;
 use super::wording::SettingSyntax;
 use super::{Config, StartMode, Store};
-use crate::config::args::renamed::old_name_of;
 use crate::{ConfigError, NodeId};
 
 /// A setting that can come from a flag, an environment variable or a file.
@@ -33,13 +34,6 @@ pub(super) struct Setting {
     pub(super) default_text: &'static str,
     pub(super) help: &'static str,
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
-}
-
-impl Setting {
-    /// Returns the setting's name, followed by its old name if the setting was renamed.
-    fn names(&self) -> impl Iterator<Item = &'static str> {
-        std::iter::once(self.name).chain(old_name_of(self.name))
-    }
 }
 
 /// The `--help` placeholder of boolean settings. Passing such a flag without a value turns the setting on.
@@ -63,7 +57,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// Each setting has one name in three forms: the flag `--session-timeout`, the environment variable
 /// `RAFT_SESSION_TIMEOUT`, and the key `session_timeout` in a TOML file. `--config` or `RAFT_CONFIG` sets the path of
 /// the file. A flag takes precedence over a variable, a variable over the file, and the file over the default. An empty
-/// variable counts as not set.
+/// variable counts as not set. The node logs a warning for each variable that begins with `RAFT_` but sets nothing.
 ///
 /// `--help` lists all settings. An unknown key in the file is an error. To allow your own flags in the file too, use
 /// [`service::parse_args`](crate::service::parse_args). In the file, a list can be an array. `peers` can also be a
@@ -122,8 +116,10 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct ConfigArgs {
-    /// The values from the command line, keyed by the setting's current or old name.
+    /// The values from the command line, keyed by the setting's name.
     flag_values: BTreeMap<&'static str, String>,
+    /// For each flag of the program that has a value, where clap has found it. The key is the name of the flag's variable.
+    flag_sources: BTreeMap<String, ValueSource>,
     config_file: Option<PathBuf>,
     /// The content of the file, if [`program`] has read it already.
     file_values: Option<FileValues>,
@@ -192,6 +188,8 @@ impl PrefixedConfigArgs {
 /// The name of the flag and the variable that give the configuration file's path. It is not a valid key in the file.
 const FILE_SETTING: &str = "config";
 
+const VARIABLE_PREFIX: &str = "RAFT_";
+
 impl ConfigArgs {
     /// Returns the configuration from all sources.
     ///
@@ -211,15 +209,20 @@ impl ConfigArgs {
         &self,
         defaults: impl FnOnce(Config) -> Config,
     ) -> Result<Config, ConfigArgsError> {
-        self.read_sources(defaults(Config::without_id()), |name| {
-            std::env::var_os(name)
-        })
+        let mut config = defaults(Config::without_id());
+        config.unknown_variables = self.find_unknown_variables(std::env::vars_os());
+        self.read_sources(config, |name| std::env::var_os(name))
     }
 
-    /// Returns where the value of the program's flag `--long` comes from: a line of the file, or else the flag itself.
+    /// Returns where the value of the program's flag `--long` comes from: a variable, a line of the file, or the flag itself.
     #[doc(hidden)]
     #[must_use]
     pub fn source_of_flag(&self, long: &str) -> SettingSource {
+        let variable = variable_name(long);
+        if self.flag_sources.get(&variable) == Some(&ValueSource::EnvVariable) {
+            return SettingSource::Variable(variable);
+        }
+
         let in_file = self
             .file_values
             .as_ref()
@@ -255,7 +258,6 @@ impl ConfigArgs {
             let value = self.flag_values.get(name)?;
             Some((origin, value.clone()))
         };
-        let variable_of = |name: &str| find_variable(name, &environment);
 
         let mut file = match (&self.file_values, self.find_file(&environment)) {
             (Some(values), _) => values.clone(),
@@ -265,16 +267,16 @@ impl ConfigArgs {
 
         let mut origins = BTreeMap::new();
         for setting in SETTINGS {
-            let given = if let Some(given) = find_value(setting, by_flag)? {
+            let given = if let Some(given) = by_flag(setting.name) {
                 Some(given)
-            } else if let Some((origin, value)) = find_value(setting, variable_of)? {
+            } else if let Some((origin, value)) = find_variable(setting.name, &environment) {
                 let value = value.into_string().map_err(|_| ConfigArgsError::Value {
                     origin: origin.clone(),
                     problem: "the value is not UTF-8".to_owned(),
                 })?;
                 Some((origin, value))
             } else {
-                find_value(setting, |name| file.settings.remove(name))?
+                file.settings.remove(setting.name)
             };
             let Some((origin, value)) = given else {
                 continue;
@@ -326,28 +328,6 @@ impl ConfigArgs {
     }
 }
 
-/// Looks up the value of a setting in one source, under the setting's current or old name.
-///
-/// # Errors
-/// The source contains both names.
-fn find_value<T>(
-    setting: &Setting,
-    mut find: impl FnMut(&'static str) -> Option<(SettingSource, T)>,
-) -> Result<Option<(SettingSource, T)>, ConfigArgsError> {
-    let mut found = None;
-    for name in setting.names() {
-        let Some((origin, value)) = find(name) else {
-            continue;
-        };
-        if found.is_some() {
-            let problem = format!("{name} is the old name of {}: give only one", setting.name);
-            return Err(ConfigArgsError::Value { origin, problem });
-        }
-        found = Some((origin, value));
-    }
-    Ok(found)
-}
-
 /// Returns the variable for the setting `name`, unless it is empty or not set.
 fn find_variable(
     name: &str,
@@ -358,9 +338,9 @@ fn find_variable(
     Some((SettingSource::Variable(variable), value))
 }
 
-/// Returns the name of the environment variable for the setting `name`.
+/// Returns the name of the environment variable for the setting or the flag `name`.
 fn variable_name(name: &str) -> String {
-    format!("RAFT_{}", name.to_uppercase())
+    format!("{VARIABLE_PREFIX}{}", name.replace('-', "_").to_uppercase())
 }
 
 /// Returns the flag of a setting, with the application's flag prefix and without the leading dashes.

@@ -131,6 +131,8 @@ settings! {
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
         /// Whether a flag, a variable or a file has set the margin, even if to its default value.
         is_margin_given: bool = false,
+        /// The variables that begin with `RAFT_` but set nothing. A program may have no log yet when it reads its settings.
+        unknown_variables: Vec<String> = Vec::new(),
         holds_upgrade: bool = false,
         starts_with_timers: bool = true,
         /// The addresses that were passed to `join`, or those of the listed nodes.

@@ -23,6 +23,12 @@ pub(super) fn warn(config: &Config, listen: &str, bound: SocketAddr) {
     }
 }
 
+pub(super) fn warn_of_unknown_variables(config: &Config) {
+    for variable in &config.unknown_variables {
+        tracing::warn!("this node ignores {variable}, which is not one of its settings: --help lists the variables");
+    }
+}
+
 /// Unlike a shell, Docker keeps the quotes in a file of variables. With them, an absolute path becomes a relative one.
 /// Call this before the paths are made absolute.
 pub(super) fn warn_of_quotes(config: &Config) {

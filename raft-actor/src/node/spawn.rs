@@ -119,6 +119,7 @@ impl PreparedNode {
             }
         }
 
+        super::doubtful_settings::warn_of_unknown_variables(&config);
         super::doubtful_settings::warn_of_quotes(&config);
         config.make_paths_absolute();
 

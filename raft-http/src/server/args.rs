@@ -1,8 +1,9 @@
-//! The settings of a server as flags.
+//! The settings of a server as flags and environment variables.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::BoolishValueParser;
 use raft_net::pem;
 
 use super::{Access, HttpConfig, Right, ServeError, tokens};
@@ -10,29 +11,36 @@ use super::{Access, HttpConfig, Right, ServeError, tokens};
 /// The flag `--http` and those that protect the server. Add them to your own with `#[command(flatten)]`.
 ///
 /// Needs the feature `cli`.
+///
+/// Each flag also has a variable, such as `RAFT_HTTP_TOKENS` for `--http-tokens`. The flag takes precedence.
 #[derive(Clone, Debug, clap::Args)]
 #[command(about = None, long_about = None, next_help_heading = "HTTP")]
 pub struct HttpArgs {
     /// Serves clients, health checks, metrics and administration at this address, for example 127.0.0.1:8001.
     #[arg(long, value_name = "ADDRESS")]
+    #[arg(env = variable("RAFT_HTTP"), hide_env_values = true)]
     http: Option<String>,
     /// A file with lines such as `read,write TOKEN` or, with a name, `backups: admin TOKEN`. Changes apply at once.
     #[arg(long, value_name = "FILE", requires = "http")]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_TOKENS"), hide_env_values = true)]
     http_tokens: Option<PathBuf>,
     /// The certificate chain for https, in PEM format.
     #[arg(long, value_name = "FILE", requires_all = ["http", "http_key"])]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_CERT"), hide_env_values = true)]
     http_cert: Option<PathBuf>,
     /// The key of --http-cert, in PEM format.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
     // PEM begins with hyphens. If it is given in place of a path, clap would print it as an unknown flag.
     #[arg(allow_hyphen_values = true)]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_KEY"), hide_env_values = true)]
     http_key: Option<PathBuf>,
     /// Accepts clients with a certificate from this CA. It must not be the CA of the nodes.
     #[arg(long, value_name = "FILE", requires = "http_cert")]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_CLIENT_CA"), hide_env_values = true)]
     http_client_ca: Option<PathBuf>,
     /// The permissions of clients with a certificate.
     #[arg(
@@ -43,6 +51,7 @@ pub struct HttpArgs {
     )]
     #[arg(requires = "http_client_ca")]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_CLIENT_RIGHTS"), hide_env_values = true)]
     http_client_rights: Vec<Right>,
     /// Further host names under which clients reach the server, for example that of a proxy.
     #[arg(
@@ -52,20 +61,24 @@ pub struct HttpArgs {
         requires = "http"
     )]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_HOST"), hide_env_values = true)]
     http_host: Vec<String>,
     /// The origins of web applications that may use the server, for example https://app.example.com.
     #[allow(rustdoc::bare_urls)]
     #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "http")]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_ORIGIN"), hide_env_values = true)]
     http_origin: Vec<String>,
     /// How long a connection stays open between requests. Use a longer time than your load balancer does. The default
     /// is 2m.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "http")]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_KEEP_ALIVE"), hide_env_values = true)]
     http_keep_alive: Option<Duration>,
     /// Trusts the network: other hosts can connect without TLS, and have all permissions if there are no tokens.
-    #[arg(long, requires = "http")]
+    #[arg(long, value_parser = BoolishValueParser::new(), requires = "http")]
     #[arg(hide_short_help = true)]
+    #[arg(env = variable("RAFT_HTTP_INSECURE"), hide_env_values = true)]
     http_insecure: bool,
 }
 
@@ -96,39 +109,12 @@ impl HttpArgs {
         }
     }
 
-    /// Returns a warning for each variable that is named after a flag which is not given.
-    fn ignored_variables(&self) -> Vec<String> {
-        let flags = [
-            ("http", self.http.is_some()),
-            ("http-tokens", self.http_tokens.is_some()),
-            ("http-cert", self.http_cert.is_some()),
-            ("http-key", self.http_key.is_some()),
-            ("http-client-ca", self.http_client_ca.is_some()),
-            (
-                "http-client-rights",
-                self.http_client_rights != [Right::Read, Right::Write],
-            ),
-            ("http-host", !self.http_host.is_empty()),
-            ("http-origin", !self.http_origin.is_empty()),
-            ("http-keep-alive", self.http_keep_alive.is_some()),
-            ("http-insecure", self.http_insecure),
-        ];
-        flags
-            .into_iter()
-            .filter(|(_, is_given)| !is_given)
-            .filter_map(|(flag, _)| ignored_variable(flag))
-            .collect()
-    }
-
     /// Returns the settings, or `None` without `--http`.
     ///
     /// # Errors
     /// [`ServeError::File`] if the file of tokens cannot be read or is invalid, and [`ServeError::Origin`].
     pub fn config(&self) -> Result<Option<HttpConfig>, ServeError> {
         let Some(address) = &self.http else {
-            for warning in self.ignored_variables() {
-                tracing::warn!("{warning}");
-            }
             return Ok(None);
         };
 
@@ -145,7 +131,6 @@ impl HttpArgs {
         access.check()?;
 
         let mut config = HttpConfig::new(address).access(access);
-        config.warnings = self.ignored_variables();
         if let Some(time) = self.http_keep_alive {
             config = config.keep_alive(time);
         }
@@ -161,19 +146,8 @@ impl HttpArgs {
     }
 }
 
-/// Returns a warning if a variable is named after `flag`, as those for the settings of a node are. Obeying the variable
-/// could change what a released program does.
-pub(super) fn ignored_variable(flag: &str) -> Option<String> {
-    let key = flag.replace('-', "_");
-    let exact = format!("RAFT_{}", key.to_uppercase());
-    let singular = exact.trim_end_matches('S');
-    let variable = [&exact, singular]
-        .into_iter()
-        .flat_map(|name| [name.to_owned(), format!("{name}_FILE")])
-        .find(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()))?;
-
-    Some(format!(
-        "ignoring {variable}, because the HTTP settings have no environment variables: give --{flag}, or set {key} in the \
-         settings file"
-    ))
+/// Returns the name of a flag's variable, for clap. An empty variable counts as not set, as for the settings of a node.
+pub(super) fn variable(name: &'static str) -> Option<&'static str> {
+    let is_empty = std::env::var_os(name).is_some_and(|value| value.is_empty());
+    (!is_empty).then_some(name)
 }

@@ -33,8 +33,6 @@ pub struct HttpConfig {
     pub(super) idle_timeout: Duration,
     pub(super) keep_alive: Duration,
     pub(super) threads: usize,
-    /// The warnings about the settings. They are logged at the start, because a service has no log before that.
-    pub(super) warnings: Vec<String>,
 }
 
 impl HttpConfig {
@@ -51,7 +49,6 @@ impl HttpConfig {
             idle_timeout: Duration::from_secs(10),
             keep_alive: Duration::from_secs(120),
             threads: (processors / 2).clamp(1, 8),
-            warnings: Vec::new(),
         }
     }
 

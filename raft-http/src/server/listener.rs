@@ -45,10 +45,6 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         error,
     };
 
-    for warning in &config.warnings {
-        tracing::warn!("{warning}");
-    }
-
     let mut access = config.access.clone();
     access.check()?;
     access.certificate_rights = config.client_ca.as_ref().map(|(_, rights)| rights.clone());

@@ -34,7 +34,7 @@ pub enum SettingSource {
 /// Needs the feature `cli`.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigArgsError {
-    /// A value cannot be parsed, or a setting is given under both its old and its new name.
+    /// A value cannot be parsed.
     #[error("{origin}: {problem}")]
     Value {
         /// Where the value comes from.
@@ -170,14 +170,12 @@ fn normalize(key: &str) -> String {
 /// Returns the name that is most similar to `key` among the settings and `flags`, if any name is similar enough.
 pub(super) fn find_similar_key<'a>(key: &str, flags: &'a [String]) -> Option<&'a str> {
     let key = &normalize(key);
-    let settings = SETTINGS
-        .iter()
-        .flat_map(|setting| setting.names().map(|name| (name, setting.name)));
-    let flags = flags.iter().map(|flag| (flag.as_str(), flag.as_str()));
+    let settings = SETTINGS.iter().map(|setting| setting.name);
+    let flags = flags.iter().map(String::as_str);
 
     let mut best = None;
     let mut best_score = 0.85;
-    for (name, current) in settings.chain(flags) {
+    for name in settings.chain(flags) {
         // Prefer a name whose words all occur in the key (as for `node_id`), that starts with the same word as the
         // key (as for `lease_reads`), or that ends with the key (as for `tokens`).
         let has_word = |word| key.split('_').any(|own| own == word);
@@ -188,7 +186,7 @@ pub(super) fn find_similar_key<'a>(key: &str, flags: &'a [String]) -> Option<&'a
         let bonus = if is_related { 1.0 } else { 0.0 };
         let score = strsim::jaro_winkler(key, name) + bonus;
         if score > best_score {
-            best = Some(current);
+            best = Some(name);
             best_score = score;
         }
     }

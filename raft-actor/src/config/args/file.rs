@@ -16,7 +16,7 @@ use crate::config::text;
 /// The content of a configuration file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FileValues {
-    /// The node's settings, by their current or old name.
+    /// The node's settings, by their name.
     pub(super) settings: BTreeMap<&'static str, (SettingSource, String)>,
     pub(super) flags: Vec<FileFlag>,
 }
@@ -76,16 +76,13 @@ pub(super) fn read(
             problem,
         };
 
-        let setting = SETTINGS
-            .iter()
-            .flat_map(|setting| setting.names().map(move |name| (setting, name)))
-            .find(|(_, name)| *name == key);
-        if let Some((setting, name)) = setting {
+        if let Some(setting) = SETTINGS.iter().find(|setting| setting.name == key) {
+            let name = setting.name;
             let text = match (name, value) {
                 ("peers" | "tls_names", DeValue::Table(nodes)) => {
                     node_list(name, nodes, &flag_keys, at)?
                 }
-                _ => setting_text(setting, name, value).map_err(invalid)?,
+                _ => setting_text(setting, value).map_err(invalid)?,
             };
             values.settings.insert(name, (origin, text));
         } else if let Some(flag) = flags.iter().find(|flag| keys_of(flag).any(|it| it == key)) {
@@ -165,7 +162,8 @@ fn items(value: &DeValue<'_>) -> Option<Vec<String>> {
     }
 }
 
-fn setting_text(setting: &Setting, name: &str, value: &DeValue<'_>) -> Result<String, String> {
+fn setting_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, String> {
+    let name = setting.name;
     let form = setting.value_name;
     match (value, items(value)) {
         (DeValue::Boolean(true), _) => Ok("on".to_owned()),

@@ -12,6 +12,9 @@ use super::{
 };
 use crate::config::wording::FLAG_PREFIX;
 
+/// No field of the application can have an id that begins like this.
+const LIBRARY_ID_PREFIX: &str = "raft.";
+
 /// Adds a flag for every setting except [`YIELDING_SETTINGS`] to the clap `command`. Each flag begins with `prefix`.
 fn add_flags(command: Command, prefix: &str) -> Command {
     let help = "A TOML file with these settings. Flags and environment variables override it";
@@ -24,11 +27,7 @@ fn add_flags(command: Command, prefix: &str) -> Command {
     let flags = SETTINGS
         .iter()
         .filter(|setting| !YIELDING_SETTINGS.contains(&setting.name))
-        .flat_map(|setting| {
-            setting
-                .names()
-                .map(move |name| new_flag(setting, name, prefix))
-        });
+        .map(|setting| new_flag(setting, prefix));
     command.args(flags).arg(file.help_heading("Node"))
 }
 
@@ -61,7 +60,7 @@ fn add_yielding_flags(command: Command, prefix: &str) -> Command {
     let flags: Vec<_> = SETTINGS
         .iter()
         .filter(|setting| YIELDING_SETTINGS.contains(&setting.name) && is_free(setting.name))
-        .map(|setting| new_flag(setting, setting.name, prefix))
+        .map(|setting| new_flag(setting, prefix))
         .collect();
     command.args(flags)
 }
@@ -69,15 +68,14 @@ fn add_yielding_flags(command: Command, prefix: &str) -> Command {
 /// Returns clap's id for the flag of the setting `name`.
 pub(super) fn flag_id(prefix: &str, name: &str) -> String {
     if YIELDING_SETTINGS.contains(&name) {
-        // No field of the application can have this id.
-        format!("raft.{name}")
+        format!("{LIBRARY_ID_PREFIX}{name}")
     } else {
         format!("{prefix}{name}")
     }
 }
 
-/// Creates the flag for the current or the old name of `setting`.
-fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
+fn new_flag(setting: &Setting, prefix: &str) -> Arg {
+    let name = setting.name;
     let mut help = format!("{} [env: {}]", setting.help, variable_name(name));
     if !setting.default_text.is_empty() {
         help += &format!(" [default: {}]", setting.default_text);
@@ -91,7 +89,6 @@ fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
         // PEM begins with hyphens, and a secret can. If it is given in place of a path, clap would print it as an unknown
         // flag.
         .allow_hyphen_values(matches!(name, "tls_key" | "cluster_secret_file"))
-        .hide(name != setting.name)
         .hide_short_help(!FIRST_SETTINGS.contains(&name))
         .help_heading("Node")
         .help(first_sentence.to_owned())
@@ -120,12 +117,19 @@ impl clap::FromArgMatches for ConfigArgs {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        for name in SETTINGS.iter().flat_map(Setting::names) {
+        for name in SETTINGS.iter().map(|setting| setting.name) {
             let id = flag_id(self.flag_prefix, name);
             if let Ok(Some(value)) = matches.try_get_one::<String>(&id)
                 && matches.value_source(&id) == Some(ValueSource::CommandLine)
             {
                 self.flag_values.insert(name, value.clone());
+            }
+        }
+
+        for id in matches.ids().map(clap::Id::as_str) {
+            if let Some(source) = matches.value_source(id) {
+                let name = id.trim_start_matches(LIBRARY_ID_PREFIX);
+                self.flag_sources.insert(variable_name(name), source);
             }
         }
 

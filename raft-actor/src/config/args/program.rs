@@ -18,7 +18,7 @@ use super::error::{LOG_LEVEL_HINT, is_about_logging};
 use super::file;
 use super::flags::flag_id;
 use super::secrets::exit_without_secrets;
-use super::{ConfigArgs, ConfigArgsError, FILE_SETTING, SETTINGS, Setting};
+use super::{ConfigArgs, ConfigArgsError, FILE_SETTING, SETTINGS};
 use crate::config::wording::FLAG_PREFIX;
 
 /// The id of a hidden flag, whose value passes the content of the file to [`ConfigArgs`].
@@ -84,7 +84,7 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
         }
         SETTINGS
             .iter()
-            .flat_map(Setting::names)
+            .map(|setting| setting.name)
             .chain([FILE_SETTING])
             .all(|name| *flag.get_id() != flag_id(flag_prefix, name))
     };

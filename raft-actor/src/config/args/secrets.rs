@@ -13,13 +13,16 @@ use crate::Config;
 /// The length of the shortest token that raft-http accepts.
 const MIN_TOKEN_LEN: usize = 16;
 
+/// The setting that has only a variable.
+pub(super) const SECRET_SETTING: &str = "cluster_secret";
+
 /// Reads `RAFT_CLUSTER_SECRET`. `file_origin` is where the path of a file with the secret has come from, if there is one.
 pub(super) fn read_variable(
     config: &mut Config,
     file_origin: Option<&SettingSource>,
     environment: impl Fn(&str) -> Option<OsString>,
 ) -> Result<(), ConfigArgsError> {
-    let Some((origin, value)) = find_variable("cluster_secret", environment) else {
+    let Some((origin, value)) = find_variable(SECRET_SETTING, environment) else {
         return Ok(());
     };
     let invalid = |problem: String| ConfigArgsError::Value {

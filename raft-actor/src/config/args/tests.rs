@@ -600,52 +600,20 @@ fn the_error_for_an_invalid_id_names_its_flag() {
 }
 
 #[test]
-fn the_old_name_of_a_setting_works_in_every_source() {
-    let old = temp_config_file("command_bytes_max = 10");
-    let limit = |flags: &[&str], variables: &[(&str, &str)], file| {
-        read_config(flags, variables, file)
-            .unwrap()
-            .max_command_bytes
-    };
-    assert_eq!(limit(&[], &[], Some(old.path())), 10);
-    let variables = [("RAFT_COMMAND_BYTES_MAX", "11")];
-    assert_eq!(limit(&[], &variables, Some(old.path())), 11);
-    assert_eq!(limit(&["--command-bytes-max=12"], &variables, None), 12);
-    // A flag takes precedence over a variable, no matter which of the two uses the old name.
-    assert_eq!(limit(&["--max-command-bytes=13"], &variables, None), 13);
-    assert!(
-        !read_config(&["--joins=off"], &[], None)
-            .unwrap()
-            .accept_joins
-    );
-    assert!(read_config(&["--joins"], &[], None).unwrap().accept_joins);
-    let refused = config_error_text(&["--joiner-timeout=1ms"], &[], None);
-    assert!(
-        refused.starts_with("--joiner-timeout: pending_member_timeout is 1ms"),
-        "{refused}"
-    );
-}
-
-#[test]
-fn using_both_the_old_and_the_new_name_is_an_error() {
-    let both = temp_config_file("max_command_bytes = 10\ncommand_bytes_max = 10");
-    let flags = ["--max-command-bytes=1", "--command-bytes-max=1"];
-    let variables = [
-        ("RAFT_MAX_COMMAND_BYTES", "1"),
-        ("RAFT_COMMAND_BYTES_MAX", "1"),
+fn only_variables_that_set_nothing_are_unknown() {
+    let environment = [
+        ("RAFT_JOINS", "off"),
+        ("RAFT_ACCEPT_JOINS", "off"),
+        ("RAFT_CONFIG", "raft.toml"),
+        ("RAFT_CLUSTER_SECRET", "secret"),
+        ("RAFT_HTTP_TOKENS", "this program has no HTTP server"),
+        ("RAFT_EMPTY", ""),
+        ("RAFTCTL_NODE", "http://localhost"),
     ];
-    let expected = "command_bytes_max is the old name of max_command_bytes: give only one";
-    for (flags, variables, file, origin) in [
-        (&flags[..], &[][..], None, "--command-bytes-max: "),
-        (&[], &variables, None, "RAFT_COMMAND_BYTES_MAX: "),
-        (&[], &[], Some(both.path()), ":2: "),
-    ] {
-        let message = config_error_text(flags, variables, file);
-        assert!(
-            message.ends_with(&format!("{origin}{expected}")),
-            "{message}"
-        );
-    }
+    let environment = environment.map(|(name, value)| (name.into(), value.into()));
+
+    let unknown = parse_args(&[]).find_unknown_variables(environment);
+    assert_eq!(unknown, ["RAFT_HTTP_TOKENS", "RAFT_JOINS"]);
 }
 
 #[test]

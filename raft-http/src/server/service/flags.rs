@@ -4,8 +4,11 @@
 
 use std::path::{Path, PathBuf};
 
+use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use raft_actor::service::{Before, Extraction};
+
+use crate::server::args::variable;
 
 /// Add these flags after the program's own and those of the server.
 #[derive(Debug, Default)]
@@ -75,6 +78,9 @@ impl clap::Args for ServiceFlags {
         let flags = [
             flag("http-sql", "Allows `raftctl sql` although the server has no tokens")
                 .action(ArgAction::SetTrue)
+                .value_parser(BoolishValueParser::new())
+                .env(variable("RAFT_HTTP_SQL"))
+                .hide_env_values(true)
                 .help_heading("HTTP"),
             path("extract", "FILE", "Writes an earlier state to this new file, instead of running a node").requires(id("from")),
             path("from", "BACKUP_OR_FOLDER", "The backup or the data folder with which the extraction begins")
