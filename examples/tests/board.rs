@@ -39,6 +39,7 @@ impl Node {
             .args([
                 "--snapshot-every-entries",
                 "20",
+                "--keep-log=0s",
                 "--snapshot-margin-entries",
                 "0",
             ])

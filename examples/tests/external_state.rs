@@ -48,7 +48,11 @@ impl Cluster {
             .args(["--cluster-start", &self.addresses.join(",")])
             .arg(format!("--http=127.0.0.1:{}", self.http_ports[node]))
             .arg(format!("--data={node}"))
-            .args(["--snapshot-every-entries=15", "--snapshot-margin-entries=0"]);
+            .args([
+                "--snapshot-every-entries=15",
+                "--snapshot-margin-entries=0",
+                "--keep-log=0s",
+            ]);
         Process::start("a node", command, Capture::in_memory().ok()).unwrap()
     }
 

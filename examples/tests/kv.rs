@@ -444,7 +444,13 @@ fn every_route_refuses_a_foreign_host_name() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::alone(folder.path());
 
-    for line in ["PUT /kv/a", "GET /kv/a", "GET /members", "GET /metrics", "POST /leave"] {
+    for line in [
+        "PUT /kv/a",
+        "GET /kv/a",
+        "GET /members",
+        "GET /metrics",
+        "POST /leave",
+    ] {
         let (_, body) = node.exchange(line, &["host: foreign.example"], "");
         assert!(body.contains("--http-host"), "{line}: {body}");
     }

@@ -63,7 +63,10 @@ fn a_variable_sets_up_the_server_and_overrides_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let write = |name, content| std::fs::write(folder.path().join(name), content).unwrap();
     write("tokens", "read token-of-a-reader\n");
-    write("kv.toml", "http = 'not an address'\nhttp_tokens = 'missing'\n");
+    write(
+        "kv.toml",
+        "http = 'not an address'\nhttp_tokens = 'missing'\n",
+    );
 
     let port = test_support::free_ports(1).unwrap()[0];
     let mut command = processes::command(env!("CARGO_BIN_EXE_kv"));

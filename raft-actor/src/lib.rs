@@ -305,9 +305,7 @@ pub mod settings {
 
 /// The details of [`Updates`], and other ways to receive committed commands.
 pub mod subscriptions {
-    pub use crate::api::handle::{
-        CommandReceiver, CommandSender, Event, Events, RecvAppliedError,
-    };
+    pub use crate::api::handle::{CommandReceiver, CommandSender, Event, Events, RecvAppliedError};
     pub use crate::delivery::applied_log::{AppliedLog, GetAppliedLog};
     pub use crate::message::catch_up::CatchUpError;
     pub use crate::message::update::{CommandOutcome, UpdateBatch};

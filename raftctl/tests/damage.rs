@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use raft_actor::testing::{Rng, TestCluster};
 use raft_actor::{Config, HealthWarning, NodeId, NodeResources, SnapshotPolicy};
@@ -63,7 +64,7 @@ impl Node {
             every_bytes: 0,
             margin_entries: 0,
         };
-        let config = patient(config).snapshots(policy);
+        let config = patient(config).snapshots(policy).keep_log(Duration::ZERO);
         let db = Db::start(config).await.unwrap();
         let server = raft_http::serve("127.0.0.1:0", db.raft(), Api::new()).await;
         Self {

@@ -24,7 +24,8 @@ fn config(dir: &Path, name: &str, n: u16, size: u16) -> Config {
             every_entries: 0,
             every_bytes: 0,
             margin_entries: 120,
-        });
+        })
+        .keep_log(Duration::ZERO);
     // A single node needs no stable leader, and waits for its election timeout at each start.
     let config = if size == 1 { config } else { patient(config) };
     // The first read after a restore waits for the replay of 10,000 commands.

@@ -288,9 +288,6 @@ impl ConfigArgs {
             })?;
             origins.insert(setting.name, origin);
         }
-        if origins.contains_key("snapshot_margin_entries") {
-            config.is_margin_given = true;
-        }
         secrets::read_variable(
             &mut config,
             origins.get("cluster_secret_file"),

@@ -62,6 +62,7 @@ pub struct SnapshotPolicy {
     /// How many of the entries that the latest snapshot covers stay in the log. A node that was offline for a short
     /// time receives these entries instead of the whole snapshot. The default is 10,000. They are also limited to
     /// about a quarter of `every_bytes`, or 64 MiB if that is more, unless you set [`Config::snapshot_margin_bytes`].
+    /// The entries of the last two days stay too, unless you change [`Config::keep_log`].
     ///
     /// A leader also keeps the entries that a connected follower still needs. Their size is limited to 16 times the
     /// default size limit above, or to three times the size of the snapshot if that is more.

@@ -129,8 +129,6 @@ settings! {
         /// Whether a `Raft` has started an actix system for this node. It stops that system to end the node's threads.
         has_own_system: bool = false,
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
-        /// Whether a flag, a variable or a file has set the margin, even if to its default value.
-        is_margin_given: bool = false,
         /// The variables that begin with `RAFT_` but set nothing. A program may have no log yet when it reads its settings.
         unknown_variables: Vec<String> = Vec::new(),
         holds_upgrade: bool = false,
@@ -285,8 +283,7 @@ settings! {
 
     keep_log: Option<Duration> = None => {
         flag: "TIME", text::parse_duration;
-        help: "How long entries stay in the log after a snapshot, so that you can undo a mistake. The default is 2d, or \
-               0s if you have set --snapshot-margin-entries";
+        help: "How long entries stay in the log after a snapshot, so that you can undo a mistake. The default is 2d";
         range: Time(Duration::ZERO, 3650 * DAY), "with more, the log would never be compacted";
     }
 

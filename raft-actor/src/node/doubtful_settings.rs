@@ -25,7 +25,9 @@ pub(super) fn warn(config: &Config, listen: &str, bound: SocketAddr) {
 
 pub(super) fn warn_of_unknown_variables(config: &Config) {
     for variable in &config.unknown_variables {
-        tracing::warn!("this node ignores {variable}, which is not one of its settings: --help lists the variables");
+        tracing::warn!(
+            "this node ignores {variable}, which is not one of its settings: --help lists the variables"
+        );
     }
 }
 

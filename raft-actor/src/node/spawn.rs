@@ -407,15 +407,11 @@ mod tests {
             ..SnapshotPolicy::default()
         };
 
-        let mut default_as_flag = first.clone();
-        default_as_flag.is_margin_given = true;
-
         for (change, next, is_kept) in [
             ("nothing", first.clone(), true),
             ("keep_log", first.clone().keep_log(3 * DAY), false),
             ("bytes", first.clone().snapshot_margin_bytes(1 << 20), false),
             ("entries", first.clone().snapshots(few_entries), false),
-            ("the default entries as a flag", default_as_flag, false),
         ] {
             let reserve = dir.path().join("reserve");
             space

@@ -170,7 +170,9 @@ async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
     };
     let start = async |id| {
         Raft::start_with(
-            config(&cluster, id, None).snapshots(policy),
+            config(&cluster, id, None)
+                .snapshots(policy)
+                .keep_log(Duration::ZERO),
             Account::default(),
         )
         .await
@@ -223,8 +225,15 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
         margin_entries: if is_in_log { 1000 } else { 0 },
         ..SnapshotPolicy::default()
     };
-    let start =
-        async |id| start_account(config(&cluster, id, None).snapshots(policy), is_on_disk).await;
+    let start = async |id| {
+        start_account(
+            config(&cluster, id, None)
+                .snapshots(policy)
+                .keep_log(Duration::ZERO),
+            is_on_disk,
+        )
+        .await
+    };
     let nodes = join_all([1, 2, 3].map(&start)).await;
     lead(&nodes[0]).await;
 

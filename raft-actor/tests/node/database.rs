@@ -22,11 +22,13 @@ const NODE_1: NodeId = NodeId(1);
 
 /// Compacts the whole log after about 20 entries.
 fn compacting(config: Config) -> Config {
-    config.snapshots(SnapshotPolicy {
-        every_entries: 20,
-        every_bytes: 0,
-        margin_entries: 0,
-    })
+    config
+        .snapshots(SnapshotPolicy {
+            every_entries: 20,
+            every_bytes: 0,
+            margin_entries: 0,
+        })
+        .keep_log(Duration::ZERO)
 }
 
 async fn start(cluster: &TestCluster, id: u64, probe: &Probe) -> Raft {
@@ -296,7 +298,10 @@ async fn a_lost_database_is_rebuilt_if_the_log_behind_the_checkpoint_is_whole() 
             every_entries: 20,
             ..SnapshotPolicy::default()
         };
-        let config = cluster.patient_config(NODE_1).snapshots(policy);
+        let config = cluster
+            .patient_config(NODE_1)
+            .snapshots(policy)
+            .keep_log(Duration::ZERO);
         Raft::start_with(config, probe.machine::<0>()).await
     };
     let raft = start(&Probe::default()).await.unwrap();

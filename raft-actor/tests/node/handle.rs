@@ -187,7 +187,10 @@ async fn three_nodes_deliver_in_the_same_order() {
 async fn a_state_machine_can_be_read_and_restored() {
     let cluster = Cluster::new(1);
     let snapshots = MANUAL_SNAPSHOTS;
-    let config = cluster.config(1).snapshots(snapshots);
+    let config = cluster
+        .config(1)
+        .snapshots(snapshots)
+        .keep_log(Duration::ZERO);
     let raft = Raft::start_with(config.clone(), Sum::default())
         .await
         .unwrap();

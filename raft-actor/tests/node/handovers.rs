@@ -1,5 +1,7 @@
 //! Several reasons for a handover at once: priorities, and snapshots that fail.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use raft_actor::testing::TestCluster;
 use raft_actor::{HealthWarning, NodeId, OnDisk, Raft, SnapshotPolicy, Term};
@@ -25,7 +27,8 @@ impl Databases {
                 every_entries: 20,
                 every_bytes: 0,
                 margin_entries: 0,
-            });
+            })
+            .keep_log(Duration::ZERO);
         let machine = self.probes[id as usize - 1].machine::<0>();
         Raft::start_with(config, machine).await.unwrap()
     }

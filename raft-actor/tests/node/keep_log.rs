@@ -39,9 +39,15 @@ fn with_margin(margin_entries: u64) -> SnapshotPolicy {
 }
 
 #[actix::test]
-async fn recent_entries_stay_unless_the_user_has_set_a_margin() {
-    for (margin, expected) in [(10_000, 11_000..11_010), (50, 50..51)] {
-        let cluster = start(|config| config.snapshots(with_margin(margin)));
+async fn recent_entries_stay_whatever_the_margin_unless_keep_log_is_zero() {
+    for (keep_log, expected) in [(None, 11_000..11_010), (Some(Duration::ZERO), 50..51)] {
+        let cluster = start(move |config| {
+            let config = config.snapshots(with_margin(50));
+            match keep_log {
+                Some(age) => config.keep_log(age),
+                None => config,
+            }
+        });
         write(&cluster[1], 11_000, 2).await;
         let kept = compact(&cluster[1]).await;
         assert!(expected.contains(&kept), "{kept}");

@@ -72,7 +72,12 @@ async fn a_restart_uses_the_snapshot_and_later_entries() {
     // Automatic upgrades are off, because a version switch would add a log entry at an unpredictable time.
     let mut cluster = Cluster::adders(1)
         .configure(patient)
-        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).automatic_upgrade(false))
+        .configure(|config| {
+            config
+                .snapshots(MANUAL_SNAPSHOTS)
+                .keep_log(Duration::ZERO)
+                .automatic_upgrade(false)
+        })
         .start();
     for n in 1..=20 {
         cluster[1].add(n).await;
@@ -111,7 +116,7 @@ async fn an_offline_node_receives_a_snapshot_and_continues() {
         margin_entries: 5,
     };
     let mut cluster = Cluster::adders(3)
-        .configure(|config| config.snapshots(policy))
+        .configure(|config| config.snapshots(policy).keep_log(Duration::ZERO))
         .start_stable(STEADY)
         .await;
     let away = 2;
@@ -164,7 +169,12 @@ async fn the_retention_removes_entries_and_leaves_a_gap() {
         margin_entries: 0,
     };
     let mut cluster = Cluster::new(1)
-        .configure(|config| config.snapshots(policy).retention(10))
+        .configure(|config| {
+            config
+                .snapshots(policy)
+                .keep_log(Duration::ZERO)
+                .retention(10)
+        })
         .start();
 
     for n in 0..100 {
@@ -346,7 +356,7 @@ async fn a_persistent_state_machine_continues_from_its_file() {
         ..Adder::default()
     };
     let mut cluster = Cluster::new(1)
-        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS))
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO))
         .machine(move |_| machine.clone())
         .start();
     for n in 1..=20 {

@@ -1,6 +1,7 @@
 //! A cluster that is restored from a backup must become healthy.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_actor::{
@@ -24,7 +25,10 @@ async fn start(config: Config) -> Node {
 async fn restored_folder(dir: &Path, host: &Host, config: Config, is_compacted: bool) -> PathBuf {
     let lost = dir.join("lost");
     let restored = dir.join("restored");
-    let config = config.data_dir(&lost).snapshots(MANUAL_SNAPSHOTS);
+    let config = config
+        .data_dir(&lost)
+        .snapshots(MANUAL_SNAPSHOTS)
+        .keep_log(Duration::ZERO);
     let node = start(config.cluster([&host.address])).await;
     node.add(5).await;
     if is_compacted {
@@ -52,7 +56,13 @@ async fn nodes_join_a_restored_cluster_whose_log_is_compacted() {
             .cluster(hosts.iter().map(|it| &it.address))
     };
     let folder = restored_folder(temp.path(), &hosts[0], hosts[0].config(), true).await;
-    let first = start(config(0).data_dir(folder).snapshots(MANUAL_SNAPSHOTS)).await;
+    let first = start(
+        config(0)
+            .data_dir(folder)
+            .snapshots(MANUAL_SNAPSHOTS)
+            .keep_log(Duration::ZERO),
+    )
+    .await;
     let second = start(config(1)).await;
     let third = start(config(2)).await;
     assert_all_vote_and_have_the_data([&first, &second, &third]).await;
@@ -63,7 +73,8 @@ async fn nodes_join_a_restored_cluster_whose_log_is_compacted() {
 async fn recovered_voters_continue_although_one_needs_a_snapshot_from_before_the_recovery() {
     let temp = tempfile::tempdir().unwrap();
     let folder = |id: u64| temp.path().join(id.to_string());
-    let mut cluster = Cluster::adders(3).configure(|it| it.snapshots(MANUAL_SNAPSHOTS));
+    let mut cluster =
+        Cluster::adders(3).configure(|it| it.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO));
     for id in 1..=3 {
         cluster.reconfigure(id, |config| config.data_dir(folder(id)));
     }
@@ -222,7 +233,10 @@ async fn a_restart_names_the_command_whose_commit_fails_and_a_restore_removes_it
             every_entries,
             ..MANUAL_SNAPSHOTS
         };
-        Raft::start_with(config.snapshots(policy), OnDisk::<Limited>::new())
+        Raft::start_with(
+            config.snapshots(policy).keep_log(Duration::ZERO),
+            OnDisk::<Limited>::new(),
+        )
     };
     let raft = start(&failed, 20).await.unwrap();
     let mut sum = 0;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, mpsc as blocking};
+use std::time::Duration;
 
 use actix::prelude::*;
 use raft_actor::*;
@@ -163,7 +164,7 @@ async fn a_task_from_the_leaders_snapshot_answers_and_ends_with_its_node() {
     let alive = Arc::default();
     let shared = Arc::clone(&alive);
     let mut cluster = test_cluster(3)
-        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS))
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO))
         .start_with(move || WithHelper::new(start_task, &shared))
         .await
         .unwrap();

@@ -221,7 +221,8 @@ async fn a_node_with_an_old_program_does_not_keep_the_leadership() {
 
 #[actix::test]
 async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
-    let cluster = Cluster::new(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let cluster = Cluster::new(3)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO));
     let (mut cluster, _) =
         start(cluster.configure(|config| config.max_snapshot_bytes_per_second(Some(64 << 10))));
     let behind = apply_everywhere(&cluster).await % 3 + 1;
@@ -274,7 +275,8 @@ mod slow {
     #[actix::test]
     #[ignore = "keeps a cluster running for a long time"]
     async fn a_snapshot_is_restored_although_a_newer_one_arrives() {
-        let cluster = Cluster::new(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+        let cluster = Cluster::new(3)
+            .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO));
         let (cluster, gates) = start(cluster.behind_proxies());
         apply_everywhere(&cluster).await;
         cluster[1]

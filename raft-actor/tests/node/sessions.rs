@@ -30,7 +30,7 @@ async fn propose(
 #[actix::test]
 async fn a_repeated_proposal_always_returns_the_first_outcome() {
     let mut cluster = Cluster::adders(3)
-        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS))
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO))
         .start();
     let session = cluster[2].ask_ok(OpenSession::new()).await;
     let mut first = Vec::new();
@@ -95,7 +95,7 @@ async fn repeated_proposals_are_delivered_once() {
         ..MANUAL_SNAPSHOTS
     };
     let mut cluster = Cluster::adders(1)
-        .configure(|config| config.snapshots(snapshots))
+        .configure(|config| config.snapshots(snapshots).keep_log(Duration::ZERO))
         .start();
     let session = cluster[1].ask_ok(OpenSession::new()).await;
     let live = Collector::of(&cluster[1]).await;

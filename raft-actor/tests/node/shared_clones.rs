@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
 
 use actix::{Addr, Arbiter};
 use raft_actor::*;
@@ -111,7 +112,7 @@ async fn a_node_that_has_received_a_snapshot_checks_the_restored_state() {
     });
 
     let mut cluster = test_cluster(3)
-        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS))
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO))
         .start_with(Sum::default)
         .await
         .unwrap();

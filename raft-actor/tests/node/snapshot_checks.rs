@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use raft_actor::{
     ApplyError, EntryContext, LogIndex, Raft, SnapshotCheck, SnapshotError, SnapshotWriter,
@@ -91,7 +92,8 @@ async fn assert_snapshot_refused(raft: Raft, cluster: &Cluster, log_start: LogIn
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_cannot_be_restored_is_refused() {
-    let cluster = Cluster::new(1).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let cluster = Cluster::new(1)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO));
     let raft = start_node(&cluster, true).await;
     assert_snapshot_refused(raft, &cluster, LogIndex::ZERO).await;
 }
@@ -99,7 +101,8 @@ async fn a_snapshot_that_cannot_be_restored_is_refused() {
 /// The state machine provides no snapshot check of its own, so the automatic check applies.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_are_checked_after_the_first_restore() {
-    let cluster = Cluster::new(1).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let cluster = Cluster::new(1)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO));
     let raft = start_node(&cluster, false).await;
     raft.apply::<RuleMachine>(&false).await.unwrap();
     let last = raft.take_snapshot().await.unwrap();

@@ -108,8 +108,11 @@ async fn a_disconnected_leader_is_replaced_and_catches_up_by_a_snapshot() -> Res
         margin_entries: 0,
         ..SnapshotPolicy::default()
     };
-    let cluster =
-        TestCluster::new(3)?.configure(move |config| patient(config).snapshots(snapshots));
+    let cluster = TestCluster::new(3)?.configure(move |config| {
+        patient(config)
+            .snapshots(snapshots)
+            .keep_log(Duration::ZERO)
+    });
     let mut cluster = cluster.start_with(Adder::default).await?;
     let old = cluster.leader().await?;
     cluster.disconnect(old);

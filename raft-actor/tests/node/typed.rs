@@ -5,8 +5,8 @@ use std::io;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, CodecError, CommandError, EntryContext, Event, Members, MemoryDisk, NodeId,
-    NodeStatus, Position, Propose, ProposeError, Raft, SnapshotWriter, StateMachine,
-    UnknownCause, read_snapshot, write_snapshot,
+    NodeStatus, Position, Propose, ProposeError, Raft, SnapshotWriter, StateMachine, UnknownCause,
+    read_snapshot, write_snapshot,
 };
 
 use crate::support::{PatientConfig, patient};

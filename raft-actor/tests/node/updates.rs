@@ -105,6 +105,7 @@ fn config(margin_entries: u64) -> Config {
             every_bytes: 0,
             margin_entries,
         })
+        .keep_log(Duration::ZERO)
 }
 
 async fn start(config: &Config) -> Raft {

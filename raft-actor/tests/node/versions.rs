@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use raft_actor::{
     ApplyError, CommandError, EntryContext, HealthWarning, NodeId, NotReady, ProposeError, Raft,
@@ -78,7 +79,8 @@ impl StateMachine for VersionedMachine {
 }
 
 fn new_cluster(size: u64, automatic_upgrade: bool) -> Cluster {
-    let cluster = Cluster::new(size).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let cluster = Cluster::new(size)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO));
     cluster.configure(|config| {
         config
             .as_first_release()

@@ -151,9 +151,7 @@ async fn guard(
     let has_token_file = shared.access.token_file.is_some();
     let revocable = has_token_file.then(|| Credentials::of(&request));
     let mut client = None;
-    let authorized = shared
-        .access
-        .authorize(&request, right, &mut client);
+    let authorized = shared.access.authorize(&request, right, &mut client);
 
     let response = match authorized.and(admitted) {
         Err(problem)

@@ -154,11 +154,7 @@ async fn a_public_address_needs_protection() {
         .clone()
         .tls(files.path().join("pem"), files.path().join("key"));
     let with_tokens = public.clone().access(tokens);
-    for config in [
-        public,
-        with_tls,
-        with_tokens,
-    ] {
+    for config in [public, with_tls, with_tokens] {
         assert!(matches!(
             Server::bind(config),
             Err(ServeError::Unprotected(_))

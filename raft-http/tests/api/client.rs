@@ -392,10 +392,12 @@ async fn events_continue_after_a_connection_falls_silent_within_an_event() {
 #[tokio::test]
 async fn events_end_if_they_cannot_continue() {
     let cluster = Served::counters_with(1, |config| {
-        config.snapshots(SnapshotPolicy {
-            margin_entries: 0,
-            ..SnapshotPolicy::default()
-        })
+        config
+            .snapshots(SnapshotPolicy {
+                margin_entries: 0,
+                ..SnapshotPolicy::default()
+            })
+            .keep_log(Duration::ZERO)
     })
     .await;
     let client = connect(vec![cluster.http(1).address; 2]);

@@ -349,6 +349,7 @@ mod slow {
             };
             config
                 .snapshots(policy)
+                .keep_log(Duration::ZERO)
                 .max_snapshot_bytes_per_second(256 << 10)
         })
         .await;

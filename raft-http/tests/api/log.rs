@@ -1,6 +1,7 @@
 //! The log, as pages and as server-sent events.
 
 use std::io::BufRead as _;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -308,7 +309,10 @@ async fn a_compacted_position_is_refused_and_a_query_gives_a_new_one() {
         margin_entries: 2,
         ..SnapshotPolicy::default()
     };
-    let served = Served::counters_with(1, move |config| config.snapshots(policy)).await;
+    let served = Served::counters_with(1, move |config| {
+        config.snapshots(policy).keep_log(Duration::ZERO)
+    })
+    .await;
     let http = served.http(1);
     let raft = served.raft(1);
     let mut live = Events::open(&http, "after=start").await;

@@ -22,7 +22,8 @@ pub(super) async fn start<A: Application>(size: u64) -> (TestCluster, Vec<Db<A>>
         every_bytes: 0,
         margin_entries: 0,
     };
-    let configure = move |config: Config| patient(config).snapshots(policy);
+    let configure =
+        move |config: Config| patient(config).snapshots(policy).keep_log(Duration::ZERO);
     let cluster = TestCluster::new(size)
         .unwrap()
         .configure(configure)

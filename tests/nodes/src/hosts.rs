@@ -127,6 +127,7 @@ impl World {
             .automatic_upgrade(self.is_upgrade_automatic)
             .compare_every(self.comparisons.every)
             .snapshots(snapshots)
+            .keep_log(Duration::ZERO)
     }
 
     pub(crate) fn start_node(&mut self, at: usize) {

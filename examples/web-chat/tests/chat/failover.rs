@@ -109,7 +109,7 @@ fn restart_leaders(cluster: &mut Cluster, traffic: &Traffic) -> Result<()> {
 
 #[test]
 fn every_client_sees_every_acknowledged_line_once_while_leaders_stop() -> Result<()> {
-    let flags = "--snapshot-every-entries 100 --snapshot-margin-entries 10";
+    let flags = "--snapshot-every-entries 100 --snapshot-margin-entries 10 --keep-log 0s";
     let mut cluster = Cluster::start(3, flags)?;
     let traffic = &Traffic::default();
 

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 
 #[test]
 fn a_client_resumes_on_any_node_after_a_kill_and_compaction() -> Result<()> {
-    let flags = "--snapshot-every-entries 10 --snapshot-margin-entries 0";
+    let flags = "--snapshot-every-entries 10 --snapshot-margin-entries 0 --keep-log 0s";
     let mut cluster = Cluster::start(3, flags)?;
     let mut writer = Client::new("ann", &cluster.web_ports[2..]);
     let mut moving = Client::new("bob", &cluster.web_ports);

@@ -159,6 +159,11 @@ impl Events {
     pub async fn finish(self) {
         self.0.finish().await;
     }
+
+    /// Ends the subscription. All further calls to `recv` return `end` as their error.
+    pub(super) fn end_with(&mut self, end: SubscriptionEnd) {
+        self.0.end_with(end);
+    }
 }
 
 impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {

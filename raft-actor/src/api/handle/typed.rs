@@ -6,10 +6,7 @@ use std::marker::PhantomData;
 use super::{CommandError, Raft, Updates};
 use crate::machine::codec;
 use crate::message::Position;
-use crate::{
-    CodecError, Propose, ReadError, ReadValue, StateMachine,
-    SubscribeError, Update,
-};
+use crate::{CodecError, Propose, ReadError, ReadValue, StateMachine, SubscribeError, Update};
 
 /// A [`Raft`] handle whose methods use the types of the state machine `M`. [`Raft::of`] returns it.
 ///

@@ -22,10 +22,10 @@ impl Config {
 
     /// Keeps the entries of this much [log time](crate::EntryContext::log_time_ms) after a snapshot, so that you
     /// can get an earlier state back. It should cover the time between two backups, plus the time that you need to
-    /// notice a mistake. The default is two days, or zero if you have changed
-    /// [`margin_entries`](SnapshotPolicy::margin_entries).
+    /// notice a mistake. The default is two days.
     ///
-    /// The log keeps at least `margin_entries`, and at most [`snapshot_margin_bytes`](Self::snapshot_margin_bytes).
+    /// The log keeps at least [`margin_entries`](SnapshotPolicy::margin_entries), and at most
+    /// [`snapshot_margin_bytes`](Self::snapshot_margin_bytes).
     /// If you set an age that does not fit into that size, the node [warns](crate::HealthWarning::KeepLogTooLong).
     /// Without a state machine, the setting has no effect.
     #[must_use]

@@ -29,19 +29,12 @@ impl Config {
     /// Describes the settings that decide the size of the margin.
     pub(crate) fn margin_settings(&self) -> String {
         let settings = (self.snapshots, self.snapshot_margin_bytes, self.keep_log);
-
-        // Setting the number of entries changes the default of `keep_log`, even if that number is the default.
-        let default_entries = SnapshotPolicy::default().margin_entries;
-        if self.is_margin_given && self.snapshots.margin_entries == default_entries {
-            return format!("{settings:?} with the default entries given\n");
-        }
         format!("{settings:?}\n")
     }
 }
 
 fn has_own_margin_entries(config: &Config) -> bool {
-    config.is_margin_given
-        || config.snapshots.margin_entries != SnapshotPolicy::default().margin_entries
+    config.snapshots.margin_entries != SnapshotPolicy::default().margin_entries
 }
 
 fn usual_bytes(config: &Config) -> u64 {
@@ -128,17 +121,15 @@ impl<P: Ports> Group<P> {
 
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.
         if self.view.has_machine && margin != u64::MAX {
-            let default_age = (!has_own_margin_entries(config)).then_some(DEFAULT_KEEP_LOG);
-            if let Some(age) = config.keep_log.or(default_age)
-                && !age.is_zero()
-            {
-                let now_ms = self.ports.applied().log_time_ms;
-                let since_ms = now_ms.saturating_sub(age.as_millis() as u64);
-                margin = margin.max(sizes.entries_since(last, since_ms));
-            }
+            let mut recent = self.recent_entries(last);
+            let for_cursors = self.entries_for_cursors(last, margin.max(recent));
 
-            let for_cursors = self.entries_for_cursors(last, margin);
+            // The default age adapts to the room, even beside a number of entries that does not.
+            if config.keep_log.is_none() && config.snapshot_margin_bytes.is_none() {
+                recent = recent.min(sizes.entries_within(last, self.share_of_room(3)));
+            }
             margin = margin
+                .max(recent)
                 .min(sizes.entries_within(last, self.margin_bytes()))
                 .max(for_cursors);
         }
@@ -163,6 +154,18 @@ impl<P: Ports> Group<P> {
         let max_kept_entries =
             unwanted.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
         (margin.min(max_kept_entries), held.min(max_kept_entries))
+    }
+
+    /// Returns how many entries up to `last` are younger than `keep_log`.
+    fn recent_entries(&self, last: LogIndex) -> u64 {
+        let age = self.view.config.keep_log.unwrap_or(DEFAULT_KEEP_LOG);
+        if age.is_zero() {
+            return 0;
+        }
+
+        let now_ms = self.ports.applied().log_time_ms;
+        let since_ms = now_ms.saturating_sub(age.as_millis() as u64);
+        self.memory.log_sizes.entries_since(last, since_ms)
     }
 
     /// On a small disk, returns how many entries up to `last` the named cursors need. A cursor keeps only as many as the

@@ -1,6 +1,7 @@
 //! A simulated cluster of one node, in which a test decides when time passes.
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use tokio::runtime::{EnterGuard, Runtime};
 
@@ -26,11 +27,13 @@ pub(super) fn config() -> Config {
 }
 
 pub(super) fn config_with_snapshots(every_entries: u64, margin_entries: u64) -> Config {
-    config().snapshots(SnapshotPolicy {
-        every_entries,
-        every_bytes: 0,
-        margin_entries,
-    })
+    config()
+        .snapshots(SnapshotPolicy {
+            every_entries,
+            every_bytes: 0,
+            margin_entries,
+        })
+        .keep_log(Duration::ZERO)
 }
 
 pub(super) struct SingleNode {

@@ -1,6 +1,7 @@
 //! Where the cursor of a stream is after the stream was closed, dropped or cancelled.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -279,7 +280,7 @@ pub(super) async fn end_at_random(seed: u64) {
     // Without a state machine, the log has gaps instead of snapshots.
     let mut version = (rng.u8(..3) > 0).then_some(0);
     let cluster = Cluster::without_sockets(1).configure(|config| match version {
-        Some(_) => config.snapshots(MANUAL_SNAPSHOTS),
+        Some(_) => config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO),
         None => config.retention(1),
     });
 

@@ -1,6 +1,7 @@
 //! A state machine whose replicas differ on request, and the requests of the tests that compare them.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_actor::{
@@ -65,7 +66,8 @@ pub(crate) fn sums(size: u64) -> Cluster {
 
 /// Describes three nodes with data folders, which they need to set their states aside.
 pub(crate) fn sums_in(folder: &TempDir) -> Cluster {
-    let mut cluster = sums(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let mut cluster =
+        sums(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO));
     for id in cluster.ids() {
         cluster.reconfigure(id, |config| {
             config.data_dir(folder.path().join(id.to_string()))

@@ -226,6 +226,7 @@ fn run_with_compaction(report: &mut Report, random: &mut Random) -> Result<()> {
     let flags = [
         "--snapshot-every-entries=50",
         "--snapshot-margin-entries=20",
+        "--keep-log=0s",
     ];
     let mut cluster = Cluster::new(Program::Kv, &folder, 3, &flags)?.start()?;
     let mut writer = [Client::new(Role::PythonWriter, &folder)?];

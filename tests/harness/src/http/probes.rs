@@ -27,6 +27,7 @@ const SECRET: &str = "Kq7vX2mZp9LwT4";
 pub(super) fn run(report: &mut Report) -> Result<()> {
     let flags = [
         "--snapshot-margin-entries=0",
+        "--keep-log=0s",
         "--max-snapshot-bytes-per-second=8MiB",
     ];
     let mut cluster = Cluster::new(Program::Kv, &report.dir().join("kv"), 3, &flags)?.start()?;

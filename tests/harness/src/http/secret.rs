@@ -235,6 +235,7 @@ impl<'a> Cluster<'a> {
             .args([
                 "--snapshot-every-entries=100",
                 "--snapshot-margin-entries=1",
+                "--keep-log=0s",
             ])
             .current_dir(&self.folder)
             .stdin(Stdio::null())

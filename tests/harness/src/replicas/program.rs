@@ -226,6 +226,7 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         .at_step(kill_self_if_at_step)
         .data_dir(&arguments.data)
         .snapshots(snapshots)
+        .keep_log(Duration::ZERO)
         .early_campaign(!arguments.no_early_campaign)
         .lease_reads(arguments.lease_drift_ms.map(Duration::from_millis));
 

@@ -48,9 +48,6 @@ fn config_with_margin(margin_entries: u64) -> Config {
 
 #[actix::test]
 async fn a_small_disk_shortens_only_a_default_margin() {
-    let mut given_as_flag = Config::without_id();
-    given_as_flag.is_margin_given = true;
-
     for (number, (config, is_on_disk, expected)) in [
         (Config::without_id(), false, [64, 30]),
         (Config::without_id(), true, [1024, 30]),
@@ -69,8 +66,13 @@ async fn a_small_disk_shortens_only_a_default_margin() {
             false,
             [100, 100],
         ),
-        (config_with_margin(50), false, [50, 50]),
-        (given_as_flag, false, [64, 64]),
+        (config_with_margin(50), false, [64, 50]),
+        (config_with_margin(5), false, [64, 30]),
+        (
+            config_with_margin(5).keep_log(Duration::ZERO),
+            false,
+            [5, 5],
+        ),
         (config_with_margin(5).keep_log(50 * MINUTE), false, [41, 41]),
         (
             config_with_margin(45).keep_log(50 * MINUTE),
@@ -89,7 +91,7 @@ async fn a_small_disk_shortens_only_a_default_margin() {
 
 #[actix::test]
 async fn a_cursor_keeps_the_entries_that_it_would_find_on_a_large_disk() {
-    let mut few_entries = config_with_margin(5);
+    let mut few_entries = config_with_margin(5).keep_log(Duration::ZERO);
     few_entries.snapshots.every_entries = 100;
     for (config, is_on_disk, room_mib, lags, expected) in [
         (Config::without_id(), false, 90, &[200][..], 200),
