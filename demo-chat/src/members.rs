@@ -76,6 +76,7 @@ fn word(role: MemberRole) -> &'static str {
         MemberRole::Learner => "learner",
         MemberRole::Joining { .. } => "joining",
         MemberRole::Leaving => "leaving",
+        _ => "unknown",
     }
 }
 
@@ -135,32 +136,29 @@ mod tests {
 
     fn example() -> Members {
         let roles = [MemberRole::Voter, MemberRole::Joining { rounds: 2 }];
-        let member = |(id, role)| MemberStatus {
-            id: NodeId(id),
-            address: format!("127.0.0.1:700{id}"),
-            connected: true,
-            queue: None,
-            role: Some(role),
-            priority: id as u32 - 1,
-            incarnation: None,
-            healthy: Some(id == 1),
-            progress: None,
+        let member = |(id, role)| {
+            let mut member = MemberStatus::default();
+            member.id = NodeId(id);
+            member.address = format!("127.0.0.1:700{id}");
+            member.connected = true;
+            member.role = Some(role);
+            member.priority = id as u32 - 1;
+            member.healthy = Some(id == 1);
+            member
         };
 
-        Members {
-            leader: NodeId(1),
-            term: Term(3),
-            index: LogIndex(7),
-            committed: false,
-            joint: false,
-            members: (1..).zip(roles).map(member).collect(),
-            tolerance: Some(FailureTolerance {
-                now: 0,
-                possible: 1,
-                voters: 3,
-                why: vec![(NodeId(2), UnhealthyReason::Silent)],
-            }),
-        }
+        let mut tolerance = FailureTolerance::default();
+        tolerance.possible = 1;
+        tolerance.voters = 3;
+        tolerance.why = vec![(NodeId(2), UnhealthyReason::Silent)];
+
+        let mut members = Members::default();
+        members.leader = NodeId(1);
+        members.term = Term(3);
+        members.index = LogIndex(7);
+        members.members = (1..).zip(roles).map(member).collect();
+        members.tolerance = Some(tolerance);
+        members
     }
 
     #[test]

@@ -399,11 +399,7 @@ mod tests {
             talk.begin(text);
         }
 
-        let committed = Committed {
-            index: LogIndex(9),
-            term: Term(1),
-            response: "".into(),
-        };
+        let committed = Committed::new(LogIndex(9), Term(1), "");
         talk.settle((3, Ok(Ok(committed)).into()));
         talk.settle((1, Ok(Err(ProposeError::Busy)).into()));
         let timed_out = ProposeError::Unknown {

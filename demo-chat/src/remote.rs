@@ -244,10 +244,5 @@ fn delivered(entry: LogEntry) -> Delivered {
         },
     };
 
-    Delivered {
-        index: LogIndex(entry.index),
-        term: Term(entry.term),
-        replay: false,
-        command,
-    }
+    Delivered::new(LogIndex(entry.index), Term(entry.term), command)
 }

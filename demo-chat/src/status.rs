@@ -38,6 +38,7 @@ pub(crate) fn phase(phase: &Phase) -> &'static str {
         Phase::Leaving => "leaving",
         Phase::ShuttingDown => "shutting-down",
         Phase::Failed(_) => "failed",
+        _ => "unknown",
     }
 }
 
@@ -131,38 +132,31 @@ pub(crate) fn example() -> NodeStatus {
         Role, Term,
     };
 
-    NodeStatus {
-        id: NodeId(1),
-        incarnation: Incarnation(7),
-        cluster: Some(ClusterId(0xc0ffee)),
-        phase: Phase::Running,
-        role: Role::Follower,
-        term: Term(3),
-        leader: Some(NodeId(2)),
-        commit: LogIndex(41),
-        applied: LogIndex(40),
-        unapplied: 1,
-        durable: LogIndex(42),
-        last: LogId::new(Term(3), LogIndex(42)),
-        log_start: LogIndex::ZERO,
-        snapshot: LogIndex::ZERO,
-        configuration: Configuration::of([1, 2, 3].map(NodeId)),
-        members: (1..=3)
-            .map(|id| MemberStatus {
-                id: NodeId(id),
-                address: format!("127.0.0.1:700{id}"),
-                connected: id != 3,
-                role: Some(MemberRole::Voter),
-                priority: 0,
-                incarnation: None,
-                healthy: None,
-                queue: None,
-                progress: None,
-            })
-            .collect(),
-        tolerance: None,
-        proposals_waiting: 0,
-    }
+    let member = |id| {
+        let mut member = MemberStatus::default();
+        member.id = NodeId(id);
+        member.address = format!("127.0.0.1:700{id}");
+        member.connected = id != 3;
+        member.role = Some(MemberRole::Voter);
+        member
+    };
+
+    let mut status = NodeStatus::default();
+    status.id = NodeId(1);
+    status.incarnation = Incarnation(7);
+    status.cluster = Some(ClusterId(0xc0ffee));
+    status.phase = Phase::Running;
+    status.role = Role::Follower;
+    status.term = Term(3);
+    status.leader = Some(NodeId(2));
+    status.commit = LogIndex(41);
+    status.applied = LogIndex(40);
+    status.unapplied = 1;
+    status.durable = LogIndex(42);
+    status.last = LogId::new(Term(3), LogIndex(42));
+    status.configuration = Configuration::of([1, 2, 3].map(NodeId));
+    status.members = (1..=3).map(member).collect();
+    status
 }
 
 #[cfg(test)]

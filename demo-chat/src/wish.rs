@@ -139,20 +139,15 @@ impl std::fmt::Display for Wish {
 
 #[cfg(test)]
 mod tests {
-    use raft_actor::{Configuration, LogIndex};
+    use raft_actor::LogIndex;
 
     use super::*;
 
     #[test]
     fn an_outcome_says_since_when_and_who_is_not_there_yet() {
-        let mut changed = MembershipChanged {
-            index: Some(LogIndex(7)),
-            configuration: Configuration {
-                voters: [NodeId(1), NodeId(2)].into(),
-                ..Configuration::default()
-            },
-            catching_up: Vec::new(),
-        };
+        let mut changed = MembershipChanged::default();
+        changed.index = Some(LogIndex(7));
+        changed.configuration.voters = [NodeId(1), NodeId(2)].into();
         assert_eq!(outcome(&changed), "since entry 7: voters 1 2");
 
         changed.index = None;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use raft_core::membership::ChangeError;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer};
 
 /// The maximum length of a string that [`static_text`] leaks, in bytes. It is limited because the memory is never
 /// freed.
@@ -92,7 +92,7 @@ pub(crate) mod refusal {
 }
 
 /// Mirrors [`raft_core::ConfigError`], which cannot derive `Deserialize` because it contains a `&'static str`.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(remote = "raft_core::ConfigError", rename_all = "snake_case")]
 pub(crate) enum CoreConfigError {
     NodeIdZero,
@@ -117,9 +117,9 @@ mod tests {
 
     use raft_core::{ClusterId, LogIndex, NodeId, Term};
     use raft_net::{PeerStats, Refusal, RoundTrip};
+    use serde::Serialize;
     use serde::de::DeserializeOwned;
 
-    use super::*;
     use crate::{Committed, Health, NodeFailure, NotReady, ProposalId, SessionId};
 
     fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
@@ -162,14 +162,12 @@ mod tests {
             });
         }
 
-        let stats = PeerStats {
-            round_trip: Some(RoundTrip {
-                last: Duration::from_millis(1),
-                smoothed: Duration::from_millis(2),
-            }),
-            dials: 3,
-            ..PeerStats::default()
-        };
+        let mut round_trip = RoundTrip::default();
+        round_trip.last = Duration::from_millis(1);
+        round_trip.smoothed = Duration::from_millis(2);
+        let mut stats = PeerStats::default();
+        stats.round_trip = Some(round_trip);
+        stats.dials = 3;
         assert_round_trip(&stats);
     }
 

@@ -162,11 +162,8 @@ mod tests {
         };
 
         for (problem, code) in [(early, 1), (expired, 2)] {
-            let error = StartError::Tls(TlsFileError {
-                file: TlsFile::Cert,
-                path: "node.pem".into(),
-                problem: TlsFileProblem::Certificate(problem),
-            });
+            let problem = TlsFileProblem::Certificate(problem);
+            let error = StartError::Tls(TlsFileError::new(TlsFile::Cert, "node.pem", problem));
             assert_eq!(exit_code(&error), ExitCode::from(code));
         }
     }

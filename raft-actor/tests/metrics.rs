@@ -93,6 +93,7 @@ async fn every_documented_metric_is_emitted_and_no_other() {
             Kind::Counter => MetricKind::Counter,
             Kind::Gauge => MetricKind::Gauge,
             Kind::Histogram => MetricKind::Histogram,
+            other => panic!("{other:?}"),
         };
         assert_eq!(*kind, expected, "{name}");
         assert!(described, "{name}");

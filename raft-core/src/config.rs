@@ -151,7 +151,9 @@ impl Config {
 }
 
 /// Why a [`Raft`](crate::Raft) cannot be created: its [`Config`] or the recovered log is invalid.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum ConfigError {
     /// The id of the node is 0. Ids start at 1.
     #[error("0 is not a valid node id: ids start at 1")]

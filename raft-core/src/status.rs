@@ -6,10 +6,11 @@ use crate::membership::Configuration;
 use crate::{LogId, LogIndex, NodeId, Term};
 
 /// The role of a node in its current term (paper §5.1).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// The node receives the log from a leader, or waits for one.
+    #[default]
     Follower,
     /// The node asks the voters whether they would vote for it, and does not start a new term yet (thesis §9.6).
     PreCandidate,
@@ -32,6 +33,7 @@ impl std::fmt::Display for Role {
 
 /// The state of a node and, if it leads, of its followers.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Status {
     /// The id of the node.
     pub id: NodeId,
@@ -82,6 +84,7 @@ pub enum PeerState {
 
 /// The state of a follower, as far as the leader knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PeerStatus {
     /// The id of the follower.
     pub id: NodeId,
@@ -105,6 +108,7 @@ pub struct PeerStatus {
 /// stops.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Violation {
     /// A leader has sent an entry that contradicts a committed one.
     #[error(

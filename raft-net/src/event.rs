@@ -118,6 +118,7 @@ pub enum PeerEvent {
 
 /// Why an attempt to connect has failed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum DialError {
     /// No address of the peer is known.
     #[error("its address is not known yet")]
@@ -150,6 +151,7 @@ pub enum DialError {
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum DisconnectReason {
     /// The other side has closed the connection.
     #[error("the other side closed the connection")]

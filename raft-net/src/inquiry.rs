@@ -72,6 +72,7 @@ impl PeerCertificate {
 
 /// Why an inquiry has no answer.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum InquiryError {
     /// No node responds at the address, or the connection was lost.
     #[error(transparent)]

@@ -272,6 +272,8 @@ impl From<CommandError> for Error {
         match error {
             CommandError::Propose(error) => Self::Propose(error),
             CommandError::Codec(error) => Self::Codec(error),
+            // The command may have been applied, as after a response that cannot be decoded.
+            other => Self::Codec(CodecError::Decode(other.to_string())),
         }
     }
 }

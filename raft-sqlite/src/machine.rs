@@ -559,11 +559,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
 
         // A version switch has no entry context. The version is used as the term, so that each switch gets different
         // random numbers.
-        let at = EntryContext {
-            index: LogIndex::ZERO,
-            term: raft_actor::Term(to.into()),
-            log_time_ms: 0,
-        };
+        let at = EntryContext::new(LogIndex::ZERO, raft_actor::Term(to.into()), 0);
         if let Err(error) = batch.run(at, None, Work::VersionSwitch { from })? {
             tracing::error!(
                 "the cluster has switched to version {to}, but `version_changed` was {error}"

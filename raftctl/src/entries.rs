@@ -272,12 +272,15 @@ fn in_words(entry: &Entry) -> Option<(String, Value)> {
                     "sequence {} of session {} is cancelled",
                     id.sequence, id.session
                 ),
+                _ => return None,
             };
             let value = json!({ "log_time_ms": time_ms, "says": words });
             Some((words, value))
         }
         EntryKind::Birth => {
-            let ClusterFormation { cluster, members } = ClusterFormation::decode(&entry.data)?;
+            let ClusterFormation {
+                cluster, members, ..
+            } = ClusterFormation::decode(&entry.data)?;
             let nodes: Vec<_> = members
                 .iter()
                 .map(|(id, folder)| format!("{id} ({folder})"))

@@ -49,7 +49,7 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         lines.push(row("mark file", mark.claim));
     }
     if let Some(content) = &status.content {
-        lines.push(row("log store", held(content)));
+        lines.push(row("log store", content.durable_state()));
         content_lines(content, &mut lines);
     }
 
@@ -196,15 +196,6 @@ fn in_use(used: FolderUse) -> String {
     }
 }
 
-fn held(content: &DatabaseStatus) -> DurableState {
-    DurableState {
-        starts: content.owner.map_or(0, |(_, _, starts)| starts),
-        records: content.records,
-        hard_state: content.hard_state,
-        position: content.last,
-    }
-}
-
 fn snapshot_words(snapshot: &SnapshotStatus) -> String {
     let last = text::entry(snapshot.last);
     let file = snapshot.file.display();
@@ -242,7 +233,7 @@ fn status_json(status: &FolderStatus, unknown: Option<&StorageError>) -> Value {
         "node": members::node(status).map(|node| node.0),
         "incarnation": status.mark.map(|mark| mark.incarnation.to_string()),
         "mark": status.mark.map(|mark| claim_json(&mark.claim)),
-        "database": status.content.as_ref().map(|content| claim_json(&held(content))),
+        "database": status.content.as_ref().map(|content| claim_json(&content.durable_state())),
         "content": status.content.as_ref().map(content_json),
         "snapshot": status.snapshot.as_ref().map(|snapshot| json!({
             "file": snapshot.file.display().to_string(),

@@ -67,7 +67,7 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
             ),
             Exit::Good,
         ),
-        Some(RecoveryResult::Before | RecoveryResult::Now) => (
+        Some(_) => (
             format!(
                 "done: the folder now belongs to cluster {}. Recover the folders of all remaining nodes, which get the same \
                  cluster id, and start the nodes as before. If you use a list of peers, it must name only these nodes: \

@@ -1,6 +1,6 @@
 //! Tests what the screen says about the cluster while its nodes come and go.
 
-use raft_actor::{Configuration, LogIndex, MemberStatus, NodeId, NodeStatus, Phase, Term};
+use raft_actor::{Configuration, LogIndex, NodeId, NodeStatus, Phase, Term};
 
 use super::app::App;
 use super::view_tests::{app, draw, say, send};
@@ -9,20 +9,19 @@ use crate::remote::Connection;
 
 /// Returns the status of node 1 in a cluster of `voters` nodes, of which those in `offline` are not connected.
 fn status(voters: u64, offline: &[u64], leader: Option<u64>, term: u64) -> NodeStatus {
-    let example = crate::status::example();
-    let member = |id| MemberStatus {
-        id: NodeId(id),
-        connected: !offline.contains(&id),
-        ..example.members[0].clone()
+    let mut status = crate::status::example();
+    let member = |id| {
+        let mut member = status.members[0].clone();
+        member.id = NodeId(id);
+        member.connected = !offline.contains(&id);
+        member
     };
 
-    NodeStatus {
-        configuration: Configuration::of((1..=voters).map(NodeId)),
-        members: (1..=voters).map(member).collect(),
-        leader: leader.map(NodeId),
-        term: Term(term),
-        ..example
-    }
+    status.members = (1..=voters).map(member).collect();
+    status.configuration = Configuration::of((1..=voters).map(NodeId));
+    status.leader = leader.map(NodeId);
+    status.term = Term(term);
+    status
 }
 
 /// Returns the rows of the history that are not empty.

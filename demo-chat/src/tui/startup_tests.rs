@@ -1,6 +1,6 @@
 //! Tests what the screen says until the chat starts, for each way to start a node.
 
-use raft_actor::{NodeId, NodeStatus, Phase};
+use raft_actor::{NodeId, Phase};
 
 use super::app::App;
 use super::cluster_tests::words;
@@ -133,13 +133,11 @@ fn a_joining_node_says_how_it_becomes_a_member() {
 #[test]
 fn a_node_with_peers_shows_their_commands_unless_it_is_the_demo() {
     let refused = "cannot connect: Connection refused (os error 111)".to_owned();
-    let forming = NodeStatus {
-        phase: Phase::Forming {
-            waiting_for: vec![(NodeId(2), refused)],
-        },
-        leader: None,
-        ..crate::status::example()
+    let mut forming = crate::status::example();
+    forming.phase = Phase::Forming {
+        waiting_for: vec![(NodeId(2), refused)],
     };
+    forming.leader = None;
 
     let mut node = app(
         Start::Listed,

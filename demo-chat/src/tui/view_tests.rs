@@ -88,15 +88,18 @@ fn a_client_shows_its_connection_and_only_its_own_commands() {
     );
 }
 
+fn without_leader() -> NodeStatus {
+    let mut status = status::example();
+    status.leader = None;
+    status
+}
+
 fn forming() -> NodeStatus {
-    let phase = Phase::Forming {
+    let mut status = without_leader();
+    status.phase = Phase::Forming {
         waiting_for: vec![(NodeId(2), "it has other peers".into())],
     };
-    NodeStatus {
-        phase,
-        leader: None,
-        ..status::example()
-    }
+    status
 }
 
 #[test]
@@ -208,10 +211,7 @@ fn who_is_waited_for_is_said() {
     let screen = draw(&mut app, 80, 20).join("\n");
     assert!(screen.contains("waiting for 1 node"), "{screen}");
     assert!(screen.contains("Node 2: it has other peers."), "{screen}");
-    app.status = Some(NodeStatus {
-        leader: None,
-        ..status::example()
-    });
+    app.status = Some(without_leader());
     let screen = draw(&mut app, 80, 20).join("\n");
     assert!(screen.contains("waiting for a leader"), "{screen}");
 }

@@ -117,6 +117,7 @@ async fn list_members(raft: State<Raft>) -> Answer<String> {
             Some(MemberRole::Voter) => "voter",
             Some(MemberRole::Learner | MemberRole::Joining { .. }) => "learner",
             Some(MemberRole::Leaving) | None => "leaving",
+            Some(_) => "unknown",
         };
         text += &format!("node {} at {}: {role}\n", member.id, member.address);
     }

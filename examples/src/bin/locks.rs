@@ -280,11 +280,7 @@ mod tests {
         let token = |version, term, index| {
             let mut locks = Locks::default();
             locks.version_changed(0, version);
-            let at = EntryContext {
-                index: raft_actor::LogIndex(index),
-                term: raft_actor::Term(term),
-                log_time_ms: 0,
-            };
+            let at = EntryContext::new(raft_actor::LogIndex(index), raft_actor::Term(term), 0);
             locks.apply(at, ("door".into(), Action::Acquire { seconds: 1 }))
         };
 

@@ -103,6 +103,7 @@ pub struct Raft {
 
 /// The error that [`Raft::apply`] returns for a typed command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum CommandError {
     /// The proposal failed, or its outcome is unknown.
     #[error(transparent)]

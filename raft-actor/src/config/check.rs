@@ -189,6 +189,7 @@ impl Config {
 
 /// The value or a limit of a numeric setting, as in [`ConfigError::OutOfRange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum SettingValue {
     /// A number without a unit.
     Count(u64),
@@ -239,6 +240,7 @@ impl fmt::Display for SettingValue {
 
 /// Why a configuration is invalid. [`StartError::Config`](crate::StartError::Config) contains this error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// A node has the id 0. Ids start at 1.
     #[error("0 is not a valid node id: ids start at 1")]

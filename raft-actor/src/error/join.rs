@@ -7,6 +7,7 @@ use raft_net::Refusal;
 
 /// Why a node could not create or join a cluster. You can repeat the call with the same data folder.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum JoinError {
     /// A member refuses this node, for a reason that is not temporary.
     #[error("the node at {address} refuses this node: {refusal}")]

@@ -13,6 +13,7 @@ use crate::config::check::format_ids;
 /// only exception is [`TransferLeadership`](crate::TransferLeadership) without a target node, which can transfer the
 /// leadership a second time. Some requests [may take effect](Self::may_take_effect) although they have failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum MembershipError {
     /// There is no member with this id.
     #[error("node {0} is not a member of the cluster")]

@@ -22,6 +22,7 @@ pub use membership::MembershipError;
 
 /// Why a node did not start. The node has released its threads, its data folder and its address.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// No actix system runs on this thread. Start the node in a function with `#[actix::main]`, or use
     /// [`Raft`](crate::Raft), which needs none.
@@ -155,6 +156,7 @@ impl From<OpenError> for StartError {
 /// Why a proposal failed, or why its outcome is unknown. [`is_certainly_not_applied`](Self::is_certainly_not_applied)
 /// says whether the command certainly has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ProposeError {
     /// The command is longer than the limit. It was not proposed.
     #[error("{}", describe_too_large(*.len, *.max))]
@@ -304,6 +306,7 @@ impl ProposeError {
 
 /// Why the outcome of a proposal is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum UnknownCause {
     /// The outcome was not known before the timeout.
     #[error("the outcome was not known in time")]
@@ -327,6 +330,7 @@ pub enum UnknownCause {
 
 /// Why a read returned no value. A read changes nothing, so it can always be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReadError {
     /// The read could not be answered before the timeout.
     #[error("{}", describe_read_timeout(*.waited, *.why))]
@@ -363,8 +367,7 @@ impl ReadError {
         why: ReadTimeoutReason::NoLeader,
     };
 
-    /// The timeout of a read on an outvoted node. Neither enum can get a variant for it, because programs match them
-    /// exhaustively.
+    /// The timeout of a read on an outvoted node.
     pub(crate) const OUTVOTED: Self = Self::TimedOut {
         waited: Duration::ZERO,
         why: ReadTimeoutReason::Behind,
@@ -390,6 +393,7 @@ fn describe_read_timeout(waited: Duration, why: ReadTimeoutReason) -> String {
 
 /// What a read was waiting for when it timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReadTimeoutReason {
     /// No leader was known, or the leader had not answered yet.
     #[error("no leader is known")]
@@ -406,6 +410,7 @@ pub enum ReadTimeoutReason {
 
 /// Why no snapshot was taken. The log is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SnapshotError {
     /// No entry was applied since the last snapshot, or the node has received a newer snapshot from the leader.
     #[error("nothing was applied since the last snapshot")]
@@ -424,6 +429,7 @@ pub enum SnapshotError {
 
 /// Why a command, a response or a snapshot cannot be encoded as MessagePack or decoded from it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum CodecError {
     /// The value cannot be encoded, or it is a command for a state machine that this node does not have. The text is
     /// the reason.
@@ -453,6 +459,7 @@ impl CodecError {
 
 /// Why a subscription did not start, or a cursor was not deleted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SubscribeError {
     /// The index is 0. Indexes start at 1.
     #[error("index 0 is not valid: the log starts at 1")]
@@ -491,6 +498,7 @@ pub enum SubscribeError {
 /// [`LostAcknowledged`](Self::LostAcknowledged), because a disk has lost data, and [`OldCopy`](Self::OldCopy).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum NodeFailure {
     /// The disk failed, for example because it is full. The string is the error message. Nothing was written after the
     /// failure.
@@ -566,7 +574,10 @@ pub enum NodeFailure {
     Random(String),
     /// The Raft protocol refuses the configuration, or the log that the node has loaded.
     #[error("invalid configuration: {0}")]
-    Config(#[serde(with = "crate::serialized::CoreConfigError")] raft_core::ConfigError),
+    Config(
+        #[serde(deserialize_with = "crate::serialized::CoreConfigError::deserialize")]
+        raft_core::ConfigError,
+    ),
     /// The cluster was created with different nodes or data folders than this node expects. Give all nodes the same
     /// list of peers.
     #[error(
@@ -645,6 +656,7 @@ impl From<StorageError> for NodeFailure {
 
 /// The error returned by a request to a node that has been shut down. [`Raft::ended`](crate::Raft::ended) says whether the node had failed,
 /// and why.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, thiserror::Error)]
 #[error("the node has ended")]
+#[non_exhaustive]
 pub struct NodeEnded;

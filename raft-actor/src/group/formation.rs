@@ -32,6 +32,7 @@ const ENCODING_VERSION: u8 = 1;
 
 /// The content of the first log entry: the cluster's id and its first members. This type is for tools that read a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClusterFormation {
     /// The random id of the cluster, chosen by its first leader. After a recovery from a lost majority, the cluster has
     /// a new id.

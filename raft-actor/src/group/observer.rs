@@ -44,7 +44,7 @@ pub(crate) struct PublishedState {
 impl PublishedState {
     pub(crate) fn new() -> Rc<Self> {
         Rc::new(Self {
-            view: watch::Sender::new(NodeView::not_started()),
+            view: watch::Sender::new(NodeView::default()),
             leader_state: watch::Sender::default(),
             labels: watch::Sender::default(),
             apply_lag_entries: Cell::new(None),
@@ -99,7 +99,7 @@ impl PublishedState {
         self.labels.send_modify(|labels| labels.leader = None);
         self.publish(NodeView {
             phase: Phase::Failed(failure),
-            ..NodeView::not_started()
+            ..NodeView::default()
         });
     }
 }

@@ -522,6 +522,7 @@ impl MachineType {
 
 /// Describes the log entry that contains a command, for [`StateMachine::apply`]. All nodes receive the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct EntryContext {
     /// The index of the entry.
     pub index: LogIndex,
@@ -534,6 +535,18 @@ pub struct EntryContext {
     /// It never runs faster than real time. It stands still during elections. If all nodes restart, it continues from
     /// the time of the last command or timer.
     pub log_time_ms: u64,
+}
+
+impl EntryContext {
+    /// Creates the context of an entry, so that a test can call a state machine directly.
+    #[must_use]
+    pub const fn new(index: LogIndex, term: Term, log_time_ms: u64) -> Self {
+        Self {
+            index,
+            term,
+            log_time_ms,
+        }
+    }
 }
 
 /// A function that writes a captured state to the given writer, in any number of pieces. [`StateMachine::snapshot`]

@@ -43,7 +43,7 @@ impl EntryContext {
     /// ```
     /// use raft_actor::{EntryContext, LogIndex, Term};
     ///
-    /// let at = EntryContext { index: LogIndex(1), term: Term(1), log_time_ms: 0 };
+    /// let at = EntryContext::new(LogIndex(1), Term(1), 0);
     /// let seen = at.with_unix_time(Some(1_800_000_000_000), |at| at.unix_time_ms());
     /// assert_eq!(seen, Some(1_800_000_000_000));
     /// assert_eq!(at.unix_time_ms(), None);

@@ -108,7 +108,8 @@ impl ChangeMembership {
 }
 
 /// The response to [`ChangeMembership`]. The change is committed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MembershipChanged {
     /// The index of the log entry with the change, or `None` if nothing had to be changed.
     pub index: Option<LogIndex>,

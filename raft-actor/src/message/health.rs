@@ -20,7 +20,8 @@ pub struct GetHealth;
 ///   others, is behind or shuts down, because a restart would not help.
 /// - A load balancer needs [`ready`](Self::ready). It is `true` on every node that knows the leader and has recent
 ///   data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Health {
     /// `false` if the node has failed. It does not recover by itself: restart the process, and find out the reason if
     /// it fails again.
@@ -48,6 +49,7 @@ pub struct Health {
 /// Why a node should not receive requests at the moment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum NotReady {
     /// The cluster is new and has not started, because some of its nodes are not running yet. A node also gives this
     /// reason if it is the only member, and most of the listed nodes belong to
@@ -149,7 +151,7 @@ mod tests {
         NodeView {
             phase: Phase::Running,
             leader: Some(NodeId(2)),
-            ..NodeView::not_started()
+            ..NodeView::default()
         }
     }
 

@@ -198,6 +198,7 @@ pub struct ProposeBatch(pub Vec<Propose>);
 /// The command has been applied by the leader or by the node that proposed it. Other nodes may apply it a moment later.
 /// To see its effect on any node, use a [linearizable](crate::Consistency::Linearizable) read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Committed {
     /// The index of the command's log entry.
     pub index: LogIndex,
@@ -209,6 +210,16 @@ pub struct Committed {
 }
 
 impl Committed {
+    /// Creates the response to a proposal, for a test that replaces the node.
+    #[must_use]
+    pub fn new(index: LogIndex, term: Term, response: impl Into<Bytes>) -> Self {
+        Self {
+            index,
+            term,
+            response: response.into(),
+        }
+    }
+
     /// Decodes the response of a [`StateMachine`](crate::StateMachine), whose response type is `R`.
     ///
     /// # Errors

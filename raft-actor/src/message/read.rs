@@ -96,11 +96,20 @@ impl<S: 'static, R: Send + 'static> Message for Read<S, R> {
 
 /// The response to a [`Read`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReadValue<R> {
     /// The value that the closure returned.
     pub value: R,
     /// The last log entry that was applied before the read. The value reflects all entries up to it.
     pub index: LogIndex,
+}
+
+impl<R> ReadValue<R> {
+    /// Creates the response to a read, for a test that replaces the node.
+    #[must_use]
+    pub const fn new(value: R, index: LogIndex) -> Self {
+        Self { value, index }
+    }
 }
 
 /// Waits until this node has applied all commands that were acknowledged, on any node, before this request. The

@@ -13,6 +13,7 @@ use crate::NodeFailure;
 /// As long as the node waits for a new cluster to start, and after it has failed, the role is follower, the
 /// configuration is empty, and the term and all indexes except [`applied`](NodeStatus::applied) are 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct NodeStatus {
     /// The id of this node, either configured or assigned by the cluster.
     pub id: NodeId,
@@ -56,9 +57,36 @@ pub struct NodeStatus {
     pub proposals_waiting: usize,
 }
 
+impl Default for NodeStatus {
+    /// Returns the status of a node without an id that has not started yet. A test can then set the fields that it needs.
+    fn default() -> Self {
+        Self {
+            id: NodeId::default(),
+            incarnation: Incarnation(0),
+            cluster: None,
+            phase: Phase::default(),
+            role: Role::default(),
+            term: Term::default(),
+            leader: None,
+            commit: LogIndex::ZERO,
+            applied: LogIndex::ZERO,
+            unapplied: 0,
+            durable: LogIndex::ZERO,
+            last: LogId::default(),
+            log_start: LogIndex::ZERO,
+            snapshot: LogIndex::ZERO,
+            configuration: Configuration::default(),
+            members: Vec::new(),
+            tolerance: None,
+            proposals_waiting: 0,
+        }
+    }
+}
+
 /// Whether a node takes part in its cluster, and if not, why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Phase {
     /// The cluster is new and has not started, because this node has not reached all listed nodes yet. Until then, the
     /// node does not vote and acknowledges nothing.
@@ -77,9 +105,19 @@ pub enum Phase {
     Failed(NodeFailure),
 }
 
+impl Default for Phase {
+    /// Returns the phase of a node that has not started yet.
+    fn default() -> Self {
+        Self::Forming {
+            waiting_for: Vec::new(),
+        }
+    }
+}
+
 /// The status of one member of the cluster, as seen by one node. In the descriptions, "this node" is the node that
 /// returns the status; in [`Members`], it is the leader.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MemberStatus {
     /// The id of the member. The cluster never gives it to another node.
     pub id: NodeId,
@@ -107,6 +145,7 @@ pub struct MemberStatus {
 /// Whether a member votes, and whether it is joining or leaving the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum MemberRole {
     /// The member votes, and counts towards a majority.
     Voter,
@@ -125,7 +164,8 @@ pub enum MemberRole {
 }
 
 /// The response to [`GetMembers`](crate::GetMembers): the members of the cluster as the leader sees them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Members {
     /// The id of the leader, which has sent this response.
     pub leader: NodeId,
@@ -148,6 +188,7 @@ pub struct Members {
 
 /// The replication progress of a follower, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ReplicationProgress {
     /// How the leader currently replicates its log to the follower.
     pub state: PeerState,
@@ -164,27 +205,19 @@ pub struct ReplicationProgress {
 
 impl From<PeerStatus> for ReplicationProgress {
     fn from(peer: PeerStatus) -> Self {
-        let PeerStatus {
-            id: _,
-            state,
-            matched,
-            next,
-            inflight,
-            active,
-            rounds: _,
-        } = peer;
         Self {
-            state,
-            matched,
-            next,
-            inflight,
-            active,
+            state: peer.state,
+            matched: peer.matched,
+            next: peer.next,
+            inflight: peer.inflight,
+            active: peer.active,
         }
     }
 }
 
 /// How many voters the cluster can lose and still commit commands.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct FailureTolerance {
     /// How many more voters can fail, in addition to those that are unhealthy now.
     pub now: usize,
@@ -200,6 +233,7 @@ pub struct FailureTolerance {
 /// Why the leader considers a member unhealthy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum UnhealthyReason {
     /// The leader has no connection to the member. The text is the result of the last attempt.
     #[error("not connected: {0}")]

@@ -24,6 +24,7 @@ use crate::{CodecError, SubscribeError, UpdateBatch};
 /// duplicates of commands that were already applied.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
+#[non_exhaustive]
 pub struct Delivered {
     /// The index of the command's log entry.
     pub index: LogIndex,
@@ -360,6 +361,7 @@ impl Subscription {
 
 /// Why a subscription ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SubscriptionEnd {
     /// The subscribing actor has stopped, or its handler did not finish because of a panic or a supervisor's restart.
     #[error("the subscriber is gone")]
@@ -388,6 +390,17 @@ pub enum SubscriptionEnd {
 pub struct ForgetCursor(pub String);
 
 impl Delivered {
+    /// Creates an event that is not a [replay](Self::replay), so that a test can send it to a subscriber.
+    #[must_use]
+    pub fn new(index: LogIndex, term: Term, command: impl Into<Bytes>) -> Self {
+        Self {
+            index,
+            term,
+            replay: false,
+            command: command.into(),
+        }
+    }
+
     /// Decodes the command of a [`StateMachine`](crate::StateMachine), whose command type is `C`.
     ///
     /// # Errors

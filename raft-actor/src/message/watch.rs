@@ -14,7 +14,10 @@ use crate::Phase;
 
 /// The part of a node's status that rarely changes: the phase, the leader, the members and the connections.
 /// [`NodeStatus`](crate::NodeStatus) contains everything.
-#[derive(Clone, Debug, PartialEq, Eq)]
+///
+/// The default is the view of a node that has not started yet. A test can change its fields, and send it as [`StatusChanged`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct NodeView {
     /// Whether the node takes part in the cluster, and if not, why.
     pub phase: Phase,
@@ -28,22 +31,6 @@ pub struct NodeView {
     pub configuration: Configuration,
     /// The other nodes to which this node has a connection.
     pub connected: BTreeSet<NodeId>,
-}
-
-impl NodeView {
-    /// Returns the `NodeView` of a node that has not started yet.
-    pub(crate) fn not_started() -> Self {
-        Self {
-            phase: Phase::Forming {
-                waiting_for: Vec::new(),
-            },
-            role: Role::Follower,
-            term: Term::default(),
-            leader: None,
-            configuration: Configuration::default(),
-            connected: BTreeSet::new(),
-        }
-    }
 }
 
 /// Asks for a [`Receiver`] that always holds the latest [`NodeView`]. You can also use it to wait for changes, which

@@ -44,6 +44,7 @@ pub(crate) use table::DeliveryMetrics;
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Kind {
     /// A number that only increases.
     Counter,
@@ -55,6 +56,7 @@ pub enum Kind {
 
 /// The description of a metric, as listed in [`ALL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Metric {
     /// The name under which the metric is exported, such as `raft_term`.
     pub name: &'static str,

@@ -313,11 +313,8 @@ mod tests {
         assert_eq!(rendered_value(&registry, left).as_deref(), Some("+Inf"));
         assert_eq!(rendered_value(&registry, expiry), None);
 
-        metrics.update_tls_metrics(Some(TlsStats {
-            reloads: 0,
-            reloads_failed: 0,
-            not_after: UNIX_EPOCH + Duration::from_secs(86_400),
-        }));
+        let not_after = UNIX_EPOCH + Duration::from_secs(86_400);
+        metrics.update_tls_metrics(Some(TlsStats::new(not_after)));
         assert_eq!(rendered_value(&registry, left).as_deref(), Some("0"));
         assert_eq!(rendered_value(&registry, expiry).as_deref(), Some("86400"));
     }
@@ -326,10 +323,8 @@ mod tests {
     fn a_node_that_has_ended_is_not_the_leader() {
         let registry = Registry::new(NodeId(1));
         let mut metrics = NodeMetrics::new(&registry);
-        let stats = PeerStats {
-            connected: true,
-            ..PeerStats::default()
-        };
+        let mut stats = PeerStats::default();
+        stats.connected = true;
         metrics
             .peer_metrics(NodeId(2))
             .update(&stats, 7, Some(true));

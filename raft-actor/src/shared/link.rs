@@ -59,6 +59,6 @@ pub(crate) fn send_frame(
     sent.map_err(|error| match error {
         SendError::TooLarge { .. } => SendFailure::TooLarge,
         SendError::Full { .. } => SendFailure::QueueFull,
-        SendError::NotConnected { .. } => SendFailure::NotConnected,
+        _ => SendFailure::NotConnected,
     })
 }

@@ -7,6 +7,7 @@ use crate::{ProposalId, SessionId};
 
 /// The content of a log entry of kind [`EntryKind::Command`](raft_core::EntryKind::Command), for tools that read a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum LogEntryData {
     /// A command. The log can contain several attempts of the same proposal. Nodes apply the first one and skip the
     /// others.

@@ -179,7 +179,7 @@ async fn three_nodes_deliver_in_the_same_order() {
     for (node, mut views) in nodes.iter().zip(watched) {
         in_time(node.shutdown()).await.unwrap();
         in_time(async { while views.changed().await.is_ok() {} }).await;
-        assert_eq!(node.health().await, Err(NodeEnded));
+        assert_eq!(node.health().await, Err(NodeEnded::default()));
     }
 }
 
@@ -400,7 +400,7 @@ async fn requests_after_a_shutdown_return_errors() {
     in_time(waiting).await.unwrap().unwrap();
     in_time(raft.shutdown()).await.unwrap();
     in_time(raft.ended()).await.unwrap();
-    assert_eq!(raft.status().await, Err(NodeEnded));
+    assert_eq!(raft.status().await, Err(NodeEnded::default()));
     assert_eq!(raft.propose("no").await, Err(ProposeError::ShuttingDown));
     assert_eq!(session.propose("no").await, Err(ProposeError::ShuttingDown));
     assert_eq!(raft.propose_batch(["no", "no"]).await.len(), 2);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use raft_actor::{
-    GetHealth, Health, LogIndex, NodeFailure, NodeId, NodeView, NotReady, PeerState, Phase,
-    Propose, RaftActor, Role, Shutdown, StatusChanged, Watch, WatchStatus,
+    GetHealth, LogIndex, NodeFailure, NodeId, NodeView, NotReady, PeerState, Phase, Propose,
+    RaftActor, Role, Shutdown, StatusChanged, Watch, WatchStatus,
 };
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -74,14 +74,8 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
     for node in cluster.nodes() {
         wait_for("all to be ready", async || {
             let health = node.ask(GetHealth).await;
-            (health
-                == Health {
-                    live: true,
-                    ready: true,
-                    leader: Some(leader),
-                    why: None,
-                })
-            .then_some(())
+            let is_ready = health.live && health.ready && health.why.is_none();
+            (is_ready && health.leader == Some(leader)).then_some(())
         })
         .await;
     }

@@ -5,7 +5,7 @@ use std::io;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, CodecError, CommandError, EntryContext, Event, Members, MemoryDisk, NodeId,
-    NodeStatus, Position, Propose, ProposeError, Raft, SnapshotWriter, StateMachine, UnknownCause,
+    NodeStatus, Position, ProposeError, Raft, SnapshotWriter, StateMachine, UnknownCause,
     read_snapshot, write_snapshot,
 };
 

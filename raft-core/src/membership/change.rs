@@ -48,6 +48,7 @@ pub enum Change {
 /// Why a membership change is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum ChangeError {
     /// The change contains the id 0. Ids start at 1.
     #[error("0 is not a valid node id: ids start at 1")]

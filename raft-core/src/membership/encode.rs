@@ -21,6 +21,7 @@ const MEMBERS: u8 = 2;
 
 /// Why bytes cannot be decoded as a [`Configuration`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum DecodeError {
     /// The bytes use the given format, which this version does not support. A newer version wrote them.
     #[error(

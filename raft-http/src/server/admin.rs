@@ -88,7 +88,7 @@ async fn begin_dry_run(
             "the leader does not answer, another change is in progress, or this node is behind: try again, or use \
              another node",
         ),
-        MembershipError::NodeEnded => raft_actor::NodeEnded.into(),
+        MembershipError::NodeEnded => raft_actor::NodeEnded::default().into(),
         MembershipError::Failed(failure) => failure.into(),
         error => error.into(),
     })?;
@@ -341,8 +341,8 @@ async fn take_snapshot(
         Ok(last) => (last.index.0, true),
         Err(SnapshotError::NothingNew) => (node.raft.status().await?.snapshot.0, false),
         Err(error @ SnapshotError::UnderWay) => return Err(Problem::new(Code::Busy, error)),
-        Err(error @ SnapshotError::Write(_)) => return Err(Problem::new(Code::Internal, error)),
         Err(error @ SnapshotError::NodeEnded) => return Err(unknown_outcome(error)),
+        Err(error) => return Err(Problem::new(Code::Internal, error)),
     };
 
     let has = if is_new { "has taken" } else { "already has" };
@@ -456,6 +456,7 @@ fn unknown_outcome(error: impl std::fmt::Display) -> Problem {
 
 impl From<MembershipError> for Problem {
     fn from(error: MembershipError) -> Self {
+        #[warn(clippy::wildcard_enum_match_arm)]
         let code = match error {
             MembershipError::NotAMember(_) | MembershipError::IdUsed(_) => Code::NotAMember,
             MembershipError::NoHealthyQuorum { .. } => Code::NoHealthyQuorum,
@@ -475,6 +476,7 @@ impl From<MembershipError> for Problem {
             | MembershipError::NotTransferred { .. }
             | MembershipError::NodeEnded
             | MembershipError::Failed(_) => Code::OutcomeUnknown,
+            _ => Code::Internal,
         };
 
         let mut problem = Self::new(code, &error);

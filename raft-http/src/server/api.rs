@@ -113,13 +113,7 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
 }
 
 fn decode_message_pack<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError> {
-    let value = Delivered {
-        index: Default::default(),
-        term: Default::default(),
-        replay: false,
-        command: bytes.clone(),
-    };
-    value.command_as()
+    Delivered::new(Default::default(), Default::default(), bytes.clone()).command_as()
 }
 
 /// The commands and queries of your application.
@@ -333,6 +327,7 @@ impl Api {
             index,
             term,
             response,
+            ..
         }: Committed,
     ) -> Applied {
         let has_response = !response.is_empty();

@@ -66,7 +66,7 @@ async fn download_backup(
         // because a stale one would not wait for a busy state machine.
         let confirmed = node.raft.addr().send(ReadIndex::for_backup()).await;
         confirmed
-            .map_err(|_| NodeEnded)?
+            .map_err(|_| NodeEnded::default())?
             .map_err(BackupError::Read)?;
         Consistency::Linearizable
     };
@@ -81,7 +81,7 @@ async fn download_backup(
 
     // Opening cannot be interrupted, so a task keeps the permit even if this request is dropped.
     let opening = tokio::spawn(async move { (node.raft.open_backup(consistency).await, permit) });
-    let (backup, permit) = opening.await.map_err(|_| NodeEnded)?;
+    let (backup, permit) = opening.await.map_err(|_| NodeEnded::default())?;
     let backup = backup?;
 
     let mut missing_bytes = backup.size_bytes();

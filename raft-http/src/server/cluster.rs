@@ -246,6 +246,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         MemberRole::Learner => "learner",
         MemberRole::Joining { .. } => "joining",
         MemberRole::Leaving => "leaving",
+        _ => "unknown",
     };
 
     let details = member.details.as_ref();

@@ -44,12 +44,14 @@ async fn check_ready(node: &Node) -> Result<Health, Problem> {
         return Ok(health);
     };
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     let code = match why {
         NotReady::Forming { .. } => Code::Starting,
         NotReady::NoLeader => Code::NoLeader,
         NotReady::Lagging { .. } => Code::NotReady,
         NotReady::Leaving | NotReady::ShuttingDown => Code::ShuttingDown,
         NotReady::Failed(_) => Code::Failed,
+        _ => Code::NotReady,
     };
     Err(Problem::new(code, why))
 }

@@ -193,7 +193,7 @@ async fn interrupted(node: Node) -> Problem {
                 code,
                 format_args!("this node {what} for {NOT_READY_TIMEOUT:?}: use another node"),
             ),
-            None => NodeEnded.into(),
+            None => NodeEnded::default().into(),
         },
     }
 }

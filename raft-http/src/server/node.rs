@@ -181,7 +181,7 @@ impl Node {
         let router = routes::router(shared, Some(&mut api));
         let node = Self(Arc::new(NodeState {
             id: raft.status().await.map_err(|e| failed(&e))?.id,
-            metrics: HttpMetrics::of(&raft).ok_or_else(|| failed(&NodeEnded))?,
+            metrics: HttpMetrics::of(&raft).ok_or_else(|| failed(&NodeEnded::default()))?,
             raft,
             api,
             streams: Default::default(),
@@ -234,10 +234,10 @@ impl Node {
         let mut stop = self.stop.clone();
         tokio::select! {
             ended = self.raft.ended() => match ended {
-                Ok(()) => NodeEnded.into(),
+                Ok(()) => NodeEnded::default().into(),
                 Err(failure) => failure.into(),
             },
-            _ = stop.wait_for(|stop| *stop) => NodeEnded.into(),
+            _ = stop.wait_for(|stop| *stop) => NodeEnded::default().into(),
         }
     }
 }

@@ -93,6 +93,7 @@ impl Problem {
 
 impl From<ProposeError> for Problem {
     fn from(error: ProposeError) -> Self {
+        #[warn(clippy::wildcard_enum_match_arm)]
         let code = match error {
             ProposeError::TooLarge { .. } => Code::TooLarge,
             ProposeError::Busy => Code::Busy,
@@ -109,6 +110,7 @@ impl From<ProposeError> for Problem {
             ProposeError::SequenceZero => Code::Invalid,
             ProposeError::Malformed => Code::Conflict,
             ProposeError::Unknown { .. } => Code::OutcomeUnknown,
+            _ => Code::Internal,
         };
 
         let mut problem = Self::new(code, &error);
@@ -136,6 +138,7 @@ impl From<ProposeError> for Problem {
 
 impl From<ReadError> for Problem {
     fn from(error: ReadError) -> Self {
+        #[warn(clippy::wildcard_enum_match_arm)]
         let code = match error {
             ReadError::TimedOut {
                 why: ReadTimeoutReason::NoLeader,
@@ -147,13 +150,14 @@ impl From<ReadError> for Problem {
             ReadError::Panicked(_) => Code::Internal,
             ReadError::NodeEnded => Code::ShuttingDown,
             ReadError::Failed(_) => Code::Failed,
+            _ => Code::Internal,
         };
         Self::new(code, error)
     }
 }
 
 impl From<NodeEnded> for Problem {
-    fn from(NodeEnded: NodeEnded) -> Self {
+    fn from(_: NodeEnded) -> Self {
         Self::new(
             Code::ShuttingDown,
             "the node is shutting down: use another node",

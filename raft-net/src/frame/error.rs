@@ -7,6 +7,7 @@ use crate::{FrameKind, ITEMS_MAX, REASON_LEN_MAX};
 
 /// Why a frame was not encoded. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum EncodeError {
     /// The frame exceeds [`Limits::frame_len_max`](crate::Limits::frame_len_max).
     #[error("the frame has {len} bytes, but the limit is {max}")]
@@ -88,6 +89,7 @@ pub enum EncodeError {
 
 /// Why received bytes are not a valid frame. The connection on which they arrived is closed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum DecodeError {
     /// The stream does not begin with the magic bytes of this protocol.
     #[error("the data does not follow this protocol")]

@@ -43,6 +43,7 @@ pub use joining::{ConnectionAttempt, JoiningListener};
 
 /// Why a node cannot listen on its address.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ListenError {
     /// Another process, or another node in this process, already listens on the address.
     #[error(
@@ -225,6 +226,7 @@ pub struct GetListenerStats;
 
 /// Statistics of a [`Listener`] since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, MessageResponse)]
+#[non_exhaustive]
 pub struct ListenerStats {
     /// The number of accepted connections, including refused ones.
     pub connections: u64,

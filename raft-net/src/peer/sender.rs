@@ -10,6 +10,7 @@ use crate::{Outgoing, PeerStats};
 
 /// Why a frame was not sent. It was dropped and counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SendError {
     /// There is no connection to the peer.
     #[error("node {peer} is not connected")]

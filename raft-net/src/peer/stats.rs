@@ -7,6 +7,7 @@ use std::time::Duration;
 /// There are two connections to each node, if possible: an urgent one for votes and heartbeats, and a main one for
 /// everything else. A frame is one message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
 pub struct PeerStats {
     /// Whether the main connection exists.
     pub connected: bool,
@@ -51,7 +52,8 @@ pub struct PeerStats {
 }
 
 /// The time that another node takes to answer a ping, on the current connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
 pub struct RoundTrip {
     /// The time for the last answered ping. If the current ping has been waiting for longer, the time since it was
     /// sent.

@@ -31,6 +31,7 @@ const MAX_DRAIN_LEN: usize = 8 << 20;
 
 /// Statistics of the snapshots that were offered to a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReceptionStats {
     /// The number of offers.
     pub offered: u64,

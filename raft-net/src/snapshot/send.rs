@@ -38,6 +38,7 @@ pub struct SnapshotSent {
 
 /// Why a snapshot transfer ended without a confirmation that the snapshot was installed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum TransferError {
     /// There is no connection to the receiver.
     #[error(transparent)]
@@ -92,6 +93,7 @@ fn connect_error(error: ConnectionError) -> TransferError {
 
 /// The progress of a transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SnapshotProgress {
     /// The number of chunks of the snapshot.
     pub chunks: u64,

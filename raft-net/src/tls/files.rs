@@ -43,6 +43,7 @@ pub struct TlsFiles {
 
 /// One of the three TLS files of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum TlsFile {
     /// The file with the trusted CAs.
     #[error("the CA file")]
@@ -57,6 +58,7 @@ pub enum TlsFile {
 
 /// The CA file, the certificate file, the key file or the cluster secret is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub struct TlsFileError {
     /// The file that is unreadable or invalid. A cluster secret counts as [`TlsFile::Key`].
     pub file: TlsFile,
@@ -65,6 +67,18 @@ pub struct TlsFileError {
     pub path: PathBuf,
     /// Why the file cannot be used.
     pub problem: TlsFileProblem,
+}
+
+impl TlsFileError {
+    /// Creates the error, so that a test can check how a program handles it.
+    #[must_use]
+    pub fn new(file: TlsFile, path: impl Into<PathBuf>, problem: TlsFileProblem) -> Self {
+        Self {
+            file,
+            path: path.into(),
+            problem,
+        }
+    }
 }
 
 impl fmt::Display for TlsFileError {

@@ -77,6 +77,7 @@ enum Source {
 
 /// Statistics of the TLS files of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TlsStats {
     /// The number of times that changed TLS files were reloaded since the node started.
     pub reloads: u64,
@@ -85,6 +86,18 @@ pub struct TlsStats {
     /// When the node's own certificate or one of its intermediate certificates expires. From then on, other nodes
     /// refuse it.
     pub not_after: SystemTime,
+}
+
+impl TlsStats {
+    /// Creates the statistics of files that have not been reloaded yet.
+    #[must_use]
+    pub fn new(not_after: SystemTime) -> Self {
+        Self {
+            reloads: 0,
+            reloads_failed: 0,
+            not_after,
+        }
+    }
 }
 
 impl Tls {

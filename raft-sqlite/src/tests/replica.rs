@@ -45,11 +45,7 @@ impl Command {
         batch: &mut Batch<'_, Script>,
         index: u64,
     ) -> Result<Answer, raft_actor::Fatal> {
-        let at = EntryContext {
-            index: LogIndex(index),
-            term: Term(1),
-            log_time_ms: index * 10,
-        };
+        let at = EntryContext::new(LogIndex(index), Term(1), index * 10);
         let stamp = Stamp {
             unix_time_ms: START_MS + index * 300,
             secret: Some([index as u8; 32]),

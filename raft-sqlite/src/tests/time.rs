@@ -120,11 +120,7 @@ fn commands_keep_their_own_time_when_they_are_repeated_after_a_lost_transaction(
     let mut batch = replica.machine.begin(false).unwrap();
 
     for (number, (sql, is_applied)) in (1..).zip(commands) {
-        let entry = EntryContext {
-            index: LogIndex(number),
-            term: Term(1),
-            log_time_ms: 0,
-        };
+        let entry = EntryContext::new(LogIndex(number), Term(1), 0);
         let outcome = entry.with_unix_time(Some(1000 * number), |entry| {
             Machine::apply(&mut batch, entry, vec![sql.to_owned()])
         });

@@ -6,6 +6,7 @@ use raft_core::{LogIndex, membership};
 
 /// A stored value, as named by [`StorageError::Damaged`](crate::StorageError::Damaged).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum StoredItem {
     /// The stored value that holds consecutive log entries, starting at this index.
     Run(LogIndex),
@@ -48,6 +49,7 @@ impl fmt::Display for StoredItem {
 
 /// What is wrong with a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Damage {
     /// The value is shorter or longer than expected.
     #[error("has the wrong length")]

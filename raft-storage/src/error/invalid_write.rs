@@ -4,6 +4,7 @@ use raft_core::{HardState, LogId, LogIndex, NodeId, membership};
 
 /// Why a store refused a write that contradicts what is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum InvalidWrite {
     /// The new entries do not directly follow the last entry of the log, or have a lower term than that entry.
     #[error("entry {found} does not follow entry {last}")]

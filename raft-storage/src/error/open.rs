@@ -273,6 +273,7 @@ fn path_advice(cause: &io::Error) -> Option<&'static str> {
 
 /// The durable state that a database contains or must contain: a log position, the term and the vote, and two counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DurableState {
     /// How often the data folder was opened by a node.
     pub starts: u64,

@@ -58,6 +58,7 @@ const UNFINISHED_COPY: &str = "unfinished-copy-";
 
 /// A summary of the data in a backup, or in a folder that was converted to the other kind of store.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct BackupSummary {
     /// The node to which the folder belongs, or `None` if it does not belong to one yet.
     pub node: Option<NodeId>,

@@ -45,6 +45,7 @@ pub enum ExportTarget<'t> {
 
 /// The description and the size of an exported snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ExportSummary {
     /// The description of the snapshot. It contains the current cluster and configuration of the folder, which an
     /// operator's recovery may have changed since the snapshot was taken.

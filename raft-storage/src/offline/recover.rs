@@ -85,6 +85,7 @@ pub struct Recovery {
 
 /// Whether a recovery has changed the folder, or had already been carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RecoveryResult {
     /// This call has recovered the folder.
     Now,

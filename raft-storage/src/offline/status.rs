@@ -32,6 +32,7 @@ use crate::{
 
 /// The status of a data folder. Parts that cannot be read are `None`, and `refusal` contains the reason.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct FolderStatus {
     /// The path of the data folder.
     pub dir: PathBuf,
@@ -53,6 +54,7 @@ pub struct FolderStatus {
 
 /// The content of a mark file: the file next to the database that records how much the database must contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MarkStatus {
     /// The node to which the folder belongs, or `None` if it does not belong to one yet.
     pub node: Option<NodeId>,
@@ -64,6 +66,7 @@ pub struct MarkStatus {
 
 /// A summary of the log and the other data in a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DatabaseStatus {
     /// The node to which the database belongs, if any, with its incarnation and its number of starts. `None` if the
     /// database was never used.
@@ -96,6 +99,19 @@ pub struct DatabaseStatus {
 }
 
 impl DatabaseStatus {
+    /// Returns how far the database has got, for a comparison with what the mark requires.
+    #[must_use]
+    pub fn durable_state(&self) -> DurableState {
+        DurableState {
+            starts: self.owner.map_or(0, |(_, _, starts)| starts),
+            records: self.records,
+            hard_state: self.hard_state,
+            position: self.last,
+        }
+    }
+}
+
+impl DatabaseStatus {
     /// Returns the name and the position of each named log reader.
     pub fn readers(&self) -> impl Iterator<Item = (&String, &LogIndex)> {
         self.cursors
@@ -119,6 +135,7 @@ impl DatabaseStatus {
 
 /// Consecutive entries of the same term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TermRange {
     /// The term of all entries in the range.
     pub term: Term,
@@ -130,6 +147,7 @@ pub struct TermRange {
 
 /// The configuration from a recovery after the loss of a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ForcedStatus {
     /// The forced configuration overrides all configurations in the log up to this index.
     pub through: LogIndex,
@@ -139,6 +157,7 @@ pub struct ForcedStatus {
 
 /// The snapshot to which a database refers.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct SnapshotStatus {
     /// The path of the file.
     pub file: PathBuf,
@@ -162,6 +181,7 @@ impl SnapshotStatus {
 
 /// The disk usage in bytes, according to the lengths of the files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DiskUse {
     /// The size of all files in the folder.
     pub total: u64,

@@ -32,6 +32,7 @@ use crate::{
 
 /// A part of a data folder that is damaged or unusual.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Problem {
     /// The file or folder that has the problem.
     pub file: PathBuf,
@@ -49,6 +50,7 @@ impl fmt::Display for Problem {
 
 /// How many log entries, records and snapshot chunks a verification has found intact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CheckedCounts {
     /// The number of intact log entries.
     pub entries: u64,
@@ -60,6 +62,7 @@ pub struct CheckedCounts {
 
 /// The findings from verifying a data folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct VerificationReport {
     /// The numbers of intact entries, records and snapshot chunks.
     pub checked: CheckedCounts,

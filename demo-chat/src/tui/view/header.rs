@@ -73,9 +73,7 @@ fn facts(app: &App) -> Vec<(String, Style)> {
                 (format!("learner, led by {leader}"), PLAIN)
             }
         }
-        (Phase::Forming { .. }, ..) | (Phase::Running, _, None) => {
-            ("waiting for a leader".into(), WARN)
-        }
+        _ => ("waiting for a leader".into(), WARN),
     };
 
     vec![

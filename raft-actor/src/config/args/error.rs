@@ -9,6 +9,7 @@ use crate::ConfigError;
 ///
 /// Needs the feature `cli`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SettingSource {
     /// A command-line flag. The string is its name without the leading dashes.
     #[error("--{0}")]
@@ -33,6 +34,7 @@ pub enum SettingSource {
 ///
 /// Needs the feature `cli`.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigArgsError {
     /// A value cannot be parsed.
     #[error("{origin}: {problem}")]

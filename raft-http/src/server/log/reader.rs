@@ -106,7 +106,7 @@ impl Reader {
             let (updates, last) = match self.log.read_after(self.position, max_bytes).await {
                 Ok(read) => read,
                 Err(SubscriptionEnd::Compacted { first }) => return Err(compacted(first)),
-                Err(_) => return Err(NodeEnded.into()),
+                Err(_) => return Err(NodeEnded::default().into()),
             };
 
             let entries: Vec<_> = updates

@@ -37,7 +37,7 @@ pub(super) struct Job {
 impl Job {
     /// Finishes a query that has seen the state at `index`.
     pub(super) fn run(self, index: LogIndex) {
-        let outcome = catch_panic(self.finish).map(|value| ReadValue { value, index });
+        let outcome = catch_panic(self.finish).map(|value| ReadValue::new(value, index));
         (self.reply)(outcome);
         drop(self.permit);
     }

@@ -103,7 +103,9 @@ async fn answer_single(
     let calls = vec![Call { query, reply }];
     let _guard = runner.submit(node, calls, consistency, None).await;
 
-    let (read, _counted) = outcome.await.map_err(|_| raft_actor::NodeEnded)??;
+    let (read, _counted) = outcome
+        .await
+        .map_err(|_| raft_actor::NodeEnded::default())??;
     Ok(to_answer(cluster, read))
 }
 

@@ -266,6 +266,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         let ReadValue {
             value: started,
             index,
+            ..
         } = sent.unwrap_or(Err(ReadError::NodeEnded))?;
 
         if let Some(queue) = &self.queue {

@@ -306,11 +306,7 @@ mod tests {
 
     use super::*;
 
-    const ENTRY_CONTEXT: EntryContext = EntryContext {
-        index: LogIndex(1),
-        term: Term(1),
-        log_time_ms: 0,
-    };
+    const ENTRY_CONTEXT: EntryContext = EntryContext::new(LogIndex(1), Term(1), 0);
 
     #[test]
     fn restoring_a_snapshot_yields_the_state_at_its_capture() {

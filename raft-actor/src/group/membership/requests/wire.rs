@@ -224,14 +224,8 @@ fn encode_error(error: &MembershipError) -> Option<WireError> {
         E::Change(ChangeError::TooManyMembers(count)) => one(11, &NodeId(*count as u64)),
         E::Change(ChangeError::BadAddress(id)) => one(12, id),
         E::Change(ChangeError::OtherFolder(id)) => one(13, id),
-        // No request from a peer can cause these errors.
-        E::Change(
-            ChangeError::AlreadyJoint
-            | ChangeError::NotJoint
-            | ChangeError::TooManyVoters(_)
-            | ChangeError::NoVoters
-            | ChangeError::NotAMember(_),
-        ) => bare(9),
+        // No request from a peer can cause the other errors of a change.
+        E::Change(_) => bare(9),
         E::NoLeader { .. }
         | E::TimedOut { .. }
         | E::Unreachable { .. }
