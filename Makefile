@@ -167,10 +167,10 @@ long-tests: programs
 	$(TEST) --test node --config 'target."cfg(unix)".runner = ["faketime", "--exclude-monotonic", "-f", "+0 i25h"]' \
 		-- --ignored needs_faketime::
 
-# The released programs have fixed timeouts, so only a few clusters run at a time.
+# Some of these programs have fixed timeouts, so only a few clusters run at a time.
 released-tests: rocksdb
 	$(BUILD) $(ALL_PROGRAMS) --features released/compatibility
-	THREADS_PER_CORE=1 $(TEST) --features released/compatibility --test released
+	THREADS_PER_CORE=1 $(TEST) --features released/compatibility --test released --example manual-tutorial
 
 tool-tests: rocksdb
 	TESTED_PACKAGES='harness model nodes processes sim test-support' $(TEST) --lib

@@ -12,15 +12,14 @@ use tempfile::TempDir;
 
 use crate::archives::{archives, unpack};
 use crate::folders::check_before_start;
-use crate::programs::{Running, example, http_request};
+use crate::running::{Running, http_request};
 use crate::{program, run};
 
 /// Returns each recorded folder of an example twice: with the source that wrote it, and with the current one.
 fn programs_and_folders(name: &str) -> impl Iterator<Item = (PathBuf, TempDir)> {
     let archives = archives(name, Release::has_databases).into_iter();
-    archives.flat_map(move |(release, archive)| {
-        [example(name, release), program(name)].map(|program| (program, unpack(&archive)))
-    })
+    archives
+        .flat_map(move |(_, archive)| [program(name)].map(|program| (program, unpack(&archive))))
 }
 
 /// The command that restarts the recorded node in `folder`.

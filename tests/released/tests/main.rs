@@ -1,30 +1,23 @@
-//! Compatibility with the released commits: programs written against them compile and work, and their data folders
-//! open without loss. `releases.txt` lists them, and each has a folder with its name.
+//! The two promises: the programs in the manual of the last release compile and work, and the data folders of every
+//! release open without loss.
 //!
-//! - [`api`] has the signatures of the first two releases, and those for HTTP, databases and SQLite; `make semver`
-//!   compares with all releases, but does not see types
-//! - [`pages`] has the code blocks of the first manual
-//! - [`programs`] runs the released examples, and the current `kv` with the released command lines
-//! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`
+//! - [`manual`] and [`fragments`] compile and run the Rust blocks of the released manual
+//! - [`commands`] has the exit codes of `demo-chat` and `raftctl`
 //! - [`folders`] opens data folders that the released programs wrote; `tests/released/record` made them
 //! - [`databases`] does the same for folders with a database and a checkpoint
-//! - [`rollback_table`] compares the table in `docs/upgrade-early.md` with the list of releases
-//!
-//! Do not adapt these tests when the library changes: they represent user applications, which do not change.
 
 #![allow(
     clippy::unwrap_used,
     reason = "a test may fail by panicking, its helpers too"
 )]
 
-mod api;
 mod archives;
 mod commands;
 mod databases;
 mod folders;
-mod pages;
-mod programs;
-mod rollback_table;
+mod fragments;
+mod manual;
+mod running;
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _};

@@ -1,3 +1,0 @@
-//! The crate `raft-actor-net` under its old name. Use that one instead.
-
-pub use original::*;

@@ -1,0 +1,22 @@
+use raft_actor::{ApplyError, EntryContext, SimpleStateMachine, testing::check};
+
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Counter(u64);
+
+impl SimpleStateMachine for Counter {
+    type Command = u64;
+    type Response = u64;
+
+    fn apply(&mut self, _: EntryContext, amount: u64) -> Result<u64, ApplyError> {
+        self.0 += amount;
+        Ok(self.0)
+    }
+}
+
+#[test]
+fn main() {
+    check(Counter::default, |rng| rng.u64(..100), |counter| counter.0)
+        .invariant(|counter| counter.0 < 1_000_000) // optional
+        .strict()
+        .run();
+}

@@ -1,0 +1,25 @@
+use std::collections::BTreeMap;
+
+use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Post {
+    pub text: String,
+}
+
+/// All posts, by the index of their log entry.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Board {
+    pub posts: BTreeMap<u64, Post>,
+}
+
+impl SimpleStateMachine for Board {
+    type Command = Post;
+    type Response = usize;
+
+    fn apply(&mut self, at: EntryContext, post: Post) -> Result<usize, ApplyError> {
+        self.posts.insert(at.index.0, post);
+        Ok(self.posts.len())
+    }
+}

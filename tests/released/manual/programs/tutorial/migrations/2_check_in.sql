@@ -1,0 +1,1 @@
+ALTER TABLE reservations ADD COLUMN checked_in_at TEXT;
