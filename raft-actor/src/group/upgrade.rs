@@ -318,13 +318,7 @@ impl Versions {
 
     /// Adds these versions, and the features of this release, to the abilities that this node sends to its peers.
     pub(crate) fn add_to_abilities(self, abilities: &mut Abilities) {
-        abilities.features |= Abilities::VERSION_SWITCH
-            | Abilities::PROGRESS_REPORTS
-            | Abilities::ORDERED_FORWARDING
-            | Abilities::REPORTS
-            | Abilities::COMPARISONS
-            | Abilities::KEEPS_DISPUTED_STATE
-            | Abilities::LEARNS_FORMATION;
+        abilities.features |= Abilities::REQUIRED;
         abilities.library_version = self.library;
         abilities.machine_version = self.machine;
     }

@@ -225,6 +225,7 @@ impl Node {
         assert!(from != LOCAL_ID && theirs.to == LOCAL_ID);
         assert!(side == Side::Accepted || side == Side::Dialled(from));
         assert!(theirs.version_min <= MAX_VERSION && theirs.version_max >= MIN_VERSION);
+        assert!(theirs.extra.abilities.has(Abilities::REQUIRED));
         let known = self.members.get(&from).and_then(|its| its.incarnation);
         assert!(known.is_none_or(|known| known == theirs.incarnation));
         if let Some(theirs) = theirs.cluster
@@ -350,7 +351,11 @@ fn handshake_info(choices: &mut FuzzInput<'_>) -> Option<HandshakeInfo> {
         extra: Extra {
             nonce: run >> 1,
             abilities: Abilities {
-                features: run & from,
+                // Most handshakes have the required features, so that they reach the later checks.
+                features: match listed {
+                    192..200 => run & from,
+                    _ => run & from | Abilities::REQUIRED,
+                },
                 machine_version: listed.into(),
                 max_command_bytes: run & 0xff_ffff,
                 library_version: flags.into(),

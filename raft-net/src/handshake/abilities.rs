@@ -8,20 +8,18 @@ use bytes::{Buf, BufMut};
 
 /// What a node supports, according to its latest handshake.
 ///
-/// The default value describes nodes of the first release, which do not send their abilities.
+/// The default value has no features, so no node that announces it passes a handshake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Abilities {
-    /// A set of bits, one for each feature that was added after the first release, for example
-    /// [`VERSION_SWITCH`](Self::VERSION_SWITCH). Unknown bits are kept and have no effect.
+    /// A set of bits, one for each feature. It must include [`REQUIRED`](Self::REQUIRED). Unknown bits are kept and have
+    /// no effect.
     pub features: u64,
     /// The highest state machine version that the node's application supports.
     pub machine_version: u32,
-    /// The longest command, in bytes, that the node accepts from a client or in an entry of the log. 0 if the node did
-    /// not send it.
+    /// The longest command, in bytes, that the node accepts from a client or in an entry of the log.
     pub max_command_bytes: u64,
-    /// The highest version of the library's rules for replicated data that the node supports, or 0 if the node did not
-    /// send a version.
+    /// The highest version of the library's rules for replicated data that the node supports.
     pub library_version: u32,
     /// The CRC-32C of the cluster name in the node's settings, or 0 if no name is set.
     pub cluster_name_hash: u32,
@@ -63,6 +61,25 @@ impl Abilities {
     /// id and first members from a peer.
     #[doc(hidden)]
     pub const LEARNS_FORMATION: u64 = 1 << 6;
+
+    /// The features that every node has. A handshake that lacks one of them is refused with
+    /// [`Refusal::PROGRAM_TOO_OLD`](crate::Refusal::PROGRAM_TOO_OLD). Nodes must still announce them, because 97a404b0
+    /// uses a feature only with the peers that do.
+    pub const REQUIRED: u64 = Self::VERSION_SWITCH
+        | Self::PROGRESS_REPORTS
+        | Self::ORDERED_FORWARDING
+        | Self::REPORTS
+        | Self::COMPARISONS
+        | Self::KEEPS_DISPUTED_STATE
+        | Self::LEARNS_FORMATION;
+
+    /// Returns the abilities of a node that has only the required features.
+    pub(crate) fn required() -> Self {
+        Self {
+            features: Self::REQUIRED,
+            ..Self::default()
+        }
+    }
 
     /// Whether the node has all of `features`.
     #[must_use]
@@ -145,7 +162,7 @@ impl Abilities {
             Ok::<_, bytes::TryGetError>(())
         };
 
-        // Reading stops early if the sender runs an older version with fewer fields.
+        // Reading stops early if the sender has omitted the last fields.
         let _ = read();
         abilities
     }

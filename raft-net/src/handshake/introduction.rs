@@ -12,6 +12,7 @@ use crate::frame::RawFrame;
 use crate::frame::field::{Field, Reader, body, decode_array, write_value};
 use crate::{
     DecodeError, DiskState, EncodeError, EncodedFrame, FrameEncoder, FrameKind, Limits, PeerHello,
+    Refusal,
 };
 
 /// The information about itself that a node sends in a handshake.
@@ -128,6 +129,14 @@ impl Field for Extra {
 }
 
 impl HandshakeInfo {
+    /// Checks that the sender has the features that every node must have.
+    pub(crate) fn check_features(&self) -> Result<(), Refusal> {
+        if !self.extra.abilities.has(Abilities::REQUIRED) {
+            return Err(Refusal::program_too_old(self.from));
+        }
+        Ok(())
+    }
+
     pub(crate) fn to_peer_hello(&self) -> PeerHello {
         PeerHello {
             incarnation: self.incarnation,

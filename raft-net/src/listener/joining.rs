@@ -156,7 +156,8 @@ impl JoiningNode {
             FirstFrame::Hello(_, theirs) => theirs,
         };
 
-        // If the channel is full, this attempt is not reported, but the member tries again.
+        // A member that is too old is reported too, because it shows that a cluster expects this node. If the channel is
+        // full, this attempt is not reported, but the member tries again.
         let _ = self.attempt_sender.try_send(ConnectionAttempt {
             from: theirs.from,
             to: theirs.to,
@@ -164,13 +165,18 @@ impl JoiningNode {
             known: theirs.expected_incarnation,
             remote,
         });
+
+        theirs.check_features().map_err(HandshakeError::Refused)?;
         Err(HandshakeError::Refused(Refusal::Joining))
     }
 
     fn report_mismatch(&self, remote: SocketAddr, refusal: &Refusal) {
         self.mismatch_sender
             .send_replace(Some((remote, refusal.clone())));
+        self.warn_of_refusal(remote, refusal);
+    }
 
+    fn warn_of_refusal(&self, remote: SocketAddr, refusal: &Refusal) {
         let allowed = lock(&self.log_limiter).allow(Instant::now());
         if let Some(suppressed) = allowed {
             tracing::warn!(from = %remote.ip(), suppressed, "refused a connection: {refusal}");
@@ -202,6 +208,8 @@ impl JoiningNode {
 
         if refusal.is_secret_mismatch() {
             self.report_mismatch(remote, &refusal);
+        } else if refusal.number() == Refusal::PROGRAM_TOO_OLD {
+            self.warn_of_refusal(remote, &refusal);
         } else {
             tracing::debug!(%refusal, "refused a connection");
         }

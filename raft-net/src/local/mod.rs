@@ -136,6 +136,7 @@ impl LocalNode {
         let state = State {
             cluster,
             members,
+            abilities: Abilities::required(),
             ..State::default()
         };
         let shared = LocalNodeInner {
@@ -213,15 +214,15 @@ impl LocalNode {
     }
 
     /// Sets what this node supports, which it sends to its peers in the handshake. Call this before the first
-    /// connection, because established connections do not send it again.
+    /// connection, because established connections do not send it again. Until then, the node announces only the
+    /// [required features](Abilities::REQUIRED).
     pub fn set_abilities(&self, abilities: Abilities) {
         self.state().abilities = abilities;
     }
 
     /// Returns what `peer` supports, according to its latest handshake. This is kept when the connection is lost.
     ///
-    /// Returns `None` if there was no handshake since this process started, and the default if the peer's version is
-    /// too old to send its abilities.
+    /// Returns `None` if there was no handshake since this process started.
     #[must_use]
     pub fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
         self.state().peers.get(&peer)?.abilities

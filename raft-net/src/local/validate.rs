@@ -129,7 +129,7 @@ impl LocalNode {
         state.check_provisional_limit(theirs.from)
     }
 
-    /// Checks the protocol versions, the cluster and the ids of both nodes.
+    /// Checks the protocol versions, the cluster, the ids of both nodes, and the features of the other node.
     pub(super) fn check_ids(
         &self,
         state: &State,
@@ -181,7 +181,9 @@ impl LocalNode {
                 am: node,
             });
         }
-        Ok(())
+
+        // This comes last, because an upgrade does not help if the connection has reached the wrong node.
+        theirs.check_features()
     }
 
     /// Checks that each node has the data folder that the other one expects.

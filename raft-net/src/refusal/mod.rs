@@ -21,6 +21,10 @@ const MAX_IDS_TEXT_LEN: usize = 384;
 const REJOIN_ADVICE: &str = "keep this folder, check that `raftctl status` shows a healthy majority without the node, and \
      `join` again from the same address with an empty folder. Without such a majority, see `raftctl recover --help`";
 
+/// Advice for an operator whose node is too old to run beside this release.
+pub(crate) const UPGRADE_ADVICE: &str =
+    "upgrade the old node to commit 97a404b0 first, or stop all nodes and then upgrade them";
+
 /// Why a node refuses a connection or a request from another node. Both nodes know the reason, and the error message
 /// says what to do about it.
 ///
@@ -333,9 +337,19 @@ impl fmt::Display for IdList<'_> {
 }
 
 impl Refusal {
-    /// The [number](Self::number) in [`Other`](Self::Other) when a joining node's version is too old for the cluster.
-    /// This refusal has no variant of its own, because the old version would not know it.
+    /// The [number](Self::number) in [`Other`](Self::Other) when a node lacks one of the
+    /// [required features](crate::Abilities::REQUIRED). This refusal has no variant of its own, because the refused node
+    /// would not know it, and can only show the text.
     pub const PROGRAM_TOO_OLD: u8 = 31;
+
+    pub(crate) fn program_too_old(node: NodeId) -> Self {
+        Self::Other {
+            number: Self::PROGRAM_TOO_OLD,
+            text: format!(
+                "node {node} runs a release of raft-actor that is too old for the other node: {UPGRADE_ADVICE}"
+            ),
+        }
+    }
 
     /// Returns the refusal with the expected ids masked, because another process could use them to pass the next
     /// handshake. The first eight digits remain, so that operators can tell ids apart. This node logs the full ids.

@@ -1,6 +1,7 @@
 //! Tests that provoke every refusal in a real handshake, and check it on both sides.
 
 mod copies;
+mod features;
 mod handshakes;
 mod restarts;
 

@@ -4,17 +4,17 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 use test_support::asynchronous::in_time;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 
 use super::codec::encode_unchecked;
-use super::{NODE_1, NODE_2, Node, commit_frame, encode, heartbeat_frame, local_node, test_limits};
+use super::{NODE_1, NODE_2, Node, commit_frame, encode, local_node, test_limits};
 use crate::frame::header::{HEADER_LEN, MAX_VERSION, MIN_VERSION};
 use crate::handshake::{HandshakeInfo, read_frame, send_confirm};
 use crate::{Abilities, FrameDecoder, FrameKind, Limits, PeerEvent};
 
 const TEST_ABILITIES: Abilities = Abilities {
-    features: Abilities::VERSION_SWITCH | 1 << 63,
+    features: Abilities::REQUIRED | 1 << 63,
     machine_version: 7,
     max_command_bytes: 4 << 20,
     library_version: 2,
@@ -22,9 +22,9 @@ const TEST_ABILITIES: Abilities = Abilities {
     variants: [5; 32],
 };
 
-/// The handshake fields as the first release encodes them.
+/// The fields of a handshake, with `extra` as plain bytes.
 #[derive(Serialize, Deserialize)]
-struct FirstReleaseHandshake {
+struct RawHandshake {
     version_min: u8,
     version_max: u8,
     cluster: Option<ByteArray<16>>,
@@ -42,7 +42,7 @@ struct FirstReleaseHandshake {
     extra: ByteBuf,
 }
 
-impl FirstReleaseHandshake {
+impl RawHandshake {
     /// Encodes `introduction`, replacing its `extra` field with the given bytes.
     fn encode(introduction: &HandshakeInfo, kind: FrameKind, extra: &[u8]) -> Vec<u8> {
         let frame = introduction.encode(kind, &test_limits()).unwrap();
@@ -54,25 +54,6 @@ impl FirstReleaseHandshake {
     fn decode(body: &[u8]) -> Self {
         rmp_serde::from_slice(body).unwrap()
     }
-
-    /// Returns the nonce, which is the only part of the `extra` field that the first release reads.
-    fn nonce(&self) -> u64 {
-        let nonce = self.extra.first_chunk();
-        nonce.map_or(0, |nonce| u64::from_be_bytes(*nonce))
-    }
-}
-
-/// Reads the next frame as the first release of this library does: handshake frames have version 0, and all other
-/// frames have version 1.
-async fn read_as_first_release(stream: &mut TcpStream) -> (u8, Vec<u8>) {
-    let mut header = [0; HEADER_LEN];
-    stream.read_exact(&mut header).await.unwrap();
-    let kind = header[5];
-    assert_eq!(header[4], u8::from(!matches!(kind, 1..=7 | 10)), "{kind}");
-    let len = u32::from_be_bytes(*header[16..].first_chunk().unwrap());
-    let mut body = vec![0; len as usize];
-    stream.read_exact(&mut body).await.unwrap();
-    (kind, body)
 }
 
 #[actix_rt::test]
@@ -86,7 +67,7 @@ async fn nodes_exchange_their_supported_features() {
     two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
         .await;
     assert_eq!(one.local.abilities_of(NODE_2), Some(TEST_ABILITIES));
-    assert_eq!(two.local.abilities_of(NODE_1), Some(Abilities::default()));
+    assert_eq!(two.local.abilities_of(NODE_1), Some(Abilities::required()));
     sender.stop();
     sender.stopped().await;
     assert_eq!(
@@ -125,7 +106,7 @@ async fn a_node_of_a_later_version_is_accepted() {
     extra.extend([0xff; 100]);
 
     let mut stream = TcpStream::connect(two.address).await.unwrap();
-    let hello = FirstReleaseHandshake::encode(&future, FrameKind::Hello, &extra);
+    let hello = RawHandshake::encode(&future, FrameKind::Hello, &extra);
     stream.write_all(&hello).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     let welcome = in_time(read_frame(&mut stream, &mut decoder))
@@ -157,71 +138,12 @@ async fn a_node_of_a_later_version_is_accepted() {
     );
 }
 
-#[actix_rt::test]
-async fn a_node_can_connect_to_a_first_release_peer() {
-    const NONCE: u64 = 0x0102_0304_0506_0708;
-    let mut one = Node::new(local_node(NODE_1));
-    one.local.set_abilities(TEST_ABILITIES);
-    let released = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let sender = one.dial(NODE_2, released.local_addr().unwrap());
-    let (mut stream, _) = in_time(released.accept()).await.unwrap();
-
-    let (kind, body) = read_as_first_release(&mut stream).await;
-    assert_eq!(kind, FrameKind::Hello as u8);
-    let hello = FirstReleaseHandshake::decode(&body);
-    assert_eq!(hello.version_min, 1, "the only version that it has");
-    assert_eq!(hello.nonce(), 0);
-
-    let welcome = HandshakeInfo {
-        version_min: 1,
-        version_max: 1,
-        ..local_node(NODE_2).handshake_info(NODE_1)
-    };
-    let welcome = FirstReleaseHandshake::encode(&welcome, FrameKind::Welcome, &NONCE.to_be_bytes());
-    stream.write_all(&welcome).await.unwrap();
-
-    let (kind, body) = read_as_first_release(&mut stream).await;
-    assert_eq!(kind, FrameKind::Confirm as u8);
-    let (confirmed,): (u64,) = rmp_serde::from_slice(&body).unwrap();
-    assert_eq!(confirmed, NONCE);
-    one.wait_until_connected(NODE_2).await;
-    assert_eq!(one.local.abilities_of(NODE_2), Some(Abilities::default()));
-
-    for frame in [commit_frame(1), heartbeat_frame(1)] {
-        sender.try_send(encode(&frame)).unwrap();
-        let kind = loop {
-            match read_as_first_release(&mut stream).await.0 {
-                kind if kind == FrameKind::Ping as u8 => {}
-                kind => break kind,
-            }
-        };
-        assert_eq!(kind, encode(&frame).kind() as u8);
-    }
-}
-
-#[actix_rt::test]
-async fn a_node_accepts_a_first_release_peer() {
-    let mut two = Node::new(local_node(NODE_2));
-    two.local.set_abilities(TEST_ABILITIES);
-    let released = HandshakeInfo {
-        version_min: 1,
-        version_max: 1,
-        ..local_node(NODE_1).handshake_info(NODE_2)
-    };
-    let mut stream = TcpStream::connect(two.address).await.unwrap();
-    let hello = FirstReleaseHandshake::encode(&released, FrameKind::Hello, b"");
-    stream.write_all(&hello).await.unwrap();
-    let (kind, body) = read_as_first_release(&mut stream).await;
-    assert_eq!(kind, FrameKind::Welcome as u8);
-    let welcome = FirstReleaseHandshake::decode(&body);
-    assert_eq!(welcome.version_min, 1, "the only version that it has");
-    send_confirm(&mut stream, welcome.nonce(), &test_limits())
-        .await
-        .unwrap();
-    let frame = encode(&commit_frame(1));
-    stream.write_all(frame.as_bytes()).await.unwrap();
-    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
-    assert_eq!(two.local.abilities_of(NODE_1), Some(Abilities::default()));
+/// The numbers are those of 97a404b0, which would stop using a feature that a node no longer announces.
+#[test]
+fn a_node_announces_the_first_protocol_version_and_the_first_seven_features() {
+    let hello = local_node(NODE_1).handshake_info(NODE_2);
+    assert_eq!(hello.version_min, 1);
+    assert_eq!(hello.extra.abilities.features & 0x7f, 0x7f);
 }
 
 #[test]

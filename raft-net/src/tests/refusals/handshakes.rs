@@ -5,7 +5,7 @@ use test_support::asynchronous::in_time;
 use super::*;
 
 /// Sends `bytes` to `node`, and returns the refusal with which it responds.
-async fn refusal_for(node: &Node, bytes: &[u8]) -> Refusal {
+pub(super) async fn refusal_for(node: &Node, bytes: &[u8]) -> Refusal {
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());

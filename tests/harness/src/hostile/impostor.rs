@@ -114,7 +114,7 @@ impl<'r> Impostor<'r> {
             durable_position: self.durable_position,
             members: theirs.members.clone(),
             address: String::new(),
-            extension_bytes: Vec::new(),
+            extension_bytes: theirs.extension_bytes.clone(),
         }
     }
 

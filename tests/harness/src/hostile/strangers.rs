@@ -58,6 +58,9 @@ pub(crate) const NON_MEMBER_CASES: &[Case] = &[
     hello("a future protocol version", "version", |hello| {
         hello.version_range = (200, 201)
     }),
+    hello("no features", "program_too_old", |hello| {
+        hello.extension_bytes.clear()
+    }),
     malformed_bytes_case("a visit with the wrong structure", |_| {
         Body::array(1).push_uint(1).to_frame(kind::VISIT)
     }),
