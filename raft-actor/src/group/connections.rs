@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use raft_core::{NodeId, Raft};
-use raft_net::{Abilities, DisconnectReason, PeerEvent, Refusal};
+use raft_net::{DisconnectReason, PeerEvent, Refusal};
 
 use super::Group;
 use crate::NodeFailure;
@@ -31,7 +31,6 @@ impl<P: Ports> Group<P> {
                 peer.connected = true;
                 peer.disconnect_reason = None;
                 peer.abilities = self.ports.abilities_of(id).unwrap_or_default();
-                peer.is_first_release = !peer.abilities.has(Abilities::VERSION_SWITCH);
                 peer.refuses = false;
                 peer.reports_removal = false;
                 peer.exit_detector.on_connected();
@@ -83,8 +82,8 @@ impl<P: Ports> Group<P> {
                 self.router.on_connection_accepted(peer);
                 self.add_provisional_peer(peer);
 
-                // Record the peer's abilities now: this node may be unable to connect to the peer, but must still
-                // decode the reports that the peer sends.
+                // Record the peer's abilities now: this node may be unable to connect to the peer, but still
+                // receives the reports that the peer sends.
                 if let Some(known) = self.view.peers.get_mut(&peer) {
                     known.abilities = self.ports.abilities_of(peer).unwrap_or_default();
                 }

@@ -10,10 +10,8 @@
 //! - The first leader of a new cluster writes the switch before any command. It relies on the last handshakes, because
 //!   all members have just answered. Without `automatic_upgrade`, that switch only enables timers.
 //! - Versions never decrease.
-//! - The library's first release would misread the entries after a switch. So a switch is never sent to nodes that run
-//!   that release, even before it is applied here. Without the switch entry, their logs accept no later entries.
 
-use raft_core::{Entry, EntryKind, Message, NodeId, OpenMessage, Term};
+use raft_core::{NodeId, Term};
 use raft_net::Abilities;
 
 use crate::HealthWarning;
@@ -22,7 +20,7 @@ use crate::group::event_loop::ports::Ports;
 use crate::group::view::GroupView;
 use crate::ledger::{ApplyProgress, RECORDS_VERSION, Versions};
 use crate::machine::codec::NESTED_OPTIONS_VERSION;
-use crate::message::versions::{VersionStatus, VersionSwitch};
+use crate::message::versions::VersionStatus;
 use crate::shared::proposal::Proposed;
 
 /// The state that a node needs to switch the cluster to newer versions of the state machine and the library.
@@ -35,8 +33,6 @@ pub(crate) struct UpgradeState {
     starts_with_timers: bool,
     /// The term and the versions of the last version-switch entry that this node has appended.
     last_switch: Option<(Term, Versions)>,
-    /// The state machine and library versions that the cluster used when this node last checked.
-    used_versions: Versions,
 }
 
 impl UpgradeState {
@@ -47,7 +43,6 @@ impl UpgradeState {
             has_founded: false,
             starts_with_timers: config.starts_with_timers,
             last_switch: None,
-            used_versions: Versions::default(),
         }
     }
 
@@ -59,19 +54,6 @@ impl UpgradeState {
     /// Returns whether the switch was held back.
     pub(crate) fn release(&mut self) -> bool {
         std::mem::take(&mut self.is_held)
-    }
-
-    /// Records which versions are in use. Returns whether they have changed.
-    pub(crate) fn set_used_versions(&mut self, versions: Versions) -> bool {
-        let has_changed = self.used_versions != versions;
-        self.used_versions = versions;
-        has_changed
-    }
-
-    /// Whether the cluster has switched to newer versions, after which nodes that run the library's first release
-    /// cannot take part.
-    pub(crate) fn has_switched(&self) -> bool {
-        self.used_versions != Versions::default()
     }
 
     /// Returns the versions that the cluster should switch to now, if this node is the leader and a switch is due.
@@ -152,9 +134,6 @@ impl<P: Ports> Group<P> {
     /// Checks whether the cluster can switch to newer versions. Called with every tick, and after an election.
     pub(crate) fn check_versions(&mut self) {
         let progress = self.ports.applied();
-        if self.version_upgrade.set_used_versions(progress.versions) {
-            self.disconnect_old_peers();
-        }
         let is_new_cluster = self.view.log_clock.is_unused();
         if self.view.leads() && is_new_cluster {
             self.version_upgrade.has_founded = true;
@@ -198,43 +177,6 @@ impl<P: Ports> Group<P> {
         };
         let may_have_earlier_entries = view.raft().is_some_and(|raft| applied.term < raft.term());
         may_have_earlier_entries || self.version_upgrade.last_switch.is_some_and(is_unapplied)
-    }
-
-    /// Stops sending to peers that run the library's first release, once the cluster has switched versions.
-    pub(crate) fn disconnect_old_peers(&mut self) {
-        if !self.version_upgrade.has_switched() {
-            return;
-        }
-
-        let old: Vec<NodeId> = self
-            .view
-            .peers
-            .iter()
-            .filter(|(_, peer)| peer.connected && peer.is_first_release)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in old {
-            self.disconnect_old_peer(id);
-        }
-    }
-
-    /// Whether a peer runs the library's first release, while this node's state has a later version.
-    pub(crate) fn is_peer_too_old(&self, id: NodeId) -> bool {
-        let peer = self.view.peers.get(&id);
-        peer.is_some_and(|peer| peer.is_first_release)
-            && self.ports.applied().versions != Versions::default()
-    }
-
-    /// Stops sending to a peer that runs the library's first release, until the peer connects again.
-    pub(crate) fn disconnect_old_peer(&mut self, id: NodeId) {
-        let why = "its program is too old for the version that the cluster uses: start it with the newer program";
-        tracing::error!(peer = %id, "sending nothing more to node {id}: {why}");
-
-        if let Some(peer) = self.view.peers.get_mut(&id) {
-            peer.connected = false;
-            peer.disconnect_reason = Some(why.to_owned());
-        }
-        self.observer.invalidate_view();
     }
 
     /// Returns a warning if this program is too old, if a version switch waits only for an operator to allow it, or if
@@ -281,18 +223,6 @@ impl<P: Ports> Group<P> {
     }
 }
 
-/// Whether the message contains an entry that switches versions.
-pub(crate) fn has_version_switch(message: &Message) -> bool {
-    let Message::Open(OpenMessage::AppendEntries(append)) = message else {
-        return false;
-    };
-
-    let is_switch = |entry: &Entry| {
-        entry.kind == EntryKind::Command && VersionSwitch::decode(&entry.data).is_some()
-    };
-    append.entries.iter().any(is_switch)
-}
-
 /// Returns the versions that a peer supports. A disconnected peer may come back with an older release, so it counts as
 /// supporting only the initial versions, unless `even_offline` is set.
 fn supported_by<L>(id: NodeId, view: &GroupView<L>, even_offline: bool) -> Versions {
@@ -303,15 +233,10 @@ fn supported_by<L>(id: NodeId, view: &GroupView<L>, even_offline: bool) -> Versi
 }
 
 impl Versions {
-    /// Returns the versions that a node supports, given the abilities from its handshake. Nodes with library version 1
-    /// do not send that number, so it is inferred from the `VERSION_SWITCH` feature.
+    /// Returns the versions that a node supports, given the abilities from its handshake.
     pub(crate) fn of(abilities: Abilities) -> Self {
-        let library = match abilities.library_version {
-            0 if abilities.has(Abilities::VERSION_SWITCH) => 1,
-            version => version,
-        };
         Self {
-            library,
+            library: abilities.library_version,
             machine: abilities.machine_version,
         }
     }
@@ -326,9 +251,8 @@ impl Versions {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use raft_core::membership::{Change, MemberChange};
-    use raft_core::{AppendEntries, Input, LogId, LogIndex};
+    use raft_core::{Input, LogIndex};
 
     use super::*;
     use crate::group::view::log_clock::LogClock;
@@ -450,13 +374,6 @@ mod tests {
     }
 
     #[test]
-    fn the_first_release_is_rejected_only_after_a_version_switch() {
-        let mut upgrade = UpgradeState::new(&crate::Config::new(NodeId(1)));
-        assert!(!upgrade.set_used_versions(Versions::default()) && !upgrade.has_switched());
-        assert!(upgrade.set_used_versions(NEWER_VERSIONS) && upgrade.has_switched());
-    }
-
-    #[test]
     fn an_offline_member_blocks_all_version_switches_but_the_first() {
         let [mut leader, ..] = crate::group::view::tests::cluster_views();
         let supported = Versions {
@@ -479,41 +396,5 @@ mod tests {
 
         set_connected(&mut leader, true);
         assert_eq!(upgrade.next_due(&leader, &progress), Some(supported));
-    }
-
-    #[test]
-    fn a_version_switch_is_found_at_any_position_in_a_message() {
-        let versions = Versions {
-            library: 1,
-            machine: 0,
-        };
-        let switch = versions.to_switch(5);
-        let plain = crate::ledger::Request::Plain {
-            command: Bytes::from_static(b"x"),
-        };
-        let mut command = Vec::new();
-        plain.encode_into(5, &mut command);
-
-        let message = |data: &[&Bytes]| {
-            let entries = data.iter().zip(1..).map(|(data, index)| {
-                Entry::new(
-                    Term(1),
-                    LogIndex(index),
-                    EntryKind::Command,
-                    Bytes::clone(data),
-                )
-            });
-            Message::Open(OpenMessage::AppendEntries(AppendEntries {
-                term: Term(1),
-                prev: LogId::ZERO,
-                entries: entries.collect(),
-                commit: LogIndex(0),
-            }))
-        };
-
-        let command = Bytes::from(command);
-        assert!(!has_version_switch(&message(&[])));
-        assert!(!has_version_switch(&message(&[&command, &command])));
-        assert!(has_version_switch(&message(&[&command, &switch, &command])));
     }
 }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use raft_core::{ClusterId, Incarnation, InstallSnapshot, NodeId, Persist, SnapshotMeta};
 use raft_net::{
-    Frame, FrameEncoder, GetListenerStats, InquiryError, Limits, LocalNode, PeerCertificate,
-    PeerConnection, PeerSender, Tls, inquire,
+    Frame, FrameEncoder, GetListenerStats, Limits, LocalNode, PeerCertificate, PeerConnection,
+    PeerSender, Tls, inquire,
 };
 use raft_storage::{LogReads, Snapshots, Write};
 use tokio::sync::watch;
@@ -186,8 +186,7 @@ impl Ports for Shell {
             Task::CheckReachability {
                 request,
                 certificate,
-                has_switched_versions,
-            } => self.check_reachability(request, certificate, has_switched_versions),
+            } => self.check_reachability(request, certificate),
             Task::FindNodes { address, cluster } => self.find_nodes(address, cluster),
             Task::Invite {
                 address,
@@ -315,12 +314,7 @@ impl Shell {
         actix_rt::spawn(self.local_node.dialling(task));
     }
 
-    fn check_reachability(
-        &self,
-        request: JoinRequest,
-        certificate: Option<PeerCertificate>,
-        has_switched: bool,
-    ) {
+    fn check_reachability(&self, request: JoinRequest, certificate: Option<PeerCertificate>) {
         let tls = self.tls.clone();
         let node = self.node.clone();
         let incarnation: Incarnation = request.incarnation();
@@ -336,35 +330,21 @@ impl Shell {
 
             let limits = Limits::default();
             let confirmation = InquiryAnswer::confirm(incarnation);
-            let ask_each = async |question: InquiryRequest| {
+            let question = InquiryRequest::reach(incarnation).encode();
+            let is_reached = async {
                 for address in &addresses {
-                    match inquire(address, question.encode(), tls.as_ref(), &limits).await {
-                        Ok(bytes)
-                            if InquiryAnswer::decode(&bytes).as_ref() == Some(&confirmation) =>
-                        {
-                            return Reachability::Reached;
-                        }
-                        // Only this answer proves that the release is too old. If there is no answer, the host name may
-                        // just resolve to an outdated address.
-                        Err(InquiryError::NotUnderstood { .. }) => {
-                            return Reachability::ReleaseTooOld;
-                        }
-                        _ => {}
+                    let answer = inquire(address, question.clone(), tls.as_ref(), &limits).await;
+                    if let Ok(bytes) = answer
+                        && InquiryAnswer::decode(&bytes).as_ref() == Some(&confirmation)
+                    {
+                        return true;
                     }
                 }
-                Reachability::Unreachable
-            };
-            let ask = async |question| {
-                timeout(REACHABILITY_TIMEOUT, ask_each(question))
-                    .await
-                    .unwrap_or(Reachability::Unreachable)
+                false
             };
 
-            let reachability = match ask(InquiryRequest::reach(incarnation)).await {
-                Reachability::Reached if has_switched => {
-                    ask(InquiryRequest::reach_upgraded(incarnation)).await
-                }
-                Reachability::Reached => Reachability::Reached,
+            let reachability = match timeout(REACHABILITY_TIMEOUT, is_reached).await {
+                Ok(true) => Reachability::Reached,
                 _ if is_lookup_slow => Reachability::SlowLookup,
                 _ => Reachability::Unreachable,
             };

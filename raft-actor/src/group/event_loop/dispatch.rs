@@ -19,7 +19,6 @@ impl<P: Ports> Group<P> {
             Event::ConnectionChanged(event) => {
                 self.observer.invalidate_view();
                 self.handle_peer_event(event);
-                self.disconnect_old_peers();
             }
             Event::SnapshotArrived(arrived, reply) => self.on_snapshot_arrived(arrived, reply),
             Event::SnapshotSent(sent) => self.on_snapshot_sent(sent),

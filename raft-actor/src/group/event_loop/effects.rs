@@ -18,7 +18,6 @@ use raft_storage::ReadEntries;
 use crate::NodeFailure;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task, ToDelivery, WakeReason};
-use crate::group::upgrade::has_version_switch;
 use crate::group::view::Lifecycle;
 use crate::group::view::log_clock::LogTime;
 use crate::ledger::{Request, SessionId};
@@ -251,10 +250,6 @@ impl<P: Ports> Group<P> {
         let Some(peer) = self.view.peers.get(&to).filter(|peer| peer.connected) else {
             return;
         };
-        if peer.is_first_release && has_version_switch(&message) {
-            self.disconnect_old_peer(to);
-            return;
-        }
 
         // Replicating entries to a follower takes more work than writing them locally, so the first entries that an
         // event produces are sent immediately. Later entries from the same event are batched.

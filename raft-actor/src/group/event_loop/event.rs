@@ -44,7 +44,7 @@ pub(crate) enum Event {
     SnapshotArrived(SnapshotArrived, Reply<bool>),
     /// The transfer of a snapshot to a peer has succeeded or failed.
     SnapshotSent(SnapshotSent),
-    /// A snapshot was not sent: its file cannot be opened, or the peer was removed or runs a release that is too old.
+    /// A snapshot was not sent: its file cannot be opened, the peer was removed, or this node is outvoted.
     SnapshotNotSent(NodeId),
     /// A node that may not be a peer has sent a request, for example to join the cluster.
     InquiryReceived(Inquiry),

@@ -133,7 +133,6 @@ pub(crate) enum Task {
     CheckReachability {
         request: JoinRequest,
         certificate: Option<PeerCertificate>,
-        has_switched_versions: bool,
     },
     /// Asks the node at this address for the addresses of the cluster's nodes.
     FindNodes { address: String, cluster: ClusterId },

@@ -55,7 +55,6 @@ async fn only_peers_that_can_answer_are_asked_and_only_their_answers_count() {
     node.group().on_summary(NEW, &answer);
     let members = report.try_recv().unwrap().unwrap().members;
     assert!(members[1].details.is_some() && members[2].details.is_none());
-    assert_eq!(members[2].library_version, Some(1));
 
     assert_eq!(ask(&mut node, 899).0, []);
     assert_eq!(ask(&mut node, 1).0, [NEW]);

@@ -62,17 +62,8 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         let file = self.healing.file_to_send(message.snapshot.last, now);
 
-        // An older release of the library cannot read a snapshot that was taken after the cluster switched to a newer
-        // version.
-        let is_too_old = self.is_peer_too_old(to);
-        if is_too_old {
-            self.disconnect_old_peer(to);
-        }
-
-        let may_send = file.is_some()
-            && !is_too_old
-            && !self.view.serving.is_outvoted
-            && !self.rebuilds_on_its_own(to);
+        let may_send =
+            file.is_some() && !self.view.serving.is_outvoted && !self.rebuilds_on_its_own(to);
         let address = match self.view.peers.get(&to) {
             Some(peer) if may_send => Some(peer.link.address()),
             _ => None,

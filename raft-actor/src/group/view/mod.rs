@@ -101,8 +101,6 @@ pub(crate) struct Peer<L> {
     /// Whether the peer does not appear in this node's log yet. Such a peer is removed when it disconnects.
     pub(crate) is_provisional: bool,
     pub(crate) connected: bool,
-    /// Whether the peer runs the library's first release, which does not support version switches.
-    pub(crate) is_first_release: bool,
     /// The features and versions that the peer supports, according to its last handshake.
     pub(crate) abilities: Abilities,
     pub(crate) reported: Option<PeerReportState>,
@@ -153,7 +151,6 @@ impl<L> Peer<L> {
             link,
             is_provisional: false,
             connected: false,
-            is_first_release: false,
             abilities: Abilities::default(),
             reported: None,
             exit_detector: PeerExitDetector::default(),

@@ -24,7 +24,6 @@ use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::membership::changes::{Action, Origin, RequestFailure};
 use crate::group::view::{GroupView, Lifecycle};
-use crate::ledger::Versions;
 use crate::shared::link::Link;
 use crate::{Config, MembershipError};
 
@@ -85,17 +84,11 @@ pub(crate) enum Reachability {
     /// The node was not reached, but the lookup of its name has not finished. The next check can use its result.
     SlowLookup,
     Reached,
-    /// The node was reached, but it runs the library's first release, and the cluster has switched to a later version.
-    ReleaseTooOld,
 }
 
 /// The answer to a join request while this node does not know a leader.
 const NO_LEADER_MESSAGE: &str = "it knows no leader, so no node can join at the moment: a majority of the cluster's voters must run, \
                          and the log of this member names those that are missing";
-
-/// The reason that is sent to a joining node whose release is too old ([`Reachability::ReleaseTooOld`]).
-const RELEASE_TOO_OLD_MESSAGE: &str = "the cluster uses features that this node's program does not have: start the node with the \
-                       version that the other nodes run";
 
 impl<P: Ports> Group<P> {
     /// Handles a request from a node that is not a peer, such as a joining node.
@@ -168,11 +161,9 @@ impl<P: Ports> Group<P> {
         if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
             tracing::info!(suppressed, "the node at {} asks to join", request.address);
         }
-        let has_switched_versions = self.ports.applied().versions != Versions::default();
         self.ports.start(Task::CheckReachability {
             request,
             certificate,
-            has_switched_versions,
         });
     }
 
@@ -230,7 +221,7 @@ impl<P: Ports> Group<P> {
     ) {
         let folder = request.incarnation();
         let address = request.address.clone();
-        let (why, refusal) = match found {
+        match found {
             Reachability::Reached => {
                 self.view.config.steps.reach(Step::HostReached);
                 self.changes.enqueue(
@@ -239,7 +230,6 @@ impl<P: Ports> Group<P> {
                     ADMISSION_QUEUE_TIMEOUT,
                     &self.view,
                 );
-                return;
             }
             Reachability::SlowLookup => {
                 let why = format!(
@@ -248,26 +238,18 @@ impl<P: Ports> Group<P> {
                 );
                 let answer = Ok(InquiryAnswer::retry_after(200, why));
                 self.admissions.answer_joining_node(folder, answer);
-                return;
             }
-            Reachability::Unreachable => (
-                "it does not answer at this address",
-                Refusal::Unreachable { address },
-            ),
-            Reachability::ReleaseTooOld => {
-                let refusal = Refusal::Other {
-                    number: Refusal::PROGRAM_TOO_OLD,
-                    text: RELEASE_TOO_OLD_MESSAGE.to_owned(),
-                };
-                (RELEASE_TOO_OLD_MESSAGE, refusal)
+            Reachability::Unreachable => {
+                if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
+                    tracing::warn!(
+                        suppressed,
+                        "refused to admit the node at {address}: it does not answer at this address"
+                    );
+                }
+                let refusal = Refusal::Unreachable { address };
+                self.admissions.answer_joining_node(folder, Err(refusal));
             }
-        };
-
-        if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
-            let address = request.address;
-            tracing::warn!(suppressed, "refused to admit the node at {address}: {why}");
         }
-        self.admissions.answer_joining_node(folder, Err(refusal));
     }
 }
 

@@ -102,9 +102,7 @@ pub(crate) enum InquiryRequest {
     /// Asks for the addresses of the nodes in this cluster. The sender belongs to the cluster.
     #[serde(rename = "Who")]
     FindNodes(EncodedId),
-    /// Like `Reach`, but sent after the cluster has switched versions. A node that runs the library's first release
-    /// cannot answer this request, and is therefore not admitted. Such a node would misread the entries after the
-    /// switch.
+    /// The same question as `Reach`. Only a leader that runs 97a404b0 sends it, and admits no node that cannot answer it.
     ReachUpgraded(EncodedId),
     /// The sender starts from a list of addresses, and asks whether the receiver belongs to a cluster. Older releases
     /// refuse this request.
@@ -114,10 +112,6 @@ pub(crate) enum InquiryRequest {
 impl InquiryRequest {
     pub(crate) fn reach(incarnation: Incarnation) -> Self {
         Self::Reach(encode_id(incarnation.0))
-    }
-
-    pub(crate) fn reach_upgraded(incarnation: Incarnation) -> Self {
-        Self::ReachUpgraded(encode_id(incarnation.0))
     }
 
     pub(crate) fn find_nodes(cluster: ClusterId) -> Self {
@@ -329,7 +323,7 @@ mod tests {
         for ask in [
             InquiryRequest::Join(sample_join_request()),
             InquiryRequest::reach(Incarnation(8)),
-            InquiryRequest::reach_upgraded(Incarnation(8)),
+            InquiryRequest::ReachUpgraded(encode_id(8)),
             invite,
             InquiryRequest::find_nodes(ClusterId(9)),
         ] {

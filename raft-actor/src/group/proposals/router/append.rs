@@ -4,16 +4,12 @@
 //! commands that exceed its own limit or that of any connected member. So raising the limit takes effect once every
 //! member has the new value, and lowering it takes effect as soon as one member does.
 //!
-//! A member that runs the first release does not send its limit. In that release, all nodes had to have the same limit,
-//! so such a member is assumed to have the same limit as this node.
-//!
 //! The limits are for new commands only. Every node accepts the entries that are in the log, whatever their length, so
 //! that nodes with different limits can lead and follow each other.
 
 use std::collections::BTreeSet;
 
 use raft_core::{Raft, Rejection};
-use raft_net::Abilities;
 
 use super::*;
 use crate::shared::message::AppendedProposals;
@@ -233,22 +229,14 @@ impl<P: Ports> Group<P> {
             .peers
             .iter()
             .filter(|(_, peer)| peer.connected && !peer.is_provisional)
-            .map(|(id, _)| {
-                let limit = max_command_bytes_of(self.ports.abilities_of(*id));
-                (limit, Some(*id))
+            .filter_map(|(id, _)| {
+                let limit = self.ports.abilities_of(*id)?.max_command_bytes;
+                Some((usize::try_from(limit).unwrap_or(usize::MAX), Some(*id)))
             });
 
         let own = (self.router.max_command_bytes, None);
         // `None` sorts first, so a member with the same limit as this node is not returned.
         limits.fold(own, Ord::min)
-    }
-}
-
-/// The size of the longest command that a member accepts, in bytes. Unlimited if the member has not sent a limit.
-fn max_command_bytes_of(abilities: Option<Abilities>) -> usize {
-    match abilities.unwrap_or_default().max_command_bytes {
-        0 => usize::MAX,
-        limit => usize::try_from(limit).unwrap_or(usize::MAX),
     }
 }
 
@@ -258,15 +246,6 @@ mod tests {
 
     use super::*;
     use crate::Config;
-
-    #[test]
-    fn a_member_without_a_limit_uses_the_local_limit() {
-        let mut abilities = Abilities::default();
-        assert_eq!(max_command_bytes_of(Some(abilities)), usize::MAX);
-        assert_eq!(max_command_bytes_of(None), usize::MAX);
-        abilities.max_command_bytes = 9;
-        assert_eq!(max_command_bytes_of(Some(abilities)), 9);
-    }
 
     /// Lets the leader receive commands that `peer` has forwarded.
     fn receive_run(leader: &mut Group<impl Ports>, peer: NodeId, commands: &[&'static str]) {

@@ -29,7 +29,10 @@ fn sample_requests() -> Vec<(&'static str, InquiryRequest)> {
             },
         ),
         ("who", InquiryRequest::find_nodes(ClusterId(9))),
-        ("reach_upgraded", InquiryRequest::reach_upgraded(FOLDER_ID)),
+        (
+            "reach_upgraded",
+            InquiryRequest::ReachUpgraded(encode_id(FOLDER_ID.0)),
+        ),
         ("survey", InquiryRequest::Survey(starting_node())),
     ]
 }
