@@ -1,7 +1,7 @@
 //! Labels: short texts that each member publishes, such as the address of its own service.
 //!
 //! A node appends its labels to every [status report](crate::group::serving::StatusReport). So they need no message of their
-//! own, a lost copy does not matter, and older releases ignore them.
+//! own, and a lost copy does not matter.
 //!
 //! Invariants:
 //! - Labels are not in the log or on disk, and no decision of a node depends on them.
@@ -48,12 +48,11 @@ impl<P: Ports> Group<P> {
         self.publish_labels();
     }
 
-    /// Handles the bytes that follow the fields of a peer's status report.
-    pub(crate) fn receive_labels(&mut self, from: NodeId, data: &[u8]) {
-        let labels: Labels = rmp_serde::from_slice(data)
-            .ok()
-            .filter(|labels| size_bytes(labels) <= MAX_LABEL_BYTES)
-            .unwrap_or_default();
+    /// Handles the labels in a peer's status report.
+    pub(crate) fn receive_labels(&mut self, from: NodeId, mut labels: Labels) {
+        if size_bytes(&labels) > MAX_LABEL_BYTES {
+            labels.clear();
+        }
 
         if let Some(peer) = self.view.peers.get_mut(&from)
             && peer.record.labels.as_ref() != Some(&labels)
@@ -66,7 +65,6 @@ impl<P: Ports> Group<P> {
     /// Returns the labels of this node or a peer, if they are known.
     pub(crate) fn labels_of(&self, id: NodeId) -> Option<Labels> {
         match self.view.peers.get(&id) {
-            Some(peer) if peer.connected && !peer.reports() => Some(Labels::new()),
             Some(peer) => {
                 let mut labels = peer.record.labels.clone()?;
                 if let Some(url) = labels.get_mut(URL) {

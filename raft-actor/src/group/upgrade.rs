@@ -117,7 +117,7 @@ impl UpgradeState {
 
         let term = view.raft()?.term();
         let leader = view.leader()?;
-        if let Some(peer) = view.peers.get(&leader).filter(|peer| peer.reports()) {
+        if let Some(peer) = view.peers.get(&leader).filter(|peer| peer.is_introduced()) {
             return Some(applied.max(peer.report()?.library?));
         }
 

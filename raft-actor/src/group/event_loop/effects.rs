@@ -297,13 +297,11 @@ impl<P: Ports> Group<P> {
             view.serving.on_truncated(first);
         }
 
-        // The timestamps of the entries may be old, so they can move a follower's log clock backwards only if the
-        // leader does not report its log time directly.
+        // The timestamps of the entries may be old, so they never move a follower's log clock backwards.
         if let Some(time) = view.log_clock.track_write(write)
-            && let Some(leader) = view.leader().and_then(|id| view.peers.get(&id))
+            && view.leader().is_some_and(|id| view.peers.contains_key(&id))
         {
-            let exact = !leader.reports();
-            view.log_clock.adjust(time, exact, view.now.instant);
+            view.log_clock.adjust(time, false, view.now.instant);
         }
     }
 

@@ -160,7 +160,7 @@ mod tests {
         for (id, name) in [(old.id, "Old"), (new.id, "New")] {
             let peer = peer(&mut view, id);
             peer.abilities.set_variants(&[name]);
-            peer.abilities.features = raft_net::Abilities::PROGRESS_REPORTS;
+            peer.abilities.features = raft_net::Abilities::REQUIRED;
             peer.connected = id == new.id;
         }
 

@@ -20,7 +20,6 @@ use raft_net::Frame;
 use crate::config::TICK;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
-use crate::group::membership::requests::Op;
 use crate::group::serving::successor::Reason;
 use crate::group::serving::{REPORT_INTERVAL, StatusReport};
 use crate::group::view::{GroupView, Lifecycle};
@@ -140,7 +139,6 @@ impl<P: Ports> Group<P> {
             for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
                 self.send_report(id);
             }
-            self.replace_outdated_leader();
         }
     }
 
@@ -158,19 +156,18 @@ impl<P: Ports> Group<P> {
                 None
             },
             last: view.raft().map(Raft::last),
-            best: Some(view.serving.own_best.index),
+            best: view.serving.own_best.index,
             is_damaged: self.is_damaged(),
             has_failed_snapshot: self.snapshots.has_failed(view.now.instant),
             is_stopping: view.life.running().is_none() || self.leave_state.is_requested(),
-            unix_time_ms: Some(view.now.unix_time_ms),
+            unix_time_ms: view.now.unix_time_ms,
             has_wrong_clock: view.has_wrong_clock(view.id),
         }
     }
 
     /// Sends this node's status report and its labels to a peer.
     pub(crate) fn send_report(&mut self, id: NodeId) {
-        let understands = self.view.peers.get(&id).is_some_and(|peer| peer.reports());
-        if understands && self.view.raft().is_some() {
+        if self.view.raft().is_some() {
             let labels = self.reporter.labels.as_ref();
             self.send_without_answer(id, self.status_report().encode(labels));
         }
@@ -272,23 +269,6 @@ impl<P: Ports> Group<P> {
         let id = self.view.id;
         matches!(&self.view.life, Lifecycle::Running(raft) if raft.configuration().voters.contains(&id))
             && self.view.can_serve(id)
-    }
-
-    /// Requests the leadership from a leader whose release is too old for the cluster. A release that sends no status
-    /// reports does not transfer the leadership on its own.
-    pub(super) fn replace_outdated_leader(&mut self) {
-        if let Some(leader) = self.view.leader()
-            && let Some(peer) = self.view.peers.get(&leader)
-            && peer.connected
-            && !peer.reports()
-            && !self.view.can_serve(leader)
-            && self.would_serve_as_leader()
-        {
-            let op = Op::Transfer {
-                target: Some(self.view.id),
-            };
-            self.send_without_answer(leader, op.encode());
-        }
     }
 
     /// Whether to ignore a pre-vote, because its sender cannot serve requests and a voter that can serve them is able

@@ -13,7 +13,7 @@
 //! - Safety does not depend on anything here.
 //! - Entries from before this process started are due immediately, because their age is unknown. This holds even under
 //!   a backlog.
-//! - A peer whose release sends no reports counts as able to serve, unless that release is too old for the cluster.
+//! - No report is expected from a peer that has not completed a handshake with this process.
 
 pub(crate) mod handover;
 pub(crate) mod slow_disk;
@@ -27,7 +27,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{LogId, LogIndex, NodeId, Raft, Role, Term};
-use raft_net::Abilities;
 use serde::{Deserialize, Serialize};
 
 use crate::config::TICK;
@@ -66,26 +65,25 @@ pub(crate) struct StatusReport {
     pub(crate) time: LogTime,
     /// The library version that applies to new log entries, if the sender is the leader and knows that version.
     pub(crate) library: Option<u32>,
-    /// The last entry in the sender's log, which decides whose votes it can get. Older releases do not send it.
+    /// The last entry in the sender's log, which decides whose votes it can get.
     #[serde(skip)]
     pub(crate) last: Option<LogId>,
-    /// What the best voter had applied [`GroupView::max_lag`] ago, as far as the sender knows. Older releases do not
-    /// send it.
+    /// What the best voter had applied [`GroupView::max_lag`] ago, as far as the sender knows.
     #[serde(skip)]
-    pub(crate) best: Option<LogIndex>,
-    /// Whether the sender has damage that it has not repaired. Older releases do not send it.
+    pub(crate) best: LogIndex,
+    /// Whether the sender has damage that it has not repaired.
     #[serde(skip)]
     pub(crate) is_damaged: bool,
-    /// Whether the sender's last attempt to take a snapshot has failed recently. Older releases do not send it.
+    /// Whether the sender's last attempt to take a snapshot has failed recently.
     #[serde(skip)]
     pub(crate) has_failed_snapshot: bool,
-    /// Whether the sender is shutting down or leaving the cluster. Older releases do not send it.
+    /// Whether the sender is shutting down or leaving the cluster.
     #[serde(skip)]
     pub(crate) is_stopping: bool,
-    /// The sender's system clock, in milliseconds since 1970. Older releases do not send it.
+    /// The sender's system clock, in milliseconds since 1970.
     #[serde(skip)]
-    pub(crate) unix_time_ms: Option<u64>,
-    /// Whether the sender knows that its clock is [wrong](wrong_clock). Older releases do not send it.
+    pub(crate) unix_time_ms: u64,
+    /// Whether the sender knows that its clock is [wrong](wrong_clock).
     #[serde(skip)]
     pub(crate) has_wrong_clock: bool,
 }
@@ -106,25 +104,20 @@ impl StatusReport {
         Ok(bytes.into())
     }
 
-    /// Returns the report, and the rest of `data` that begins with the labels.
-    pub(crate) fn decode(data: &[u8]) -> Option<(Self, &[u8])> {
+    /// Returns the report and the sender's labels.
+    pub(crate) fn decode(data: &[u8]) -> Option<(Self, Labels)> {
         let mut rest = data.strip_prefix(&REPORT_TAG)?;
-        let report = rmp_serde::from_read(&mut rest).ok()?;
-        let mut report = Self {
-            last: rmp_serde::from_read(&mut rest).unwrap_or_default(),
-            best: rmp_serde::from_read(&mut rest).unwrap_or_default(),
-            is_damaged: rmp_serde::from_read(&mut rest).unwrap_or_default(),
-            ..report
-        };
+        let mut report: Self = rmp_serde::from_read(&mut rest).ok()?;
+        report.last = rmp_serde::from_read(&mut rest).ok()?;
+        report.best = rmp_serde::from_read(&mut rest).ok()?;
+        report.is_damaged = rmp_serde::from_read(&mut rest).ok()?;
 
-        let labels = rest;
-        if rmp_serde::from_read::<_, Option<Labels>>(&mut rest).is_ok() {
-            report.has_failed_snapshot = rmp_serde::from_read(&mut rest).unwrap_or_default();
-            report.is_stopping = rmp_serde::from_read(&mut rest).unwrap_or_default();
-            report.unix_time_ms = rmp_serde::from_read(&mut rest).unwrap_or_default();
-            report.has_wrong_clock = rmp_serde::from_read(&mut rest).unwrap_or_default();
-        }
-        Some((report, labels))
+        let labels: Option<Labels> = rmp_serde::from_read(&mut rest).ok()?;
+        report.has_failed_snapshot = rmp_serde::from_read(&mut rest).ok()?;
+        report.is_stopping = rmp_serde::from_read(&mut rest).ok()?;
+        report.unix_time_ms = rmp_serde::from_read(&mut rest).ok()?;
+        report.has_wrong_clock = rmp_serde::from_read(&mut rest).ok()?;
+        Some((report, labels.unwrap_or_default()))
     }
 }
 
@@ -149,7 +142,7 @@ impl PeerReportState {
             return None;
         }
 
-        let peer_ms = self.report.unix_time_ms?;
+        let peer_ms = self.report.unix_time_ms;
         Some(now.unix_time_ms.wrapping_sub(peer_ms).cast_signed())
     }
 }
@@ -265,17 +258,9 @@ impl Serving {
 }
 
 impl<L> Peer<L> {
-    /// Whether the peer's release sends and understands status reports.
-    pub(crate) fn reports(&self) -> bool {
-        self.abilities.has(Abilities::PROGRESS_REPORTS)
-    }
-
-    /// The peer's latest status report, or `None` if the peer now runs a release that sends no reports.
+    /// The peer's latest status report.
     pub(crate) fn report(&self) -> Option<&StatusReport> {
-        match &self.reported {
-            Some(reported) if self.reports() => Some(&reported.report),
-            _ => None,
-        }
+        self.reported.as_ref().map(|state| &state.report)
     }
 }
 
@@ -346,27 +331,15 @@ impl<L> GroupView<L> {
     fn best_according_to_peers(&self, raft: &Raft) -> LogIndex {
         self.counted_peers(raft)
             .filter_map(|(_, peer)| peer.report())
-            .filter_map(|report| match report.best {
-                // An older release sends no `best`, but it serves only if it has applied `due`.
-                None if report.serves => Some(report.due),
-                best => best,
-            })
+            .map(|report| report.best)
             .max()
             .unwrap_or_default()
     }
 
     /// Returns the highest index that a voter or the leader has applied by now, as far as this node knows.
     fn applied_by_best_voter(&self, raft: &Raft) -> LogIndex {
-        let peers = self
-            .counted_peers(raft)
-            .filter_map(|(id, peer)| match peer.report() {
-                Some(report) => Some((id, report.applied)),
-                // A release that sends no reports is assumed to keep up.
-                None if peer.connected && !peer.reports() => Some((id, raft.commit())),
-                None => None,
-            });
-
-        peers
+        self.counted_peers(raft)
+            .filter_map(|(id, peer)| Some((id, peer.report()?.applied)))
             .chain([(self.id, self.serving.progress.index)])
             .filter(|(id, _)| raft.configuration().votes(*id) || raft.leader() == Some(*id))
             .map(|(_, applied)| applied)
@@ -446,9 +419,9 @@ impl<L> GroupView<L> {
             return false;
         };
 
-        // A release without reports cannot say whether it serves, so only its versions count.
-        if !peer.reports() {
-            return Versions::of(peer.abilities).supports(self.serving.progress.versions);
+        // Nothing is known about this peer, except that every node supports the initial versions.
+        if !peer.is_introduced() {
+            return self.serving.progress.versions == Versions::default();
         }
 
         // The peer's own opinion is not enough, because the peer may not know what is committed.
@@ -461,7 +434,7 @@ impl<L> GroupView<L> {
     fn knows_what_is_due(&self, raft: &Raft) -> bool {
         let leader = raft.leader().and_then(|leader| self.peers.get(&leader));
         match leader {
-            Some(peer) if peer.reports() => peer
+            Some(peer) if peer.is_introduced() => peer
                 .reported
                 .as_ref()
                 .is_some_and(|last| self.now.instant < last.received + self.max_lag()),
@@ -524,7 +497,7 @@ impl<L> GroupView<L> {
     fn awaits_first_report(&self, id: NodeId) -> bool {
         let is_early = |at| self.now.instant < at + self.max_report_gap();
         let peer = self.peers.get(&id).filter(|peer| peer.connected);
-        peer.is_some_and(|peer| peer.reports() && peer.reported.is_none())
+        peer.is_some_and(|peer| peer.reported.is_none())
             && self.serving.first_report_at.is_none_or(is_early)
     }
 
@@ -534,7 +507,7 @@ impl<L> GroupView<L> {
             return false;
         }
 
-        let peer = self.peers.get(&id).filter(|peer| peer.reports());
+        let peer = self.peers.get(&id);
         let Some(last) = peer.and_then(|peer| peer.reported.as_ref()) else {
             return true;
         };

@@ -22,11 +22,10 @@ use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::serving::StatusReport;
 use crate::group::view::{GroupView, Lifecycle};
-use crate::ledger::Versions;
 use crate::shared::link::Link;
 
 /// The minimum time before a node transfers the leadership again because of a failed snapshot. The limit is needed
-/// because an older release returns the leadership at once to a node with a higher priority.
+/// because an election or an operator can return the leadership to this node at once.
 const SNAPSHOT_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a leader transfers the leadership by itself.
@@ -109,18 +108,6 @@ impl<L: Link> GroupView<L> {
             .and_then(|peer| peer.report())
             .is_some_and(condition)
     }
-
-    /// Whether a peer has applied `index`, or sends no reports and supports the versions that this node waits for.
-    fn is_ahead(&self, id: NodeId, index: LogIndex) -> bool {
-        let progress = self.serving.progress;
-        self.peers.get(&id).is_some_and(|peer| match peer.report() {
-            Some(report) => report.applied >= index,
-            None => {
-                let theirs = Versions::of(peer.abilities);
-                progress.is_waiting_for_upgrade && !progress.supported.supports(theirs)
-            }
-        })
-    }
 }
 
 impl<P: Ports> Group<P> {
@@ -133,7 +120,7 @@ impl<P: Ports> Group<P> {
         let would_stay = |id| is_fit(id) && !self.is_providing_snapshot();
 
         view.best_successor(raft, |id| match reason {
-            Reason::CannotServe(index) => view.is_ahead(id, index),
+            Reason::CannotServe(index) => view.peer_reports(id, |it| it.applied >= index),
             Reason::SnapshotFailed => !view.peer_reports(id, |it| it.has_failed_snapshot),
             // Another damaged node may have these entries, or can replace them with a snapshot.
             Reason::DamagedEntries => {

@@ -1,5 +1,7 @@
 //! Tests which nodes count as able to serve, and how that affects the leadership.
 
+use raft_net::Abilities;
+
 use super::*;
 use crate::group::view::tests::{View, cluster_views};
 
@@ -15,13 +17,15 @@ fn serving() -> StatusReport {
 fn connect<L>(view: &mut GroupView<L>, id: NodeId) {
     let peer = view.peers.get_mut(&id).unwrap();
     peer.connected = true;
-    peer.abilities.features = Abilities::PROGRESS_REPORTS;
+    peer.abilities.features = Abilities::REQUIRED;
 }
 
-/// Delivers a [`serving`] report of node `id`, after `edit` has changed it.
+/// Delivers a [`serving`] report of node `id`, after `edit` has changed it. There is no backlog, so the best voter has
+/// applied what is due.
 fn report<L>(view: &mut GroupView<L>, id: NodeId, edit: impl FnOnce(&mut StatusReport)) {
     let mut report = serving();
     edit(&mut report);
+    report.best = report.due;
     connect(view, id);
     view.record_report(id, report);
 }
@@ -42,49 +46,38 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         time: LogTime { term, ms: 4 },
         library: Some(2),
         last: Some(LogId { term, index }),
-        best: Some(LogIndex(7)),
+        best: LogIndex(7),
         has_failed_snapshot: true,
         ..serving()
     };
     let bytes = [
-        1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2, 0xc0,
+        1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2, 0,
         0xc2,
     ];
     assert_eq!(report.encode(None).unwrap(), bytes[..]);
 
+    let longer = [&bytes[..], b"more"].concat();
+    assert_eq!(StatusReport::decode(&longer), Some((report, Labels::new())));
+    for len in 0..bytes.len() {
+        assert_eq!(StatusReport::decode(&bytes[..len]), None, "{len}");
+    }
+
     let labels = [("a".to_owned(), "b".to_owned())].into();
     report.is_stopping = true;
-    report.unix_time_ms = Some(9);
+    report.unix_time_ms = 9;
     report.has_wrong_clock = true;
     let labelled = report.encode(Some(&labels)).unwrap();
     assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3\x09\xc3");
-    let (decoded, rest) = StatusReport::decode(&labelled).unwrap();
-    // Older releases read the labels in the same way, and ignore what follows.
-    assert_eq!(
-        (decoded, rmp_serde::from_slice(rest).unwrap()),
-        (report, labels)
-    );
-
-    report.is_stopping = false;
-    report.unix_time_ms = None;
-    report.has_wrong_clock = false;
-    assert_eq!(StatusReport::decode(&bytes[..20]).unwrap().0, report);
-    let longer = [&bytes[..], b"more"].concat();
-    assert_eq!(StatusReport::decode(&longer).unwrap().0, report);
-
-    report.has_failed_snapshot = false;
-    assert_eq!(StatusReport::decode(&bytes[..16]).unwrap().0, report);
-    report.best = None;
-    assert_eq!(StatusReport::decode(&bytes[..14]).unwrap().0, report);
-    report.last = None;
-    assert_eq!(StatusReport::decode(&bytes[..11]).unwrap().0, report);
-    assert_eq!(StatusReport::decode(&bytes[..9]), None);
+    assert_eq!(StatusReport::decode(&labelled), Some((report, labels)));
 }
 
 #[test]
 fn a_follower_that_receives_only_heartbeats_cannot_serve() {
     let (mut view, leader, _) = follower();
-    assert!(view.can_serve(view.id), "older releases send no reports");
+    assert!(
+        view.can_serve(view.id),
+        "no report is expected before a handshake"
+    );
     connect(&mut view, leader);
     assert!(!view.can_serve(view.id), "no report has arrived");
     report(&mut view, leader, |_| {});
@@ -151,7 +144,6 @@ fn under_a_backlog_a_node_serves_while_it_keeps_up_with_the_best_voter() {
 
         let mut sent = serving();
         sent.due = LogIndex(1_000);
-        sent.best = Some(LogIndex::ZERO);
         pass(&mut view, 3_000, false, |view| {
             view.serving.progress.index.0 += own;
             sent.applied.0 += theirs;
@@ -166,19 +158,12 @@ fn under_a_backlog_a_node_serves_while_it_keeps_up_with_the_best_voter() {
     assert!(serves(1, 3, |_, _| {}), "it is 2 s behind");
     assert!(!serves(1, 4, |_, _| {}), "it is further behind");
     assert!(!serves(0, 0, |_, _| {}), "no node applies anything");
-    let was_cut_off = |_: &mut View, it: &mut StatusReport| it.best = Some(LogIndex(41));
+    let was_cut_off = |_: &mut View, it: &mut StatusReport| it.best = LogIndex(41);
     assert!(!serves(1, 1, was_cut_off));
 
     // The node has restarted.
     assert!(!serves(1, 1, |v, _| v.serving.last_at_start = LogIndex(41)));
     assert!(!serves(1, 1, |v, _| v.serving.progress.term = Term(0)));
-
-    // The leader runs an older release.
-    assert!(serves(1, 1, |_, report| {
-        report.best = None;
-        report.serves = false;
-    }));
-    assert!(!serves(1, 1, |_, it| it.best = None));
 }
 
 #[test]
@@ -233,12 +218,29 @@ fn a_transfer_is_delayed_for_a_while_after_another_leader_has_stalled_alone() {
 }
 
 #[test]
+fn a_peer_that_has_never_connected_serves_only_the_initial_versions() {
+    for (library, machine, serves) in [(0, 0, true), (1, 0, false), (0, 1, false)] {
+        let (mut view, _, peer) = follower();
+        view.serving.progress.versions = Versions { library, machine };
+        assert_eq!(view.can_serve(peer), serves, "{library}, {machine}");
+    }
+}
+
+#[test]
+fn a_peer_that_has_disconnected_is_still_judged_by_its_reports() {
+    let (mut view, leader, peer) = follower();
+    for id in [leader, peer] {
+        connect(&mut view, id);
+        view.peers.get_mut(&id).unwrap().connected = false;
+    }
+
+    assert!(!view.can_serve(peer));
+    assert!(!view.can_serve(view.id));
+}
+
+#[test]
 fn a_peer_serves_only_if_it_says_so_and_has_applied_what_is_due() {
     let (mut view, leader, peer) = follower();
-    assert!(view.can_serve(peer), "older releases send no reports");
-    view.serving.progress.versions.machine = 1;
-    assert!(!view.can_serve(peer), "its release is too old");
-    view.serving.progress.versions.machine = 0;
     connect(&mut view, peer);
     assert!(!view.can_serve(peer), "no report has arrived");
     for (says, due, serves) in [(true, 10, true), (false, 10, false), (true, 11, false)] {
@@ -443,21 +445,6 @@ mod group {
                 !group.ignores_pre_vote(from, &vote(false)),
                 "no leader for long"
             );
-        }
-    }
-
-    #[actix::test]
-    async fn a_follower_that_serves_replaces_an_outdated_leader_that_sends_no_reports() {
-        for (version, serves, asks) in [(1, true, true), (0, true, false), (1, false, false)] {
-            let (mut view, leader, _) = follower();
-            let mut node = Node::from_view(&mut view);
-            node.connect_to(leader);
-            let progress = &mut node.group().view.serving.progress;
-            progress.versions.machine = version;
-            progress.is_waiting_for_upgrade = !serves;
-
-            node.group().replace_outdated_leader();
-            assert_eq!(!node.outputs().is_empty(), asks, "{version}, {serves}");
         }
     }
 

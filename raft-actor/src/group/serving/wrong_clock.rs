@@ -31,8 +31,8 @@ use crate::group::view::GroupView;
 
 /// Two nodes' measurements of the same clocks can differ by this much, because reports have different ages.
 const MEASURING_ERROR_MS: u64 = 500;
-/// The pause after a first transfer. It doubles with each further transfer, because an older release returns the
-/// leadership at once to a node with a higher priority.
+/// The pause after a first transfer. It doubles with each further transfer, because an election or an operator
+/// can return the leadership to this node at once.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const MAX_PAUSE: Duration = Duration::from_secs(10 * 60);
 /// After this time without a transfer, the next one counts as the first.
@@ -205,7 +205,7 @@ mod tests {
             let Some(ms) = ms else { continue };
             view.peers.get_mut(&id).unwrap().connected = true;
             let report = StatusReport {
-                unix_time_ms: view.now.unix_time_ms.checked_add_signed(ms),
+                unix_time_ms: view.now.unix_time_ms.wrapping_add_signed(ms),
                 ..StatusReport::default()
             };
             view.record_report(id, report);

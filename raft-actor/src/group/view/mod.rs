@@ -101,7 +101,8 @@ pub(crate) struct Peer<L> {
     /// Whether the peer does not appear in this node's log yet. Such a peer is removed when it disconnects.
     pub(crate) is_provisional: bool,
     pub(crate) connected: bool,
-    /// The features and versions that the peer supports, according to its last handshake.
+    /// The features and versions that the peer supports, according to its last handshake. Empty until the peer
+    /// [is introduced](Self::is_introduced).
     pub(crate) abilities: Abilities,
     pub(crate) reported: Option<PeerReportState>,
     /// The evidence that the peer's process has ended.
@@ -160,6 +161,11 @@ impl<L> Peer<L> {
             digest_permits: Arc::new(Semaphore::new(MAX_PENDING_DIGESTS)),
             record: PeerRecord::default(),
         }
+    }
+
+    /// Whether the peer has completed a handshake with this process, in either direction. It may have disconnected since.
+    pub(crate) fn is_introduced(&self) -> bool {
+        self.abilities.has(Abilities::REQUIRED)
     }
 }
 

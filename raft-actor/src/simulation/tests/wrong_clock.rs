@@ -45,7 +45,6 @@ fn a_node_hands_over_again_while_its_first_successor_is_down() {
     });
 }
 
-/// An earlier release returns the leadership to the node with the higher priority.
 #[test]
 fn a_node_that_gets_the_leadership_back_hands_over_less_and_less_often() {
     let _runtime = enter_runtime();

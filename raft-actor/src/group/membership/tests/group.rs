@@ -111,7 +111,7 @@ async fn the_leadership_is_not_transferred_to_a_node_that_is_not_ready() {
     // The follower has not reported yet that it is ready to serve requests.
     let peer = node.group().view.peers.get_mut(&to).unwrap();
     peer.connected = true;
-    peer.abilities.features = Abilities::PROGRESS_REPORTS;
+    peer.abilities.features = Abilities::REQUIRED;
     assert!(!begin_request(
         &mut node,
         Action::Transfer { target: Some(to) }
