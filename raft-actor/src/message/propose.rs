@@ -56,8 +56,7 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 /// # }).unwrap();
 /// ```
 ///
-/// There are two exceptions. A leader that runs a release without this guarantee can reorder commands when it is busy
-/// or is replaced. And a command that exceeds the [window](ProposeError::BeyondWindow) of its session can be applied
+/// There is one exception. A command that exceeds the [window](ProposeError::BeyondWindow) of its session can be applied
 /// after its successors, if the node repeats it when there is room again.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Result<Committed, ProposeError>")]

@@ -160,8 +160,7 @@ impl ProposalRouter {
     }
 
     /// Builds the next frame to forward to the leader. Also returns how many waiting proposals the frame contains.
-    /// `knows_runs` is whether the leader checks [`RunMark`]s.
-    pub(crate) fn next_forward_frame(&mut self, knows_runs: bool) -> (usize, Frame) {
+    pub(crate) fn next_forward_frame(&mut self) -> (usize, Frame) {
         self.sort_waiting();
 
         let mut bytes = 0;
@@ -175,14 +174,9 @@ impl ProposalRouter {
         }
 
         let is_new_run = self.run.state != RunState::Open;
-        let marks = if knows_runs {
-            let first = RunMark::new(self.run.term, is_new_run);
-            let later = RunMark::new(self.run.term, false);
-            [first.0, later.0]
-        } else {
-            [RunMark::NONE.0; 2]
-        };
-        let data = encode_proposals(self.waiting.range_mut(..count), marks);
+        let first = RunMark::new(self.run.term, is_new_run);
+        let later = RunMark::new(self.run.term, false);
+        let data = encode_proposals(self.waiting.range_mut(..count), [first.0, later.0]);
 
         let proposals = data
             .into_iter()

@@ -44,7 +44,7 @@ pub(crate) type ProposalOutcome = Result<Settled, ProposeError>;
 pub(crate) type PeerReply = (NodeId, raft_net::Answer);
 
 /// An answer with this bit in its request number precedes the real answer, and says that the proposal was a duplicate.
-/// The released type `Answer` cannot get a field for that, and released nodes ignore numbers that they have not sent.
+/// `Answer` has no field for that, because the format of a frame never changes.
 pub(crate) const DUPLICATE_BIT: u64 = 1 << 63;
 
 /// The result of passing a proposal to Raft.

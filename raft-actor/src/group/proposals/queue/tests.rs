@@ -278,14 +278,15 @@ fn long_commands_are_forwarded_in_separate_frames() {
     for _ in 0..2 {
         router.wait_for_leader(proposal_from(Propose::new(vec![0; 1 << 20]), 0).2);
     }
-    assert_eq!(router.next_forward_frame(true).0, 1);
+    assert_eq!(router.next_forward_frame().0, 1);
 }
 
 #[test]
 fn a_forwarded_proposal_is_refused_instead_of_forwarded_again() {
     let (view, mut peer, proposal, _) = proposal_with_id(0);
+    peer.on_leader_changed(Some(LEADER), TERM);
     peer.wait_for_leader(proposal);
-    let (_, Frame::Forward(sent)) = peer.next_forward_frame(false) else {
+    let (_, Frame::Forward(sent)) = peer.next_forward_frame() else {
         panic!("proposals are forwarded");
     };
     let (_, mut router, _) = new_test_node();

@@ -1,7 +1,6 @@
 //! Forwards proposals to the leader, and sends the leader's answers back.
 
 use raft_core::Raft;
-use raft_net::Abilities;
 
 use super::*;
 use crate::group::proposals::queue::MAX_TIMEOUT;
@@ -16,7 +15,6 @@ impl<P: Ports> Group<P> {
         let Some(peer) = self.view.peers.get(&leader).filter(|peer| peer.connected) else {
             return;
         };
-        let knows_runs = peer.abilities.has(Abilities::ORDERED_FORWARDING);
 
         let (max_bytes, _) = self.cluster_max_command_bytes();
         let newest_first = self.router.waiting.iter_mut().rev();
@@ -25,7 +23,7 @@ impl<P: Ports> Group<P> {
         self.view.check_variants(unchecked, max_bytes);
 
         while self.router.may_forward(leader, now) {
-            let (count, frame) = self.router.next_forward_frame(knows_runs);
+            let (count, frame) = self.router.next_forward_frame();
             let sent = self.ports.send(&peer.link, frame, Urgency::Batched);
             if sent.is_err() {
                 return;

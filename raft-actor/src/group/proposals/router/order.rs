@@ -15,8 +15,6 @@
 //!   the term changes or answers may have been lost, but takes back all proposals that it can repeat.
 //! - A leader that steps down takes back its own proposals before it sends any others.
 //! - A proposal that cannot be repeated before its successors is not repeated at all.
-//!
-//! Releases before bd4b8758 neither send nor check marks.
 
 use raft_core::Term;
 
@@ -24,15 +22,12 @@ use super::*;
 use crate::ledger::MAX_TIME_MS;
 
 /// The term of a forwarded proposal's run, and whether the proposal begins the run. The mark takes the place of the log
-/// time in the envelope, which only the leader knows. It has no field of its own, because the released type `Frame`
-/// cannot get new fields.
+/// time in the envelope, which only the leader knows. It has no field of its own, because the format of a frame never
+/// changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RunMark(pub(super) u64);
 
 impl RunMark {
-    /// The mark of proposals from or to a node that does not know runs.
-    pub(super) const NONE: Self = Self(0);
-
     pub(super) fn new(term: Term, begins_run: bool) -> Self {
         Self((term.0 << 1 | u64::from(begins_run)) & MAX_TIME_MS)
     }
@@ -78,7 +73,7 @@ impl PeerRun {
             self.is_open = true;
         }
 
-        is_in_order || mark == RunMark::NONE
+        is_in_order
     }
 }
 
@@ -215,11 +210,5 @@ mod tests {
         let arriving = [(u64::MAX, 5, true), (0, 5, false), (1, u64::MAX, true)];
         assert_eq!(accepted(&arriving), [u64::MAX]);
         assert!(RunMark::new(Term(u64::MAX), true).0 <= MAX_TIME_MS);
-    }
-
-    #[test]
-    fn proposals_without_a_mark_are_accepted_in_any_order() {
-        let mut run = PeerRun::default();
-        assert!(run.try_accept(9, RunMark::NONE, TERM) && run.try_accept(3, RunMark::NONE, TERM));
     }
 }

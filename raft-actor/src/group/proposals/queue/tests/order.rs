@@ -44,7 +44,7 @@ impl Follower {
         if !self.router.may_forward(LEADER, now) {
             return Vec::new();
         }
-        let (count, Frame::Forward(sent)) = self.router.next_forward_frame(true) else {
+        let (count, Frame::Forward(sent)) = self.router.next_forward_frame() else {
             panic!("proposals are forwarded");
         };
         self.router.mark_forwarded(LEADER, count);
