@@ -119,7 +119,7 @@ pub struct MemberReport {
     pub library_version: Option<u32>,
     /// The highest version of the state machine that the member supports, once it has connected.
     pub machine_version: Option<u32>,
-    /// The member's last answer. It is `None` if the member has not answered yet, or its release is too old.
+    /// The member's last answer. It is `None` if the member has not answered yet.
     pub details: Option<MemberDetails>,
 }
 

@@ -1,7 +1,7 @@
 //! Asks the peers for their summaries, and answers the callers when all have arrived or the time is up.
 //!
 //! Invariants:
-//! - Only peers that have announced [`Abilities::REPORTS`] are asked, and only a peer that was asked can answer.
+//! - Only a peer that was asked can answer.
 //! - A peer that has missed one report is still asked, but later reports do not wait for it.
 //! - At most one measurement of this node's resources runs, so a hanging disk or command does not pile up work.
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use raft_core::NodeId;
-use raft_net::{Abilities, Frame};
+use raft_net::Frame;
 
 use super::history::History;
 use super::summary::{self, Summary};
@@ -29,7 +29,7 @@ use crate::{ClusterReport, GetReport, NodeEnded};
 const MAX_WAIT: Duration = Duration::from_millis(400);
 /// How long answers are reused. It is just below a second, so that a caller that asks each second gets new values.
 const REUSE_TIME: Duration = Duration::from_millis(900);
-/// A peer whose release cannot be asked counts as silent when a ping has waited for this long.
+/// Even a peer that was not asked counts as silent when a ping has waited for this long.
 const MAX_PING_WAIT: Duration = Duration::from_secs(1);
 
 /// A caller that waits for a report.
@@ -137,15 +137,7 @@ impl<P: Ports> Group<P> {
     }
 
     fn ask_peers(&mut self) {
-        let able: Vec<_> = self
-            .view
-            .peers
-            .iter()
-            .filter(|(_, peer)| peer.abilities.has(Abilities::REPORTS))
-            .map(|(id, _)| *id)
-            .collect();
-
-        for id in able {
+        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
             let request = Ok(Bytes::from_static(&summary::TAG));
             if self.send_encoded(id, |data| Frame::Manage { request: 0, data }, request)
                 && let Some(peer) = self.view.peers.get_mut(&id)

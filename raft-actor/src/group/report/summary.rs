@@ -41,7 +41,7 @@ pub(super) struct Summary {
     pub(super) members: BTreeMap<NodeId, MemberView>,
     /// The newest events that are about the sender, oldest first.
     pub(super) events: Vec<SharedEvent>,
-    /// This field is encoded in a second array, which older releases neither send nor read.
+    /// This field is encoded in a second array.
     #[serde(skip)]
     pub(super) missing_disk_bytes: Option<u64>,
     /// This field is encoded in a third array, unless it is empty.
@@ -87,8 +87,7 @@ impl Summary {
     pub(super) fn decode(data: &[u8]) -> Option<Self> {
         let mut rest = data.strip_prefix(&TAG)?;
         let mut summary: Self = rmp_serde::from_read(&mut rest).ok()?;
-        let (missing_disk_bytes,): (Option<u64>,) =
-            rmp_serde::from_read(&mut rest).unwrap_or_default();
+        let (missing_disk_bytes,): (Option<u64>,) = rmp_serde::from_read(&mut rest).ok()?;
         summary.missing_disk_bytes = missing_disk_bytes;
 
         let fingerprints: Vec<String> = rmp_serde::from_read(rest).unwrap_or_default();

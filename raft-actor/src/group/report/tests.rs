@@ -9,13 +9,12 @@ use crate::simulation::{Node, Output};
 use crate::{ClusterReport, GetReport, NodeEnded, NodeId, NodeResources, UnhealthyReason};
 use std::time::{Duration, SystemTime};
 
-const NEW: NodeId = NodeId(2);
-const OLD: NodeId = NodeId(3);
+const ONLINE: NodeId = NodeId(2);
+const OFFLINE: NodeId = NodeId(3);
 
-fn node_with_an_old_peer() -> Node {
+fn node_with_an_offline_peer() -> Node {
     let mut node = Node::from_view(&mut follower_view(NodeId(1)));
-    node.connect_peer(NEW, Abilities::REPORTS);
-    node.connect_peer(OLD, Abilities::VERSION_SWITCH);
+    node.connect_peer(ONLINE, Abilities::REQUIRED);
     node
 }
 
@@ -45,26 +44,29 @@ fn ask(node: &mut Node, ms: u64) -> (Vec<NodeId>, Receiver<Result<ClusterReport,
 }
 
 #[actix::test]
-async fn only_peers_that_can_answer_are_asked_and_only_their_answers_count() {
-    let mut node = node_with_an_old_peer();
+async fn only_connected_peers_are_asked_and_only_their_answers_count() {
+    let mut node = node_with_an_offline_peer();
     let (asked, mut report) = ask(&mut node, 0);
-    assert_eq!(asked, [NEW]);
+    assert_eq!(asked, [ONLINE]);
     let answer = node.group().summary().encode().unwrap();
-    node.group().on_summary(OLD, &answer);
+    node.group().on_summary(OFFLINE, &answer);
     assert!(report.try_recv().is_err());
-    node.group().on_summary(NEW, &answer);
+    node.group().on_summary(ONLINE, &answer);
     let members = report.try_recv().unwrap().unwrap().members;
     assert!(members[1].details.is_some() && members[2].details.is_none());
 
     assert_eq!(ask(&mut node, 899).0, []);
-    assert_eq!(ask(&mut node, 1).0, [NEW]);
-    node.group().record_disconnected(OLD, "it was stopped");
-    assert_eq!(ask(&mut node, 0).0, [NEW]);
+    assert_eq!(ask(&mut node, 1).0, [ONLINE]);
+    node.connect_peer(OFFLINE, Abilities::REQUIRED);
+    assert_eq!(ask(&mut node, 0).0, [ONLINE, OFFLINE]);
+    assert_eq!(ask(&mut node, 0).0, []);
+    node.group().record_disconnected(OFFLINE, "it was stopped");
+    assert!(ask(&mut node, 0).0.contains(&ONLINE));
 }
 
 #[actix::test]
 async fn only_one_report_waits_for_a_silent_peer() {
-    let mut node = node_with_an_old_peer();
+    let mut node = node_with_an_offline_peer();
     let (_, mut first) = ask(&mut node, 0);
     ask(&mut node, 399);
     assert!(first.try_recv().is_err());
@@ -74,6 +76,6 @@ async fn only_one_report_waits_for_a_silent_peer() {
     assert_eq!(silent.unreachable_for, Some(Duration::from_millis(400)));
 
     let (asked, mut later) = ask(&mut node, 1000);
-    assert_eq!(asked, [NEW]);
+    assert_eq!(asked, [ONLINE]);
     assert!(later.try_recv().is_ok());
 }

@@ -55,9 +55,7 @@ fn the_encoding_is_stable_and_allows_appended_bytes() {
         Summary::decode(&[bytes, b"\x91\x12more"].concat()),
         Some(with_space)
     );
-    assert_eq!(Summary::decode(bytes), Some(example()));
-    assert_eq!(Summary::decode(&[bytes, b"more"].concat()), Some(example()));
-    for len in 0..bytes.len() {
+    for len in 0..=bytes.len() {
         assert_eq!(Summary::decode(&bytes[..len]), None);
     }
 }
