@@ -32,9 +32,7 @@ pub enum CompareError {
     #[error("this node has no state machine, so there is nothing to compare")]
     NoStateMachine,
     /// No comparison began within the [timeout](crate::Config::propose_timeout).
-    #[error(
-        "no comparison has begun: there is no leader that can serve, or its release is too old. Check `raftctl status`"
-    )]
+    #[error("no comparison has begun: there is no leader that can serve. Check `raftctl status`")]
     NoLeader,
     /// The node that was to be trusted is not a running voter, or was not compared. The text is the reason.
     #[error("cannot trust node {0}, because {1}")]

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use raft_core::{LogId, LogIndex, NodeId};
-use raft_net::Abilities;
 
 use super::{ReplicaStatus, STATUS_INTERVAL};
 use crate::group::Group;
@@ -44,12 +43,10 @@ impl<P: Ports> Group<P> {
         };
 
         // A node ignores the statuses that arrive before its cluster is created, so it may not have one from each peer.
-        let lacks_status = view.peers.values().any(|peer| {
-            peer.connected
-                && !peer.is_provisional
-                && peer.abilities.has(Abilities::COMPARISONS)
-                && peer.record.replica.is_none()
-        });
+        let lacks_status = view
+            .peers
+            .values()
+            .any(|peer| peer.connected && !peer.is_provisional && peer.record.replica.is_none());
         let awaits_status = lacks_status && waited < MAX_WAIT_FOR_STATUS;
 
         marker > LogIndex::ZERO

@@ -84,7 +84,7 @@ impl<P: Ports> Group<P> {
             _ if !self.view.raft().is_some_and(is_voter) => {
                 "it is not a voter. If it is a learner, promote it first"
             }
-            None => "it is unreachable, or has an older release",
+            None => "it is unreachable",
             Some(status) if status.is_halted || status.waits_at_variant => {
                 "it cannot apply its log"
             }

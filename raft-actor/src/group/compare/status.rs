@@ -105,11 +105,9 @@ impl<P: Ports> Group<P> {
 
     pub(super) fn replica_status(&self, id: NodeId) -> Option<&ReplicaStatus> {
         match self.view.peers.get(&id) {
-            Some(peer) if peer.abilities.has(Abilities::COMPARISONS) => {
-                peer.record.replica.as_ref()
-            }
+            Some(peer) => peer.record.replica.as_ref(),
             None if id == self.view.id => Some(&self.comparer.own),
-            _ => None,
+            None => None,
         }
     }
 
@@ -185,10 +183,7 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn send_replica_status_to(&mut self, id: NodeId) {
-        if self.view.has_machine
-            && let Some(peer) = self.view.peers.get(&id)
-            && peer.abilities.has(Abilities::COMPARISONS)
-        {
+        if self.view.has_machine {
             // An older release gives a copy no vote, so this node never becomes part of a majority against it.
             let mut status = self.comparer.own.clone();
             if !self.keeps_disputed_state(id) {

@@ -113,13 +113,12 @@ async fn a_late_result_changes_the_verdict_but_a_forgotten_one_does_not() {
 
 #[actix::test]
 async fn a_comparison_waits_briefly_for_the_first_status_of_a_connected_peer() {
-    for (features, is_connected, is_provisional, waits) in [
-        (THIS_RELEASE, true, false, true),
-        (THIS_RELEASE, false, false, false),
-        (THIS_RELEASE, true, true, false),
-        (Abilities::PROGRESS_REPORTS, true, false, false),
+    for (is_connected, is_provisional, waits) in [
+        (true, false, true),
+        (false, false, false),
+        (true, true, false),
     ] {
-        let (mut node, ids) = leader_with(features);
+        let (mut node, ids) = leader();
         report(&mut node, ids, MARKER, [1, 2, 0]);
         let peer = node.group().view.peers.get_mut(&ids[2]).unwrap();
         peer.connected = is_connected;

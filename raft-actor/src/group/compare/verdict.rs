@@ -196,7 +196,7 @@ fn explain_missing_fingerprint(status: Option<&ReplicaStatus>) -> &'static str {
             "it is outvoted, and is unreachable or behind. If it is too far behind to catch up from the log, trust \
              another node, and read this node's state in `set-aside`"
         }
-        _ => "it is unreachable, is behind, has just restarted, or has an older release",
+        _ => "it is unreachable, is behind, or has just restarted",
     }
 }
 
