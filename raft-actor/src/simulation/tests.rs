@@ -72,12 +72,12 @@ impl Node {
         node
     }
 
-    /// Marks a peer as connected, as if it had announced these features.
-    pub(crate) fn connect_peer(&mut self, id: NodeId, features: u64) {
+    /// Marks a peer as connected, as a handshake does.
+    pub(crate) fn connect_peer(&mut self, id: NodeId) {
         self.group.ports.connected_peers.insert(id);
         let peer = self.group.view.peers.get_mut(&id).unwrap();
         peer.connected = true;
-        peer.abilities.features = features;
+        peer.abilities.features = raft_net::Abilities::REQUIRED;
         self.group.record_connected(id);
     }
 

@@ -16,8 +16,8 @@ use crate::group::serving::successor::Reason;
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
 use crate::{HealthWarning, HistoryKind};
 
-/// The minimum time between two transfers of the leadership. An older release returns the leadership at once to a node
-/// with a higher priority.
+/// The minimum time between two transfers of the leadership. An election or an operator can return the leadership to
+/// this node at once.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// An outvoted node logs the growth of its log at this size, and again each time the growth has doubled.
 const FIRST_LOGGED_GROWTH_BYTES: u64 = 1 << 20;
@@ -55,7 +55,7 @@ impl<P: Ports> Group<P> {
         {
             self.set_note(TIE, Some(serving.progress.index));
         } else if notes.outvoted_at.is_some() {
-            // An older release notes no difference when it is outvoted.
+            // In a folder that an older release has written, an outvoted node has noted no difference.
             self.note_difference(serving.progress.index);
         }
 
@@ -246,7 +246,7 @@ impl<P: Ports> Group<P> {
             tracing::error!(%index, "this node no longer serves, because {why}");
             self.record(HistoryKind::Outvoted, self.view.id, why, None);
 
-            // An older release does not delete these notes when it finishes a rebuild.
+            // An older release may have left these notes in the folder after a rebuild.
             self.set_note(REBUILD, None);
             self.set_note(DECLARED_WRONG, None);
             self.note_difference(index);

@@ -240,13 +240,6 @@ impl<P: Ports> Group<P> {
         self.clear_difference();
     }
 
-    /// Whether a peer has an older release, and would replace its outvoted state although no operator has decided that.
-    pub(crate) fn rebuilds_on_its_own(&self, id: NodeId) -> bool {
-        self.is_outvoted(id)
-            && !self.keeps_disputed_state(id)
-            && !self.comparer.requests.declared_wrong.contains(&id)
-    }
-
     /// Sends a snapshot to each peer that has asked this leader for one after an operator's decision.
     pub(super) fn serve_rebuilds(&mut self) {
         let is_in_doubt = self.notes.get(TIE).is_some();
@@ -256,7 +249,6 @@ impl<P: Ports> Group<P> {
 
         let wanted: Vec<_> = self
             .live_statuses()
-            .filter(|(id, _)| !self.rebuilds_on_its_own(*id))
             .filter_map(|(id, status)| Some((id, status.wants_snapshot_after?.next())))
             .collect();
 

@@ -34,8 +34,6 @@ pub(super) struct Requests {
     callers: Vec<Caller>,
     /// The index of the last decision that this node has followed.
     pub(super) decided_at: LogIndex,
-    /// The nodes that this decision has declared wrong.
-    pub(super) declared_wrong: Vec<NodeId>,
     repeats_decision_until: Option<Instant>,
     ignores_digests_until: Option<Instant>,
 }
@@ -216,17 +214,6 @@ impl<P: Ports> Group<P> {
             ));
         }
 
-        // The format of a state in memory belongs to the program, and an older release ends if it cannot restore it.
-        if let Some(id) = wrong.iter().find(|id| !self.keeps_disputed_state(**id))
-            && self.keeps_disputed_state(trusted)
-            && !self.snapshots.is_on_disk
-        {
-            let why = format!(
-                "node {id} has an older release, which may be unable to restore that state. Upgrade it first"
-            );
-            return Err(CompareError::CannotTrust(trusted, why));
-        }
-
         let decision = Decision {
             index,
             trusted,
@@ -253,7 +240,6 @@ impl<P: Ports> Group<P> {
         }
 
         requests.decided_at = index;
-        requests.declared_wrong = wrong.clone();
         requests.ignores_digests_until = Some(self.view.now.instant + DECISION_TIME);
 
         if wrong.contains(&self.view.id) {

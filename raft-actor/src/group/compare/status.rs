@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
-use raft_net::Abilities;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -40,22 +39,16 @@ pub(crate) struct ReplicaStatus {
     /// What an operator has just decided at the sender.
     pub(super) decision: Option<Decision>,
     /// Whether the sender waits for the state that an operator has trusted.
-    #[serde(default)]
     pub(super) is_rebuilding: bool,
     /// Whether applying has failed on the sender.
-    #[serde(default)]
     pub(super) is_halted: bool,
     /// Whether the sender's database is known to be damaged.
-    #[serde(default)]
     pub(super) is_damaged: bool,
     /// Whether a majority of the voters has another state than the sender.
-    #[serde(default)]
     pub(crate) is_in_minority: bool,
     /// Whether the sender has a database, and waits at a command whose variant its program lacks.
-    #[serde(default)]
     pub(super) waits_at_variant: bool,
-    /// Whether the sender has turned `compare_responses` off. Its fingerprint still has the part for the responses, because
-    /// an older release would take a missing part for a difference.
+    /// Whether the sender has turned `compare_responses` off. Its fingerprint still has the part for the responses.
     #[serde(default)]
     pub(super) ignores_responses: bool,
 }
@@ -94,13 +87,6 @@ impl<P: Ports> Group<P> {
         self.comparer
             .outvoted_gauge
             .set_count(own.is_outvoted.into());
-    }
-
-    /// Whether a node leaves the decision about a disputed state to an operator. An older release discards its state as
-    /// soon as a majority differs from it.
-    pub(super) fn keeps_disputed_state(&self, id: NodeId) -> bool {
-        let peer = self.view.peers.get(&id);
-        peer.is_none_or(|it| it.abilities.has(Abilities::KEEPS_DISPUTED_STATE))
     }
 
     pub(super) fn replica_status(&self, id: NodeId) -> Option<&ReplicaStatus> {
@@ -151,12 +137,8 @@ impl<P: Ports> Group<P> {
         if let Some(peer) = self.view.peers.get_mut(&from)
             && !peer.is_provisional
             && self.view.life.running().is_some()
-            && let Some(mut status) = decode::<ReplicaStatus>(COMPARISON_TAG, data)
+            && let Some(status) = decode::<ReplicaStatus>(COMPARISON_TAG, data)
         {
-            // An older release begins a rebuild as soon as it is outvoted.
-            if status.is_outvoted && !peer.abilities.has(Abilities::KEEPS_DISPUTED_STATE) {
-                status.is_rebuilding = true;
-            }
             self.comparer
                 .record_marker(status.newest_marker, self.view.now.instant);
 
@@ -184,16 +166,11 @@ impl<P: Ports> Group<P> {
 
     pub(crate) fn send_replica_status_to(&mut self, id: NodeId) {
         if self.view.has_machine {
-            // An older release gives a copy no vote, so this node never becomes part of a majority against it.
-            let mut status = self.comparer.own.clone();
-            if !self.keeps_disputed_state(id) {
-                status.is_copy = true;
-            }
-            self.send_without_answer(id, encode(COMPARISON_TAG, &status));
+            self.send_without_answer(id, encode(COMPARISON_TAG, &self.comparer.own));
         }
     }
 
-    /// Sends the digest of a copy or an outvoted node. An older release would count every digest as a vote.
+    /// Sends the digest of a copy or an outvoted node, which does not count as a vote.
     pub(crate) fn send_digest_without_vote(
         &mut self,
         index: LogIndex,
@@ -202,9 +179,7 @@ impl<P: Ports> Group<P> {
     ) {
         let data = encode(DIGEST_WITHOUT_VOTE_TAG, &(index, digest, announced));
         for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-            if self.keeps_disputed_state(id) {
-                self.send_without_answer(id, data.clone());
-            }
+            self.send_without_answer(id, data.clone());
         }
     }
 

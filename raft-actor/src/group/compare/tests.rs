@@ -18,25 +18,19 @@ use crate::simulation::Node;
 use crate::{Compare, CompareError};
 use crate::{HealthWarning, LogId};
 
-const OLD_RELEASE: u64 = Abilities::PROGRESS_REPORTS | Abilities::COMPARISONS;
-const THIS_RELEASE: u64 = OLD_RELEASE | Abilities::KEEPS_DISPUTED_STATE;
 const MARKER: LogIndex = LogIndex(9);
 
-/// Returns a leader, and its own id followed by those of its followers. The last follower has these features.
-fn leader_with(features: u64) -> (Node, [NodeId; 3]) {
+/// Returns a leader, and its own id followed by those of its followers.
+fn leader() -> (Node, [NodeId; 3]) {
     let mut views = cluster_views();
     let ids = views.each_ref().map(|it| it.id);
     let mut node = Node::from_view(&mut views[0]);
-    for (id, features) in [(ids[1], THIS_RELEASE), (ids[2], features)] {
-        node.connect_peer(id, features);
+    for id in [ids[1], ids[2]] {
+        node.connect_peer(id);
         node.group().view.record_report(id, StatusReport::default());
         *status(&mut node, id) = ReplicaStatus::default();
     }
     (node, ids)
-}
-
-fn leader() -> (Node, [NodeId; 3]) {
-    leader_with(THIS_RELEASE)
 }
 
 fn status(node: &mut Node, id: NodeId) -> &mut ReplicaStatus {
@@ -307,26 +301,6 @@ async fn a_node_that_is_being_rebuilt_can_be_trusted_unless_its_state_is_unusabl
             (!is_halted && !is_damaged).then_some(others)
         );
     }
-}
-
-#[actix::test]
-async fn an_older_release_is_not_rebuilt_on_its_own_judgement_or_from_a_newer_program() {
-    let (mut node, ids) = leader_with(OLD_RELEASE);
-    let compared = |node: &mut Node| _ = differs_after(node, ids, MARKER, [1, 1, 2]);
-    assert_eq!(trust(&mut node, ids[0], compared), None);
-    let compared = |node: &mut Node| _ = differs_after(node, ids, MARKER.next(), [1, 2, 2]);
-    assert_eq!(trust(&mut node, ids[2], compared), Some(vec![ids[0]]));
-
-    assert!(!node.group().rebuilds_on_its_own(ids[2]));
-    for id in ids {
-        status(&mut node, id).is_outvoted = true;
-    }
-    assert_eq!(
-        ids.map(|id| node.group().rebuilds_on_its_own(id)),
-        [false, false, true]
-    );
-    follow(&mut node, LogIndex(20), ids[0], &[ids[2]]);
-    assert!(!node.group().rebuilds_on_its_own(ids[2]));
 }
 
 #[actix::test]

@@ -1,6 +1,6 @@
 //! Tests whom a simulated node asks for a summary, and how long it waits.
 
-use raft_net::{Abilities, Frame};
+use raft_net::Frame;
 use tokio::sync::oneshot::{self, Receiver};
 
 use crate::group::view::tests::follower_view;
@@ -14,7 +14,7 @@ const OFFLINE: NodeId = NodeId(3);
 
 fn node_with_an_offline_peer() -> Node {
     let mut node = Node::from_view(&mut follower_view(NodeId(1)));
-    node.connect_peer(ONLINE, Abilities::REQUIRED);
+    node.connect_peer(ONLINE);
     node
 }
 
@@ -57,7 +57,7 @@ async fn only_connected_peers_are_asked_and_only_their_answers_count() {
 
     assert_eq!(ask(&mut node, 899).0, []);
     assert_eq!(ask(&mut node, 1).0, [ONLINE]);
-    node.connect_peer(OFFLINE, Abilities::REQUIRED);
+    node.connect_peer(OFFLINE);
     assert_eq!(ask(&mut node, 0).0, [ONLINE, OFFLINE]);
     assert_eq!(ask(&mut node, 0).0, []);
     node.group().record_disconnected(OFFLINE, "it was stopped");
