@@ -366,7 +366,7 @@ impl<P: Ports> Group<P> {
 fn may_need_formation<L>(peer: &Peer<L>) -> bool {
     let reported = peer.reported.as_ref();
     let has_applied = reported.is_some_and(|state| state.report.applied > LogIndex::ZERO);
-    peer.connected && peer.abilities.has(Abilities::LEARNS_FORMATION) && !has_applied
+    peer.connected && !has_applied
 }
 
 /// Creates the protocol for a node with the recorded members `known`. If the cluster is new and this node becomes its

@@ -140,20 +140,6 @@ fn a_recovered_node_sends_no_formation() {
 }
 
 #[test]
-fn an_older_release_gets_no_formation() {
-    let _runtime = enter_runtime();
-    let mut cluster = start_cluster(&[(3, 2)]);
-    for id in [1, 2] {
-        let peer = cluster[id].group.view.peers.get_mut(&NodeId(3)).unwrap();
-        peer.abilities.features &= !raft_net::Abilities::LEARNS_FORMATION;
-    }
-
-    cluster.commit(1);
-    cluster.run_for(Duration::from_secs(2));
-    assert!(is_forming(&cluster[3]));
-}
-
-#[test]
 fn a_formation_with_another_folder_or_list_is_ignored() {
     let _runtime = enter_runtime();
     let mut cluster = start_cluster(&[(3, 2)]);
