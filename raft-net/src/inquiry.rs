@@ -1,7 +1,7 @@
 //! Inquiries: a single request to a node, and its answer, between nodes that need not know each other.
 //!
 //! A joining node has no id yet, so it cannot complete a peer handshake. Instead, it sends an inquiry.
-//! This crate does not interpret the data. The frames are called `Visit` and `VisitAnswer`, as in the first release.
+//! This crate does not interpret the data. The frames are called `Visit` and `VisitAnswer`.
 //!
 //! Invariants:
 //! - An inquiry does not make the sender a peer. Its connection counts as an unfinished handshake, so a new connection
@@ -28,6 +28,7 @@ use crate::frame::RawFrame;
 use crate::frame::field::decode_array;
 use crate::handshake::{HandshakeError, read_frame, write_frame};
 use crate::limits::FRAME_OVERHEAD_LEN;
+use crate::refusal::UPGRADE_ADVICE;
 use crate::transport::socket::close_gracefully;
 use crate::transport::stream::Stream;
 use crate::{
@@ -85,9 +86,9 @@ pub enum InquiryError {
         /// Why the connection or the request was refused.
         refusal: Refusal,
     },
-    /// The process at the address does not support inquiries, or does not understand this one.
+    /// The node at the address does not understand this inquiry.
     #[error(
-        "the program at {address} does not understand the request: run the same version on both hosts"
+        "the node at {address} does not understand the request, so its release is probably too old: {UPGRADE_ADVICE}"
     )]
     NotUnderstood {
         /// The address of the other program.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
 use raft_core::{ClusterId, NodeId};
-use raft_net::{AddressProblem, ConnectionAttempt, InquiryError, Limits, Tls, inquire};
+use raft_net::{AddressProblem, ConnectionAttempt, Limits, Tls, inquire};
 use tokio::time::{Instant, sleep};
 
 use super::attempt::ResourceGuard;
@@ -241,10 +241,6 @@ async fn ask(
             Some((answer, _)) => Ok(answer),
             None => Err("its answer is invalid".to_owned()),
         },
-        // An older release cannot start from a list, so its node belongs to a cluster or is about to.
-        Err(InquiryError::NotUnderstood { .. }) => {
-            Ok(InquiryAnswer::InCluster { knows_asker: true })
-        }
         Err(error) => Err(error.to_string()),
     }
 }

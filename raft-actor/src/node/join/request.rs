@@ -340,7 +340,7 @@ impl JoinAttempt {
     /// Whether this node may join through the node at `address`; see [`Config::cluster_name`](crate::Config::cluster_name).
     /// If not, records why.
     async fn is_intended_cluster(&mut self, address: &str) -> Result<bool, JoinError> {
-        // All releases understand this request. Only a node of the given cluster answers with `Nodes`.
+        // Only a node of the given cluster answers with `Nodes`.
         let cluster = self.expected_by.borrow().unwrap_or(ClusterId(0));
         let Some(bytes) = self
             .ask(address, InquiryRequest::find_nodes(cluster))

@@ -1,9 +1,9 @@
 //! Requests between nodes that have no peer connection, such as join requests, and their answers.
 //!
-//! Each message consists of a version and a body. A node refuses versions and message kinds that it does not know, so a
-//! joining node must run the same release as its cluster.
+//! Each message consists of a version and a body. A node refuses versions and message kinds that it does not know.
+//! Requests carry no features, so a node that is too old can be admitted, and is then refused by every handshake.
 //!
-//! An answer can be followed by the sender's [cluster name](Config::cluster_name), which older releases ignore.
+//! An answer can be followed by the sender's [cluster name](Config::cluster_name).
 
 use std::collections::BTreeSet;
 
@@ -104,8 +104,7 @@ pub(crate) enum InquiryRequest {
     FindNodes(EncodedId),
     /// The same question as `Reach`. Only a leader that runs 97a404b0 sends it, and admits no node that cannot answer it.
     ReachUpgraded(EncodedId),
-    /// The sender starts from a list of addresses, and asks whether the receiver belongs to a cluster. Older releases
-    /// refuse this request.
+    /// The sender starts from a list of addresses, and asks whether the receiver belongs to a cluster.
     Survey(JoinRequest),
 }
 
