@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_core::membership::ChangeError;
-use raft_net::Refusal;
 
 use crate::NodeFailure;
 use crate::config::check::format_ids;
@@ -42,10 +41,6 @@ pub enum MembershipError {
         "no voter would be left: promote another node first. To end the cluster, shut down its last node"
     )]
     LastVoter,
-    /// The node to replace is still running. At present, no request returns this error: the new node receives
-    /// [`Refusal::Alive`] instead.
-    #[error("node {0} cannot be replaced while it is running: stop it, or remove it first")]
-    Alive(NodeId),
     /// No other voter is healthy, or the chosen node is not a voter.
     #[error(
         "cannot transfer the leadership: the chosen node is not a voter, or no other voter is healthy"
@@ -86,10 +81,6 @@ pub enum MembershipError {
         /// Why the address could not be used, for example the connection error.
         why: String,
     },
-    /// The leader refuses to add the node. At present, no request returns this error: the new node's own `join` call
-    /// returns the reason.
-    #[error("refused: {0}")]
-    Refused(Box<Refusal>),
     /// Too many membership or leadership requests are waiting. Each node accepts 64 from its own callers, and the
     /// leader 64 in total. Try again later.
     #[error("too many requests are waiting for the leader: try again later")]

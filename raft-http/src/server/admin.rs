@@ -467,9 +467,7 @@ impl From<MembershipError> for Problem {
             MembershipError::Change(ChangeError::NodeIdZero | ChangeError::BadAddress(_)) => {
                 Code::Invalid
             }
-            MembershipError::Alive(_)
-            | MembershipError::Unreachable { .. }
-            | MembershipError::Refused(_)
+            MembershipError::Unreachable { .. }
             | MembershipError::Malformed
             | MembershipError::Change(_) => Code::Conflict,
             MembershipError::TimedOut { .. }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{Incarnation, LogIndex, NodeId, Raft, Role, Term};
-use raft_net::PeerCertificate;
+use raft_net::{PeerCertificate, Refusal};
 
 use crate::config::step::Step;
 use crate::group::Group;
@@ -75,6 +75,8 @@ pub(crate) enum RequestFailure {
     LeadershipLost,
     /// The request has failed and is not retried.
     Error(MembershipError),
+    /// The leader refuses to admit a joining node.
+    JoinRefused(Box<Refusal>),
 }
 
 pub(crate) type RequestResult = Result<Response, RequestFailure>;
@@ -338,7 +340,7 @@ fn metrics_outcome(result: &RequestResult) -> Option<ChangeOutcome> {
         Err(RequestFailure::NotLeader) => return None,
         Err(RequestFailure::LeadershipLost) => ChangeOutcome::LeadershipLost,
         Err(RequestFailure::Error(MembershipError::TimedOut { .. })) => ChangeOutcome::TimedOut,
-        Err(RequestFailure::Error(_)) => ChangeOutcome::Refused,
+        Err(RequestFailure::Error(_) | RequestFailure::JoinRefused(_)) => ChangeOutcome::Refused,
     })
 }
 

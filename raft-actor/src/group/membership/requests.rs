@@ -332,6 +332,8 @@ impl<P: Ports> Group<P> {
             }
             // The change may still be committed, so there is no answer: the request is repeated to the next leader.
             (_, Err(RequestFailure::LeadershipLost)) => return,
+            // Only the request of a joining node fails in this way.
+            (_, Err(RequestFailure::JoinRefused(_))) => return,
             (_, Err(RequestFailure::NotLeader)) => LeaderAnswer::NotLeader,
             (_, Err(RequestFailure::Error(error))) => LeaderAnswer::Error(error),
             (_, Ok(done)) => LeaderAnswer::Success(done),

@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::NamedTempFile;
 use tokio::sync::{mpsc, oneshot};
 
-use super::changes::QUEUE_TIMEOUT;
+use super::changes::{QUEUE_TIMEOUT, RequestFailure};
 use super::joining::{
     Admissions, InquiryAnswer, Invitation, Invitations, JoinRequest, MemberSearch,
 };
@@ -62,7 +62,7 @@ fn admission(
     address: &str,
     replacing: Option<NodeId>,
     leader: &View,
-) -> Result<Vec<MemberChange>, MembershipError> {
+) -> Result<Vec<MemberChange>, RequestFailure> {
     let request = JoinRequest::new(
         Incarnation(9),
         address.into(),
@@ -78,12 +78,16 @@ fn admission(
 fn a_node_that_asks_again_is_a_member_only_once_its_admission_is_committed() {
     let mut views = cluster_views();
     let ask = |view: &View| admission("new:7001", None, view);
-    assert_eq!(ask(&views[1]), Err(MembershipError::Busy), "a follower");
+    assert_eq!(
+        ask(&views[1]),
+        Err(MembershipError::Busy.into()),
+        "a follower"
+    );
     let change = Change::Auto(ask(&views[0]).unwrap());
     let effects = views[0].step(Input::ChangeMembership(change));
     for address in ["new:7001", "moved:7001"] {
         let answer = admission(address, None, &views[0]);
-        assert_eq!(answer, Err(MembershipError::Busy), "{address}");
+        assert_eq!(answer, Err(MembershipError::Busy.into()), "{address}");
     }
     finish_change(&mut views, effects);
     assert_eq!(ask(&views[0]), Ok(Vec::new()));
@@ -95,7 +99,7 @@ fn a_new_node_needs_a_valid_address_and_room_in_the_cluster() {
     advance_until_health_is_known(&mut views[0]);
     let node = views[0].id;
     let offline = views[2].id;
-    let refused = |refusal| Err(MembershipError::Refused(Box::new(refusal)));
+    let refused = |refusal| Err(RequestFailure::JoinRefused(Box::new(refusal)));
     for (sent, shown) in [("", ""), ("no port\n", "noport")] {
         let refusal = Refusal::Unreachable {
             address: shown.into(),
@@ -187,7 +191,7 @@ fn member_replaced_by(
     certificate: Option<&PeerCertificate>,
     admissions: &Admissions,
     leader: &View,
-) -> Result<Option<NodeId>, MembershipError> {
+) -> Result<Option<NodeId>, RequestFailure> {
     let address = format!("{host}:7001");
     let tls_name = tls_name.to_owned();
     let request = JoinRequest::new(Incarnation(9), address, tls_name, false, None);
@@ -202,7 +206,7 @@ fn member_replaced_by(
 fn a_new_node_replaces_only_a_member_at_its_address_that_is_known_to_be_offline() {
     let [mut leader, online, offline] = cluster_with_an_offline_member();
     let mut admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
-    let waits = Err(MembershipError::Busy);
+    let waits = Err(MembershipError::Busy.into());
     leader.leader_since = Some(leader.now.instant);
     let replaced = member_replaced_by(("offline", ""), None, &admissions, &leader);
     assert_eq!(replaced, waits, "the leader is new");
@@ -289,7 +293,7 @@ async fn with_tls_a_new_node_needs_a_unique_certificate_name() {
     };
     let refused = |name: &str| {
         let name = name.to_owned();
-        Err(MembershipError::Refused(Box::new(Refusal::TlsName {
+        Err(RequestFailure::JoinRefused(Box::new(Refusal::TlsName {
             name,
         })))
     };

@@ -46,12 +46,22 @@ impl<P: Ports> Group<P> {
             Action::Change { steps, .. } => validate_steps(steps, raft.configuration())
                 .and_then(|steps| self.begin_change(steps, forced, skip_handover)),
             Action::Maintenance(steps) => self.begin_change(steps.clone(), forced, skip_handover),
-            Action::Admit(request, certificate) => self
-                .admissions
-                .admission_steps(request, certificate.as_ref(), &self.view, |id| {
-                    self.addresses_of(id)
-                })
-                .and_then(|steps| self.begin_change(steps, forced, skip_handover)),
+            Action::Admit(request, certificate) => {
+                let addresses_of = |id| self.addresses_of(id);
+                let steps = self.admissions.admission_steps(
+                    request,
+                    certificate.as_ref(),
+                    &self.view,
+                    addresses_of,
+                );
+                match steps {
+                    Ok(steps) => self.begin_change(steps, forced, skip_handover),
+                    Err(failure) => {
+                        self.changes.end_first_request(Err(failure));
+                        return true;
+                    }
+                }
+            }
         };
 
         match result {

@@ -199,7 +199,7 @@ impl<P: Ports> Group<P> {
         match self.admissions.check_request(request, certificate, view) {
             Err(JoinObstacle::Wait(why)) => return wait(100, why),
             Err(JoinObstacle::Refused(refusal)) => return Some(Err(refusal)),
-            Ok(JoinDecision::AlreadyMember(id)) => return Some(welcome_answer(id, view)),
+            Ok(JoinDecision::AlreadyMember(id)) => return Some(Ok(welcome_answer(id, view))),
             Ok(JoinDecision::Admit { .. }) => {}
         }
 
@@ -262,13 +262,13 @@ impl Admissions {
         certificate: Option<&PeerCertificate>,
         view: &GroupView<L>,
         peer_addresses: impl Fn(NodeId) -> Vec<String>,
-    ) -> Result<Vec<MemberChange>, MembershipError> {
+    ) -> Result<Vec<MemberChange>, RequestFailure> {
         let JoinDecision::Admit { replaces } = self.check_request(request, certificate, view)?
         else {
             return Ok(Vec::new());
         };
         let Some(raft) = view.raft() else {
-            return Err(MembershipError::Busy);
+            return Err(MembershipError::Busy.into());
         };
 
         let configuration = raft.configuration();
@@ -338,9 +338,13 @@ impl Admissions {
                 answer_for_error(MembershipError::Busy)
             }
             Err(RequestFailure::Error(error)) => answer_for_error(error),
+            Err(RequestFailure::JoinRefused(refusal)) => {
+                self.answer_joining_node(incarnation, Err(*refusal));
+                return;
+            }
         };
 
-        self.answer_joining_node(incarnation, answer);
+        self.answer_joining_node(incarnation, Ok(answer));
     }
 
     /// Answers the joining node with this data folder, if it is still waiting.
@@ -357,7 +361,7 @@ fn send_answer(reply: InquiryReply, answer: Result<InquiryAnswer, Refusal>) {
 }
 
 /// Builds the answer that admits a new member. The answer contains the current addresses of all members.
-fn welcome_answer<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<InquiryAnswer, Refusal> {
+fn welcome_answer<L: Link>(id: NodeId, view: &GroupView<L>) -> InquiryAnswer {
     let Some(cluster) = view.cluster else {
         return answer_for_error(MembershipError::Busy);
     };
@@ -373,18 +377,15 @@ fn welcome_answer<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<InquiryAns
     }
 
     let welcome = Welcome::new(id, cluster, &configuration);
-    Ok(InquiryAnswer::Welcome(welcome))
+    InquiryAnswer::Welcome(welcome)
 }
 
 /// Converts the error that prevented an admission into the answer for the joining node.
-fn answer_for_error(error: MembershipError) -> Result<InquiryAnswer, Refusal> {
+fn answer_for_error(error: MembershipError) -> InquiryAnswer {
     match error {
-        MembershipError::Refused(refusal) => Err(*refusal),
-        MembershipError::Alive(node) => Err(Refusal::Alive { node }),
-        MembershipError::Busy => Ok(InquiryAnswer::retry_after(
-            100,
-            "the leader is busy with another change",
-        )),
-        other => Ok(InquiryAnswer::retry_after(500, other.to_string())),
+        MembershipError::Busy => {
+            InquiryAnswer::retry_after(100, "the leader is busy with another change")
+        }
+        other => InquiryAnswer::retry_after(500, other.to_string()),
     }
 }

@@ -9,6 +9,7 @@ use raft_net::{PeerCertificate, Refusal, Tls, TlsName};
 use super::admission::Admissions;
 use super::message::JoinRequest;
 use crate::MembershipError;
+use crate::group::membership::changes::RequestFailure;
 use crate::group::view::GroupView;
 use crate::shared::link::Link;
 
@@ -27,11 +28,11 @@ pub(super) enum JoinObstacle {
     Refused(Refusal),
 }
 
-impl From<JoinObstacle> for MembershipError {
+impl From<JoinObstacle> for RequestFailure {
     fn from(unfit: JoinObstacle) -> Self {
         match unfit {
-            JoinObstacle::Wait(_) => Self::Busy,
-            JoinObstacle::Refused(refusal) => Self::Refused(Box::new(refusal)),
+            JoinObstacle::Wait(_) => MembershipError::Busy.into(),
+            JoinObstacle::Refused(refusal) => Self::JoinRefused(Box::new(refusal)),
         }
     }
 }

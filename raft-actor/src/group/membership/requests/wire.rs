@@ -215,7 +215,6 @@ fn encode_error(error: &MembershipError) -> Option<WireError> {
         E::IdUsed(id) => one(2, id),
         E::NoHealthyQuorum { voters, healthy } => (3, voters.clone(), healthy.clone()),
         E::LastVoter => bare(4),
-        E::Alive(id) => one(5, id),
         E::NoCandidate => bare(6),
         E::NotTransferred { to } => one(7, to),
         E::Busy => bare(8),
@@ -229,7 +228,6 @@ fn encode_error(error: &MembershipError) -> Option<WireError> {
         E::NoLeader { .. }
         | E::TimedOut { .. }
         | E::Unreachable { .. }
-        | E::Refused(_)
         | E::NodeEnded
         | E::Failed(_) => return None,
     })
@@ -250,7 +248,6 @@ fn decode_error((number, ids, more): WireError) -> Result<MembershipError, Undec
             healthy: more,
         },
         4 => E::LastVoter,
-        5 => E::Alive(id()?),
         6 => E::NoCandidate,
         7 => E::NotTransferred { to: id()? },
         8 => E::Busy,

@@ -113,7 +113,6 @@ fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
             healthy: node_ids([1]),
         },
         MembershipError::LastVoter,
-        MembershipError::Alive(id),
         MembershipError::NoCandidate,
         MembershipError::NotTransferred { to: id },
         MembershipError::Busy,

@@ -141,7 +141,6 @@ fn sample_errors() -> Vec<(&'static str, MembershipError)> {
             },
         ),
         ("last_voter", MembershipError::LastVoter),
-        ("alive", MembershipError::Alive(id)),
         ("no_candidate", MembershipError::NoCandidate),
         (
             "not_transferred",
