@@ -122,9 +122,6 @@ type TlsSettings = (TlsFiles, BTreeMap<NodeId, TlsName>);
 /// The interval at which a node checks its timeouts. Timeouts are multiples of this interval.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
-/// The number of bytes that a network frame reserves for headers, in addition to a batch of entries.
-const FRAME_MARGIN_BYTES: usize = 1 << 20;
-
 impl Config {
     /// Keeps a new cluster at library version 0 until an upgrade is allowed, to test the rules of that version.
     #[doc(hidden)]
@@ -251,12 +248,6 @@ impl Config {
             .iter()
             .find(|(id, _)| Some(*id) == self.id)
             .map(|(_, address)| address.clone())
-    }
-
-    /// The maximum length of a frame between peers, in bytes. It allows for a batch of entries that exceeds the batch
-    /// size limit by one command.
-    pub(crate) fn max_frame_bytes(&self, append_bytes_max: usize) -> usize {
-        append_bytes_max + self.max_command_bytes + FRAME_MARGIN_BYTES
     }
 
     /// Converts these settings to a configuration of `raft-core`. The caller sets the fields that depend on the node.

@@ -5,10 +5,7 @@
 //! versions (4 bytes each, big-endian). The [time of day](super::time_of_day) can follow, and later versions may append
 //! more fields.
 //!
-//! Invariants:
-//! - A version never decreases: a switch to a version lower than the current one is ignored.
-//! - The first release does not support version switches. A node that runs it refuses a data folder or snapshot that
-//!   contains a switch, and a leader never sends a switch to such a node.
+//! Invariant: a version never decreases. A switch to a version lower than the current one is ignored.
 
 use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind};

@@ -82,11 +82,6 @@ pub(super) fn create_actors(
         snapshot_bytes_per_s: config.max_snapshot_bytes_per_second,
         ..Limits::default()
     };
-    // A member that runs the library's first release with the same settings accepts responses only up to this length.
-    let answer_limits = Limits {
-        frame_len_max: config.max_frame_bytes(start.view.core_config.append_bytes_max),
-        ..Limits::default()
-    };
 
     let node_ctx = Context::<Node>::new();
     let address = node_ctx.address();
@@ -136,7 +131,7 @@ pub(super) fn create_actors(
         snapshots: watched.clone(),
         node: address.clone().recipient(),
         failure_recipient: address.clone().recipient(),
-        encoder: FrameEncoder::new(&answer_limits),
+        encoder: FrameEncoder::new(&limits),
         first_index: start.first_index,
         snapshot_last: start.snapshot.last,
         last_index: start.last_index,

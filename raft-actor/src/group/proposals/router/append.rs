@@ -312,7 +312,11 @@ mod tests {
             .memory(crate::MemoryDisk::new())
             .max_command_bytes(4 << 20);
         let append_bytes_max = longest.to_core_config(NodeId(1), []).append_bytes_max;
-        assert!(longest.max_frame_bytes(append_bytes_max) <= Limits::default().frame_len_max);
+
+        // A batch of entries can exceed its limit by one command.
+        let header_bytes = 1 << 20;
+        let frame_bytes = append_bytes_max + longest.max_command_bytes + header_bytes;
+        assert!(frame_bytes <= Limits::default().frame_len_max);
         assert!(longest.validate().is_ok());
         assert!(longest.max_command_bytes((4 << 20) + 1).validate().is_err());
     }
