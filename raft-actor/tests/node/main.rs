@@ -41,6 +41,7 @@ mod membership;
 mod nesting;
 mod observe;
 mod old_copies;
+mod old_nodes;
 mod order;
 mod outvoted;
 mod replacing;
