@@ -87,7 +87,7 @@ async fn a_copy_at_a_new_address_waits_for_the_first_connection_to_the_original(
         original.record_ping();
     }
     assert_eq!(checked.await, Err(COPY));
-    // An older program does not exit after the refusal. It must not take over when the original restarts.
+    // The copy may keep running after the refusal. It must not take over when the original restarts.
     drop(original);
     assert_eq!(check(&two, &copy).await, Err(COPY));
 }
