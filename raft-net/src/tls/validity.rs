@@ -1,18 +1,18 @@
 //! Determines the validity period of a certificate chain, and that of its CA.
 //!
-//! A file can contain several versions of an intermediate certificate, and one valid version is enough. The chain is
-//! verified just outside the dates of each certificate. The library does not return these dates, but names them in its
-//! error if a certificate is not valid at a given time.
+//! A file can contain several versions of an intermediate certificate, and one valid version is enough. So the chain is
+//! verified just outside the dates of each certificate.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{CertificateError, Error, RootCertStore};
+use x509_parser::parse_x509_certificate;
 
-use super::problem::{from_unix_seconds, now};
+use super::problem::{from_unix_seconds, now, unix_seconds};
 use super::verify::ClientVerifier;
 use super::{CertificateKind, CertificateValidity};
 
@@ -35,37 +35,36 @@ impl ValidityPeriod {
         verifier: &dyn ClientCertVerifier,
     ) -> Self {
         let now = now().as_secs();
-        let chain = || [own].into_iter().chain(intermediates);
         let is_refused = |seconds| {
             verifier
                 .verify_client_cert(own, intermediates, unix_time(seconds))
                 .is_err()
         };
 
-        let begin = chain()
-            .filter_map(|certificate| begin_of(certificate, verifier))
-            .filter(|at| *at <= now && is_refused(at - 1))
-            .max();
-        let end = chain()
-            .filter_map(|certificate| end_of(certificate, verifier))
-            .filter(|at| *at >= now && is_refused(at + 1))
-            .min()
-            .unwrap_or(now);
+        let mut chain = Vec::new();
+        chain.extend(dates_of(own, CertificateKind::Node));
+        for certificate in intermediates {
+            chain.extend(dates_of(certificate, CertificateKind::Intermediate));
+        }
 
-        let expiring = chain()
-            .find(|certificate| end_of(certificate, verifier) == Some(end))
-            .unwrap_or(own);
-        let kind = if expiring == own {
-            CertificateKind::Node
-        } else {
-            CertificateKind::Intermediate
-        };
-        let issued = begin_of(expiring, verifier).unwrap_or(0);
+        let begin = chain
+            .iter()
+            .map(|dates| unix_seconds(dates.not_before))
+            .filter(|at| (1..=now).contains(at) && is_refused(at - 1))
+            .max();
+        let first_to_expire = chain
+            .into_iter()
+            .filter(|dates| {
+                let end = unix_seconds(dates.not_after);
+                end >= now && is_refused(end + 1)
+            })
+            .min_by_key(|dates| dates.not_after)
+            .unwrap_or(CertificateValidity::new(CertificateKind::Node, 0, now));
 
         Self {
             not_before: from_unix_seconds(begin.unwrap_or(0)),
-            not_after: from_unix_seconds(end),
-            first_to_expire: CertificateValidity::new(kind, issued, end),
+            not_after: first_to_expire.not_after,
+            first_to_expire,
         }
     }
 }
@@ -85,10 +84,7 @@ pub(super) fn ca_validity(
         verifier
             .verify_client_cert(own, intermediates, now())
             .ok()?;
-
-        let begin = begin_of(ca, &verifier).unwrap_or(0);
-        let end = end_of(ca, &verifier)?;
-        Some(CertificateValidity::new(CertificateKind::Ca, begin, end))
+        dates_of(ca, CertificateKind::Ca)
     };
 
     cas.iter()
@@ -96,30 +92,14 @@ pub(super) fn ca_validity(
         .max_by_key(|validity| validity.not_after)
 }
 
-/// Returns the Unix time at which `certificate` becomes valid, if that is later than 0.
-fn begin_of(certificate: &CertificateDer<'_>, verifier: &dyn ClientCertVerifier) -> Option<u64> {
-    let error = verifier
-        .verify_client_cert(certificate, &[], unix_time(0))
-        .err()?;
-    match error {
-        Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
-            Some(not_before.as_secs())
-        }
-        _ => None,
-    }
-}
-
-/// Returns the Unix time at which `certificate` expires.
-fn end_of(certificate: &CertificateDer<'_>, verifier: &dyn ClientCertVerifier) -> Option<u64> {
-    let error = verifier
-        .verify_client_cert(certificate, &[], unix_time(u64::MAX))
-        .err()?;
-    match error {
-        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
-            Some(not_after.as_secs())
-        }
-        _ => None,
-    }
+fn dates_of(der: &CertificateDer<'_>, kind: CertificateKind) -> Option<CertificateValidity> {
+    let (_, certificate) = parse_x509_certificate(der).ok()?;
+    let dates = certificate.validity();
+    Some(CertificateValidity::new(
+        kind,
+        dates.not_before.timestamp().try_into().unwrap_or(0),
+        dates.not_after.timestamp().try_into().unwrap_or(0),
+    ))
 }
 
 fn unix_time(seconds: u64) -> UnixTime {
