@@ -13,6 +13,9 @@ use raft_storage::offline::LogSource;
 
 use crate::{Fatal, LogEntryData, LogTimes};
 
+/// The forms of a time besides RFC 3339, which allows no space before the offset.
+const TIME_FORMATS: [&str; 4] = ["%F %R %:::z", "%F %R %z", "%F %T%.f %:::z", "%F %T%.f %z"];
+
 /// The first entry that is left out of an earlier state. It can be parsed from an index, or from a time with its zone,
 /// such as `2026-12-28 14:05 +01:00`.
 ///
@@ -54,24 +57,7 @@ fn parse_before(text: &str) -> Result<Before, String> {
         return Ok(Before::Index(LogIndex(index)));
     }
 
-    let text = text.trim().to_ascii_uppercase();
-    let (date, time) = text.split_once([' ', 'T']).unwrap_or_default();
-    let mut time = time.trim_start().to_owned();
-    for (written, standard) in [
-        ("GMT", "Z"),
-        ("UTC", "Z"),
-        (" Z", "Z"),
-        (" +", "+"),
-        (" -", "-"),
-        ("Z+", "+"),
-        ("Z-", "-"),
-    ] {
-        time = time.replace(written, standard);
-    }
-    let padding = if time.find(':') == Some(1) { "0" } else { "" };
-    let joined = format!("{date}T{padding}{time}");
-
-    if let Ok(timestamp) = joined.parse::<Timestamp>()
+    if let Some(timestamp) = parse_time(text.trim())
         && let Ok(ms) = u64::try_from(timestamp.as_millisecond())
     {
         let time = SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
@@ -83,6 +69,15 @@ fn parse_before(text: &str) -> Result<Before, String> {
          2026-12-28T13:05:30Z"
             .to_owned(),
     )
+}
+
+fn parse_time(text: &str) -> Option<Timestamp> {
+    // jiff parses offsets, but no abbreviations.
+    let text = text.replace("UTC", "+00");
+    let parse_as = |format| Timestamp::strptime(format, &text).ok();
+    text.parse()
+        .ok()
+        .or_else(|| TIME_FORMATS.into_iter().find_map(parse_as))
 }
 
 /// Formats a time in UTC, in a form that `--before` accepts.
@@ -255,11 +250,11 @@ mod tests {
             "2026-12-28 14:05 +01:00",
             "2026-12-28 14:05:00 +0100",
             "2026-12-28 08:05 -05",
+            "2026-12-28 14:05 +0100",
+            "2026-12-28 14:05:00.000 +01:00",
+            "2026-12-28 14:05:00+01:00",
+            "2026-12-28 13:05z",
             "2026-12-28 13:05 UTC",
-            "2026-12-28 13:05 utc",
-            "2026-12-28 13:05 GMT",
-            "2026-12-28 14:05 GMT+0100",
-            "2026-12-28 08:05 GMT-0500",
             "2026-12-28  8:05 -05",
             "2026-12-28T13:05:00.000Z",
         ] {
@@ -272,6 +267,9 @@ mod tests {
 
         for text in [
             "2026-12-28 14:05",
+            "2026-12-28 14:05 CET",
+            "2026-12-28 14:05 UTC+01",
+            "2026-12-28 14:05 UTC01",
             "14:05 +01:00",
             "2026-12-28",
             "2026-12-28 1:05 pm UTC",
