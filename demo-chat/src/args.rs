@@ -223,7 +223,7 @@ impl ConnectArgs {
         let token = self
             .token_file
             .as_ref()
-            .map(std::fs::read_to_string)
+            .map(raft_net::text_file::read)
             .transpose()
             .map_err(|error| format!("cannot read --token-file: {error}"))?;
         if let Some(token) = token.or_else(|| variable("DEMO_CHAT_TOKEN")) {

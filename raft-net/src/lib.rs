@@ -40,6 +40,7 @@
 //! | `transport`, `tls`, `dial` | the bytes of a connection: sockets, encryption, names and addresses |
 //! | `peer`, `listener` | the connections to a peer, and those from all peers |
 //! | `snapshot`, `inquiry` | snapshots, and requests without a handshake |
+//! | `text_file` | how all crates read settings, tokens, secrets and certificates |
 //! | `platform` | what differs between operating systems |
 
 mod dial;
@@ -58,6 +59,8 @@ mod refusal;
 pub mod simulation;
 mod snapshot;
 mod span;
+#[doc(hidden)]
+pub mod text_file;
 mod tls;
 mod transport;
 mod util;

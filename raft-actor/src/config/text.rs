@@ -3,7 +3,6 @@
 //! An error contains the given text and the expected form. The caller adds the source of the text.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,38 +12,6 @@ use raft_net::AddressProblem;
 use raft_storage::StoreKind;
 
 use super::StartMode;
-
-/// Decodes a file as UTF-8. Accepts a byte order mark, which Windows editors may add, but refuses UTF-16.
-pub(super) fn decode_utf_8(bytes: Vec<u8>) -> io::Result<String> {
-    let wrong = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
-    let bytes = match bytes.strip_prefix(b"\xef\xbb\xbf") {
-        Some(rest) => rest.to_vec(),
-        None => bytes,
-    };
-
-    // Detect UTF-16 even without a byte order mark: in mostly ASCII text, every other byte is 0.
-    let is_utf_16 = matches!(
-        bytes[..],
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..]
-    );
-    if is_utf_16 {
-        return Err(wrong(
-            "it is encoded as UTF-16: save it as UTF-8".to_owned(),
-        ));
-    }
-
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = error.utf8_error().valid_up_to();
-        let breaks = error.as_bytes()[..valid]
-            .iter()
-            .filter(|byte| **byte == b'\n')
-            .count();
-        let line = 1 + breaks;
-        wrong(format!(
-            "line {line} is not encoded as UTF-8: save the file as UTF-8"
-        ))
-    })
-}
 
 pub(super) fn parse_number(text: &str) -> Result<u64, String> {
     // Check for digits first, because `str::parse` would also accept a leading sign.
@@ -236,31 +203,6 @@ pub(super) fn parse_tls_names(list: &str) -> Result<BTreeMap<NodeId, String>, St
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn files_must_be_utf_8() {
-        let text = "at = \"h\u{f6}st:1\"\n";
-        let read = |bytes: &[u8]| decode_utf_8(bytes.to_vec()).map_err(|error| error.to_string());
-        assert_eq!(read(text.as_bytes()).as_deref(), Ok(text));
-        assert_eq!(
-            read(format!("\u{feff}{text}").as_bytes()).as_deref(),
-            Ok(text)
-        );
-
-        let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        let marked = [&[0xff, 0xfe], &little[..]].concat();
-        for bytes in [little, big, marked] {
-            let error = read(&bytes).unwrap_err();
-            assert_eq!(error, "it is encoded as UTF-16: save it as UTF-8");
-        }
-
-        let latin_1 = read(b"id = 1\n# Stra\xdfe\n").unwrap_err();
-        assert_eq!(
-            latin_1,
-            "line 2 is not encoded as UTF-8: save the file as UTF-8"
-        );
-    }
 
     #[test]
     fn a_list_of_peers_is_parsed() {

@@ -39,8 +39,7 @@ pub(super) fn read(
 ) -> Result<FileValues, ConfigArgsError> {
     let content = text::parse_path(path)
         .map_err(std::io::Error::other)
-        .and_then(std::fs::read)
-        .and_then(text::decode_utf_8)
+        .and_then(raft_net::text_file::read)
         .map_err(|error| ConfigArgsError::Unreadable {
             origin,
             path: raft_net::pem::redact_path(path).to_owned(),

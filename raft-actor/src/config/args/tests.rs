@@ -547,18 +547,24 @@ fn the_error_for_an_unreadable_file_names_the_setting_with_its_path() {
 }
 
 #[test]
-fn the_error_for_utf_16_asks_for_utf_8() {
-    let text = "session_timeout = \"11s\"\n";
-    let other = temp_config_file("");
-    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    std::fs::write(other.path(), bytes).unwrap();
-    let message = config_error_text(&[], &[], Some(other.path()));
-    let path = other.path().display();
-    let expected =
-        format!("--config: cannot read {path}: it is encoded as UTF-16: save it as UTF-8");
-    assert_eq!(message, expected);
-    std::fs::write(other.path(), text).unwrap();
-    assert!(read_config(&[], &[], Some(other.path())).is_ok());
+fn a_file_must_be_a_small_text() {
+    let text = "\u{feff}session_timeout = \"11s\"\n";
+    let file = temp_config_file("");
+    let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(file.path(), utf_16).unwrap();
+    let config = read_config(&[], &[], Some(file.path())).unwrap();
+    assert_eq!(config.session_timeout, Duration::from_secs(11));
+
+    let path = file.path().display();
+    for (content, cause) in [
+        (b"\n# Stra\xdfe".to_vec(), "line 2 is not plain text"),
+        (vec![b'\n'; 2 << 20], "it is larger than 1 MiB"),
+    ] {
+        std::fs::write(file.path(), content).unwrap();
+        let message = config_error_text(&[], &[], Some(file.path()));
+        let expected = format!("--config: cannot read {path}: {cause}");
+        assert!(message.starts_with(&expected), "{message}");
+    }
 }
 
 /// The error for a wildcard address suggests flags, and those flags must give a valid configuration.

@@ -61,12 +61,8 @@ impl SecretKey {
 impl PublicKey {
     pub(super) fn fingerprint(&self) -> String {
         let hash = digest::digest(&digest::SHA256, &self.0);
-        to_hex(&hash.as_ref()[..FINGERPRINT_BYTES])
+        hex::encode(&hash.as_ref()[..FINGERPRINT_BYTES])
     }
-}
-
-pub(super) fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -82,7 +78,7 @@ mod tests {
 
         let key = SecretKey::derive(secret).unwrap().public;
         assert_eq!(
-            to_hex(&key.0),
+            hex::encode(&key.0),
             format!("302a300506032b6570032100{public_key}")
         );
         assert_eq!(key.fingerprint(), fingerprint);

@@ -22,6 +22,7 @@ use rustls::server::AlwaysResolvesServerRawPublicKeys;
 
 use super::files::{self, Credentials, LoadedFiles, crypto_provider};
 use super::{TlsFile, TlsFileError, TlsFileProblem};
+use crate::text_file;
 pub(crate) use key::{PublicKey, SecretKey};
 use text::MIN_SECRET_CHARS;
 pub(crate) use verify::KeyVerifier;
@@ -92,7 +93,7 @@ impl ClusterSecret {
             .secure_random
             .fill(&mut bytes)
             .map_err(|_| io::Error::other("the system provides no random numbers"))?;
-        Ok(key::to_hex(&bytes))
+        Ok(hex::encode(bytes))
     }
 
     /// Returns the fingerprint of each secret, beginning with the one that a node presents.
@@ -131,8 +132,7 @@ impl ClusterSecret {
         let secrets = match self {
             Self::File(path) => files::read_file(path, None)
                 .map_err(|problem| SecretProblem::File(Box::new(problem)))
-                .and_then(text::decode)
-                .and_then(|text| Secrets::parse(&text)),
+                .and_then(|bytes| Secrets::decode(&bytes)),
             Self::Text(text) => Secrets::parse(text),
         };
         secrets.map_err(|problem| self.error(problem))
@@ -220,6 +220,11 @@ pub(super) struct Secrets {
 }
 
 impl Secrets {
+    fn decode(file: &[u8]) -> Result<Self, SecretProblem> {
+        let text = text_file::decode(file).map_err(|_| SecretProblem::NotText)?;
+        Self::parse(&text)
+    }
+
     fn parse(text: &str) -> Result<Self, SecretProblem> {
         let lines = text::secret_lines(text)?;
         let (first, second) = match lines[..] {

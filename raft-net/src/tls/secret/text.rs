@@ -9,25 +9,12 @@ pub(super) const MIN_SECRET_CHARS: usize = 32;
 /// The opening and the closing character of each kind of quotes.
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
-/// Decodes UTF-8, or UTF-16 that begins with a byte order mark, which Windows PowerShell writes by default.
-pub(super) fn decode(bytes: Vec<u8>) -> Result<String, SecretProblem> {
-    let (units, to_unit): (_, fn([u8; 2]) -> u16) = match bytes.as_chunks() {
-        (units @ [[0xff, 0xfe], ..], []) => (units, u16::from_le_bytes),
-        (units @ [[0xfe, 0xff], ..], []) => (units, u16::from_be_bytes),
-        _ => return String::from_utf8(bytes).map_err(|_| SecretProblem::NotText),
-    };
-
-    let units: Vec<_> = units.iter().copied().map(to_unit).collect();
-    String::from_utf16(&units).map_err(|_| SecretProblem::NotText)
-}
-
 /// Returns the secret of each line that is neither empty nor a comment.
 pub(super) fn secret_lines(text: &str) -> Result<Vec<&str>, SecretProblem> {
     let mut secrets = Vec::new();
     let lines = text.lines().flat_map(|line| line.split('\r'));
     for (number, line) in (1..).zip(lines) {
         let line = trim(line);
-        // UTF-16 without a byte order mark is valid UTF-8, with a zero byte after each letter.
         if line.contains(|c: char| c.is_control() && c != '\t') {
             return Err(SecretProblem::NotText);
         }
@@ -65,15 +52,24 @@ fn unquote(text: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::secret::Secrets;
 
     const SECRET: &str = "0123456789abcdef#0123456789abcdef";
 
-    fn read(bytes: impl Into<Vec<u8>>) -> Result<Vec<String>, SecretProblem> {
-        let text = decode(bytes.into())?;
-        Ok(secret_lines(&text)?
-            .into_iter()
-            .map(str::to_owned)
-            .collect())
+    fn read(bytes: impl AsRef<[u8]>) -> Result<Vec<String>, SecretProblem> {
+        Secrets::decode(bytes.as_ref()).map(|secrets| secrets.lines)
+    }
+
+    /// Replaces each `S` with the secret, and returns that text in all encodings.
+    fn encode(form: &str) -> [Vec<u8>; 4] {
+        let text = form.replace('S', SECRET);
+        let marked = format!("\u{feff}{text}");
+        [
+            text.into_bytes(),
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            marked.into_bytes(),
+        ]
     }
 
     #[test]
@@ -93,16 +89,37 @@ mod tests {
             "# since March\rS",
         ];
         for form in forms {
-            let text = form.replace('S', SECRET);
-            let marked = format!("\u{feff}{text}");
-            let files = [
-                text.into_bytes(),
-                marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-                marked.into_bytes(),
-            ];
-            for file in files {
+            for file in encode(form) {
                 assert_eq!(read(file).unwrap(), [SECRET], "{form:?}");
+            }
+        }
+    }
+
+    /// Nodes of different releases connect only if these fingerprints never change. They were computed independently,
+    /// with Python's `hmac` and OpenSSL.
+    #[test]
+    fn unusual_characters_give_the_same_keys_in_every_release() {
+        for (form, expected) in [
+            ("S", "ca9f1900"),
+            ("\u{feff}\u{feff}S\u{feff}", "ca9f1900"),
+            ("\u{3000}\u{2003}S\u{85}\u{2028}\u{b}", "ca9f1900"),
+            ("‘\u{feff}S ’", "ca9f1900"),
+            ("# old\r\n\u{feff}# new\r\n\u{feff}S\r\n", "ca9f1900"),
+            ("S\r\n\u{feff}Sx\r\n", "ca9f1900 f7e50574"),
+            ("S\u{feff}S", "4d8613e0"),
+            ("\u{200b}S", "68cfcd3b"),
+            ("S\u{2028}S", "ddaaad14"),
+            ("S\t# old", "50cabcdd"),
+            ("\"'S'\"", "a5f4eab8"),
+            ("\"S", "075431f3"),
+            ("S\u{fc}", "247d9902"),
+            ("Su\u{308}", "9aac3e30"),
+            ("S\u{1f511}", "2e4ea02a"),
+            ("S\u{fffd}", "f052c162"),
+        ] {
+            for file in encode(form) {
+                let fingerprints = Secrets::decode(&file).unwrap().fingerprints();
+                assert_eq!(fingerprints.join(" "), expected, "{form:?}");
             }
         }
     }
@@ -139,7 +156,15 @@ mod tests {
     #[test]
     fn other_encodings_are_refused() {
         let without_mark: Vec<_> = SECRET.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [without_mark, vec![0xe4; 40]] {
+        let [plain, utf_16, ..] = encode("S");
+
+        for bytes in [
+            without_mark,
+            [&plain[..], b"\xe4"].concat(),
+            [&plain[..], b"\x1a"].concat(),
+            [&utf_16[..], b"\n"].concat(),
+            [&utf_16[..], b"\x00\xd8"].concat(),
+        ] {
             assert!(matches!(read(bytes), Err(SecretProblem::NotText)));
         }
     }
