@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use humantime::format_rfc3339_seconds;
-use raft_net::{CertificateKind, Tls, TlsFiles, TlsName};
+use raft_net::{CertificateKind, Tls, TlsFiles, TlsName, text_file};
 use raft_storage::platform;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -41,12 +41,7 @@ pub(crate) fn ca(args: &CertCaArgs, out: &mut Out) -> anyhow::Result<Exit> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
     // The name includes part of the key identifier, so that different CAs can be told apart.
-    let number: String = params
-        .key_identifier(&key)
-        .iter()
-        .take(4)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let number = hex::encode(&params.key_identifier(&key)[..4]);
     params.distinguished_name = named(&format!("raft development CA {number}"));
     let not_after = valid_for(&mut params, args.days);
     let ca = params.self_signed(&key)?;
@@ -85,7 +80,7 @@ pub(crate) fn node(args: &CertNodeArgs, out: &mut Out) -> anyhow::Result<Exit> {
     raft_net::pem::check_path(&args.ca).context("--ca needs a folder")?;
     let ca = args.ca.join(CA_CERT);
     let read = |path: &Path| {
-        fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+        text_file::read(path).with_context(|| format!("cannot read {}", path.display()))
     };
     let ca_key = args.ca.join(CA_KEY);
     // The parser's errors are left out, because they can quote the key.

@@ -139,7 +139,7 @@ fn show(
                 value["time"] = times::format(ms).into();
             }
             if whole {
-                value["data_hex"] = text::hex(&raw).into();
+                value["data_hex"] = hex::encode(&raw).into();
             }
             value
         });

@@ -508,7 +508,7 @@ fn a_snapshot_goes_from_one_folder_to_another() {
         let (code, text, _) = told(&export);
         assert_eq!(code, 0, "{text}");
         assert!(
-            text.contains("through entry 100 of term 3, 15 bytes of state"),
+            text.contains("through entry 100 of term 3, 15 B of state"),
             "{text}"
         );
         let (code, _, error) = told(&export);

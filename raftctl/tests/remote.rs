@@ -358,12 +358,7 @@ fn the_status_shows_a_damaged_member_and_the_last_check() {
         report.members.push(member);
     }
     let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
-    let status = until(
-        &url,
-        &["status"],
-        3,
-        "Checked for damage: 5 s ago on node 1",
-    );
+    let status = until(&url, &["status"], 3, "Checked for damage: 5s ago on node 1");
     let row = status.lines().find(|line| line.starts_with("2 ")).unwrap();
     assert!(row.contains(" damaged "), "{status}");
 }

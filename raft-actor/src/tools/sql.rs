@@ -116,10 +116,7 @@ pub fn describe(command: &[u8]) -> Option<String> {
         Value::Integer(number) => number.to_string(),
         Value::Real(number) => format!("{number:?}"),
         Value::Text(text) => format!("\"{}\"", crate::printable(text).replace('"', "\\\"")),
-        Value::Blob(bytes) => {
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("x'{hex}'")
-        }
+        Value::Blob(bytes) => format!("x'{}'", hex::encode(bytes)),
     };
 
     let (prefix, _) = prefix::split(command)?;

@@ -62,7 +62,7 @@ impl NodeArgs {
         let unreadable =
             |error| Failure::usage(format_args!("cannot read the token file: {error}"));
         let token = match file(&self.token_file, "RAFTCTL_TOKEN_FILE") {
-            Some(path) => Some(raft_http::read_text_file(path).map_err(unreadable)?),
+            Some(path) => Some(raft_net::text_file::read(path).map_err(unreadable)?),
             None => text("RAFTCTL_TOKEN"),
         };
 

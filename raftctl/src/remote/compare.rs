@@ -10,8 +10,9 @@ use serde_json::json;
 
 use super::args::CompareArgs;
 use super::nodes::{self, Candidates};
-use super::{Failure, printable, resolve, send, status};
+use super::{Failure, printable, resolve, send};
 use crate::out::{Exit, Out};
+use crate::text;
 
 const PATH: &str = "/v1/compare";
 /// The time between two checks of the rebuilds. The first check also waits this long, so that the nodes can learn of
@@ -262,7 +263,7 @@ fn print(found: &Comparison, out: &mut Out) -> anyhow::Result<()> {
 
     rows.sort_by(|a, b| a[0].cmp(&b[0]));
     if !rows.is_empty() {
-        let table = status::table(["PART", "NODE", "ROWS", "HASH"], rows.into_iter());
+        let table = text::table(["PART", "NODE", "ROWS", "HASH"], rows.into_iter());
         out.line(format!("\n{table}"))?;
     }
     Ok(())

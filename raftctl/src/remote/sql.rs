@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::args::SqlArgs;
 use super::nodes::{ANSWER_TIMEOUT, Candidates};
-use super::{CHANGE_TIMEOUT, Failure, status};
+use super::{CHANGE_TIMEOUT, Failure};
 use crate::out::{Exit, Out};
 use crate::text;
 
@@ -35,14 +35,13 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
         None => args.sql.clone().unwrap_or_default(),
         Some(file) => read_file(file)?,
     };
-    let sql = sql.trim_start_matches('\u{feff}');
 
     if args.write {
         let SqlWritten {
             changes,
             discarded_rows,
             ..
-        } = write(nodes, sql, args.expect)
+        } = write(nodes, &sql, args.expect)
             .await
             .map_err(explain_write)?;
         out.json(|| json!({ "changes": changes, "discarded_rows": discarded_rows }))?;
@@ -79,7 +78,7 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
         print_csv(&rows, out)?;
     } else if !out.is_json() {
         let cells = rows.rows.iter().map(|row| row.iter().map(cell));
-        out.line(status::table(&rows.columns, cells))?;
+        out.line(text::table(&rows.columns, cells))?;
         out.line(format!("({})", count_rows(rows.rows.len() as u64)))?;
     }
     Ok(Exit::Good)
@@ -105,7 +104,9 @@ fn read_file(file: &Path) -> Result<String, Failure> {
     if len == MAX_BYTES {
         return Err(too_large().of_change());
     }
-    raft_http::decode_text(bytes).map_err(failed)
+
+    let sql = raft_net::text_file::decode(&bytes).map_err(failed)?;
+    Ok(sql.into_owned())
 }
 
 fn too_large() -> Failure {
@@ -158,7 +159,7 @@ fn cell(value: &Value) -> String {
         Value::Null => "NULL".to_owned(),
         Value::String(text) => text.clone(),
         _ => match Base64::deserialize(&value["base64"]) {
-            Ok(bytes) => format!("x'{}'", text::hex(&bytes.0)),
+            Ok(bytes) => format!("x'{}'", hex::encode(&bytes.0)),
             Err(_) => value.to_string(),
         },
     }

@@ -8,21 +8,18 @@ use clap::ValueEnum as _;
 use raft_http::Client;
 use raft_http::wire::{ClusterReport, MemberReport, MemberState, WarningDetails};
 use serde_json::{Value, json};
-use unicode_width::UnicodeWidthStr as _;
 
 use super::args::Urgency;
 use super::nodes::{self, Cluster};
 use super::printable;
 use super::secrets::describe_secrets;
 use crate::out::{Exit, Out};
-use crate::text;
+use crate::text::{self, duration, table};
 
 /// The maximum number of events in the text output. `--json` has all of them.
 const SHOWN_EVENTS: usize = 8;
 /// Values at least this old are shown with their age. Nodes reuse a report for up to a second.
 const OLD_AFTER_MS: u64 = 2000;
-/// A wider cell of a table shifts the rest of its row, instead of widening all rows.
-const MAX_COLUMN_WIDTH: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
@@ -433,54 +430,6 @@ fn state(member: &MemberReport) -> String {
     }
 }
 
-pub(super) fn table(
-    header: impl IntoIterator<Item: AsRef<str>>,
-    rows: impl Iterator<Item: IntoIterator<Item = String>>,
-) -> String {
-    let titles: Vec<_> = header
-        .into_iter()
-        .map(|name| printable(name.as_ref()))
-        .collect();
-    let mut lines = vec![titles];
-    for row in rows {
-        lines.push(row.into_iter().map(|cell| printable(&cell)).collect());
-    }
-
-    let width_of = |column: usize| {
-        lines
-            .iter()
-            .filter_map(|line| Some(line.get(column)?.width()))
-            .filter(|width| *width <= MAX_COLUMN_WIDTH)
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<_> = (0..lines[0].len()).map(width_of).collect();
-
-    let pad = |(cell, width): (&String, &usize)| {
-        cell.clone() + &" ".repeat(width.saturating_sub(cell.width()) + 2)
-    };
-    let join = |line: Vec<_>| {
-        let padded: String = line.iter().zip(&widths).map(pad).collect();
-        padded.trim_end().to_owned()
-    };
-    lines.into_iter().map(join).collect::<Vec<_>>().join("\n")
-}
-
 fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
-}
-
-/// Formats a duration in the largest unit that gives a value of at least 2.
-fn duration(milliseconds: u64) -> String {
-    let units = [
-        (86_400_000, "days"),
-        (3_600_000, "h"),
-        (60_000, "min"),
-        (1000, "s"),
-    ];
-    let (unit, name) = units
-        .into_iter()
-        .find(|(unit, _)| milliseconds >= 2 * unit)
-        .unwrap_or((1, "ms"));
-    format!("{} {name}", milliseconds / unit)
 }
