@@ -45,12 +45,9 @@ mod client;
 mod pem_files;
 #[cfg(feature = "server")]
 mod server;
-mod text_file;
 pub mod wire;
 
 #[cfg(feature = "client")]
 pub use client::*;
 #[cfg(feature = "server")]
 pub use server::*;
-#[doc(hidden)]
-pub use text_file::{decode_text, read_text_file};

@@ -4,8 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_net::pem::{self, Certificates, Identity};
-use raft_net::{TlsFile, TlsFileProblem};
+use raft_net::{TlsFile, TlsFileProblem, pem, text_file};
+use rustls::pki_types::CertificateDer;
+use rustls::sign::CertifiedKey;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use {}: {why}", path.display())]
@@ -21,11 +22,11 @@ impl FileError {
     }
 }
 
-pub(crate) fn read_cas(path: &Path) -> Result<Certificates, FileError> {
+pub(crate) fn read_cas(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     pem::parse_cas(&read(path)?).map_err(|problem| FileError::new(path, describe(&problem)))
 }
 
-pub(crate) fn read_identity(chain: &Path, key: &Path) -> Result<Identity, FileError> {
+pub(crate) fn read_identity(chain: &Path, key: &Path) -> Result<CertifiedKey, FileError> {
     pem::parse_identity(&read(chain)?, &read(key)?).map_err(|(file, problem)| {
         let why = describe(&problem);
         if file == TlsFile::Key {
@@ -41,7 +42,7 @@ pub(crate) fn read_identity(chain: &Path, key: &Path) -> Result<Identity, FileEr
 
 fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     pem::check_path(path)
-        .and_then(|()| std::fs::read(path))
+        .and_then(|()| text_file::read_bytes(path))
         .map_err(|error| FileError::new(path, error.to_string()))
 }
 

@@ -10,6 +10,7 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::{HeaderMap, Method, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
@@ -18,6 +19,7 @@ use super::{Client, ClientError, without_effect};
 use crate::wire::{Code, Effect, Json, LogEntry, Progress};
 
 const EVENT_STREAM: &str = "text/event-stream";
+const ESCAPED_IN_POSITION: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 /// A node sends an event at least every 10 s, so a stream that is silent for this long is broken.
 const MAX_SILENCE: Duration = Duration::from_secs(15);
 
@@ -281,7 +283,7 @@ impl LogReader {
             Some(stream) => stream,
             None => {
                 sleep(self.attempts.pause()).await;
-                let after: String = self.after.bytes().map(percent_encode).collect();
+                let after = utf8_percent_encode(&self.after, ESCAPED_IN_POSITION);
                 self.attempts.renew(MAX_SILENCE);
                 let (_, response) = self
                     .attempts
@@ -311,13 +313,5 @@ impl LogReader {
         }
         self.attempts.timeout = self.attempts.client.shared.attempt_timeout;
         Ok(event)
-    }
-}
-
-fn percent_encode(byte: u8) -> String {
-    if byte.is_ascii_alphanumeric() || byte == b'-' {
-        char::from(byte).into()
-    } else {
-        format!("%{byte:02X}")
     }
 }

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft_net::CertificateProblem;
-use raft_net::pem::SkippedBlock;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpStream;
@@ -18,17 +17,13 @@ use crate::pem_files::{read_cas, read_identity};
 #[derive(Clone)]
 pub(super) struct Tls {
     connector: TlsConnector,
-    skipped_ca: Option<SkippedBlock>,
 }
 
 impl Tls {
     pub(super) fn load(ca: &Path, config: &ClientConfig) -> Result<Self, ClientError> {
         let cas = read_cas(ca).map_err(ClientError::permanent)?;
-        if let Some(block) = cas.skipped {
-            block.warn(ca);
-        }
         let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(cas.list);
+        roots.add_parsable_certificates(cas);
 
         // As in the server.
         #[allow(deprecated)]
@@ -42,16 +37,12 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => {
                 let identity = read_identity(chain, key).map_err(ClientError::permanent)?;
-                if let Some(block) = identity.skipped {
-                    block.warn(chain);
-                }
-                let own = SingleCertAndKey::from(identity.certified_key);
+                let own = SingleCertAndKey::from(identity);
                 builder.with_client_cert_resolver(Arc::new(own))
             }
         };
         Ok(Self {
             connector: Arc::new(tls).into(),
-            skipped_ca: cas.skipped,
         })
     }
 
@@ -62,24 +53,22 @@ impl Tls {
     ) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let connected = self.connector.connect(name, stream).await;
-        connected.map_err(|error| self.explain(error))
+        connected.map_err(explain)
     }
+}
 
-    /// Adds the cause to those errors about the server's certificate in which rustls gives only a code.
-    fn explain(&self, error: io::Error) -> io::Error {
-        let Some(cause @ rustls::Error::InvalidCertificate(_)) =
-            error.get_ref().and_then(|it| it.downcast_ref())
-        else {
-            return error;
-        };
+/// Adds the cause to those errors about the server's certificate in which rustls gives only a code.
+fn explain(error: io::Error) -> io::Error {
+    let Some(cause @ rustls::Error::InvalidCertificate(_)) =
+        error.get_ref().and_then(|it| it.downcast_ref())
+    else {
+        return error;
+    };
 
-        let text = match (CertificateProblem::from_tls_error(cause), self.skipped_ca) {
-            (CertificateProblem::Chain, Some(block)) => format!("{error}. In the CA file, {block}"),
-            (problem @ CertificateProblem::Unfit { .. }, _) => {
-                format!("the server's certificate {problem}")
-            }
-            _ => return error,
-        };
-        io::Error::new(error.kind(), text)
+    match CertificateProblem::from_tls_error(cause) {
+        problem @ CertificateProblem::Unfit { .. } => {
+            io::Error::new(error.kind(), format!("the server's certificate {problem}"))
+        }
+        _ => error,
     }
 }

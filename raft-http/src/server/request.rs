@@ -1,5 +1,6 @@
 //! Reads the parts of a request, within limits. Each failure is a [`Problem`] that names the cause.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,10 +199,11 @@ impl Body {
             ));
         }
 
-        let text = str::from_utf8(&self.bytes)
-            .map_err(|error| invalid(format_args!("the body is invalid: {error}")))?;
-        // Some Windows programs begin UTF-8 with a byte order mark.
-        Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
+        // Some Windows programs begin UTF-8 with a byte order mark. Only malformed text is copied.
+        match encoding_rs::UTF_8.decode_with_bom_removal(&self.bytes) {
+            (Cow::Borrowed(text), false) => Ok(text),
+            _ => Err(invalid("the body is invalid: it is not UTF-8")),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use raft_actor::HealthWarning;
 use raft_net::absolute_if_exists;
-use raft_net::pem::{SkippedBlock, redact_path};
+use raft_net::pem::redact_path;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
@@ -42,8 +42,6 @@ struct Loaded {
     /// The server's own certificate, followed by the other certificates that it sends.
     chain: Vec<CertificateDer<'static>>,
     validity: ChainValidity,
-    /// The certificates that are in the files, but are not used.
-    skipped: Vec<(PathBuf, SkippedBlock)>,
 }
 
 struct Files {
@@ -70,7 +68,7 @@ impl Tls {
         };
         let versions = files.versions();
         let loaded = files.read()?;
-        files.log_warnings(&loaded);
+        files.warn_if_key_is_exposed();
         Ok(Some(Self {
             files,
             versions,
@@ -118,7 +116,7 @@ impl Tls {
 
         match self.read_replacement() {
             Ok(loaded) => {
-                self.files.log_warnings(&loaded);
+                self.files.warn_if_key_is_exposed();
                 self.warn_of_locked_out_clients(&loaded);
                 self.loaded = loaded;
                 self.failure = None;
@@ -194,7 +192,6 @@ pub(super) fn client_name(certificate: &CertificateDer<'_>) -> Arc<str> {
 pub(super) fn warn_if_shared(client_ca: &Path, node_ca: &Path) {
     let keys = |path| -> Vec<_> {
         read_cas(path)
-            .map(|cas| cas.list)
             .unwrap_or_default()
             .iter()
             .filter_map(|der| parse_x509_certificate(der).ok())
@@ -226,21 +223,12 @@ impl Files {
         #[allow(deprecated)]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let identity = read_identity(&self.certificate, &self.key)?;
-        let mut skipped = Vec::new();
-        skipped.extend(
-            identity
-                .skipped
-                .map(|block| (self.certificate.clone(), block)),
-        );
 
         let verifier = match &self.client_ca {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(path) => {
-                let cas = read_cas(path)?;
-                skipped.extend(cas.skipped.map(|block| (path.clone(), block)));
-
                 let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(cas.list);
+                roots.add_parsable_certificates(read_cas(path)?);
                 WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
                     // Health checks, and clients with a token, have no certificate.
                     .allow_unauthenticated()
@@ -249,28 +237,22 @@ impl Files {
             }
         };
 
-        let chain = identity.certified_key.cert.clone();
+        let chain = identity.cert.clone();
         let validity = ChainValidity::of(&chain);
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| ServeError::file(&self.certificate, error))?
             .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certified_key)));
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
 
         Ok(Loaded {
             acceptor: Arc::new(config).into(),
             chain,
             validity,
-            skipped,
         })
     }
 
-    /// Logs the mistakes in the files that do not prevent their use.
-    fn log_warnings(&self, loaded: &Loaded) {
-        for (path, block) in &loaded.skipped {
-            block.warn(path);
-        }
-
+    fn warn_if_key_is_exposed(&self) {
         if raft_net::is_readable_by_all(&self.key) {
             tracing::warn!(
                 "every user of this machine can read the private key in {}: make sure that the node's user owns that \

@@ -189,7 +189,8 @@ impl TokenFile {
 
     fn read(&self) -> Result<Arc<[Token]>, ServeError> {
         let failed = |why: String| ServeError::file(redact_path(self.path()), why);
-        let text = crate::read_text_file(self.path()).map_err(|error| failed(error.to_string()))?;
+        let text =
+            raft_net::text_file::read(self.path()).map_err(|error| failed(error.to_string()))?;
 
         let invalid = |number| {
             failed(format!(

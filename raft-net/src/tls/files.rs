@@ -5,8 +5,7 @@
 //! connection.
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,17 +17,15 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
-use super::pem::{self, InvalidFile, SkippedBlock};
+use super::pem::{self, InvalidFile};
 use super::problem::now;
 use super::secret::{SecretProblem, Secrets};
 use super::validity::{ValidityPeriod, ca_validity};
 use super::verify::{ClientVerifier, ServerVerifier};
 use super::{CertificateProblem, CertificateValidity, TlsName};
-
-/// The maximum size of a TLS file, in bytes.
-const MAX_FILE_LEN: u64 = 1 << 20;
+use crate::text_file::{self, MAX_FILE_LEN};
 
 /// The paths of the TLS files of a node. All three files have the PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,8 +185,6 @@ pub(super) struct Certificates {
     pub(super) validity: ValidityPeriod,
     /// The validity period of the CA of that chain, if it can be determined.
     pub(super) ca_validity: Option<CertificateValidity>,
-    /// The certificates that are in the files, but are not used.
-    skipped: Vec<(TlsFile, SkippedBlock)>,
 }
 
 impl LoadedFiles {
@@ -198,12 +193,7 @@ impl LoadedFiles {
         files: &TlsFiles,
         name: Option<&TlsName>,
     ) -> Result<Self, TlsFileError> {
-        let loaded = Self::from_content(content, name)
-            .map_err(|(file, problem)| files.error(file, problem))?;
-        for (file, block) in loaded.certificates().iter().flat_map(|it| &it.skipped) {
-            block.warn(files.path(*file));
-        }
-        Ok(loaded)
+        Self::from_content(content, name).map_err(|(file, problem)| files.error(file, problem))
     }
 
     pub(super) fn certificates(&self) -> Option<&Certificates> {
@@ -223,18 +213,14 @@ impl LoadedFiles {
     fn from_content(content: FileContents, name: Option<&TlsName>) -> Result<Self, InvalidFile> {
         let in_ca = |problem| (TlsFile::Ca, problem);
         let in_cert = |problem| (TlsFile::Cert, problem);
+        let refused = |error| in_cert(certificate_problem(&error));
 
         let cas = pem::parse_cas(&content.ca_pem).map_err(in_ca)?;
-        let roots = Arc::new(trust(&cas.list).map_err(in_ca)?);
+        let roots = Arc::new(trust(&cas).map_err(in_ca)?);
         let identity = pem::parse_identity(&content.cert_pem, &content.key_pem)?;
-        let chain = identity.certified_key.cert.clone();
-        let own = Arc::new(SingleCertAndKey::from(identity.certified_key));
+        let chain = identity.cert.clone();
+        let own = Arc::new(SingleCertAndKey::from(identity));
         let provider = Arc::new(crypto_provider());
-
-        let mut skipped = Vec::new();
-        skipped.extend(cas.skipped.map(|block| (TlsFile::Ca, block)));
-        skipped.extend(identity.skipped.map(|block| (TlsFile::Cert, block)));
-        let refused = |error| explain_refusal(&error, &skipped);
 
         // The CA file is known to contain a certificate, so building the verifiers cannot fail.
         let unusable = |error: &dyn ToString| in_ca(TlsFileProblem::NotPem(error.to_string()));
@@ -267,8 +253,7 @@ impl LoadedFiles {
         let certificates = Certificates {
             content,
             validity,
-            ca_validity: ca_validity(&cas.list, &chain, &provider),
-            skipped,
+            ca_validity: ca_validity(&cas, &chain, &provider),
         };
         Ok(Self {
             client_config: Arc::new(for_name),
@@ -277,16 +262,6 @@ impl LoadedFiles {
             verifier,
             credentials: Credentials::Certificates(Box::new(certificates)),
         })
-    }
-}
-
-/// Returns why the node's own certificate is refused. If its issuer is unknown, a skipped certificate is the likely cause.
-fn explain_refusal(error: &Error, skipped: &[(TlsFile, SkippedBlock)]) -> InvalidFile {
-    match (error, skipped) {
-        (Error::InvalidCertificate(CertificateError::UnknownIssuer), &[(file, block), ..]) => {
-            (file, block.into())
-        }
-        _ => (TlsFile::Cert, certificate_problem(error)),
     }
 }
 
@@ -373,18 +348,12 @@ pub(super) fn read_file(path: &Path, file: Option<TlsFile>) -> Result<Vec<u8>, T
         return Err(TlsFileProblem::Exposed { mode });
     }
 
-    let mut bytes = Vec::new();
-    let opened = File::open(path).map_err(unreadable)?;
-    let len = opened
-        .take(MAX_FILE_LEN + 1)
-        .read_to_end(&mut bytes)
-        .map_err(unreadable)? as u64;
-    if len > MAX_FILE_LEN {
-        return Err(TlsFileProblem::TooLong {
+    text_file::read_bytes(path).map_err(|error| match error.kind() {
+        io::ErrorKind::FileTooLarge => TlsFileProblem::TooLong {
             len: metadata.len(),
-        });
-    }
-    Ok(bytes)
+        },
+        _ => unreadable(error),
+    })
 }
 
 /// Returns the crypto provider for all connections. `rustls` has deprecated this provider because it has no

@@ -1,28 +1,22 @@
 //! Parses certificates and private keys, for the nodes and for raft-http's server and client.
 //!
-//! rustls sees a block only if its BEGIN marker is alone in a line, and silently skips other blocks.
-//!
 //! Invariants:
 //! - No error quotes a file, because any file can contain a key. The errors of rustls's parser do quote it.
-//! - A certificate that is skipped is reported, unless a `#` precedes it.
-//! - A file of CAs is never corrected, because an upgrade must not add trust.
+//! - A file is refused if rustls would skip one of its certificates, unless a `#` precedes that certificate's markers.
 
+use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{Error, InconsistentKeys};
 
 use super::files::{certificate_problem, crypto_provider};
 use super::{TlsFile, TlsFileProblem};
+use crate::text_file;
 
-const BEGIN_MARKER: &str = "-----BEGIN ";
-const END_MARKER: &str = "-----END ";
-const DASHES: &str = "-----";
-const CERTIFICATE_LABEL: &str = "CERTIFICATE";
 /// The labels of blocks that contain certificates, but that rustls does not read.
 const OTHER_CERTIFICATE_LABELS: [&str; 4] = [
     "TRUSTED CERTIFICATE",
@@ -30,133 +24,52 @@ const OTHER_CERTIFICATE_LABELS: [&str; 4] = [
     "X.509 CERTIFICATE",
     "PKCS7",
 ];
-const KEY_LABEL: &str = "PRIVATE KEY";
+/// The labels of the keys that rustls reads.
+const KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"];
 /// The length of the shortest private key in base64.
 const MIN_KEY_LEN: usize = 64;
+/// What two dashes in ASCII become if they are appended to a file in UTF-16.
+const DASHES_AS_UTF_16: char = '\u{2d2d}';
+
+const DAMAGED_BLOCK: &str = "a block is incomplete or damaged: check its line breaks. Its BEGIN and END markers must each be \
+                             alone in a line, without quotes, indentation or a byte order mark";
 
 /// Which file is invalid, and why.
 pub type InvalidFile = (TlsFile, TlsFileProblem);
 
-/// A block that rustls skips.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the BEGIN marker in line {line} {cause}")]
-pub struct SkippedBlock {
-    line: usize,
-    cause: SkipCause,
-}
-
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-enum SkipCause {
-    #[error(
-        "is not alone in its line: add the missing line breaks, and remove quotes, indentation and byte order marks"
-    )]
-    NotAlone,
-    #[error(
-        "has another label than CERTIFICATE: convert that block with `openssl x509` or `openssl pkcs7 -print_certs`"
-    )]
-    OtherLabel,
-}
-
-impl SkippedBlock {
-    /// Logs that the file at `path` is used without this block.
-    pub fn warn(self, path: &Path) {
-        tracing::warn!(
-            "ignoring a certificate in {}, because {self}",
-            path.display()
-        );
-    }
-
-    /// Finds the first skipped block with this label.
-    fn find(text: &str, label: &str) -> Option<Self> {
-        text.lines().zip(1..).find_map(|(content, line)| {
-            let cause = content
-                .split('\r')
-                .find_map(|part| SkipCause::of(part, label))?;
-            Some(Self { line, cause })
-        })
-    }
-}
-
-impl SkipCause {
-    /// Returns why rustls skips the block that begins in `line`, if it should be a block with this label.
-    fn of(line: &str, label: &str) -> Option<Self> {
-        let (before, after) = line.split_once("-BEGIN")?;
-        if before.contains('#') {
-            return None;
-        }
-
-        match label_of_begin_marker(line) {
-            None if after.contains(label) => Some(Self::NotAlone),
-            Some(found)
-                if label == CERTIFICATE_LABEL && OTHER_CERTIFICATE_LABELS.contains(&found) =>
-            {
-                Some(Self::OtherLabel)
-            }
-            _ => None,
-        }
-    }
-}
-
-impl From<SkippedBlock> for TlsFileProblem {
-    fn from(block: SkippedBlock) -> Self {
-        Self::NotPem(block.to_string())
-    }
-}
-
-/// The certificates of a file.
-#[derive(Debug)]
-pub struct Certificates {
-    /// At least one certificate.
-    pub list: Vec<CertificateDer<'static>>,
-    /// The first certificate that is missing from the list.
-    pub skipped: Option<SkippedBlock>,
-}
-
-/// What one side of a connection presents to the other.
-#[derive(Debug)]
-pub struct Identity {
-    /// The chain of certificates, and the key of the first one.
-    pub certified_key: CertifiedKey,
-    /// The first certificate that is missing from the chain.
-    pub skipped: Option<SkippedBlock>,
-}
-
-/// Parses a file with the certificates of trusted CAs.
+/// Parses a file with the certificates of trusted CAs. Returns at least one certificate.
 ///
 /// # Errors
 /// The file is damaged, or has no certificate.
-pub fn parse_cas(file: &[u8]) -> Result<Certificates, TlsFileProblem> {
-    parse_certificates(&String::from_utf8_lossy(file))
-        .map_err(|problem| explain_encoding(file, problem))
+pub fn parse_cas(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileProblem> {
+    let cas = parse_certificates(file)?;
+
+    // Nodes of 97a404b0 trust only the other CAs of such a file, and an upgrade must not add trust.
+    if cas.len() > 1 && file.starts_with("\u{feff}-----BEGIN CERTIFICATE".as_bytes()) {
+        return Err(not_pem(
+            "a byte order mark precedes the first of several CAs: save the file as UTF-8 without that mark",
+        ));
+    }
+    Ok(cas)
 }
 
-/// Parses a certificate chain and its key. A block may follow a byte order mark, or the END marker of another block.
+/// Parses a certificate chain, and the key of its first certificate.
 ///
 /// # Errors
 /// A file is damaged, or the key does not belong to the first certificate.
-pub fn parse_identity(chain_file: &[u8], key_file: &[u8]) -> Result<Identity, InvalidFile> {
-    let in_chain = |problem| (TlsFile::Cert, explain_encoding(chain_file, problem));
-    let in_key = |problem| (TlsFile::Key, explain_encoding(key_file, problem));
-    let mut chain = parse_chain(chain_file).map_err(in_chain)?;
-    let key = parse_key(key_file).map_err(in_key)?;
+pub fn parse_identity(chain_file: &[u8], key_file: &[u8]) -> Result<CertifiedKey, InvalidFile> {
+    let chain = parse_certificates(chain_file).map_err(|problem| (TlsFile::Cert, problem))?;
+    let key = parse_key(key_file).map_err(|problem| (TlsFile::Key, problem))?;
 
-    // A file may work only because rustls skips its first block. The correction must not break such a file.
-    if let Ok(unskipped) = CertificateDer::from_pem_slice(chain_file)
-        && unskipped != chain.list[0]
-        && certify(vec![unskipped.clone()], &key).is_ok()
-    {
-        chain.list.retain(|other| *other != unskipped);
-        chain.list.insert(0, unskipped);
-    }
-
-    match (certify(chain.list, &key), chain.skipped) {
-        (Ok(certified_key), skipped) => Ok(Identity {
-            certified_key,
-            skipped,
-        }),
-        (Err((_, TlsFileProblem::KeyMismatch)), Some(skipped)) => Err(in_chain(skipped.into())),
-        (Err(error), _) => Err(error),
-    }
+    CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(|error| match error {
+        Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => (TlsFile::Key, TlsFileProblem::KeyMismatch),
+        Error::InvalidCertificate(_) => (TlsFile::Cert, certificate_problem(&error)),
+        _ => {
+            let why = "it is damaged, or of an unsupported kind. Use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048, \
+                       3072 or 4096 bits";
+            (TlsFile::Key, TlsFileProblem::BadKey(why.to_owned()))
+        }
+    })
 }
 
 /// Checks a setting that should have the path of a PEM file.
@@ -191,100 +104,71 @@ pub fn redact_path(path: &Path) -> &Path {
     }
 }
 
-/// Replaces the `problem` of a file that is encoded as UTF-16.
-fn explain_encoding(file: &[u8], problem: TlsFileProblem) -> TlsFileProblem {
-    if matches!(file, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        let what = "it is encoded as UTF-16: save it as ASCII or UTF-8";
-        return TlsFileProblem::NotPem(what.to_owned());
+fn decode(file: &[u8]) -> Result<Cow<'_, str>, TlsFileProblem> {
+    let text = text_file::decode(file).map_err(|error| {
+        not_pem(format!(
+            "{error}, or convert it with openssl if it is DER or PKCS#12"
+        ))
+    })?;
+
+    if text.contains(DASHES_AS_UTF_16) {
+        return Err(not_pem(
+            "only a part of it is UTF-16: save all parts as UTF-8 before you join them",
+        ));
     }
-    problem
+    Ok(text)
 }
 
-/// Returns the label, if `line` has a BEGIN marker and nothing else.
-fn label_of_begin_marker(line: &str) -> Option<&str> {
-    line.trim_end_matches(' ')
-        .strip_prefix(BEGIN_MARKER)
-        .and_then(|rest| rest.strip_suffix(DASHES))
-        .filter(|label| !label.contains('-'))
-}
-
-/// Undoes what `cat` makes of files that begin with a byte order mark, or lack their last line break.
-fn separate_blocks(text: &str) -> String {
-    let mut separated = String::new();
-    for line in text.replace('\u{feff}', "").split_inclusive(['\n', '\r']) {
-        match line.split_once(BEGIN_MARKER) {
-            // A carriage return ends a line for rustls, but does not change the line numbers in our messages.
-            Some((end, rest)) if end.starts_with(END_MARKER) && !end.contains('#') => {
-                separated.extend([end, "\r", BEGIN_MARKER, rest]);
-            }
-            _ => separated.push_str(line),
+fn parse_certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileProblem> {
+    let text = decode(file)?;
+    for label in OTHER_CERTIFICATE_LABELS {
+        if count_markers(&text, label) > 0 {
+            return Err(not_pem(format!(
+                "a block has the label {label} instead of CERTIFICATE: convert it with `openssl x509` or `openssl pkcs7 \
+                 -print_certs`"
+            )));
         }
     }
-    separated
-}
 
-fn parse_chain(file: &[u8]) -> Result<Certificates, TlsFileProblem> {
-    let text = String::from_utf8_lossy(file);
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(|_| not_pem(DAMAGED_BLOCK))?;
 
-    // Some clients reject a chain with a damaged certificate, so the correction must not add one.
-    if let Ok(chain) = parse_certificates(&separate_blocks(&text))
-        && chain
-            .list
-            .iter()
-            .all(|it| ParsedCertificate::try_from(it).is_ok())
-    {
-        return Ok(chain);
+    // rustls silently skips a block unless its BEGIN marker begins a line.
+    if count_markers(&text, "CERTIFICATE") != 2 * certificates.len() {
+        return Err(not_pem(DAMAGED_BLOCK));
     }
-    parse_certificates(&text)
-}
-
-fn parse_certificates(text: &str) -> Result<Certificates, TlsFileProblem> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    match (parsed, SkippedBlock::find(text, CERTIFICATE_LABEL)) {
-        (Ok(list), skipped) if !list.is_empty() => Ok(Certificates { list, skipped }),
-        (_, Some(skipped)) => Err(skipped.into()),
-        (Ok(_), None) => Err(TlsFileProblem::NoCertificate),
-        (Err(_), None) => Err(damaged_block()),
+    if certificates.is_empty() {
+        return Err(TlsFileProblem::NoCertificate);
     }
+    Ok(certificates)
 }
 
 fn parse_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, TlsFileProblem> {
-    if let Ok(key) = PrivateKeyDer::from_pem_slice(file) {
-        return Ok(key);
-    }
+    let text = decode(file)?;
+    let has_markers = KEY_LABELS
+        .iter()
+        .any(|label| count_markers(&text, label) > 0);
 
-    let text = separate_blocks(&String::from_utf8_lossy(file));
-    match (
-        PrivateKeyDer::from_pem_slice(text.as_bytes()),
-        SkippedBlock::find(&text, KEY_LABEL),
-    ) {
-        (Ok(key), _) => Ok(key),
-        (_, Some(skipped)) => Err(skipped.into()),
-        (Err(pem::Error::NoItemsFound), None) => Err(TlsFileProblem::NoKey),
-        _ if text.contains("ENCRYPTED") => Err(TlsFileProblem::NoKey),
-        _ => Err(damaged_block()),
-    }
-}
-
-fn damaged_block() -> TlsFileProblem {
-    let what =
-        "a block is incomplete or damaged: check its line breaks, and its BEGIN and END markers";
-    TlsFileProblem::NotPem(what.to_owned())
-}
-
-fn certify(
-    chain: Vec<CertificateDer<'static>>,
-    key: &PrivateKeyDer<'_>,
-) -> Result<CertifiedKey, InvalidFile> {
-    CertifiedKey::from_der(chain, key.clone_key(), &crypto_provider()).map_err(|error| match error {
-        Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => (TlsFile::Key, TlsFileProblem::KeyMismatch),
-        Error::InvalidCertificate(_) => (TlsFile::Cert, certificate_problem(&error)),
-        _ => {
-            let why = "it is damaged, or of an unsupported kind. Use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048, \
-                       3072 or 4096 bits";
-            (TlsFile::Key, TlsFileProblem::BadKey(why.to_owned()))
-        }
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
+        _ if text.contains("ENCRYPTED") => TlsFileProblem::NoKey,
+        pem::Error::NoItemsFound if !has_markers => TlsFileProblem::NoKey,
+        _ => not_pem(DAMAGED_BLOCK),
     })
+}
+
+/// Counts the BEGIN and END markers with this label, except in comments.
+fn count_markers(text: &str, label: &str) -> usize {
+    let begin = format!("BEGIN {label}-");
+    let end = format!("END {label}-");
+    text.split(['\n', '\r'])
+        .filter_map(|line| line.split('#').next())
+        .map(|line| line.matches(&begin).count() + line.matches(&end).count())
+        .sum()
+}
+
+fn not_pem(why: impl Into<String>) -> TlsFileProblem {
+    TlsFileProblem::NotPem(why.into())
 }
 
 #[cfg(test)]
@@ -298,91 +182,121 @@ mod tests {
             .map(|pem| pem.trim_end().to_owned())
     }
 
+    fn utf_16(text: &str) -> Vec<u8> {
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }
+
+    /// Asserts that `file` is refused for this cause, both as a chain and as a file of CAs.
+    #[track_caller]
+    fn assert_refused(file: impl AsRef<[u8]>, key: &str, cause: &str) {
+        let as_cas = parse_cas(file.as_ref()).unwrap_err();
+        let (_, as_chain) = parse_identity(file.as_ref(), key.as_bytes()).unwrap_err();
+        for problem in [as_cas, as_chain] {
+            assert!(problem.to_string().contains(cause), "{problem}");
+        }
+    }
+
     #[test]
-    fn a_chain_is_corrected_but_a_ca_file_is_not() {
+    fn every_way_to_save_a_file_gives_the_same_certificates() {
         let [own, key] = generate();
         let [other, _] = generate();
-        let last = own.lines().count();
+        let expected =
+            [&own, &other].map(|it| CertificateDer::from_pem_slice(it.as_bytes()).unwrap());
 
-        // The text between two certificates, the length of the chain, and the line that is reported in a CA file.
-        for (between, chain_len, line) in [
-            ("", 2, Some(last)),
-            (" ", 2, Some(last)),
-            ("\u{feff}", 2, Some(last)),
-            ("\r\n\u{feff}", 2, Some(last + 1)),
-            ("\n  ", 1, Some(last + 1)),
-            ("\n#", 1, None),
-            (" # ", 1, None),
-        ] {
-            let file = format!("{own}{between}{other}");
-            let cas = parse_cas(file.as_bytes()).unwrap();
-            assert_eq!(cas.list.len(), 1, "{between:?}");
-            assert_eq!(cas.skipped.map(|block| block.line), line, "{between:?}");
+        let parameters = "-----BEGIN EC PARAMETERS-----\nAAAA\n-----END EC PARAMETERS-----";
+        let request = other.replace("CERTIFICATE", "CERTIFICATE REQUEST");
+        let comment = other
+            .replace("-----B", "# -----B")
+            .replace("-----E", "# -----E");
+        let text =
+            format!("subject=Zoë\n{own}\n{comment}\n{request}\n{other} \n{parameters}\n{key}");
 
-            let identity = parse_identity(file.as_bytes(), key.as_bytes()).unwrap();
-            assert_eq!(identity.certified_key.cert.len(), chain_len, "{between:?}");
-            assert_eq!(identity.skipped.is_some(), chain_len == 1 && line.is_some());
+        for line_break in ["\n", "\r\n", "\r"] {
+            let text = text.replace('\n', line_break);
+            let marked = format!("\u{feff}{text}");
+            for file in [text.into_bytes(), utf_16(&marked), marked.into_bytes()] {
+                assert_eq!(parse_cas(&file).unwrap(), expected);
+                assert_eq!(parse_identity(&file, &file).unwrap().cert, expected);
+            }
         }
     }
 
     #[test]
-    fn a_certificate_with_another_label_is_reported_but_not_trusted() {
-        let [own, _] = generate();
+    fn a_byte_order_mark_can_begin_any_file_but_one_with_several_cas() {
+        let [own, key] = generate().map(|pem| format!("\u{feff}{pem}"));
         let [other, _] = generate();
-        let line = own.lines().count() + 1;
+        let both = format!("{own}\n{other}");
 
-        for (label, is_reported) in [
-            ("TRUSTED CERTIFICATE", true),
-            ("X509 CERTIFICATE", true),
-            ("PKCS7", true),
-            ("CERTIFICATE REQUEST", false),
-        ] {
-            let other = other.replace(CERTIFICATE_LABEL, label);
-            let cas = parse_cas(format!("{own}\n{other}").as_bytes()).unwrap();
-            assert_eq!(cas.list.len(), 1, "{label}");
-            assert_eq!(
-                cas.skipped.map(|block| block.line),
-                is_reported.then_some(line),
-                "{label}"
-            );
+        let identity = parse_identity(both.as_bytes(), key.as_bytes()).unwrap();
+        assert_eq!(identity.cert.len(), 2);
+        assert_eq!(parse_cas(own.as_bytes()).unwrap().len(), 1);
 
-            let error = parse_cas(other.as_bytes()).unwrap_err().to_string();
-            assert_eq!(error.contains("another label"), is_reported, "{error}");
-        }
+        let problem = parse_cas(both.as_bytes()).unwrap_err();
+        assert!(
+            problem.to_string().contains("without that mark"),
+            "{problem}"
+        );
     }
 
     #[test]
-    fn a_correction_breaks_no_file_that_works_without_it() {
-        let [own, key] = generate();
-        let [other, other_key] = generate();
-        let key = format!("\u{feff}{other_key}\n{key}");
-
-        for chain in [
-            format!("\u{feff}{other}\n{own}"),
-            format!("{own}{other:.99}"),
-        ] {
-            parse_identity(chain.as_bytes(), key.as_bytes()).unwrap();
-        }
-    }
-
-    #[test]
-    fn a_skipped_part_that_is_damaged_stays_out_of_the_chain() {
-        let [own, key] = generate();
-        let damaged = format!("{own}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----");
-        let after_utf_16 = [b"\xff\xfe\n", own.as_bytes()].concat();
-
-        for chain in [damaged.as_bytes(), &after_utf_16] {
-            let identity = parse_identity(chain, key.as_bytes()).unwrap();
-            assert_eq!(identity.certified_key.cert.len(), 1);
-        }
-    }
-
-    #[test]
-    fn one_file_can_have_the_chain_and_the_key_without_line_breaks_between_them() {
+    fn a_certificate_that_rustls_skips_is_an_error() {
         let [own, key] = generate();
         let [other, _] = generate();
-        let file = format!("\u{feff}{own}\n{other}{key}");
-        parse_identity(file.as_bytes(), file.as_bytes()).unwrap();
+
+        for between in [
+            "",
+            " ",
+            "\u{feff}",
+            "\r\n\u{feff}",
+            "\n  ",
+            "\n\"",
+            "\n# a\r ",
+        ] {
+            assert_refused(format!("{own}{between}{other}"), &key, "alone in a line");
+        }
+
+        let (_, without_begin) = other.split_once('\n').unwrap();
+        let (without_end, _) = other.rsplit_once('\n').unwrap();
+        for part in [without_begin, without_end] {
+            assert_refused(format!("{own}\n{part}"), &key, "incomplete");
+            assert_refused(format!("{part}\n{own}"), &key, "incomplete");
+        }
+    }
+
+    #[test]
+    fn a_certificate_with_another_label_is_an_error() {
+        let [own, key] = generate();
+        for label in OTHER_CERTIFICATE_LABELS {
+            let other = own.replace("CERTIFICATE", label);
+            assert_refused(format!("{own}\n{other}"), &key, label);
+        }
+    }
+
+    #[test]
+    fn a_certificate_in_another_encoding_is_an_error() {
+        let [own, key] = generate();
+        let first = format!("{own}\n");
+
+        let ascii_first = [first.as_bytes(), &utf_16(&own)].concat();
+        assert_refused(ascii_first, &key, "as UTF-8");
+
+        // One of the two lengths is valid for UTF-16.
+        for last in [&own, &first] {
+            let utf_16_first = [&utf_16(&format!("\u{feff}{first}")), last.as_bytes()].concat();
+            assert_refused(utf_16_first, &key, "as UTF-8");
+        }
+
+        let der = CertificateDer::from_pem_slice(own.as_bytes()).unwrap();
+        assert_refused(der, &key, "if it is DER");
+    }
+
+    #[test]
+    fn the_error_for_a_key_that_rustls_skips_names_the_markers() {
+        let [own, key] = generate();
+        for file in [format!("{own}{key}"), format!("  {key}")] {
+            let (_, problem) = parse_identity(own.as_bytes(), file.as_bytes()).unwrap_err();
+            assert!(problem.to_string().contains("alone in a line"), "{problem}");
+        }
     }
 
     #[test]

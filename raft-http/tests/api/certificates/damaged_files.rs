@@ -24,10 +24,9 @@ const TOKENS: [&str; 2] = ["Zq3v8Kp1Xw7Ty5Rb2Nd9", "Hc6m4Js0Lf8Gu2Ve7Ak1"];
 const SECRET_PART_LEN: usize = 12;
 
 /// Parts of the messages that name a cause.
-const CAUSES: [&str; 9] = [
-    "is not alone in its line",
+const CAUSES: [&str; 8] = [
     "check its line breaks",
-    "UTF-16",
+    "without that mark",
     "must have its path",
     "in case it is a token",
     "must have the form",
