@@ -192,17 +192,15 @@ impl TokenFile {
         let text =
             raft_net::text_file::read(self.path()).map_err(|error| failed(error.to_string()))?;
 
-        let invalid = |number| {
-            failed(format!(
-                "line {number} must have the form `[NAME:] PERMISSIONS TOKEN`, with permissions such as read,write,admin"
-            ))
-        };
+        // After `cat`, any line can begin with a byte order mark, which must not hide a `#`.
         let lines = text
             .lines()
             .map(|line| line.trim_start_matches('\u{feff}').trim())
             .zip(1..)
             .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'))
-            .map(|(line, number)| Line::parse(line, number).ok_or_else(|| invalid(number)))
+            .map(|(line, number)| {
+                Line::parse(line, number).map_err(|why| failed(format!("line {number} {why}")))
+            })
             .collect::<Result<Vec<_>, _>>()?;
         let tokens: Arc<[_]> = lines.iter().map(|line| line.token.clone()).collect();
         check(&tokens).map_err(|error| failed(error.to_string()))?;

@@ -309,6 +309,15 @@ async fn tokens_are_read_from_a_file() {
         (format!("\n{secret}"), "line 2 must have the form"),
         (format!("{secret} read"), "line 1 must have the form"),
         ("read secret".to_owned(), "at least 16"),
+        (
+            format!("// ann: read {secret}"),
+            "line 1 looks like a comment",
+        ),
+        (
+            "read ${secret_of_the_job}".to_owned(),
+            "line 1 has a placeholder",
+        ),
+        ("\n".repeat(2 << 20), "larger than 1 MiB"),
     ] {
         let error = read(&text).unwrap_err().to_string();
         assert!(
@@ -352,7 +361,7 @@ async fn the_file_of_tokens_can_have_quotes_and_any_unicode_encoding() {
             .await
             .unwrap();
 
-        // Earlier releases expected the quotes, so clients may still send them.
+        // A file of variables can leave the quotes in a client's token.
         for (given, status) in [
             (secret.clone(), 200),
             (format!("\"{secret}\""), 200),

@@ -124,6 +124,12 @@ async fn a_changed_file_of_tokens_applies_at_once_and_ends_revoked_streams() {
     assert_eq!(status("newer").await, 200);
     let warnings = http("kept").get("/v1/node").await.ok()["warnings"].to_string();
     assert!(warnings.contains("keeps its previous tokens"), "{warnings}");
+
+    std::fs::write(&file, "// third: write the-long-token-of-third").unwrap();
+    assert_eq!((status("third").await, status("newer").await), (401, 200));
+    let warnings = http("kept").get("/v1/node").await.ok()["warnings"].to_string();
+    assert!(warnings.contains("looks like a comment"), "{warnings}");
+
     std::fs::remove_file(&file).unwrap();
     cluster.servers[&1].reload();
     assert_eq!(status("newer").await, 200);

@@ -1,6 +1,6 @@
 //! Parses a line of a token file, and finds lines that probably do not mean what their author has intended.
 //!
-//! Invariant: a doubtful line stays valid, because a released server accepts it.
+//! Invariant: a mistake that would let the wrong clients in is an error. One that can only lock clients out is a doubt.
 
 use std::sync::Arc;
 
@@ -10,11 +10,30 @@ use crate::Right;
 const RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Admin];
 /// How comments begin in other kinds of files.
 const OTHER_COMMENT_MARKS: [&str; 7] = ["//", "/*", ";", "--", "<!--", "REM ", "rem "];
+/// The quotes and separators that remain around a token that was copied from another kind of file.
+const STRAY_CHARACTERS: [char; 4] = ['"', '\'', ',', ';'];
 
 pub(super) struct Line {
     pub(super) number: usize,
     pub(super) token: Token,
     pub(super) doubts: Vec<Doubt>,
+}
+
+/// Why a line is refused. The text continues a sentence that begins with the line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum InvalidLine {
+    #[error(
+        "must have the form `[NAME:] PERMISSIONS TOKEN`, with permissions such as read,write,admin"
+    )]
+    Form,
+    #[error(
+        "looks like a comment, but only # begins a comment: begin the line with #, or delete it"
+    )]
+    OtherComment,
+    #[error(
+        "has a placeholder instead of a token, and variables are not expanded: write the real token"
+    )]
+    Placeholder,
 }
 
 /// A likely mistake. The text continues a sentence that begins with the line.
@@ -28,12 +47,6 @@ pub(super) enum Doubt {
         "seems to have a token in its comment, which is not valid: check for a missing line break"
     )]
     TokenInComment,
-    #[error("looks like a comment, but its token is valid: only # begins a comment")]
-    OtherComment,
-    #[error(
-        "has a token that looks like a placeholder, and that text itself is valid: write the real token"
-    )]
-    Placeholder,
     #[error(
         "has a quote or a separator that is part of its token: remove it, unless clients send it too"
     )]
@@ -41,22 +54,33 @@ pub(super) enum Doubt {
 }
 
 impl Line {
-    /// Parses a line that is neither blank nor a comment. Returns `None` if it is invalid.
-    pub(super) fn parse(line: &str, number: usize) -> Option<Self> {
+    /// Parses a line that is neither blank nor a comment.
+    pub(super) fn parse(line: &str, number: usize) -> Result<Self, InvalidLine> {
+        if OTHER_COMMENT_MARKS
+            .iter()
+            .any(|mark| line.starts_with(mark))
+        {
+            return Err(InvalidLine::OtherComment);
+        }
+
         // A name and a token can contain `#` too, so the comment is the first one after a valid line.
         let (mut token, comment) = line
             .match_indices('#')
             .map(|(at, _)| line.split_at(at))
             .filter(|(start, _)| start.ends_with(char::is_whitespace))
             .chain([(line, "")])
-            .find_map(|(start, comment)| Some((parse_token(start.trim_end(), number)?, comment)))?;
+            .find_map(|(start, comment)| Some((parse_token(start.trim_end(), number)?, comment)))
+            .ok_or(InvalidLine::Form)?;
+        if is_placeholder(token.secret.trim_matches(STRAY_CHARACTERS)) {
+            return Err(InvalidLine::Placeholder);
+        }
 
         let doubts = find_doubts(&token, comment);
         // The name appears in the log.
         if doubts.contains(&Doubt::TokenInName) || token.name.contains(&token.secret) {
             token.name = default_name(number);
         }
-        Some(Self {
+        Ok(Self {
             number,
             token,
             doubts,
@@ -90,11 +114,8 @@ fn default_name(number: usize) -> Arc<str> {
 
 fn find_doubts(token: &Token, comment: &str) -> Vec<Doubt> {
     let secret = String::from_utf8_lossy(unquote(&token.secret));
-    let is_other_comment = OTHER_COMMENT_MARKS
-        .iter()
-        .any(|mark| token.name.starts_with(mark));
     let has_stray_character = secret.starts_with(['"', '\''])
-        || secret.ends_with(['"', '\'', ',', ';'])
+        || secret.ends_with(STRAY_CHARACTERS)
         || secret.ends_with("\\n");
 
     let checks = [
@@ -103,8 +124,6 @@ fn find_doubts(token: &Token, comment: &str) -> Vec<Doubt> {
             Doubt::TokenInName,
         ),
         (contains_token(comment), Doubt::TokenInComment),
-        (is_other_comment, Doubt::OtherComment),
-        (is_placeholder(&secret), Doubt::Placeholder),
         (has_stray_character, Doubt::StrayCharacter),
     ];
     checks
@@ -173,6 +192,22 @@ mod tests {
     }
 
     #[test]
+    fn a_token_in_a_comment_of_another_kind_and_a_placeholder_are_refused() {
+        for (line, expected) in [
+            ("// ann: admin abc", InvalidLine::OtherComment),
+            ("// the job", InvalidLine::OtherComment),
+            (";ann: admin abc", InvalidLine::OtherComment),
+            ("REM ann: admin abc", InvalidLine::OtherComment),
+            ("admin \"${TOKEN_OF_THE_JOB}\"", InvalidLine::Placeholder),
+            ("admin $TOKEN_OF_THE_JOB # job", InvalidLine::Placeholder),
+            ("admin <token-of-the-job>;", InvalidLine::Placeholder),
+            ("admin %TOKEN_OF_THE_JOB%", InvalidLine::Placeholder),
+        ] {
+            assert_eq!(Line::parse(line, 1).err(), Some(expected), "{line}");
+        }
+    }
+
+    #[test]
     fn a_doubtful_line_is_valid_and_its_name_has_no_token() {
         const SECRET: &str = "01234567-89abcdef";
         for (text, expected) in [
@@ -187,10 +222,6 @@ mod tests {
             ("ann: admin §bob: admin x§", Some(Doubt::TokenInName)),
             ("read,Admin\t§\rbob: admin x§", Some(Doubt::TokenInName)),
             ("admin § # annread x§", Some(Doubt::TokenInComment)),
-            ("// ann: admin §", Some(Doubt::OtherComment)),
-            (";ann: admin §", Some(Doubt::OtherComment)),
-            ("admin \"${TOKEN_OF_THE_JOB}\"", Some(Doubt::Placeholder)),
-            ("admin $TOKEN_OF_THE_JOB", Some(Doubt::Placeholder)),
             ("\"ann: admin §\"", Some(Doubt::StrayCharacter)),
             ("admin '§", Some(Doubt::StrayCharacter)),
             ("admin §\\n", Some(Doubt::StrayCharacter)),
