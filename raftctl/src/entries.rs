@@ -116,7 +116,7 @@ fn show(
                 "term": id.term.0,
                 "kind": kind,
                 "bytes": size,
-                "preview": text::json_preview(&data, PREVIEW_BYTES),
+                "preview": text::preview(&data, Some(PREVIEW_BYTES)),
             });
             if let Some(id) = name {
                 value["session"] = id.session.0.into();

@@ -103,18 +103,6 @@ pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
     text
 }
 
-/// Like [`preview`], but also escapes combining marks and joiners. Scripts depend on this form of the JSON field.
-pub(crate) fn json_preview(data: &[u8], max: usize) -> String {
-    let escape = |c: char| {
-        if c.is_ascii() {
-            c.to_string()
-        } else {
-            c.escape_debug().to_string()
-        }
-    };
-    preview(data, Some(max)).chars().map(escape).collect()
-}
-
 /// Escapes the characters in `json` that could move the cursor or change the text direction.
 pub(crate) fn printable_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
