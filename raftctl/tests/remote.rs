@@ -16,6 +16,7 @@ use raft_actor::{
 };
 use raft_http::wire::{
     ClusterReport, Code, HistoryEvent, MemberReport, MemberState, NodeReport, Problem,
+    WarningDetails,
 };
 use raft_http::{Access, Api, HttpConfig, Right, Server};
 use serde_json::{Value, json};
@@ -288,7 +289,7 @@ fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
     );
 
     // These servers answer every request with their report, so no download succeeds.
-    let node = |cluster: Option<&str>, last_term: Option<u64>, last: u64| {
+    let node = |cluster: Option<&str>, last_term: u64, last: u64| {
         let mut report = json!(NodeReport::default());
         report["cluster"] = json!(cluster);
         report["last_term"] = json!(last_term);
@@ -296,14 +297,9 @@ fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
         fake_node(move || response(200, report.to_string().as_bytes()))
     };
     let log = |last_term, last| node(Some("a"), last_term, last);
-    let empty = node(None, Some(0), 0);
+    let empty = node(None, 0, 0);
     let file = format!("{file}2");
-    for (older, newest) in [
-        (log(Some(2), 8), log(Some(2), 9)),
-        (log(Some(1), 10), log(Some(2), 9)),
-        // Earlier releases do not report the term of their last entry.
-        (log(Some(2), 8), log(None, 9)),
-    ] {
+    for (older, newest) in [(log(2, 8), log(2, 9)), (log(1, 10), log(2, 9))] {
         let urls = format!("{empty},{older},{newest},{older}");
         until(
             &urls,
@@ -323,14 +319,22 @@ fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
 
 #[test]
 fn the_status_has_the_warnings_of_all_listed_nodes() {
-    let urls = [("1", "both"), ("2", "both"), ("3", "only one")].map(|(id, warning)| {
+    let urls = [("1", "both"), ("2", "both"), ("3", "only one")].map(|(id, text)| {
+        let mut warning = WarningDetails::default();
+        warning.kind = "Kind".to_owned();
+        warning.urgency = "now".to_owned();
+        warning.text = text.to_owned();
+
         let mut report = ClusterReport::default();
         report.node.id = id.to_owned();
-        report.node.warnings = vec![warning.to_owned()];
+        report.node.warning_details = vec![warning];
         fake_node(move || response(200, json!(report).to_string().as_bytes()))
     });
-    let text = "Warning from nodes 1, 2: both\nWarning from node 3: only one\n";
+    let text = "Warning from nodes 1, 2: both (Kind, urgency: now)\nWarning from node 3: only one (Kind, urgency: now)\n";
     until(&urls.join(","), &["status"], 4, text);
+
+    let json = r#""warnings":{"both":["1","2"],"only one":["3"]}"#;
+    until(&urls.join(","), &["status", "--json"], 4, json);
 }
 
 #[test]
@@ -530,27 +534,6 @@ fn an_upgrade_without_the_leader_or_with_a_silent_url_allows_nothing() {
 }
 
 #[test]
-fn an_upgrade_is_allowed_on_an_early_release_that_gives_no_report() {
-    let requests = std::cell::Cell::new(0);
-    let url = fake_node(move || {
-        // The second request has the permission.
-        requests.set(requests.get() + 1);
-        match requests.get() {
-            2 => response(200, br#"{"is_leader":true}"#),
-            _ => response(
-                404,
-                json!(Problem::new(Code::NotFound, ""))
-                    .to_string()
-                    .as_bytes(),
-            ),
-        }
-    });
-
-    let (code, _, error) = told(&["--node", &url, "upgrade"]);
-    assert_eq!(code, 0, "{error}");
-}
-
-#[test]
 fn an_upgrade_with_a_missing_member_allows_nothing() {
     let cluster = Cluster::start();
     cluster.stop(2);
@@ -647,7 +630,7 @@ fn text_from_a_server_stays_text() {
     let mut report = ClusterReport::default();
     report.members = vec![MemberReport::default()];
     report.history = vec![HistoryEvent::default()];
-    report.node.warnings = vec![String::new()];
+    report.node.warning_details = vec![WarningDetails::default()];
     report.node.cluster = Some(String::new());
     report.time_ms = u64::MAX;
 

@@ -56,12 +56,8 @@ function showReport(report) {
   show("cluster", ...node.cluster ? [name, span("mono", node.cluster.slice(0, 8))] : []);
   // An ordinary election ends before anyone could read the advice.
   showAdvice(works ? null : node.missing_leader, tolerance.needed - tolerance.healthy);
-  show("warnings", ...node.warnings.map((text, place) => {
-    // During an upgrade, the report can come from an earlier release, which sends no names.
-    const details = node.warning_details?.[place];
-    const name = details ? `${details.kind} on node ${node.id} (urgency: ${details.urgency}) ` : "";
-    return element("li", {}, element("strong", {}, name), sentence(text));
-  }));
+  show("warnings", ...node.warning_details.map(({ kind, urgency, text }) =>
+    element("li", {}, element("strong", {}, `${kind} on node ${node.id} (urgency: ${urgency}) `), sentence(text))));
   document.body.className = "live";
   byId("login").hidden = true;
   for (const showPart of [showVoters, showDiagram, showTimeline, showStorage]) showPart(report);

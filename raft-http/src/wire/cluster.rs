@@ -36,7 +36,7 @@ wire_types! {
         pub first: u64,
         /// The index of the last entry in the node's log.
         pub last: u64,
-        /// The term of that entry. Earlier releases do not report it.
+        /// The term of that entry.
         pub last_term: Option<u64>,
         /// The index of the last entry that the node's snapshot covers, or 0 if it has none.
         pub snapshot: u64,
@@ -44,14 +44,14 @@ wire_types! {
         pub versions: Versions,
         /// Problems that do not stop the node but need an operator's attention.
         pub warnings: Vec<String>,
-        /// The same warnings, with their names. Earlier releases do not report them.
+        /// The same warnings, with their names.
         #[serde(default)]
         pub warning_details: Vec<WarningDetails>,
         /// Whether the node knows that the replicas differ.
         pub replicas_differ: Option<bool>,
         /// Whether a majority of the voters has another state than the node.
         pub in_minority: Option<bool>,
-        /// Whether the node's log, snapshot or database is damaged. Earlier releases do not report it.
+        /// Whether the node's log, snapshot or database is damaged.
         pub damaged: Option<bool>,
         /// The size of the log on disk. It is `null` without a data folder.
         pub log_bytes: Option<u64>,
@@ -153,7 +153,7 @@ wire_types! {
     }
 
     /// One member. Its state, lag and round trip are the leader's view if that is known, and otherwise the view of the
-    /// node that has made the report. The fields from `url` on come from the member, unless its release is too old.
+    /// node that has made the report. The fields from `url` on come from the member.
     pub struct MemberReport {
         /// The id of the member.
         pub id: String,

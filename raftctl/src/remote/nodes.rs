@@ -164,16 +164,7 @@ impl<'a> Candidates<'a> {
     /// A node in the minority comes last. For a `stale` backup, the node with the newest log is best (§5.4.1).
     /// Otherwise, a node with a warning comes after the other ready nodes, because it may be damaged.
     pub(super) fn for_backup(&self, stale: bool) -> Result<Vec<&'a Client>, Failure> {
-        let knows_terms = self
-            .0
-            .iter()
-            .filter_map(|(_, state)| state.report.as_ref())
-            .all(|report| report.last_term.is_some());
-        let end = |report: &NodeReport| {
-            let term = if knows_terms { report.last_term } else { None };
-            (term, report.last)
-        };
-
+        let end = |report: &NodeReport| (report.last_term, report.last);
         let is_empty = |state: &State| state.report.as_ref().is_some_and(|it| it.last == 0);
         let is_usable = |state: &State| {
             if stale {
@@ -220,8 +211,7 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Fetches a node's report. This requires the `read` or `admin` permission; nodes of earlier releases accept only
-/// `read`.
+/// Fetches a node's report. This requires the `read` or `admin` permission.
 pub(super) async fn node_report(node: &Client) -> Result<NodeReport, ClientError> {
     match node.call(Method::GET, "/v1/node", None).await {
         Err(error) if error.code() == Some(Code::Forbidden) => {

@@ -222,11 +222,6 @@ async fn shorten(member: &Member, through: u64, out: &mut Out) -> anyhow::Result
 /// Describes why `member` has not accepted a request.
 fn refusal(member: &Member, error: ClientError) -> Failure {
     let id = &member.id;
-    if error.code() == Some(Code::NotFound) {
-        let message = format!("node {id} runs an earlier release: upgrade all members first");
-        return Failure::new(Exit::Bad, message);
-    }
-
     if error.code() == Some(Code::Busy) {
         let message = format!(
             "node {id} is busy, and may still be shortening its log for an earlier command: try again later"

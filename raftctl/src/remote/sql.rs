@@ -133,9 +133,6 @@ async fn write(nodes: &[Client], sql: &str, expect: Option<u64>) -> Result<SqlWr
 
 fn explain(failure: Failure) -> Failure {
     match failure.code {
-        Some(Code::NotFound) => {
-            failure.with_outcome("This node has no SQL routes. It may run an older release.")
-        }
         Some(Code::TooLarge) => too_large(),
         _ => failure,
     }

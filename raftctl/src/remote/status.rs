@@ -44,17 +44,10 @@ pub(super) async fn status(
         .0
         .iter()
         .any(|(_, it)| it.node.replicas_differ == Some(true));
-    // An older release does not set `replicas_differ` if there is a majority.
-    let has_minority = report
-        .comparison
-        .as_ref()
-        .is_some_and(|it| it.verdict == "minority_differs" && it.covers_state);
 
     let has_warning = fail_on.is_some_and(|threshold| {
-        warnings(cluster).into_keys().any(|text| {
-            let urgency = details_of(cluster, text)
-                .and_then(|details| Urgency::from_str(&details.urgency, false).ok())
-                .unwrap_or(Urgency::Now);
+        warnings(cluster).iter().any(|(warning, _)| {
+            let urgency = Urgency::from_str(&warning.urgency, false).unwrap_or(Urgency::Now);
             urgency <= threshold
         })
     });
@@ -73,7 +66,7 @@ pub(super) async fn status(
         );
     }
 
-    let needs_attention = differs || has_minority || has_warning || unasked.is_some();
+    let needs_attention = differs || has_warning || unasked.is_some();
     if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
         Ok(Exit::Unavailable)
     } else if report.members.iter().all(is_healthy) && !needs_attention {
@@ -171,7 +164,7 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
         members,
         last_event,
         report.comparison.as_ref().map(|it| &it.verdict),
-        warnings(cluster),
+        json_warnings(cluster),
         describe_secrets(&report.members)
     ])
 }
@@ -179,12 +172,9 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
 /// Returns the status as text and as JSON. The JSON is the report of the first cluster, with additional fields.
 fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
     let mut value = json!(clusters[0].report());
-    value["warnings"] = json!(warnings(&clusters[0]));
-    let details = warnings(&clusters[0]).into_iter().map(|(text, ids)| {
-        let warning = details_of(&clusters[0], text);
-        let kind = warning.map(|warning| &warning.kind);
-        let urgency = warning.map(|warning| &warning.urgency);
-        json!({ "kind": kind, "urgency": urgency, "text": text, "nodes": ids })
+    value["warnings"] = json_warnings(&clusters[0]);
+    let details = warnings(&clusters[0]).into_iter().map(|(warning, ids)| {
+        json!({ "kind": warning.kind, "urgency": warning.urgency, "text": warning.text, "nodes": ids })
     });
     value["warning_details"] = details.collect();
 
@@ -205,27 +195,26 @@ fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
     (text, value)
 }
 
-/// Returns the warnings of the listed nodes, each with the ids of the nodes that have it.
-fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
-    let mut warnings = BTreeMap::<_, Vec<_>>::new();
+/// Returns the warnings of the listed nodes in the order of their texts, each with the ids of the nodes that have it.
+fn warnings<'a>(cluster: &'a Cluster<'_>) -> Vec<(&'a WarningDetails, Vec<&'a str>)> {
+    let mut by_text = BTreeMap::new();
     for (_, ClusterReport { node, .. }) in &cluster.0 {
-        for text in &node.warnings {
-            warnings
-                .entry(text.as_str())
-                .or_default()
-                .push(node.id.as_str());
+        for warning in &node.warning_details {
+            let (_, ids) = by_text
+                .entry(&warning.text)
+                .or_insert((warning, Vec::new()));
+            ids.push(node.id.as_str());
         }
     }
-    warnings
+    by_text.into_values().collect()
 }
 
-/// Returns the name and the urgency of the warning with this text, unless only earlier releases report it.
-fn details_of<'a>(cluster: &'a Cluster<'_>, text: &str) -> Option<&'a WarningDetails> {
-    cluster
-        .0
-        .iter()
-        .flat_map(|(_, report)| &report.node.warning_details)
-        .find(|warning| warning.text == text)
+/// Returns an object that maps the text of each warning to the ids of its nodes.
+fn json_warnings(cluster: &Cluster<'_>) -> Value {
+    warnings(cluster)
+        .into_iter()
+        .map(|(warning, ids)| (warning.text.as_str(), ids))
+        .collect()
 }
 
 /// Describes the versions, the missing variants, the labels, the secrets and the last comparison. For each listed node,
@@ -332,14 +321,14 @@ fn describe(cluster: &Cluster<'_>) -> String {
     });
 
     let mut lines = vec![printable(&report.verdict), printable(&report.reason)];
-    for (text, ids) in warnings(cluster) {
+    for (warning, ids) in warnings(cluster) {
         let plural = if ids.len() == 1 { "" } else { "s" };
-        let name = details_of(cluster, text)
-            .map(|details| format!(" ({}, urgency: {})", details.kind, details.urgency))
-            .unwrap_or_default();
         lines.push(printable(&format!(
-            "Warning from node{plural} {}: {text}{name}",
-            ids.join(", ")
+            "Warning from node{plural} {}: {} ({}, urgency: {})",
+            ids.join(", "),
+            warning.text,
+            warning.kind,
+            warning.urgency
         )));
     }
     lines.retain(|line| !line.is_empty());
@@ -400,7 +389,7 @@ fn describe(cluster: &Cluster<'_>) -> String {
 
 fn state(member: &MemberReport) -> String {
     // `outvoted` is also set for a node that has stopped applying because of damage.
-    let is_damaged = member.database_damaged.or(member.damaged) == Some(true);
+    let is_damaged = member.database_damaged == Some(true);
     let cause = if is_damaged { "damaged" } else { "outvoted" };
 
     match member.state {

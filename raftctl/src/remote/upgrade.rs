@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use raft_http::wire::{Code, NodeReport};
+use raft_http::wire::NodeReport;
 use raft_http::{Client, ClientError, Method};
 use serde_json::Value;
 
@@ -32,11 +32,10 @@ pub(super) async fn run(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit>
     wait_until_possible(nodes).await?;
 
     let answers = on_each_node(nodes, PATH, out).await?;
-    if let Some((machine, library)) = wait_for_switch(nodes, answers).await? {
-        out.line(format!(
-            "The cluster uses version {machine} of the state machine and {library} of the library."
-        ))?;
-    }
+    let (machine, library) = wait_for_switch(nodes, answers).await?;
+    out.line(format!(
+        "The cluster uses version {machine} of the state machine and {library} of the library."
+    ))?;
     Ok(Exit::Good)
 }
 
@@ -59,24 +58,20 @@ async fn wait_until_possible(nodes: &[Client]) -> Result<(), Failure> {
     }
 }
 
-/// Returns the new versions, or `None` if no node gives a report. `answers` are the nodes' responses to the permission.
-async fn wait_for_switch(
-    nodes: &[Client],
-    mut answers: Vec<Value>,
-) -> anyhow::Result<Option<Versions>> {
+/// Returns the new versions. `answers` are the nodes' responses to the permission.
+async fn wait_for_switch(nodes: &[Client], mut answers: Vec<Value>) -> anyhow::Result<Versions> {
     let began = Instant::now();
     loop {
         let survey = Survey::of(nodes).await;
-        let has_reached_leader = answers.iter().any(|answer| answer["is_leader"] == true);
-        if survey.reports.is_empty() && survey.errors.is_empty() && has_reached_leader {
-            return Ok(None);
-        }
-        if survey.has_switched() {
-            return Ok(survey.used());
+        if let Some(used) = survey.used()
+            && survey.has_switched()
+        {
+            return Ok(used);
         }
 
         let obstacle = survey.obstacle();
         if began.elapsed() >= TIMEOUT {
+            let has_reached_leader = answers.iter().any(|answer| answer["is_leader"] == true);
             let otherwise = if has_reached_leader {
                 LEADER_IS_BUSY
             } else {
@@ -106,8 +101,6 @@ async fn wait_for_switch(
 struct Survey {
     reports: Vec<NodeReport>,
     errors: Vec<ClientError>,
-    /// Nodes of early releases give an administrator no report.
-    has_early_release: bool,
 }
 
 impl Survey {
@@ -120,9 +113,6 @@ impl Survey {
         for answer in join_all(nodes.iter().map(ask)).await {
             match answer {
                 Ok(report) => survey.reports.push(report),
-                Err(error) if error.code() == Some(Code::NotFound) => {
-                    survey.has_early_release = true
-                }
                 Err(error) => survey.errors.push(error),
             }
         }
@@ -159,8 +149,7 @@ impl Survey {
             return Some(format!("{error}. Start that node, or leave out its URL"));
         }
 
-        let may_have_leader = self.has_early_release || self.reports.iter().any(leads);
-        if !may_have_leader && !self.has_switched() {
+        if !self.reports.iter().any(leads) && !self.has_switched() {
             return Some(NO_LEADER.to_owned());
         }
         None
