@@ -42,7 +42,6 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
         .collect();
     let demo_chat = programs::demo_chat_path()?;
 
-    let mut reorderings = 0;
     let mut acks = 0;
     let mut in_flight = Vec::new();
     for (number, changes) in changes.chunks(CHANGES_PER_CLUSTER).enumerate() {
@@ -70,10 +69,6 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
         load.wait_recovered()?;
         let found = load.finish()?.finish();
         found.add_to_report(report);
-        for reordering in found.reorderings.iter().take(3) {
-            report.print_progress(reordering);
-        }
-        reorderings += found.reorderings.len();
         acks += found.acks;
     }
 
@@ -81,7 +76,6 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
     let figures = &mut report.metrics;
     figures.add_without_limit("order_in_flight_mean", mean_in_flight, "count");
     figures.add_without_limit("order_acks", acks, "count");
-    figures.add_exactly("order_reorderings", reorderings, "count", 0);
     Ok(())
 }
 

@@ -5,8 +5,7 @@
 //! - A message with the outcome `ack` appears in the history at its index, and one with `err` does not appear. A
 //!   message may or may not appear if its outcome is `unknown`, or if its process was killed before answering.
 //! - No message appears twice, and none appears that was never sent.
-//! - Messages that overtake an earlier one of the same process are listed separately, because released versions do not
-//!   keep this order.
+//! - No message overtakes an earlier one of the same process.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -16,10 +15,11 @@ use crate::chat::output::{Delivery, Outcome};
 use crate::report::Report;
 
 /// The kinds of violation. A count is reported for each kind, even if it is zero.
-const VIOLATION_KINDS: [&str; 7] = [
+const VIOLATION_KINDS: [&str; 8] = [
     "lost_acks",
     "duplicates",
     "differences",
+    "reorderings",
     "errs_in_log",
     "never_sent",
     "unanswered",
@@ -42,8 +42,6 @@ pub(crate) struct DeliveryAudit {
 pub(crate) struct AuditResult {
     /// A description of each violation, grouped by [kind](VIOLATION_KINDS).
     violations: BTreeMap<&'static str, Vec<String>>,
-    /// A description of each message that was delivered before the previous delivered message of its process.
-    pub(crate) reorderings: Vec<String>,
     pub(crate) sent: u64,
     pub(crate) acks: u64,
     refusals: u64,
@@ -125,7 +123,7 @@ impl DeliveryAudit {
                     if index < previous {
                         let what =
                             format!("{message} is at {index}, its predecessor at {previous}");
-                        found.reorderings.push(what);
+                        found.add_violation("reorderings", what);
                     }
                     previous = index;
                 }
@@ -266,12 +264,13 @@ mod tests {
         let sent = [("a", None), ("b", None), ("c", None)];
         let found = audit(vec![transcript(&sent, &history)]);
         assert_eq!(
-            found.reorderings,
+            found.violations["reorderings"],
             [r#""c" from n1 is at 2, its predecessor at 3"#]
         );
         let first = transcript(&sent[..2], &[]);
         let restarted = transcript(&sent[2..], &history);
-        assert!(audit(vec![first, restarted]).reorderings.is_empty());
+        let found = audit(vec![first, restarted]);
+        assert!(!found.violations.contains_key("reorderings"), "{found}");
     }
 
     #[test]
