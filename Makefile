@@ -275,15 +275,15 @@ database: ARGUMENTS = $(PART) $(if $(DATABASE),--database $(DATABASE))
 failover: ARGUMENTS = $(ROUNDS_FLAG)
 http: ARGUMENTS = $(PART) $(ROUNDS_FLAG)
 kill: ARGUMENTS = $(STORE_FLAG) $(ROUNDS_FLAG)
-hostile kubernetes order secret: ARGUMENTS =
+hostile kubernetes secret: ARGUMENTS =
 
 TOOLS =
 crash database: TOOLS = $@
 failover kubernetes secret: TOOLS = failover
 http: TOOLS = $(if $(filter-out tools,$(PART)),,http)
 
-.PHONY: api catchup cluster crash damage database failover hostile http kill kubernetes order secret
-api catchup cluster crash damage database failover hostile http kill kubernetes order secret: programs
+.PHONY: api catchup cluster crash damage database failover hostile http kill kubernetes secret
+api catchup cluster crash damage database failover hostile http kill kubernetes secret: programs
 	@scripts/setup $(TOOLS) $(if $(QUICK),|| true)
 	$(HARNESS) $@ $(ARGUMENTS) $(FORM)
 
@@ -292,14 +292,16 @@ api catchup cluster crash damage database failover hostile http kill kubernetes 
 first: programs
 	$(HARNESS) api first $(FORM)
 
-# The released programs are built once from the git history. The short form upgrades only from the newest release.
-RELEASES = $(shell awk '/^[0-9a-f]/ { print $$1 }' tests/released/releases.txt)
-.PHONY: upgrade
+# The released programs are built once from the git history, and only on Linux. So other systems run no mixed clusters.
+ORDER_PART = $(or $(PART),$(if $(SKIPPED),current))
+.PHONY: order upgrade
+order: programs
+	$(if $(filter current,$(ORDER_PART)),,released=$$(scripts/released);) \
+	$(HARNESS) order $(ORDER_PART) $${released:+--released "$$released"} $(FORM)
+
 upgrade: programs
 	@scripts/setup database
-	for commit in $(or $(PART),$(if $(QUICK),$(lastword $(RELEASES)),$(RELEASES))); do \
-		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
-	done
+	released=$$(scripts/released); $(HARNESS) upgrade $(PART) --released "$$released" $(FORM)
 
 # Drives the page in Chromium (CHROMIUM= if it is not in PATH). Without the tools, the short form is skipped.
 # PART= selects the tests whose names match. SCREENSHOTS= is a folder for pictures of the states that the tests reach.

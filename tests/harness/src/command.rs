@@ -9,10 +9,9 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use raft_storage::StoreKind;
 
-use crate::releases::Release;
 use crate::report::RunOptions;
 use crate::{
-    api, catchup, chat, crash, damage, database, docs, failover, hostile, http, membership,
+    api, catchup, chat, crash, damage, database, docs, failover, hostile, http, membership, order,
     replicas, upgrade,
 };
 
@@ -36,7 +35,13 @@ enum Command {
     },
     /// Sends messages from three nodes while killing nodes, and checks that none is reordered, lost or duplicated.
     Order {
-        /// The number of messages in each of the three parts; --quick sends a tenth as many.
+        /// Runs only this part [default: all].
+        part: Option<order::Scenario>,
+        /// The folder with the released programs, as printed by scripts/released. Without it, the mixed clusters are
+        /// skipped.
+        #[arg(long)]
+        released: Option<PathBuf>,
+        /// The number of messages in each cluster; --quick sends a tenth as many.
         #[arg(long, default_value_t = 10_000)]
         messages: u64,
         #[command(flatten)]
@@ -106,14 +111,13 @@ enum Command {
         #[command(flatten)]
         options: RunOptions,
     },
-    /// Upgrades three nodes under load, one at a time, from a released version to this one, then rolls them back.
+    /// Upgrades three nodes under load, one at a time, from the released commit to this one, and rolls them back.
     Upgrade {
+        /// Runs only this part [default: all].
+        part: Option<upgrade::Scenario>,
         /// The folder that contains the released programs, as printed by scripts/released.
         #[arg(long)]
         released: PathBuf,
-        /// The commit from which the released programs were built.
-        #[arg(long, value_parser = Release::named)]
-        commit: Release,
         #[command(flatten)]
         options: RunOptions,
     },
@@ -250,7 +254,12 @@ fn run_subcommand(command: Command) -> Result<bool> {
     check_system(&command)?;
     match command {
         Command::Demo { port, data } => chat::demo::run_demo(port, data),
-        Command::Order { messages, options } => chat::order::run_order_test(messages, options),
+        Command::Order {
+            part,
+            released,
+            messages,
+            options,
+        } => order::run_order_tests(part, released.as_deref(), messages, options),
         Command::Kill {
             store,
             rounds,
@@ -277,10 +286,10 @@ fn run_subcommand(command: Command) -> Result<bool> {
             options,
         } => membership::run_membership_tests(part, runs, options),
         Command::Upgrade {
+            part,
             released,
-            commit,
             options,
-        } => upgrade::run(&released, commit, options),
+        } => upgrade::run_upgrade_tests(part, &released, options),
         Command::Failover { rounds, options } => failover::run_failover_test(rounds, options),
         Command::Catchup {
             mib,

@@ -2,13 +2,14 @@
 //!
 //! [`command`] has the subcommands. Each is a module, or a group of them:
 //!
-//! - [`chat`] nodes of demo-chat: `order`, `kill`, `demo`
+//! - [`chat`] nodes of demo-chat: `kill`, `demo`
+//! - [`order`] the order of the messages in such clusters, also beside released nodes
 //! - [`replicas`] nodes of a small replicated application with a control connection, used by the modules below
 //! - [`api`] what users of the library rely on; [`linear`] checks histories for linearizability
 //! - [`membership`] (`harness cluster`) nodes that join, leave and are replaced
 //! - [`failover`], [`catchup`], [`hostile`] the network between the nodes
 //! - [`http`] clients, probes and proxies that reach the nodes over HTTP; also `kubernetes`
-//! - [`upgrade`] one of the [`releases`] and this version in one cluster
+//! - [`upgrade`] rolling upgrades from the released commit; `builds` locates its programs
 //! - [`crash`] one data folder at a time, on disks that lose, tear or corrupt data, fail and fill up
 //! - [`damage`] flipped bits that running nodes heal, or that a repair takes from the other nodes
 //! - [`database`] nodes whose state is in SQLite or RocksDB
@@ -24,6 +25,7 @@
 //! - no message text is sent twice, so that a delivery identifies its message.
 
 pub mod api;
+mod builds;
 pub mod catchup;
 pub mod chat;
 pub mod command;
@@ -36,9 +38,9 @@ pub mod hostile;
 pub mod http;
 pub mod linear;
 pub mod membership;
+pub mod order;
 pub mod programs;
 pub mod random;
-pub mod releases;
 pub mod replicas;
 pub mod report;
 pub mod upgrade;

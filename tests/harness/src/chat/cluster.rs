@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use processes::Signal;
 use test_support::{TIMEOUT, free_ports, wait_for};
 
-use crate::chat::node::{Node, NodeArgs, Transcript};
+use crate::chat::node::{Node, NodeArgs, Transcript, Variable};
 use crate::chat::output::Status;
 use crate::programs;
 use crate::report::create_empty_folder;
@@ -33,6 +33,7 @@ pub struct Cluster {
     /// The cluster's folder: `nodeN` is the data of node N, and `nodeN.log` is its standard error.
     pub folder: PathBuf,
     node_args: BTreeMap<u64, NodeArgs>,
+    node_variables: BTreeMap<u64, Vec<Variable>>,
     running_nodes: BTreeMap<u64, Arc<Node>>,
     keep_folder: bool,
 }
@@ -60,6 +61,7 @@ impl Cluster {
         Ok(Self {
             folder: folder.to_path_buf(),
             node_args: (1..=ports.len() as u64).map(|id| (id, spec(id))).collect(),
+            node_variables: BTreeMap::new(),
             running_nodes: BTreeMap::new(),
             keep_folder: true,
         })
@@ -84,6 +86,11 @@ impl Cluster {
             .with_context(|| format!("there is no node {id}"))
     }
 
+    /// Replaces the additional environment variables of node `id`, from its next start on.
+    pub(crate) fn set_variables(&mut self, id: u64, variables: Vec<Variable>) {
+        self.node_variables.insert(id, variables);
+    }
+
     /// Adds [`PATIENT_FLAGS`] to the arguments of all nodes.
     pub fn use_patient_flags(&mut self) {
         for args in self.node_args.values_mut() {
@@ -100,7 +107,8 @@ impl Cluster {
     /// Starts node `id`.
     pub fn start(&mut self, id: u64) -> Result<Arc<Node>> {
         let spec = self.node_args_mut(id)?.clone();
-        let node = Arc::new(Node::start(spec)?);
+        let variables = self.node_variables.entry(id).or_default();
+        let node = Arc::new(Node::start_with_variables(spec, variables)?);
         self.running_nodes.insert(id, Arc::clone(&node));
         Ok(node)
     }
@@ -192,6 +200,27 @@ impl Cluster {
             }
             bail!("the nodes did not agree on a leader within {timeout:?}:\n{details}")
         })
+    }
+
+    /// Makes node `to` the leader, and waits until all running nodes follow it.
+    pub(crate) fn transfer_leadership(&self, to: u64) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let leader = self.wait_leader(TIMEOUT)?;
+            if leader == to {
+                return Ok(());
+            }
+
+            let node = self.node(leader)?;
+            ensure!(
+                Instant::now() < deadline,
+                "timed out after {TIMEOUT:?} waiting for node {to} to lead\n{}",
+                node.log_tail(15)
+            );
+            // A transfer may fail under load; the loop then retries it.
+            node.send_command(&format!("/transfer {to}"));
+            thread::sleep(Duration::from_millis(200));
+        }
     }
 
     /// Waits until all running nodes have delivered the messages that they have acknowledged, have delivered the same

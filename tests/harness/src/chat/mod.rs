@@ -5,13 +5,12 @@
 //! - [`cluster`] several nodes, each with its own port and folder
 //! - [`under_load`] sends messages from all nodes while the cluster is disrupted
 //! - [`audit`] compares the messages sent and their outcomes with what was delivered
-//! - [`order`], [`kill`], [`demo`] the subcommands
+//! - [`kill`], [`demo`] the subcommands
 
 pub(crate) mod audit;
 pub mod cluster;
 pub(crate) mod demo;
 pub(crate) mod kill;
 pub mod node;
-pub(crate) mod order;
 pub mod output;
 pub(crate) mod under_load;

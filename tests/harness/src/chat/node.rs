@@ -13,6 +13,9 @@ use processes::{Process, Signal, command, lock, tail};
 
 use crate::chat::output::{Delivery, Members, Outcome, ParsedOutput, SharedOutput, Status};
 
+/// The name and the value of an environment variable.
+pub(crate) type Variable = (&'static str, String);
+
 /// The command line of a demo-chat node.
 #[derive(Clone, Debug)]
 pub struct NodeArgs {
@@ -81,7 +84,13 @@ pub struct Transcript {
 impl Node {
     /// Starts the process, without waiting for the node to become ready.
     pub fn start(args: NodeArgs) -> Result<Self> {
+        Self::start_with_variables(args, &[])
+    }
+
+    /// Like [`Self::start`], with additional environment variables.
+    pub(super) fn start_with_variables(args: NodeArgs, variables: &[Variable]) -> Result<Self> {
         let mut command = command(&args.program_path);
+        command.envs(variables.iter().cloned());
         match &args.address_and_join_list {
             None => command
                 .args(["node", "--id", &args.id.to_string(), "--peers"])

@@ -86,12 +86,10 @@ pub struct Status {
     /// The phase of the node, such as `forming` or `running`.
     pub phase: String,
     /// The members that the node is waiting for while the cluster is forming.
-    #[serde(default)]
     pub waiting_for: serde_json::Value,
     /// The cluster's id, if the node knows it.
     pub cluster: Option<String>,
     /// The number of messages that the node has accepted and that have no outcome yet.
-    #[serde(default)]
     pub proposals_waiting: usize,
 }
 
@@ -105,7 +103,6 @@ pub struct Member {
     /// Whether the answering node is connected to the member.
     pub connected: bool,
     /// The member's role, if it is known: `voter`, `learner`, `joining` or `leaving`.
-    #[serde(default)]
     pub role: Option<String>,
 }
 

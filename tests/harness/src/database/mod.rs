@@ -28,9 +28,9 @@ use crate::replicas::slot::Slot;
 use crate::report::{self, RunOptions};
 
 /// The log lines that the scenarios count.
-pub(crate) const TOOK_CHECKPOINT: &str = "took a checkpoint in";
-pub(crate) const TOOK_FULL_SNAPSHOT: &str = "took a snapshot in";
-pub(crate) const RESTORED: &str = "restored a snapshot in";
+const TOOK_CHECKPOINT: &str = "took a checkpoint in";
+const TOOK_FULL_SNAPSHOT: &str = "took a snapshot in";
+const RESTORED: &str = "restored a snapshot in";
 
 /// A test scenario of `harness database`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

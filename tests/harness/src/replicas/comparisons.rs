@@ -10,10 +10,9 @@ use super::protocol::Request;
 use super::slot::Slot;
 
 /// Parts of the log lines with which a node reports a difference.
-pub(crate) const ALARMS: [&str; 3] = ["replicas differ", "no longer serves", "diverged"];
-/// Parts of the log lines for two verdicts. The index of the comparison follows them.
+const ALARMS: [&str; 3] = ["replicas differ", "no longer serves", "diverged"];
+/// A part of the log line for a comparison without differences. The index of the comparison follows it.
 pub(crate) const EQUAL: &str = "the replicas are equal";
-pub(crate) const INCOMPLETE: &str = "not all voters were compared";
 /// The folder, inside the data folder, in which a node saves a disputed state.
 pub(crate) const SET_ASIDE: &str = "set-aside";
 

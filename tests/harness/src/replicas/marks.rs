@@ -46,10 +46,16 @@ impl Timeline {
         lock(&self.outage_times).push(Instant::now());
     }
 
+    /// The number of responses that the clients have received since their start.
+    #[must_use]
+    pub fn response_count(&self) -> u64 {
+        lock(&self.response_times).len() as u64
+    }
+
     /// Waits until the clients have received `count` responses since their start.
     pub fn wait_for_responses(&self, replicas: &Replicas, count: u64) -> Result<()> {
         replicas.wait_until(&format!("{count} responses"), || {
-            (lock(&self.response_times).len() as u64 >= count).then_some(())
+            (self.response_count() >= count).then_some(())
         })
     }
 

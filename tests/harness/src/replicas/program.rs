@@ -216,11 +216,11 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         margin_entries: arguments.margin,
     };
     let mut config = config
-        // In an upgrade, released nodes must ignore this label.
+        // With a label, the status reports between the builds of a mixed cluster have all their parts.
         .label("program", "replica")
         .learner(arguments.learner)
         .accept_joins(!arguments.no_joins)
-        // The first release must be able to replace this program until the upgrade is allowed.
+        // Without automatic upgrades, a new cluster stays at library version 0.
         .as_first_release()
         .automatic_upgrade(!arguments.no_automatic_upgrade)
         .at_step(kill_self_if_at_step)

@@ -2,7 +2,7 @@
 //!
 //! Several requests may be in flight on a connection; a response carries the number of its request.
 //!
-//! `harness upgrade` uses this protocol with replicas that were built from a released version. You may add requests,
+//! `harness upgrade` uses this protocol with replicas that were built from the released commit. You may add requests,
 //! but do not change or remove any. A new field in a response needs `#[serde(default)]`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -231,9 +231,7 @@ pub struct Status {
     pub leader: Option<u64>,
     /// The node's current term.
     pub term: u64,
-    /// The index of the last entry in the node's log, or 0 from an older release. Unlike the metric `raft_last_index`,
-    /// which is sampled, it is current.
-    #[serde(default)]
+    /// The index of the last entry in the node's log. Unlike the metric `raft_last_index`, which is sampled, it is current.
     pub last_index: u64,
     /// The node's commit index.
     pub commit: u64,

@@ -40,8 +40,8 @@ pub struct Slot {
     namespace_number: Option<u8>,
     /// The arguments that select the replica's cluster: `--peers`, `--lead` or `--join`.
     pub(super) cluster_args: Vec<String>,
-    /// The binary to run if the replica uses a released version, or `None` if it uses the current version.
-    released_binary: Mutex<Option<PathBuf>>,
+    /// The released harness if the replica runs that program, or `None` if it runs the current one.
+    released_harness: Mutex<Option<PathBuf>>,
     /// The command line that precedes the replica's own.
     launcher: Mutex<Vec<OsString>>,
     process: Mutex<Option<Process>>,
@@ -66,7 +66,7 @@ impl Slot {
             log_file: folder.join(format!("node{number}.log")),
             namespace_number: host.map(|(host, _)| host),
             cluster_args: Vec::new(),
-            released_binary: Mutex::default(),
+            released_harness: Mutex::default(),
             launcher: Mutex::default(),
             process: Mutex::default(),
         })
@@ -94,10 +94,9 @@ impl Slot {
     }
 
     fn build_command(&self) -> Result<Command> {
-        let installed = lock(&self.released_binary).clone();
-        let (program, subcommand) = match installed {
-            Some(program) => (program, None),
-            None => (programs::harness_path()?, Some("replica")),
+        let program = match lock(&self.released_harness).clone() {
+            Some(program) => program,
+            None => programs::harness_path()?,
         };
         let mut line = lock(&self.launcher).clone();
         if let Some(host) = self.namespace_number {
@@ -106,7 +105,7 @@ impl Slot {
         }
         line.push(program.into());
         let mut command = command(&line[0]);
-        command.args(&line[1..]).args(subcommand);
+        command.args(&line[1..]).arg("replica");
         Ok(command)
     }
 
@@ -115,9 +114,9 @@ impl Slot {
         *lock(&self.launcher) = line;
     }
 
-    /// Selects the binary for the next start, to upgrade or roll back the node. `None` selects the current version.
-    pub fn set_binary(&self, program: Option<PathBuf>) {
-        *lock(&self.released_binary) = program;
+    /// Selects the harness for the next start, to upgrade or roll back the node. `None` selects the current one.
+    pub fn set_harness(&self, program: Option<PathBuf>) {
+        *lock(&self.released_harness) = program;
     }
 
     /// Whether a process was started and its exit has not been observed yet.

@@ -1,113 +1,117 @@
-//! Tests a single node, whose folder is the only copy of its data. The released version writes the folder, the current
-//! version opens it, and the released version reopens it. In between, the folder is converted to segments and back.
-//! After the cluster has switched to the new library version, the released version must refuse the folder without
-//! damaging it.
+//! Tests a single node, whose folder is the only copy of its data. The released build writes the folder, and then both
+//! builds open it in turn. In between, the folder is converted to segments and back. At the end, the node switches to
+//! the current library version.
+
+use std::fs;
+use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use processes::command;
+use raft_actor::current_library_version;
 use raft_storage::StoreKind::{self, RocksDb, Segments};
+use raft_storage::offline;
 
-use super::converted::convert_folder;
 use super::state::RecordedProposal;
-use super::{Setup, Version, expect_old_version_refuses, switch};
+use super::versions::StartVersion;
+use super::{Setup, versions};
+use crate::builds::Build;
+use crate::programs;
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
-use crate::replicas::program::EXIT_NOT_STARTED;
 use crate::replicas::protocol::{Reply, Request};
 use crate::replicas::slot::Slot;
+use crate::report::Report;
 
-/// The sequence in which the folder is opened. Each entry has the version that opens it, the store to convert it to
-/// first (if any), and whether the cluster has already switched versions.
-const FOLDER_OPEN_SEQUENCE: [(Version, Option<StoreKind>, bool); 6] = [
-    (Version::Current, None, false),
-    (Version::Released, None, false),
-    (Version::Current, Some(Segments), false),
-    (Version::Released, Some(RocksDb), false),
-    (Version::Current, None, false),
-    (Version::Current, None, true),
+/// The builds that open the folder in turn, each with the store to which the folder is converted first.
+const OPEN_SEQUENCE: [(Build, Option<StoreKind>); 7] = [
+    (Build::Current, None),
+    (Build::Released, None),
+    (Build::Released, Some(Segments)),
+    (Build::Current, None),
+    (Build::Released, None),
+    (Build::Released, Some(RocksDb)),
+    (Build::Current, None),
 ];
 
-/// The sequence for a release that has both stores.
-const SEQUENCE_WITH_BOTH_STORES: [(Version, Option<StoreKind>, bool); 8] = [
-    (Version::Current, None, false),
-    (Version::Released, None, false),
-    (Version::Released, Some(Segments), false),
-    (Version::Current, None, false),
-    (Version::Released, None, false),
-    (Version::Released, Some(RocksDb), false),
-    (Version::Current, None, false),
-    (Version::Current, None, true),
-];
+/// A single node never loses an election, so short timeouts only make it start faster.
+const ARGS: [&str; 2] = ["--margin=10", "--election-timeout-ms=500"];
 
-/// Opens a node's folder with each version in turn, and checks its state and its answers.
-pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
-    let members = Replicas::new(&run.dir.join("folder"), &["--margin", "10"])?;
-    let slot = members.add(&["--lead"])?;
-    let link = &slot.link;
-    run.start(&members, &slot, Version::Released)?;
-    let session = Session::open(&members.clients(), WAIT_TIMEOUT)?;
+pub(super) fn run(setup: &Setup<'_>, report: &Report) -> Result<()> {
+    versions::test_each(|version| test_folder(setup, version))?;
+    report.print_progress("the answers and the state are the same after each change of the build");
+    Ok(())
+}
 
-    // Half of these `Mark` commands end up in the snapshot, and half in the log after it.
-    let marks = run.full_or_quick(200, 40);
-    // The proposals keep their sequence numbers reserved, so the node must keep every response.
+/// Opens a node's folder with each build in turn, and checks its state and its answers.
+fn test_folder(setup: &Setup<'_>, version: StartVersion) -> Result<()> {
+    let replicas = Replicas::new(&setup.dir.join(format!("version-{version}")), &ARGS)?;
+    let slot = setup.start_first_node(&replicas, version)?;
+    let session = Session::open(&replicas.clients(), WAIT_TIMEOUT)?;
+
+    let marks = setup.full_or_quick(200, 40);
+    let recorded = write_state(&slot, &session, marks)?;
+    let state = read_state_summary(&slot, marks)?;
+    versions::expect_in_use(&slot, version.number())?;
+
+    let expect_unchanged = |library_version| {
+        for proposal in &recorded {
+            proposal.retry_and_compare(&slot)?;
+        }
+        let now = read_state_summary(&slot, marks)?;
+        ensure!(now == state, "the state is {now:?}, expected {state:?}");
+        versions::expect_in_use(&slot, library_version)
+    };
+
+    for (build, store) in OPEN_SEQUENCE {
+        slot.kill()?;
+        if let Some(store) = store {
+            convert_folder(&slot.data_dir, store)?;
+        }
+        setup.start(&replicas, &slot, build)?;
+        expect_unchanged(version.number()).with_context(|| format!("the {build} build"))?;
+    }
+
+    if version.number() < current_library_version() {
+        versions::switch(&replicas)?;
+        versions::roll_back_after_switch(setup, &replicas, &slot)?;
+        expect_unchanged(current_library_version()).context("after the switch")?;
+    }
+    Ok(())
+}
+
+/// Proposes the numbers below `marks`. Half of them end up in the snapshot, and half in the log after it. The returned
+/// proposals keep their sequence numbers reserved, so the node must keep every response.
+fn write_state<'a>(
+    slot: &Slot,
+    session: &'a Session,
+    marks: u64,
+) -> Result<Vec<RecordedProposal<'a>>> {
     let mut recorded = Vec::new();
     for number in 0..marks {
         if number == marks / 2 {
             let fill = Command::Fill { chunks: 2, seed: 3 };
-            propose(link, &fill, session.reserve().to_id(), WAIT_TIMEOUT)?;
-            link.call_u64(Request::Snapshot, WAIT_TIMEOUT)?;
+            propose(&slot.link, &fill, session.reserve().to_id(), WAIT_TIMEOUT)?;
+            slot.link.call_u64(Request::Snapshot, WAIT_TIMEOUT)?;
         }
         for command in [Command::Mark(number), Command::Add(number)] {
-            recorded.push(RecordedProposal::propose(&slot, &session, command)?);
+            recorded.push(RecordedProposal::propose(slot, session, command)?);
         }
     }
-    let state = read_state_summary(&slot, marks)?;
-
-    let sequence = if run.release.has_segments() {
-        SEQUENCE_WITH_BOTH_STORES.to_vec()
-    } else {
-        FOLDER_OPEN_SEQUENCE.to_vec()
-    };
-    for (version, store, is_switched) in sequence {
-        if is_switched && run.release.needs_switch() {
-            switch(run, &members, &members.running())?;
-            expect_old_version_refuses(run, &members, &slot)?;
-        } else {
-            slot.kill()?;
-            if let Some(store) = store {
-                convert_folder(run, &slot.data_dir, store)?;
-            }
-            run.start(&members, &slot, version)?;
-        }
-
-        for proposal in &recorded {
-            let retried = proposal.retry_and_compare(&slot);
-            retried.with_context(|| format!("the {version} version"))?;
-        }
-        let now = read_state_summary(&slot, marks)?;
-        ensure!(
-            now == state,
-            "the {version} version has {now:?}, expected {state:?}"
-        );
-    }
-
-    if !run.release.knows_switches() {
-        expect_released_cannot_join(run, &members)?;
-    }
-    println!(
-        "upgrade: folder: {} answers and the state are unchanged after each change of version",
-        recorded.len()
-    );
-    Ok(())
+    Ok(recorded)
 }
 
-/// Expects the cluster to refuse the join of a node of the released version, with an explanation. That node would
-/// misread the entries written after the switch to the new version.
-fn expect_released_cannot_join(run: &Setup, members: &Replicas) -> Result<()> {
-    let other = members.add(&["--join", &members.running_addresses()])?;
-    other.set_binary(run.replica_path(Version::Released));
-    members.start(&other, &[])?;
-    other.expect_exit(EXIT_NOT_STARTED, "start the node with the version")
+/// Replaces the folder `dir` with a copy that the current raftctl has converted to the store `to`.
+fn convert_folder(dir: &Path, to: StoreKind) -> Result<()> {
+    let new = dir.with_extension("new");
+    let mut raftctl = command(programs::programs_dir()?.join("raftctl"));
+    raftctl.arg("convert").args([dir, &new]).arg("--yes");
+    let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
+    ensure!(ended.status.success(), "convert to {to}: {ended:?}");
+    ensure!(offline::store_kind(&new)? == to, "the copy has no {to}");
+
+    fs::remove_dir_all(dir)?;
+    Ok(fs::rename(&new, dir)?)
 }
 
 /// Returns the node's counter, the hash of its bulk data, and how many unique numbers it has applied. Fails if a number

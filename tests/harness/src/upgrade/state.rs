@@ -1,25 +1,29 @@
 //! Three replicas with a state machine are upgraded one at a time, rolled back and upgraded again, under client load.
+//! Then the cluster switches to the current library version. This runs for each version that a released cluster can use.
 //!
 //! - The first node changed in each direction stays offline until the leader has compacted the entries it missed, so
-//!   the state passes between the versions as a snapshot, in both directions.
+//!   the state passes between the builds as a snapshot, in both directions.
+//! - In each mixed cluster, a node of each build leads for a while. A new node of the other build joins and leaves.
 //! - After each change, a client retries a proposal from before the first change and must get the same response.
-//! - In the mixed cluster, a node of each version joins through a leader of the other version, then leaves.
-//! - Current nodes compare their databases every second, and no node may report a difference.
+//! - The cluster keeps its library version until the switch.
+//! - The leader compares the databases every second, and no node may report a difference.
 
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use raft_actor::current_library_version;
 
-use super::{Setup, Version, expect_old_version_refuses, switch};
+use super::versions::StartVersion;
+use super::{Setup, versions};
+use crate::builds::Build;
 use crate::random::Random;
-use crate::releases::Release;
 use crate::replicas::client::{ReservedSequence, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
-use crate::replicas::comparisons::{self, EQUAL, INCOMPLETE};
+use crate::replicas::comparisons::{self, EQUAL};
 use crate::replicas::machine::{Command, Response};
-use crate::replicas::marks::{Timeline, with_exactly_once_load};
+use crate::replicas::marks::{ExactlyOnceStats, Timeline, with_exactly_once_load};
 use crate::replicas::program::Database;
 use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
@@ -37,88 +41,78 @@ const FREQUENT_CHECKPOINT_ARGS: [&str; 3] = [
 const COMPARISON_ARGS: [&str; 2] = ["--compare-every-ms=1000", "--log"];
 /// Creates enough data that a snapshot is sent in several chunks.
 const FILL_COMMAND: Command = Command::Fill { chunks: 3, seed: 7 };
+const SNAPSHOTS_RECEIVED_METRIC: &str = "raft_snapshots_total{event=\"received\"}";
 
-/// Runs the upgrade with the state in `database`, or in memory.
-pub(super) fn test_state_machine_upgrade(
-    settings: &Setup,
+/// Runs the upgrades with the state in `database`, or in memory.
+pub(super) fn run(
+    setup: &Setup<'_>,
     report: &mut Report,
+    mut random: Random,
     database: Option<Database>,
 ) -> Result<()> {
-    let name = database.map_or("state", Database::name);
-    let args = match database {
-        None => FREQUENT_SNAPSHOT_ARGS.to_vec(),
-        Some(_) => [&FREQUENT_CHECKPOINT_ARGS[..], &["--database", name]].concat(),
-    };
-    let members = Replicas::new(&settings.dir.join(name), &args)?;
-    let slots = start_three_voters(settings, &members, Version::Released)?;
-    let session = Session::open(&members.clients(), WAIT_TIMEOUT)?;
-
-    let mut random = Random::new(settings.seed);
-    let mut joined = 0;
-    let stats = with_exactly_once_load(&members, &mut random, |timeline, random| {
-        let mut state = RollingUpgrade {
-            settings,
-            replicas: &members,
-            timeline,
-            nodes: slots
-                .into_iter()
-                .map(|at| (at, Version::Released))
-                .collect(),
-            first_proposals: Vec::new(),
-            has_fingerprints: database.is_some(),
-        };
-        state.make_first_proposals(&session)?;
-
-        let targets = [Version::Current, Version::Released, Version::Current];
-        for to in &targets[..settings.full_or_quick(3, 2)] {
-            joined += state.change_all_versions(*to, random)?;
-        }
-        if !settings.is_quick {
-            state.switch_version()?;
-        }
-        timeline.wait_for_responses(&members, 500)
+    let seed = random.next_u64();
+    let results = versions::test_each(|version| {
+        let random = Random::new(seed ^ u64::from(version.number()));
+        test_upgrade(setup, database, version, random)
     })?;
-    comparisons::expect_no_alarm(&members)?;
 
-    report.print_progress(&format!("{name}: {joined} joined and left, {stats}"));
-    let figures = &mut report.metrics;
-    figures.add_exactly(&format!("{name}_lost"), stats.lost_count, "count", 0);
-    figures.add_exactly(&format!("{name}_twice"), stats.twice, "count", 0);
-    figures.add_without_limit(&format!("{name}_marks"), stats.proposed_count, "count");
-    figures.add_at_least(
-        &format!("{name}_joined"),
-        joined,
-        "count",
-        settings.full_or_quick(12, 2),
-    );
+    let state = database.map_or("memory", Database::name);
+    for (version, stats) in results {
+        report.print_progress(&format!("from library version {version}: {stats}"));
+
+        let name = format!("{state}_from_{version}");
+        let figures = &mut report.metrics;
+        figures.add_exactly(&format!("{name}_lost"), stats.lost_count, "count", 0);
+        figures.add_exactly(&format!("{name}_twice"), stats.twice, "count", 0);
+        figures.add_without_limit(&format!("{name}_marks"), stats.proposed_count, "count");
+    }
     Ok(())
 }
 
-/// Starts a cluster of three voters.
-pub(super) fn start_three_voters(
-    run: &Setup,
-    members: &Replicas,
-    version: Version,
-) -> Result<Vec<Arc<Slot>>> {
-    let slots = (0..3)
-        .map(|_| add_node(run, members, version))
-        .collect::<Result<Vec<_>>>()?;
-    for slot in &slots {
-        members.wait_voter(slot)?;
+fn test_upgrade(
+    setup: &Setup<'_>,
+    database: Option<Database>,
+    version: StartVersion,
+    mut random: Random,
+) -> Result<ExactlyOnceStats> {
+    let mut args = COMPARISON_ARGS.to_vec();
+    match database {
+        None => args.extend(FREQUENT_SNAPSHOT_ARGS),
+        Some(database) => {
+            args.extend(FREQUENT_CHECKPOINT_ARGS);
+            args.extend(["--database", database.name()]);
+        }
     }
-    Ok(slots)
-}
+    let replicas = Replicas::new(&setup.dir.join(format!("version-{version}")), &args)?;
+    let slots = setup.start_three_voters(&replicas, version)?;
+    let session = Session::open(&replicas.clients(), WAIT_TIMEOUT)?;
 
-/// Starts one more node. The first node creates the cluster, and later ones join it.
-fn add_node(run: &Setup, members: &Replicas, version: Version) -> Result<Arc<Slot>> {
-    let addresses = members.running_addresses();
-    let slot = if addresses.is_empty() {
-        members.add(&["--lead"])?
-    } else {
-        members.add(&["--join", &addresses])?
-    };
-    run.start(members, &slot, version)?;
-    Ok(slot)
+    let stats = with_exactly_once_load(&replicas, &mut random, |timeline, random| {
+        let mut upgrade = RollingUpgrade {
+            setup,
+            replicas: &replicas,
+            timeline,
+            has_fingerprints: database.is_some(),
+            library_version: version.number(),
+            nodes: slots.map(|slot| (slot, Build::Released)),
+            first_proposals: Vec::new(),
+        };
+        upgrade.make_first_proposals(&session)?;
+        upgrade.check_all_nodes()?;
+
+        upgrade.change_all_builds(Build::Current, Checks::All, random)?;
+        upgrade.change_all_builds(Build::Released, Checks::All, random)?;
+        let checks = setup.full_or_quick(Checks::All, Checks::RestartsOnly);
+        upgrade.change_all_builds(Build::Current, checks, random)?;
+
+        if version.number() < current_library_version() {
+            upgrade.switch_version()?;
+        }
+        upgrade.check_all_nodes()
+    })?;
+
+    comparisons::expect_no_alarm(&replicas)?;
+    Ok(stats)
 }
 
 /// A committed proposal whose id stays in use, so that the cluster must keep its response.
@@ -158,18 +152,29 @@ impl<'a> RecordedProposal<'a> {
     }
 }
 
+/// What is tested while the nodes change their build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Checks {
+    /// Also the transfer of a snapshot, a leader of each build, joins and comparisons.
+    All,
+    /// Only that each restarted node catches up and has the right state.
+    RestartsOnly,
+}
+
 struct RollingUpgrade<'a> {
-    settings: &'a Setup,
+    setup: &'a Setup<'a>,
     replicas: &'a Replicas,
     timeline: &'a Timeline,
     has_fingerprints: bool,
-    nodes: Vec<(Arc<Slot>, Version)>,
-    /// The proposals made before the first version change, with their responses.
+    /// The library version that the cluster must be using.
+    library_version: u32,
+    nodes: [(Arc<Slot>, Build); 3],
+    /// The proposals made before the first upgrade, with their responses.
     first_proposals: Vec<RecordedProposal<'a>>,
 }
 
 impl<'a> RollingUpgrade<'a> {
-    /// Makes the proposals that are retried after each version change.
+    /// Makes the proposals that are retried after each change.
     fn make_first_proposals(&mut self, session: &'a Session) -> Result<()> {
         let leader = self.replicas.wait_leader()?;
         for command in [FILL_COMMAND, Command::Add(3), Command::Add(4)] {
@@ -179,75 +184,92 @@ impl<'a> RollingUpgrade<'a> {
         Ok(())
     }
 
-    /// Retries the first proposals at `slot`. Equal responses show that none was applied twice.
-    fn retry_first_proposals(&self, slot: &Slot) -> Result<()> {
-        self.first_proposals
-            .iter()
-            .try_for_each(|first| first.retry_and_compare(slot))
+    /// Waits until the node has applied what is committed now, checks its library version, and retries the first
+    /// proposals there. Equal responses show that none was applied twice.
+    fn check_node(&self, slot: &Slot) -> Result<()> {
+        let commit = self.replicas.wait_leader()?.status()?.commit;
+        self.replicas
+            .wait_status(slot, &format!("to apply {commit}"), |status| {
+                status.is_running && status.applied >= commit
+            })?;
+
+        for proposal in &self.first_proposals {
+            proposal.retry_and_compare(slot)?;
+        }
+        versions::expect_in_use(slot, self.library_version)
     }
 
-    /// Changes all nodes to version `to`, one at a time. Returns how many extra nodes joined and left meanwhile.
-    fn change_all_versions(&mut self, to: Version, random: &mut Random) -> Result<u64> {
-        let mut joined = 0;
-        for changed in 0..self.nodes.len() {
-            self.timeline.start_phase(&format!("{to} {}", changed + 1));
+    fn check_all_nodes(&self) -> Result<()> {
+        self.nodes
+            .iter()
+            .try_for_each(|(slot, _)| self.check_node(slot))
+    }
+
+    /// Changes all nodes to the build `to`, one at a time, and followers before the leader.
+    fn change_all_builds(&mut self, to: Build, checks: Checks, random: &mut Random) -> Result<()> {
+        for changed in 1..=self.nodes.len() {
+            self.timeline.start_phase(&format!("{to} {changed}"));
             let leader = self.replicas.wait_leader()?;
-            let mut left = (0..self.nodes.len()).filter(|at| self.nodes[*at].1 != to);
-            let next = left
-                .clone()
-                .find(|at| self.nodes[*at].0.number != leader.number);
-            let at = next.or_else(|| left.next()).context("a node")?;
-            self.change_node_version(at, to, changed == 0, random)?;
+            let at = (0..self.nodes.len())
+                .filter(|at| self.nodes[*at].1 != to)
+                .min_by_key(|at| self.nodes[*at].0.number == leader.number)
+                .context("a node")?;
 
-            let is_mixed = changed + 1 < self.nodes.len();
-            if self.has_fingerprints && to == Version::Current {
-                // Only a current leader starts comparisons so often.
-                self.transfer_to_version(to)?;
-                comparisons::wait_for_next(
-                    self.replicas,
-                    if is_mixed && self.settings.release < Release::named("e5aaa45f")? {
-                        INCOMPLETE
-                    } else {
-                        EQUAL
-                    },
-                )?;
-            }
+            let is_first = changed == 1;
+            self.change_node_build(at, to, is_first && checks == Checks::All, random)?;
 
-            // With `--quick`, only one node joins during an upgrade and one during a rollback.
-            if is_mixed && (!self.settings.is_quick || changed == 0) {
-                for version in [to, to.opposite_version()] {
-                    self.join_and_leave(version)?;
-                    joined += 1;
-                    if self.settings.is_quick {
-                        break;
-                    }
+            let is_mixed = changed < self.nodes.len();
+            if is_mixed && checks == Checks::All {
+                // With `--quick`, nodes join only once in each direction.
+                let with_joins = is_first || !self.setup.is_quick;
+                for build in [to, to.other()] {
+                    self.test_leader(build, with_joins)
+                        .with_context(|| format!("a {build} leader, {changed} nodes are {to}"))?;
                 }
             }
-        }
-        Ok(joined)
-    }
-
-    /// Switches the cluster to the new library version once all nodes are upgraded. After that, a rollback must fail.
-    fn switch_version(&self) -> Result<()> {
-        if !self.settings.release.needs_switch() {
-            return Ok(());
-        }
-        self.timeline.start_phase("switch");
-        switch(self.settings, self.replicas, &self.replicas.running())?;
-        let leader = self.replicas.wait_leader()?;
-        expect_old_version_refuses(self.settings, self.replicas, &leader)?;
-        for (slot, _) in &self.nodes {
-            self.wait_caught_up(slot)?;
-            self.retry_first_proposals(slot)?;
         }
         Ok(())
     }
 
-    /// Kills or stops a node, and restarts it on the same folder with version `to`.
-    fn change_node_version(
+    /// Lets a node of `build` lead the mixed cluster for a while.
+    fn test_leader(&self, build: Build, with_join: bool) -> Result<()> {
+        self.transfer_to_build(build)?;
+        self.wait_for_progress()?;
+
+        if with_join {
+            let slot = self.setup.join(self.replicas, build.other())?;
+            self.check_node(&slot)?;
+            self.replicas.make_node_leave(&slot)?;
+        }
+        self.check_all_nodes()
+    }
+
+    /// Waits for further responses to the clients, and for a comparison that finds the databases equal.
+    fn wait_for_progress(&self) -> Result<()> {
+        let wanted = self.timeline.response_count() + self.setup.full_or_quick(500, 50);
+        if self.has_fingerprints {
+            comparisons::wait_for_next(self.replicas, EQUAL)?;
+        }
+        self.timeline.wait_for_responses(self.replicas, wanted)
+    }
+
+    /// Switches the upgraded cluster to the current library version, and then rolls its leader back for a while.
+    fn switch_version(&mut self) -> Result<()> {
+        self.timeline.start_phase("switch");
+        self.check_all_nodes()?;
+        versions::switch(self.replicas)?;
+        self.library_version = current_library_version();
+        self.wait_for_progress()?;
+
+        let leader = self.replicas.wait_leader()?;
+        versions::roll_back_after_switch(self.setup, self.replicas, &leader)
+    }
+
+    /// Kills or stops a node, and restarts it on the same folder with the build `to`.
+    fn change_node_build(
         &mut self,
         at: usize,
-        to: Version,
+        to: Build,
         by_snapshot: bool,
         random: &mut Random,
     ) -> Result<()> {
@@ -271,9 +293,8 @@ impl<'a> RollingUpgrade<'a> {
                 })?;
         }
 
-        self.settings
-            .start_with(self.replicas, &slot, to, &COMPARISON_ARGS)?;
-        self.wait_caught_up(&slot)?;
+        self.setup.start(self.replicas, &slot, to)?;
+        self.check_node(&slot)?;
         if by_snapshot {
             let received = slot
                 .link
@@ -284,38 +305,18 @@ impl<'a> RollingUpgrade<'a> {
             let tail = slot.log_tail();
             ensure!(received > 0, "{slot} received no snapshot: {tail}");
         }
-
-        self.retry_first_proposals(&slot)
-    }
-
-    /// Waits until the node has applied what is committed now.
-    fn wait_caught_up(&self, slot: &Slot) -> Result<()> {
-        let commit = self.replicas.wait_leader()?.status()?.commit;
-        let members = self.replicas;
-        members.wait_status(slot, &format!("to apply {commit}"), |status| {
-            status.is_running && status.applied >= commit
-        })?;
         Ok(())
     }
 
-    /// Makes a new node of `version` join through a leader of the other version, and then leave again.
-    fn join_and_leave(&self, version: Version) -> Result<()> {
-        self.transfer_to_version(version.opposite_version())?;
-        let slot = add_node(self.settings, self.replicas, version)?;
-        self.wait_caught_up(&slot)?;
-        self.retry_first_proposals(&slot)?;
-        self.replicas.make_node_leave(&slot)
-    }
-
-    /// Transfers the leadership to a node of this version.
-    fn transfer_to_version(&self, version: Version) -> Result<()> {
+    /// Transfers the leadership to a node of `build`.
+    fn transfer_to_build(&self, build: Build) -> Result<()> {
         let of = |slot: &Slot| self.nodes.iter().find(|(at, _)| at.number == slot.number);
-        let target = self.nodes.iter().find(|(_, of)| *of == version);
+        let target = self.nodes.iter().find(|(_, of)| *of == build);
         let id = self.replicas.wait_running(&target.context("a node")?.0)?;
         self.replicas
-            .wait_until(&format!("a leader of the {version} version"), || {
+            .wait_until(&format!("a leader of the {build} build"), || {
                 let leader = self.replicas.leader(None)?;
-                if of(&leader)?.1 == version {
+                if of(&leader)?.1 == build {
                     return Some(());
                 }
                 // A transfer may fail under load; the next poll then retries it.
@@ -326,5 +327,3 @@ impl<'a> RollingUpgrade<'a> {
             })
     }
 }
-
-const SNAPSHOTS_RECEIVED_METRIC: &str = "raft_snapshots_total{event=\"received\"}";

@@ -1,4 +1,4 @@
-//! Concurrent queries get their own answers through nginx, and from a released server, which may refuse merged ones.
+//! Concurrent queries get their own answers through nginx, and from a released server.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::http::tools::start_nginx;
 use crate::report::{MAX_EXTRA_ROUNDS, Report};
 
 const QUERIES_PER_BURST: usize = 50;
-/// A client's second burst uses the connections that the first one has left, and follows a possible refusal.
+/// A client's second burst uses the connections that the first one has left.
 const BURST_COUNT: usize = 2;
 const CALL_COUNT: usize = BURST_COUNT * QUERIES_PER_BURST;
 
@@ -65,8 +65,8 @@ pub(crate) fn query_released_server(report: &Report, documents: &Path) -> Result
 
     let counts = relay.counts();
     ensure!(
-        counts.merged_requests > 0,
-        "the client has not tried to merge its queries"
+        counts.merged_answers > 0,
+        "the released server has answered no merged query: {counts:?}"
     );
     report.print_progress(&format!(
         "the released server has answered {CALL_COUNT} concurrent queries in {} requests",

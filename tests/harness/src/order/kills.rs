@@ -1,30 +1,23 @@
-//! Three nodes send messages concurrently, in three scenarios: without failures, with the leader killed midway, and
-//! with all nodes killed at once.
-//!
-//! Each scenario uses a fresh cluster. At the end all nodes are shut down cleanly and restarted, so that every node's
-//! replay from its own log is compared with what it delivered live.
+//! Three nodes send messages concurrently: without failures, with the leader killed midway, and with all nodes killed
+//! at once. Each case uses a new cluster.
 
-use std::thread;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use test_support::{free_ports, wait_for};
+use test_support::{TIMEOUT, free_ports, wait_for};
 
+use super::mixed_cluster;
+use crate::builds::{Build, Builds};
 use crate::chat::audit::AuditResult;
 use crate::chat::cluster::Cluster;
 use crate::chat::under_load::{LoadedCluster, SendLimits, check_replay};
 use crate::programs;
 use crate::random::Random;
-use crate::report::{self, Report, RunOptions};
+use crate::report::Report;
 
-/// Returns limits that keep only a small share of the messages in flight, so that most messages are acknowledged
-/// despite a kill.
-fn send_limits(messages: u64) -> SendLimits {
-    SendLimits {
-        max_in_flight: (messages / 30).clamp(10, 300) as usize,
-        max_per_second: 0,
-    }
-}
+/// The node that leads when the first message is sent.
+const FIRST_LEADER: u64 = 1;
 
 /// Which nodes are killed while the messages are being sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,32 +27,46 @@ enum Targets {
     All,
 }
 
-pub(crate) fn run_order_test(messages: u64, options: RunOptions) -> Result<bool> {
-    report::run("order", options, |report| {
-        test_order(
-            report,
-            report.full_or_quick(messages, messages.div_ceil(10)),
-        )
+pub(super) fn run_current(report: &mut Report, messages: u64) -> Result<()> {
+    let demo_chat = programs::demo_chat_path()?;
+    run_cases(report, "current", messages, |folder| {
+        Cluster::new(&demo_chat, folder, &free_ports(3)?)
     })
 }
 
-fn test_order(report: &mut Report, messages: u64) -> Result<()> {
-    let demo_chat = programs::demo_chat_path()?;
+/// Runs all cases with a leader of each build. Both followers have the other build, which takes over after a kill.
+pub(super) fn run_mixed(report: &mut Report, builds: &Builds, messages: u64) -> Result<()> {
+    for leader in Build::BOTH {
+        let follower = leader.other();
+        report.print_progress(&format!("a {leader} node leads two {follower} ones"));
+        run_cases(report, &format!("{leader}_leader"), messages, |folder| {
+            mixed_cluster(builds, folder, &[leader, follower, follower])
+        })?;
+    }
+    Ok(())
+}
+
+/// `name` is the prefix of the folders and of the measurements.
+fn run_cases(
+    report: &mut Report,
+    name: &str,
+    messages: u64,
+    create_cluster: impl Fn(&Path) -> Result<Cluster>,
+) -> Result<()> {
     let mut sent = 0;
     let mut acks = 0;
-    for (name, victims, title) in [
+    for (case, victims, title) in [
         ("calm", Targets::None, "no node is killed"),
         ("leader", Targets::Leader, "the leader is killed midway"),
         ("all", Targets::All, "all three are killed at once midway"),
     ] {
         report.print_progress(&format!("{messages} messages from three nodes; {title}"));
-        let folder = report.dir().join(name);
-        let mut cluster = Cluster::new(&demo_chat, &folder, &free_ports(3)?)?;
+        let mut cluster = create_cluster(&report.dir().join(format!("{name}-{case}")))?;
         if report.is_quick {
             cluster.use_patient_flags();
         }
-        let found = run_scenario(&mut cluster, messages, victims)
-            .inspect_err(|_| cluster.write_statuses())?;
+        let found =
+            run_case(&mut cluster, messages, victims).inspect_err(|_| cluster.write_statuses())?;
 
         // Without a kill, every message must be acknowledged. A kill may lose the messages in flight, but most messages
         // must still be acknowledged, or checking their delivery would prove little.
@@ -77,17 +84,19 @@ fn test_order(report: &mut Report, messages: u64) -> Result<()> {
         acks += found.acks;
     }
 
+    let min_acks = messages + 2 * (messages * 4 / 5);
     let figures = &mut report.metrics;
-    figures.add_at_least("messages", sent, "count", 3 * messages);
-    figures.add_at_least("acks", acks, "count", messages + 2 * (messages * 4 / 5));
+    figures.add_at_least(&format!("{name}_messages"), sent, "count", 3 * messages);
+    figures.add_at_least(&format!("{name}_acks"), acks, "count", min_acks);
     Ok(())
 }
 
-fn run_scenario(cluster: &mut Cluster, messages: u64, victims: Targets) -> Result<AuditResult> {
-    let leader = cluster.start_all()?;
+fn run_case(cluster: &mut Cluster, messages: u64, victims: Targets) -> Result<AuditResult> {
+    cluster.start_all()?;
+    cluster.transfer_leadership(FIRST_LEADER)?;
     let killed = match victims {
         Targets::None => Vec::new(),
-        Targets::Leader => vec![leader],
+        Targets::Leader => vec![FIRST_LEADER],
         Targets::All => cluster.ids(),
     };
 
@@ -101,7 +110,7 @@ fn run_scenario(cluster: &mut Cluster, messages: u64, victims: Targets) -> Resul
         sent.context("fewer than two fifths of the messages were sent")?;
         load.kill(&killed)?;
         if victims == Targets::Leader {
-            thread::sleep(Duration::from_millis(700));
+            load.cluster.wait_leader(TIMEOUT)?;
         }
         for id in &killed {
             load.restart(*id)?;
@@ -112,6 +121,15 @@ fn run_scenario(cluster: &mut Cluster, messages: u64, victims: Targets) -> Resul
     let mut audit = load.finish()?;
     check_replay(cluster, &mut audit)?;
     Ok(audit.finish())
+}
+
+/// Returns limits that keep only a small share of the messages in flight, so that most messages are acknowledged
+/// despite a kill.
+fn send_limits(messages: u64) -> SendLimits {
+    SendLimits {
+        max_in_flight: (messages / 30).clamp(10, 300) as usize,
+        max_per_second: 0,
+    }
 }
 
 /// A generous timeout for sending this many messages.
