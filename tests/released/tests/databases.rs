@@ -1,31 +1,21 @@
-//! Opens the folders of the released `bank` (SQLite) and `documents` (RocksDB), with the released source of each program
-//! and with the current one. Both nodes were killed. Their logs start after a checkpoint, so only their databases
-//! contain the effects of the first commands.
+//! Opens the recorded folders of the examples `bank` (SQLite) and `documents` (RocksDB). Both nodes were killed. Their
+//! logs start after a checkpoint, so only their databases contain the effects of the first commands.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use harness::releases::Release;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::archives::{archives, unpack};
 use crate::folders::check_before_start;
 use crate::running::{Running, http_request};
 use crate::{program, run};
 
-/// Returns each recorded folder of an example twice: with the source that wrote it, and with the current one.
-fn programs_and_folders(name: &str) -> impl Iterator<Item = (PathBuf, TempDir)> {
-    let archives = archives(name, Release::has_databases).into_iter();
-    archives
-        .flat_map(move |(_, archive)| [program(name)].map(|program| (program, unpack(&archive))))
-}
-
 /// The command that restarts the recorded node in `folder`.
-fn node(program: &Path, folder: &Path) -> Command {
+fn node(name: &str, folder: &Path) -> Command {
     let at = format!("--at=127.0.0.1:{}", test_support::free_ports(1).unwrap()[0]);
-    let mut command = Command::new(program);
+    let mut command = Command::new(program(name));
     command.args([&at, "--data=node1", "--cluster-start=lead"]);
     command.current_dir(folder).env("RUST_LOG", "error");
     command
@@ -34,13 +24,14 @@ fn node(program: &Path, folder: &Path) -> Command {
 /// The folder has deposits of 1 to 50 for ann, and a transfer of 30 from ann to bob.
 #[test]
 fn bank_opens_its_folder() {
-    for (program, folder) in programs_and_folders("bank") {
+    for archive in archives("bank") {
+        let folder = unpack(&archive);
         check_before_start(folder.path(), 1);
         let input = folder.path().join("input");
         fs::write(&input, "balance ann\ntransfer ann bob 5\nreport\n").unwrap();
-        let mut bank = node(&program, folder.path());
+        let mut bank = node("bank", folder.path());
         let (code, output, error) = run(bank.stdin(File::open(input).unwrap()));
-        assert_eq!(code, Some(0), "{program:?}: {error}");
+        assert_eq!(code, Some(0), "{archive:?}: {error}");
         assert_eq!(
             output.lines().skip(1).collect::<Vec<_>>(),
             [
@@ -48,7 +39,7 @@ fn bank_opens_its_folder() {
                 "bob has 35",
                 "accounts: 2, total: 1275, transfers: 52"
             ],
-            "{program:?}"
+            "{archive:?}"
         );
     }
 }
@@ -56,15 +47,16 @@ fn bank_opens_its_folder() {
 /// The folder has the documents "1" to "50". Each was written once, and contains its number.
 #[test]
 fn documents_opens_its_folder() {
-    for (program, folder) in programs_and_folders("documents") {
+    for archive in archives("documents") {
+        let folder = unpack(&archive);
         check_before_start(folder.path(), 1);
-        let documents = Running::start(node(&program, folder.path()).arg("--http=127.0.0.1:0"));
+        let documents = Running::start(node("documents", folder.path()).arg("--http=127.0.0.1:0"));
         let line = documents.line();
         let http = line.strip_prefix("serving http://").unwrap();
         let post = |path: &str, body: Value| {
             let http = http.strip_suffix("/v1/").unwrap();
             let (status, answer) = http_request(http, "POST", path, &body.to_string());
-            assert_eq!(status, 200, "{program:?}: {answer}");
+            assert_eq!(status, 200, "{archive:?}: {answer}");
             serde_json::from_str::<Value>(&answer).unwrap()
         };
         for number in 1..=50 {

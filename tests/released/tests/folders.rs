@@ -1,6 +1,6 @@
-//! Checks that the current programs can open data folders that the released programs wrote.
+//! Checks that the current programs can open data folders that earlier commits wrote.
 //!
-//! First, `raftctl` must print what the released one printed. Then nodes start on the folders, and must have all
+//! First, `raftctl` must print what it printed then. Then nodes start on the folders, and must have all
 //! acknowledged data and accept more.
 
 use std::fs;
@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use harness::chat::node::{Node, NodeArgs};
 use harness::chat::output::Delivery;
-use harness::releases::Release;
 use harness::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use harness::replicas::protocol::{ErrorReply, Reply, Request};
 use serde_json::Value;
@@ -171,7 +170,7 @@ fn opens_folders_of_a_static_cluster() {
 /// Node 1 created the cluster, and nodes 2 to 5 joined, node 5 as a permanent learner. Node 4 was removed.
 #[test]
 fn opens_folders_after_membership_changes() {
-    for (_, archive) in archives("members", |_| true) {
+    for archive in archives("members") {
         check_membership_folders(&unpack(&archive));
     }
 }
@@ -207,7 +206,7 @@ fn check_membership_folders(folder: &TempDir) {
 /// The node was killed with SIGKILL while it wrote.
 #[test]
 fn opens_folder_of_a_killed_node() {
-    for (_, archive) in archives("killed", |_| true) {
+    for archive in archives("killed") {
         check_killed_folder(&unpack(&archive));
     }
 }
@@ -230,8 +229,7 @@ fn check_killed_folder(folder: &TempDir) {
 
 #[test]
 fn restores_a_backup_file() {
-    // Backup files came with the same release as segments.
-    for (_, archive) in archives("backup", Release::has_segments) {
+    for archive in archives("backup") {
         check_backup(&unpack(&archive));
     }
 }
@@ -252,7 +250,7 @@ fn check_backup(folder: &TempDir) {
 /// The test repeats the recorded requests in their sessions, and expects the recorded responses.
 #[test]
 fn opens_folders_with_a_snapshot_and_sessions() {
-    for (_, archive) in archives("snapshot", |_| true) {
+    for archive in archives("snapshot") {
         check_snapshot_folders(&unpack(&archive));
     }
 }
