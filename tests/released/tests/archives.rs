@@ -82,6 +82,8 @@ fn the_current_release_has_every_kind_of_archive() {
         "killed",
         "killed-segments",
         "members",
+        "replay-database",
+        "replay-memory",
         "snapshot",
     ] {
         let archive = folder.join(format!("{kind}.tar.gz"));

@@ -5,6 +5,7 @@
 //! - [`commands`] has the exit codes of `demo-chat` and `raftctl`
 //! - [`folders`] opens data folders that the released programs wrote; `tests/released/record` made them
 //! - [`databases`] does the same for folders with a database and a checkpoint
+//! - [`replay`] replays a log of each library version, and expects the results of the commit that wrote it
 
 #![allow(
     clippy::unwrap_used,
@@ -17,6 +18,7 @@ mod databases;
 mod folders;
 mod fragments;
 mod manual;
+mod replay;
 mod running;
 
 use std::fs::File;

@@ -1,0 +1,20 @@
+//! The text for the outcome of a proposal, which the recorder stores and the tests compare.
+
+use raft_actor::{ProposalId, ProposeError, Raft};
+
+/// Asks a node for the outcome of a proposal. A response is not decoded, because nodes compare its bytes.
+pub(crate) async fn outcome(raft: &Raft, id: ProposalId) -> String {
+    match raft.resolve(id).await {
+        Ok(Some(committed)) => {
+            let response = committed.response.escape_ascii();
+            format!("applied at {}: {response}", committed.index.0)
+        }
+        Ok(None) => "not applied".to_owned(),
+        Err(ProposeError::Refused { index, reason, .. }) => {
+            format!("refused at {}: {}", index.0, reason.reason())
+        }
+        Err(ProposeError::Cancelled) => "cancelled".to_owned(),
+        Err(ProposeError::SessionExpired(_)) => "its session has ended".to_owned(),
+        Err(error) => panic!("cannot resolve {id:?}: {error}"),
+    }
+}
