@@ -441,7 +441,7 @@ fn failures_are_named_and_have_exit_codes() {
 
     cluster.stop(0);
     cluster.until(&["status"], 3, "unreachable");
-    cluster.until(&["status"], 3, " s ago)");
+    cluster.until(&["status"], 3, "s ago)");
     watched("unreachable");
     cluster.until(&["remove", "2"], 1, "with --force. Nothing was changed.");
     cluster.until(

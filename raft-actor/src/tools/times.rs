@@ -73,7 +73,10 @@ fn parse_before(text: &str) -> Result<Before, String> {
 
 fn parse_time(text: &str) -> Option<Timestamp> {
     // jiff parses offsets, but no abbreviations.
-    let text = text.replace("UTC", "+00");
+    let text = match text.strip_suffix("UTC") {
+        Some(time) => format!("{time}+00"),
+        None => text.to_owned(),
+    };
     let parse_as = |format| Timestamp::strptime(format, &text).ok();
     text.parse()
         .ok()
