@@ -118,10 +118,30 @@ fn a_name_that_means_loopback_causes_a_warning() {
 }
 
 #[test]
-fn a_list_with_semicolons_causes_a_warning() {
+fn a_list_with_semicolons_is_refused_unless_the_node_is_a_member() {
     let folder = tempfile::tempdir().unwrap();
-    let command = kv(&folder, "127.0.0.1:0", "127.0.0.1:1;127.0.0.1:2");
-    wait_for_log(command, &["commas instead of semicolons"]);
+    let at = free_address();
+    let node = |start: &str| {
+        let mut command = kv(&folder, "127.0.0.1:0", start);
+        command.env("RAFT_AT", &at);
+        command
+    };
+    let lists = [
+        format!("{at};127.0.0.1:2"),
+        format!("join=127.0.0.1:1,{at};127.0.0.1:2"),
+    ];
+
+    for list in &lists {
+        let process = Process::start("kv", node(list), Capture::in_memory().ok()).unwrap();
+        assert_eq!(process.wait(TIMEOUT).unwrap().code(), Some(2), "{list}");
+        let log = process.read_log();
+        assert!(log.contains("commas instead of semicolons"), "{log}");
+    }
+
+    wait_for_log(node("lead"), &["serving clients"]);
+    for list in &lists {
+        wait_for_log(node(list), &["serving clients"]);
+    }
 }
 
 #[test]

@@ -1,19 +1,16 @@
 //! Warns of settings that are valid, but probably not what the operator has meant.
 //!
-//! Invariant: none of them prevents a start, because a released node starts with them.
+//! Invariant: none of them prevents a start, because a running cluster may depend on them.
 
 use std::net::SocketAddr;
 
 use crate::Config;
-use crate::config::StartMode;
 use crate::config::wording::SettingSyntax;
 
 const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 
-/// Checks the settings of a node that should listen on `listen`, and has bound the address `bound` for it.
-pub(super) fn warn(config: &Config, listen: &str, bound: SocketAddr) {
-    warn_of_semicolons(config);
-
+/// Checks a node that should listen on `listen`, and has bound the address `bound` for it.
+pub(super) fn warn_of_loopback(listen: &str, bound: SocketAddr) {
     if raft_net::is_unexpected_loopback(listen, bound) {
         tracing::warn!(
             "this node listens only on loopback, because {listen} means {bound} on this machine. If other hosts must \
@@ -50,18 +47,6 @@ pub(super) fn warn_of_quotes(config: &Config) {
     if has_quote(&config.cluster_name) {
         tracing::warn!(
             "the quotes in the setting `cluster_name` are part of the name: write it in the same way on all nodes"
-        );
-    }
-}
-
-fn warn_of_semicolons(config: &Config) {
-    let (StartMode::List(addresses) | StartMode::Join(addresses)) = &config.start_mode else {
-        return;
-    };
-
-    for address in addresses.iter().filter(|address| address.contains(';')) {
-        tracing::warn!(
-            "{address:?} counts as one address: separate the nodes with commas instead of semicolons"
         );
     }
 }

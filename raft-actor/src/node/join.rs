@@ -197,6 +197,7 @@ pub(crate) async fn join_cluster(
     }
 
     prepared.check_no_first_state()?;
+    check_separators(&addresses)?;
     check_addresses(&addresses, prepared.config.advertised_address().as_deref())?;
 
     let listening = JoinListener::open(&mut prepared)?;
@@ -253,6 +254,18 @@ pub(super) fn record_admission(
     })?;
     steps.reach(Step::JoinRecorded);
     Ok(id)
+}
+
+/// Refuses several addresses that are written as one. Only a new node checks this, so that a member still restarts with the
+/// list that it had.
+pub(super) fn check_separators(addresses: &[String]) -> Result<(), JoinError> {
+    match addresses.iter().find(|address| address.contains(';')) {
+        Some(address) => Err(JoinError::Malformed {
+            address: address.clone(),
+            what: "separate the addresses with commas instead of semicolons".to_owned(),
+        }),
+        None => Ok(()),
+    }
 }
 
 /// Fails if none of the addresses is valid, or if all of them are the address of this node.

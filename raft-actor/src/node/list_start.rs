@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::attempt::ResourceGuard;
 use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, answer_inquiry};
-use super::join::{prepare_node, record_admission};
+use super::join::{check_separators, prepare_node, record_admission};
 use super::spawn::PreparedNode;
 use crate::group::membership::joining::list_start::{
     ListStart, StartDecision, WAIT_FOR_FIRST_NODE, WAIT_FOR_RECORD,
@@ -54,6 +54,7 @@ pub(super) async fn prepare_from_list(
         return Ok((prepared, node.unwrap_or_default()));
     };
     if prepared.store.identity.known.is_none() {
+        check_separators(&list)?;
         check_no_duplicate(&list)?;
     }
     if !start.is_listed() {

@@ -172,7 +172,7 @@ impl PreparedNode {
             return Err(StartError::Insecure { address });
         }
         log_start(&config, &listen, address);
-        super::doubtful_settings::warn(&config, &listen, address);
+        super::doubtful_settings::warn_of_loopback(&listen, address);
 
         let threads = Threads::new(&config).map_err(StartError::System)?;
         let system_watch = threads.watch_system().map_err(StartError::System)?;
