@@ -63,10 +63,19 @@ impl LogReader for Reader {
     }
 }
 
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough while a starting child process shares the file.
+        let _ = self.0.unlock();
+    }
+}
+
 struct FileStore {
     dir: PathBuf,
     /// The locked file, until the store is closed.
-    lock: Option<File>,
+    lock: Option<Lock>,
     /// The first error, which all later calls return.
     failed: Option<StorageError>,
     /// The number of each file, and the highest index in it.
@@ -91,7 +100,7 @@ fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
 
     let mut store = FileStore {
         dir: dir.into(),
-        lock: Some(lock),
+        lock: Some(Lock(lock)),
         failed: None,
         files,
         reader: Arc::default(),

@@ -47,9 +47,18 @@ pub(crate) const DATABASE: &str = "db";
 pub(crate) struct Folder {
     dir: PathBuf,
     /// The file that holds the folder's lock, or `None` if the folder is opened read-only.
-    _lock: Option<File>,
+    lock: Option<File>,
     /// The snapshots of a read-only folder. They are opened up front, because a running node may delete them.
     snapshots: BTreeMap<LogId, Arc<SnapshotReader>>,
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process that another thread is starting shares the file until it runs its program.
+        if let Some(lock) = &self.lock {
+            let _ = lock.unlock();
+        }
+    }
 }
 
 impl Folder {
@@ -88,7 +97,7 @@ impl Folder {
 
         Ok(Self {
             dir: dir.to_owned(),
-            _lock: Some(lock),
+            lock: Some(lock),
             snapshots: BTreeMap::new(),
         })
     }
@@ -105,7 +114,7 @@ impl Folder {
 
         Self {
             dir: dir.to_owned(),
-            _lock: None,
+            lock: None,
             snapshots: snapshots.into_iter().filter_map(open).collect(),
         }
     }
@@ -430,6 +439,17 @@ mod tests {
             "{error}"
         );
         drop(first);
+        Folder::open(temp.path()).unwrap();
+    }
+
+    #[test]
+    fn a_starting_child_process_does_not_keep_the_lock() {
+        let temp = tempfile::tempdir().unwrap();
+        let folder = Folder::open(temp.path()).unwrap();
+        // A child inherits such a duplicate.
+        let _inherited = folder.lock.as_ref().unwrap().try_clone().unwrap();
+
+        drop(folder);
         Folder::open(temp.path()).unwrap();
     }
 
