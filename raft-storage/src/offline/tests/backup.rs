@@ -172,7 +172,7 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
             {
                 let before = *acknowledged.lock().unwrap();
                 let to = temp.path().join("copy");
-                let copied = backup(dir.path(), &to).unwrap();
+                let copied = repeat_while_moving(|| backup(dir.path(), &to));
                 assert!(copied.last >= before, "{copied:?} of {before}");
 
                 let opened = test_stores::open(&to, Some(NODE)).unwrap();
@@ -189,7 +189,7 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
                 drop(opened.store);
 
                 assert_eq!(verify(&to).unwrap().problems, []);
-                assert_eq!(verify(dir.path()).unwrap().problems, []);
+                assert_eq!(repeat_while_moving(|| verify(dir.path())).problems, []);
                 fs::remove_dir_all(&to).unwrap();
                 backups += 1;
             }
@@ -198,6 +198,15 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
             writer.join().unwrap();
         });
     }
+}
+
+/// Follows the advice of [`OfflineError::Moving`]. On a busy machine, the writer can reopen its store during every attempt.
+fn repeat_while_moving<T>(read: impl Fn() -> Result<T, OfflineError>) -> T {
+    let settled = test_support::wait_for(test_support::TIMEOUT, || match read() {
+        Err(OfflineError::Moving { .. }) => None,
+        result => Some(result.unwrap()),
+    });
+    settled.expect("every read was overtaken by the writer")
 }
 
 /// Stops the writer thread when dropped. Otherwise, a failed test would wait for that thread forever.
