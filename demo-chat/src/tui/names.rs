@@ -8,7 +8,7 @@ use raft_actor::NodeId;
 
 use crate::chat;
 
-/// The last known name of each node. A node without `--name`, or of an earlier release, has none.
+/// The last known name of each node. A node without `--name` has none.
 #[derive(Debug, Default)]
 pub(crate) struct Names(BTreeMap<NodeId, String>);
 

@@ -277,8 +277,8 @@ fn describe_no_leader(waited: Duration) -> String {
 }
 
 impl ProposeError {
-    /// The refusal by a node whose listed nodes mostly belong to another cluster. This enum cannot get a new variant, and
-    /// released programs already retry after `NoLeader`.
+    /// The refusal by a node whose listed nodes mostly belong to another cluster. It has no variant of its own, because
+    /// released programs retry after `NoLeader`.
     pub(crate) const OUTNUMBERED: Self = Self::NoLeader {
         waited: Duration::ZERO,
     };

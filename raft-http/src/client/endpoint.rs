@@ -20,8 +20,8 @@ use tokio::time::sleep;
 
 use super::{ClientConfig, ClientError, lock};
 
-/// Servers of earlier releases close an unused connection after 10 s. A request that is sent at that moment would have
-/// an unknown effect.
+/// Servers and proxies close a connection that stays unused. A request that is sent at that moment would have an unknown
+/// effect.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
 /// How long a connection attempt runs alone before the next address of the name is tried as well (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);

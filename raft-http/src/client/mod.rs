@@ -75,7 +75,7 @@ use crate::wire::{Answer, Effect, Json};
 ///
 /// With about 256 or more concurrent calls, the client has two batches in flight, so that the cluster works on one while the
 /// other is being sent or answered. The batches have at most 1,024 commands together. After a batch has failed, the client
-/// returns to one batch for ten seconds. That includes the refusal by a server of an earlier release.
+/// returns to one batch for ten seconds.
 ///
 /// The server answers a batch as a whole. So a call waits for the earlier batches and for the slowest command of its own
 /// batch, and **its timeout runs meanwhile**. Send slow or large commands with `propose_batch`, or with a separate

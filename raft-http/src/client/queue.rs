@@ -372,7 +372,7 @@ impl Queue {
             call.is_in_flight = false;
 
             if sent.is_pipelined {
-                // Earlier releases refuse the field `after`. A proxy may also have sent the request to a newer node.
+                // A proxy may have sent the request to another node before it was refused.
                 call.proposal.may_be_applied = true;
                 call.proposal.is_number_new = false;
             } else {
@@ -413,7 +413,7 @@ impl Queue {
                 call.forgotten = outcome.err();
                 call.max_commands = *fitting.get_or_insert(position);
             } else {
-                // Servers of earlier releases always reject a batch beyond their limits of pending proposals.
+                // A smaller batch may fit into the node's limits of pending proposals.
                 if code == Some(Code::Busy) && !sent.is_pipelined {
                     call.max_commands = sent.len().div_ceil(2);
                 }

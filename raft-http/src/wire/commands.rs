@@ -22,8 +22,7 @@ wire_types! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub response_base64: Option<Base64>,
         /// Whether this is the outcome of an earlier request with the same proposal id. After a first attempt, `true`
-        /// means that the id was used before, and this command was dropped. The field is absent without a proposal id,
-        /// and in earlier releases.
+        /// means that the id was used before, and this command was dropped. The field is absent without a proposal id.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub repeated: Option<bool>,
     }
@@ -37,7 +36,7 @@ wire_types! {
         /// Lets a client send this batch before the previous one is answered, without changing their order. Give the last
         /// sequence number of the previous batch, or 0 if there is none. All commands must then have proposal ids of one
         /// session. If the node has neither accepted nor applied that proposal within 500 ms, it refuses this batch as
-        /// `busy`. Earlier releases refuse this field as `invalid`.
+        /// `busy`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub after: Option<u64>,
         /// At most 1,024 commands.

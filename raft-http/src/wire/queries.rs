@@ -4,8 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Answer, Problem};
 
-/// The content type of the request and the response. Servers of earlier releases refuse it, so they never take the
-/// lines for one query.
+/// The content type of the request and the response.
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 pub(crate) const MAX_MERGED_QUERIES: usize = 256;
 

@@ -319,7 +319,7 @@ async fn records_that_do_not_match_the_list_are_refused() {
     db.raft().shutdown().await.unwrap();
 }
 
-/// Commit e5aaa45f proposed whole files in its own order, and ignored the records of other tools and files with code.
+/// A stored log can have whole files in another order, and can ignore the records of other tools and files with code.
 #[tokio::test]
 async fn a_cluster_with_the_mistakes_of_an_earlier_release_starts_unchanged() {
     let sql = "CREATE TABLE prices (n); CREATE TABLE _sqlx_migrations (version, success); INSERT INTO _sqlx_migrations VALUES (1, 1)";
