@@ -15,9 +15,9 @@ pub use processes::{Processes, stdin_lines};
 /// [`io::ErrorKind::AddrInUse`] if there are no three consecutive free ports.
 pub fn free_ports() -> io::Result<u16> {
     // Linux uses the ports from 32768 for outgoing connections. Such a connection could take the port of a node while
-    // the node restarts, so all ports here are lower.
-    const FIRST: u16 = 10_000;
-    const TRIPLES: u16 = 7_000;
+    // the node restarts, so all ports here are lower. The tests, which run beside an example, use those below 30000.
+    const FIRST: u16 = 30_000;
+    const TRIPLES: u16 = 900;
 
     // Examples that run at the same time start their search at different ports.
     let start = (std::process::id() % u32::from(TRIPLES)) as u16;

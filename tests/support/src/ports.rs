@@ -1,34 +1,87 @@
 //! Finds free TCP ports for nodes that are about to start.
+//!
+//! A port looks free until its node has started, and while that node is down. So a process first claims a whole block of
+//! ports, which other test processes then avoid. The claim is a UDP socket on the block's first port: only one process can
+//! have it, it disturbs no TCP listener, and it ends with the process.
 
+use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::Range;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use socket2::{Domain, Socket, Type};
 
 /// The ports stay below 32768, where Linux's ephemeral ports begin (49152 on macOS). Otherwise a connection to a
 /// stopped node could get that node's port as its source port and connect to itself (TCP simultaneous open), and the
-/// node could not restart.
-const FIRST_PORT: u64 = 10_000;
-const PORT_COUNT: u64 = 22_000;
+/// node could not restart. The ports from 30,000 belong to the example `counter`.
+const FIRST_PORT: u16 = 10_000;
+const BLOCK_COUNT: u16 = 200;
+const PORTS_PER_BLOCK: u16 = 100;
+/// A process gives up its older claims, so that a long run leaves blocks for other processes.
+const MAX_CLAIMS: usize = 20;
 
-/// Returns `count` consecutive free ports. A process reuses a port only after it has used the whole range.
+static ALLOCATOR: LazyLock<Mutex<Allocator>> = LazyLock::new(|| {
+    let block = RandomState::new().hash_one(0) % u64::from(BLOCK_COUNT);
+    Mutex::new(Allocator::starting_at(block as u16))
+});
+
+/// Returns `count` consecutive free ports, at most 100. A process reuses a port only after it has used the whole range.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
-    static NEXT_PORT_OFFSET: OnceLock<AtomicU64> = OnceLock::new();
-    // A random start makes it unlikely that concurrent processes choose the same ports.
-    let next = NEXT_PORT_OFFSET
-        .get_or_init(|| AtomicU64::new(RandomState::new().hash_one(0) % PORT_COUNT));
-    let count = count as u64;
-    (0..PORT_COUNT)
-        .map(|_| next.fetch_add(count.max(1), Ordering::Relaxed) % PORT_COUNT)
-        .filter(|start| start + count <= PORT_COUNT)
-        .map(|start| (FIRST_PORT + start..FIRST_PORT + start + count).map(|port| port as u16))
-        .find(|ports| ports.clone().all(is_free))
-        .map(Iterator::collect)
-        .with_context(|| format!("no {count} consecutive free ports at or above {FIRST_PORT}"))
+    let mut allocator = ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner);
+    allocator.take(count)
+}
+
+struct Allocator {
+    next_block: u16,
+    /// The ports of the newest claim that have not been handed out.
+    unused: Range<u16>,
+    claims: VecDeque<UdpSocket>,
+}
+
+impl Allocator {
+    fn starting_at(block: u16) -> Self {
+        Self {
+            next_block: block,
+            unused: 0..0,
+            claims: VecDeque::new(),
+        }
+    }
+
+    fn take(&mut self, count: usize) -> Result<Vec<u16>> {
+        ensure!(
+            count <= PORTS_PER_BLOCK.into(),
+            "{count} ports do not fit into a block of {PORTS_PER_BLOCK}"
+        );
+
+        (0..BLOCK_COUNT * PORTS_PER_BLOCK)
+            .find_map(|_| self.try_next_ports(count))
+            .with_context(|| format!("no {count} consecutive free ports at or above {FIRST_PORT}"))
+    }
+
+    fn try_next_ports(&mut self, count: usize) -> Option<Vec<u16>> {
+        if self.unused.len() < count {
+            self.claim_next_block().ok()?;
+        }
+
+        let ports: Vec<_> = self.unused.by_ref().take(count).collect();
+        ports.iter().copied().all(is_free).then_some(ports)
+    }
+
+    fn claim_next_block(&mut self) -> io::Result<()> {
+        let first = FIRST_PORT + self.next_block * PORTS_PER_BLOCK;
+        self.next_block = (self.next_block + 1) % BLOCK_COUNT;
+
+        let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, first))?;
+        self.claims.push_back(claim);
+        if self.claims.len() > MAX_CLAIMS {
+            self.claims.pop_front();
+        }
+        self.unused = first..first + PORTS_PER_BLOCK;
+        Ok(())
+    }
 }
 
 /// Returns a loopback address with a free port. Panics if there is none.
@@ -70,6 +123,16 @@ mod tests {
             assert!(ports.windows(2).all(|pair| pair[0] + 1 == pair[1]));
             assert!(ports.iter().all(|port| (10_000..32_768).contains(port)));
         }
+    }
+
+    #[test]
+    fn two_processes_that_start_at_one_block_get_different_ports() {
+        let mut first = Allocator::starting_at(7);
+        let mut second = Allocator::starting_at(7);
+
+        let taken = first.take(3).unwrap();
+        let other = second.take(3).unwrap();
+        assert_ne!(taken[0] / PORTS_PER_BLOCK, other[0] / PORTS_PER_BLOCK);
     }
 
     #[test]
