@@ -192,7 +192,7 @@ async fn interrupt_founding(victim: usize, is_emptied: bool, ids: [u64; 3]) {
     };
     let ((first_proxy, _), _) = &proxies[0];
     first_proxy.is_paused.store(true, SeqCst);
-    let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=debug");
     let mut starts = Vec::from([0, 1, 2].map(|n| begin(config(n, &hosts[n]))));
     wait_for_line(&logs, &["it has not recorded the initial members yet"]).await;
 
