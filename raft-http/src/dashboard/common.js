@@ -13,7 +13,7 @@
  *   labels: Record<string, string>, missing_disk_bytes: number?,
  *   outvoted: boolean?, in_minority: boolean?, outnumbered: boolean?, age_ms: number? }} Member
  * @typedef {{ id: string, cluster: string?, leader: string?, missing_leader: string?, term: number, applied: number,
- *   warnings: string[], warning_details?: { kind: string, urgency: string, text: string }[],
+ *   warnings: string[], warning_details: { kind: string, urgency: string, text: string }[],
  *   snapshot: number, log_bytes: number?, snapshot_bytes: number?, free_bytes: number?,
  *   subscriber_count: number, subscribers: { name: string?, position: number, lag: number }[],
  *   cluster_name: string?, database_bytes: number?, versions: { machine: number, waits_for_program: boolean },
