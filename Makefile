@@ -88,11 +88,15 @@ endif
 STORE_SETUP = $(if $(filter segments,$(STORE)),setup,rocksdb)
 
 TEST = DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) $(PACKAGES) --no-fail-fast
-# Runs the ignored tests in the modules with this name, if a command shows that this user has the privilege.
-test_privileged = if $(2) 2>/dev/null; then $(TEST) --tests -- --ignored $(1)::; else echo "SKIPPED: the tests in the modules $(1) need root"; fi
+# Prints the filter for the ignored tests in the modules with this name, if a command shows that this user has the privilege.
+if_privileged = $$(if $(2) 2>/dev/null; then echo $(1)::; else echo "SKIPPED: the tests in the modules $(1) need root" >&2; fi)
+PRIVILEGED_TESTS = $(call if_privileged,needs_setuid,setpriv --reuid=54321 true) $(call if_privileged,needs_mount,unshare --mount true)
 
 .PHONY: demo test
 demo test: PROFILE := dev
+# Most tests wait for timers and disks, so one binary alone leaves the processors idle.
+test: export BINARIES ?= 4
+test: export THREADS_PER_CORE ?= 6
 ifeq ($(STORE),)
 # Only these two targets fall back to segments. The exit code 3 means that a tool is missing.
 FALLBACK = make $@ uses the store segments, because the tools for RocksDB are missing. `make rocksdb` names them.
@@ -118,9 +122,7 @@ demo: $(STORE_SETUP) ## run three nodes, and chat on the first one (PORT=7001: t
 test: $(STORE_SETUP) ## run the unit and integration tests (STORE=segments: no RocksDB)
 	@mkdir -p $(FIGURES_DIR)
 	$(BUILD) $(ALL_PROGRAMS)
-	$(TEST)
-	@$(call test_privileged,needs_setuid,setpriv --reuid=54321 true)
-	@$(call test_privileged,needs_mount,unshare --mount true)
+	@IGNORED_TESTS="$(PRIVILEGED_TESTS)" $(TEST)
 endif
 
 .PHONY: chat
