@@ -193,7 +193,7 @@ lint: rocksdb lint-scripts ## check format, clippy, the scripts, API documentati
 	scripts/peers --lint
 	$(MAKE) doc
 
-# Checks the shell scripts, the types in the JSDoc comments of the JavaScript, and the Python client with its tests.
+# Checks the shell scripts, the JavaScript with the types in its JSDoc comments, and the Python client with its tests.
 TSC = tests/dashboard/node_modules/.bin/tsc --allowJs --checkJs --strict --noEmit --target es2023
 PYTHON_FILES = examples/raft_client.py $(wildcard tests/harness/src/http/python_*.py)
 RUFF_FLAGS = --no-cache --line-length 120 --target-version py39
@@ -202,6 +202,7 @@ lint-scripts:
 	@scripts/setup types python
 	@for file in scripts/* .ci/run raftctl/raftctl-undo; do bash -n "$$file"; done
 	scripts/portability
+	scripts/lint-new-files
 	$(TSC) raft-http/src/dashboard/*.js $$(find demo-chat/src -name '*.js')
 	$(TSC) --module es2022 --moduleDetection force examples/web-chat/page/chat.js
 	$(TSC) --module nodenext --typeRoots tests/dashboard/node_modules/@types --types node tests/dashboard/*.mjs
