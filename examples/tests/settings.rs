@@ -84,6 +84,28 @@ fn a_variable_sets_up_the_server_and_overrides_the_file() {
 }
 
 #[test]
+fn only_a_server_needs_an_address_for_its_variables() {
+    let folder = tempfile::tempdir().unwrap();
+    wait_for_log(kv(&folder, "127.0.0.1:0", "lead"), &["serving clients"]);
+
+    for (arguments, code, text) in [
+        ("--cluster-start=lead --data=data", 2, "--http is missing"),
+        ("--extract=state --from=data", 0, ""),
+    ] {
+        let mut command = processes::command(env!("CARGO_BIN_EXE_kv"));
+        command.current_dir(&folder).args(arguments.split(' '));
+        command.env("RAFT_HTTP_TOKENS", "tokens");
+
+        let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
+        let status = process.wait(TIMEOUT).unwrap();
+        let log = process.read_log();
+        assert_eq!(status.code(), Some(code), "{log}");
+        assert!(log.contains(text), "{log}");
+    }
+    assert!(folder.path().join("state").exists());
+}
+
+#[test]
 fn a_wrong_variable_of_the_server_is_named_but_not_printed() {
     let folder = tempfile::tempdir().unwrap();
 

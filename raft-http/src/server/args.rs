@@ -21,12 +21,12 @@ pub struct HttpArgs {
     #[arg(env = variable("RAFT_HTTP"), hide_env_values = true)]
     http: Option<String>,
     /// A file with lines such as `read,write TOKEN` or, with a name, `backups: admin TOKEN`. Changes apply at once.
-    #[arg(long, value_name = "FILE", requires = "http")]
+    #[arg(long, value_name = "FILE")]
     #[arg(hide_short_help = true)]
     #[arg(env = variable("RAFT_HTTP_TOKENS"), hide_env_values = true)]
     http_tokens: Option<PathBuf>,
     /// The certificate chain for https, in PEM format.
-    #[arg(long, value_name = "FILE", requires_all = ["http", "http_key"])]
+    #[arg(long, value_name = "FILE", requires = "http_key")]
     #[arg(hide_short_help = true)]
     #[arg(env = variable("RAFT_HTTP_CERT"), hide_env_values = true)]
     http_cert: Option<PathBuf>,
@@ -54,29 +54,24 @@ pub struct HttpArgs {
     #[arg(env = variable("RAFT_HTTP_CLIENT_RIGHTS"), hide_env_values = true)]
     http_client_rights: Vec<Right>,
     /// Further host names under which clients reach the server, for example that of a proxy.
-    #[arg(
-        long,
-        value_name = "NAME,...",
-        value_delimiter = ',',
-        requires = "http"
-    )]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     #[arg(hide_short_help = true)]
     #[arg(env = variable("RAFT_HTTP_HOST"), hide_env_values = true)]
     http_host: Vec<String>,
     /// The origins of web applications that may use the server, for example https://app.example.com.
     #[allow(rustdoc::bare_urls)]
-    #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "http")]
+    #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     #[arg(hide_short_help = true)]
     #[arg(env = variable("RAFT_HTTP_ORIGIN"), hide_env_values = true)]
     http_origin: Vec<String>,
     /// How long a connection stays open between requests. Use a longer time than your load balancer does. The default
     /// is 2m.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "http")]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     #[arg(hide_short_help = true)]
     #[arg(env = variable("RAFT_HTTP_KEEP_ALIVE"), hide_env_values = true)]
     http_keep_alive: Option<Duration>,
     /// Trusts the network: other hosts can connect without TLS, and have all permissions if there are no tokens.
-    #[arg(long, value_parser = BoolishValueParser::new(), requires = "http")]
+    #[arg(long, value_parser = BoolishValueParser::new())]
     #[arg(hide_short_help = true)]
     #[arg(env = variable("RAFT_HTTP_INSECURE"), hide_env_values = true)]
     http_insecure: bool,
@@ -109,12 +104,27 @@ impl HttpArgs {
         }
     }
 
+    /// Whether a setting is given besides the address. Those that are not listed need `--http-cert`.
+    fn has_settings(&self) -> bool {
+        self.http_tokens.is_some()
+            || self.http_cert.is_some()
+            || !self.http_host.is_empty()
+            || !self.http_origin.is_empty()
+            || self.http_keep_alive.is_some()
+            || self.http_insecure
+    }
+
     /// Returns the settings, or `None` without `--http`.
     ///
     /// # Errors
-    /// [`ServeError::File`] if the file of tokens cannot be read or is invalid, and [`ServeError::Origin`].
+    /// [`ServeError::File`] if the file of tokens cannot be read or is invalid, [`ServeError::Origin`], and
+    /// [`ServeError::NoAddress`].
     pub fn config(&self) -> Result<Option<HttpConfig>, ServeError> {
+        // clap does not check this, because a tool such as --extract needs no server, but can inherit its variables.
         let Some(address) = &self.http else {
+            if self.has_settings() {
+                return Err(ServeError::NoAddress);
+            }
             return Ok(None);
         };
 

@@ -178,6 +178,11 @@ pub enum ServeError {
         "the origin {0:?} must have the form https://HOST[:PORT], without a path or a wildcard"
     )]
     Origin(String),
+    /// The server has settings, but no address.
+    #[error(
+        "--http is missing, but another --http-… flag or a RAFT_HTTP_… variable is set: add the address, or remove that setting"
+    )]
+    NoAddress,
 }
 
 impl ServeError {
