@@ -89,6 +89,7 @@ pub enum Input {
 
 /// Why entries could not be read from the log on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReadFailure {
     /// The entries were compacted after they had been requested. The caller can also report this error for damaged
     /// entries that the snapshot covers. The follower then receives the snapshot.
@@ -194,6 +195,7 @@ pub enum Effect {
 
 /// Why a proposal, a membership change, a leadership transfer or a read was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
 pub enum Rejection {
     /// This node is not the leader.
     #[error("this node is not the leader")]

@@ -71,10 +71,11 @@ pub struct Status {
 }
 
 /// How a leader replicates its log to a follower.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerState {
     /// The leader looks for the last entry that both logs have in common, with one message at a time.
+    #[default]
     Probe,
     /// The leader sends new entries at once, without waiting for the answers to earlier messages.
     Replicate,

@@ -187,7 +187,7 @@ pub struct Members {
 }
 
 /// The replication progress of a follower, as the leader sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReplicationProgress {
     /// How the leader currently replicates its log to the follower.

@@ -124,19 +124,10 @@ impl<P: Ports> Group<P> {
                 let refused = self.router.wait_or_refuse(proposals, None);
                 self.answer_peers(refused);
             }
-            // `None` means that the node failed in this step, so nothing that it appended was sent. The listed
-            // rejections cannot occur: `flush_proposals` calls this function only on a leader, and the other rejections
+            // `None` means that the node failed in this step, so nothing that it appended was sent. Other
+            // rejections cannot occur: `flush_proposals` calls this function only on a leader, and the remaining ones
             // do not apply to proposals.
-            Some(Proposed::Rejected(
-                Rejection::NotLeader { .. }
-                | Rejection::ReadTimedOut
-                | Rejection::ReadsRefused
-                | Rejection::NotReady
-                | Rejection::ChangeUnderWay
-                | Rejection::Change(_)
-                | Rejection::NoCandidate(_),
-            ))
-            | None => {
+            Some(Proposed::Rejected(_)) | None => {
                 for proposal in proposals {
                     proposal.answer_unknown(UnknownCause::NodeEnded, self.view.now.instant);
                 }
