@@ -14,7 +14,14 @@ use raft_storage::offline::LogSource;
 use crate::{Fatal, LogEntryData, LogTimes};
 
 /// The forms of a time besides RFC 3339, which allows no space before the offset.
-const TIME_FORMATS: [&str; 4] = ["%F %R %:::z", "%F %R %z", "%F %T%.f %:::z", "%F %T%.f %z"];
+const TIME_FORMATS: [&str; 6] = [
+    "%F %R %:::z",
+    "%F %R %z",
+    "%F %T%.f %:::z",
+    "%F %T%.f %z",
+    "%FT%R %:::z",
+    "%FT%T%.f %:::z",
+];
 
 /// The first entry that is left out of an earlier state. It can be parsed from an index, or from a time with its zone,
 /// such as `2026-12-28 14:05 +01:00`.
@@ -57,7 +64,7 @@ fn parse_before(text: &str) -> Result<Before, String> {
         return Ok(Before::Index(LogIndex(index)));
     }
 
-    if let Some(timestamp) = parse_time(text.trim())
+    if let Some(timestamp) = parse_time(&text.trim().to_ascii_uppercase())
         && let Ok(ms) = u64::try_from(timestamp.as_millisecond())
     {
         let time = SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
@@ -65,8 +72,8 @@ fn parse_before(text: &str) -> Result<Before, String> {
     }
 
     Err(
-        "expected an index, or a date and a time with a zone, such as \"2026-12-28 14:05 +01:00\" or \
-         2026-12-28T13:05:30Z"
+        "expected an index, or a date and a time with a zone, such as \"2026-12-28 14:05 +01:00\", \
+         \"2026-12-28 13:05 UTC\" or 2026-12-28T13:05:30Z"
             .to_owned(),
     )
 }
@@ -258,6 +265,9 @@ mod tests {
             "2026-12-28 14:05:00+01:00",
             "2026-12-28 13:05z",
             "2026-12-28 13:05 UTC",
+            "2026-12-28 13:05 utc",
+            "2026-12-28T13:05:00 UTC",
+            "2026-12-28T14:05 +01:00",
             "2026-12-28  8:05 -05",
             "2026-12-28T13:05:00.000Z",
         ] {

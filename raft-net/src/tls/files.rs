@@ -131,7 +131,7 @@ pub enum TlsFileProblem {
     #[error("contains a key that cannot be used: {0}")]
     BadKey(String),
     /// The private key does not belong to the certificate.
-    #[error("does not belong to the certificate")]
+    #[error("does not belong to the certificate, which must be the first one in its file")]
     KeyMismatch,
     /// Other nodes would not accept the certificate.
     #[error("the certificate {0}")]

@@ -32,7 +32,8 @@ const MIN_KEY_LEN: usize = 64;
 const DASHES_AS_UTF_16: char = '\u{2d2d}';
 
 const DAMAGED_BLOCK: &str = "a block is incomplete or damaged: check its line breaks. Its BEGIN and END markers must each be \
-                             alone in a line, without quotes, indentation or a byte order mark";
+                             alone in a line, without quotes, indentation or a byte order mark. To disable a block, put # \
+                             before both markers";
 
 /// Which file is invalid, and why.
 pub type InvalidFile = (TlsFile, TlsFileProblem);

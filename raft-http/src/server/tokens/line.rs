@@ -23,7 +23,7 @@ pub(super) struct Line {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvalidLine {
     #[error(
-        "must have the form `[NAME:] PERMISSIONS TOKEN`, with permissions such as read,write,admin"
+        "must have the form `[NAME:] PERMISSIONS TOKEN`, with permissions such as read,write,admin, and # before a comment"
     )]
     Form,
     #[error(
