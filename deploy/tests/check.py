@@ -88,6 +88,7 @@ class Cluster:
         self.folder = Path(tempfile.mkdtemp(dir=WORK))
         # With these settings, a few writes compact the log.
         settings = {"CLUSTER_NAME": "test", "STORE": store, "SNAPSHOT_EVERY_ENTRIES": "10", "SNAPSHOT_MARGIN_ENTRIES": "1"}
+        settings["KEEP_LOG"] = "0s"
         self.environment = {f"RAFT_{name}": value for name, value in settings.items()}
         self.environment["PATH"] = f"{os.environ['PATH']}:{PROGRAMS}"
         self.lose_volumes()
