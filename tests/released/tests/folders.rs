@@ -42,8 +42,8 @@ fn contains(now: &Value, then: &Value) -> bool {
                 .all(|(key, then)| match (key.as_str(), now.get(key)) {
                     // The size of the files may differ.
                     ("disk", now) => now.is_some(),
-                    // Human-readable text may be reworded.
-                    ("refusal" | "says", Some(now)) => now.is_null() == then.is_null(),
+                    // Human-readable text may change. `data_hex` has the bytes of the preview.
+                    ("refusal" | "says" | "preview", Some(now)) => now.is_null() == then.is_null(),
                     (_, now) => now.is_some_and(|now| contains(now, then)),
                 })
         }
