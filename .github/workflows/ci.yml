@@ -33,7 +33,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          # The compatibility checks build the released commits.
+          # The compatibility checks build the released commit.
           fetch-depth: 0
       - name: Free disk space for the build folders
         run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet
