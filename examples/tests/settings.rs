@@ -89,7 +89,7 @@ fn only_a_server_needs_an_address_for_its_variables() {
     wait_for_log(kv(&folder, "127.0.0.1:0", "lead"), &["serving clients"]);
 
     for (arguments, code, text) in [
-        ("--cluster-start=lead --data=data", 2, "--http is missing"),
+        ("--cluster-start=lead --data=data", 2, "--http <ADDRESS>"),
         ("--extract=state --from=data", 0, ""),
     ] {
         let mut command = processes::command(env!("CARGO_BIN_EXE_kv"));

@@ -282,6 +282,34 @@ async fn client_certificates_give_rights_and_server_certificates_can_be_renewed(
 }
 
 #[cfg(feature = "cli")]
+#[test]
+fn a_setting_of_the_server_needs_its_address() {
+    #[derive(clap::Parser)]
+    struct Args {
+        #[command(flatten)]
+        http: raft_http::HttpArgs,
+    }
+
+    let config = |line: &str| {
+        let args = <Args as clap::Parser>::parse_from(line.split_whitespace());
+        args.http.config()
+    };
+    assert!(config("kv").unwrap().is_none());
+
+    for flags in [
+        "--http-tokens=tokens",
+        "--http-cert=cert --http-key=key",
+        "--http-host=example.com",
+        "--http-origin=https://example.com",
+        "--http-keep-alive=1s",
+        "--http-insecure",
+    ] {
+        let error = config(&format!("kv {flags}")).unwrap_err();
+        assert!(matches!(error, raft_http::ServeError::NoAddress), "{flags}");
+    }
+}
+
+#[cfg(feature = "cli")]
 #[tokio::test]
 async fn tokens_are_read_from_a_file() {
     #[derive(clap::Parser)]
