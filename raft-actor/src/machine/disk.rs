@@ -65,7 +65,7 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     ///
     /// # Errors
     /// `Ok(Err(_))` refuses the command on all nodes, and must change nothing: check first, or use a savepoint.
-    /// `Err(_)` is [`Fatal`].
+    /// `Err(_)` is [`Fatal`], unless it contains such a refusal, as it does after `?` on an [`ApplyError`].
     fn apply(
         tx: &mut Self::Transaction<'_>,
         at: EntryContext,

@@ -5,21 +5,28 @@ use std::sync::Arc;
 use super::disk::Fatal;
 use super::disk::damage::Damage;
 
-/// Why a state machine refused a command. The text must be the same on every node, because nodes compare it.
+/// Why a state machine refuses a command, or stops its node.
 ///
-/// `?` converts every [`Error`](std::error::Error) into a refusal, so use it only for errors that depend on nothing but
-/// the command and the state. For an error of this node alone, such as a full disk, return [`fatal`](Self::fatal).
-/// An actor's closed mailbox, a poisoned lock and a timeout are such errors too.
-///
-/// `anyhow::Error` does not implement `Error`, so convert it yourself:
+/// | the cause | constructor | effect |
+/// |---|---|---|
+/// | is the same on every node, such as invalid input | [`new`](Self::new), [`refuse`](Self::refuse) | All nodes refuse the command. They compare the text, so it must be the same too. |
+/// | is on this node only, such as a full disk, a closed mailbox or a timeout | [`fatal`](Self::fatal) | This node stops, and the others apply the command. |
 ///
 /// ```
 /// # use raft_actor::ApplyError;
-/// # fn validate() -> anyhow::Result<()> { Ok(()) }
-/// # fn write() -> anyhow::Result<()> { Ok(()) }
-/// validate().map_err(|error| ApplyError::new(error.to_string()))?;
-/// write().map_err(ApplyError::fatal)?;
-/// # Ok::<(), ApplyError>(())
+/// fn save(amount: &str) -> Result<(), ApplyError> {
+///     let amount: u64 = amount.parse().map_err(ApplyError::refuse)?;
+///     std::fs::write("amount", amount.to_be_bytes()).map_err(ApplyError::fatal)
+/// }
+/// ```
+///
+/// Without that choice, `?` does not compile:
+///
+/// ```compile_fail,E0277
+/// # use raft_actor::ApplyError;
+/// fn save(amount: u64) -> Result<(), ApplyError> {
+///     Ok(std::fs::write("amount", amount.to_be_bytes())?)
+/// }
 /// ```
 #[derive(Clone, Eq)]
 pub struct ApplyError {
@@ -39,7 +46,7 @@ const MAX_APPLY_ERROR_BYTES: usize = 1024;
 pub(super) const RESPONSE_NOT_ENCODED_PREFIX: &str = "its response cannot be encoded: ";
 
 impl ApplyError {
-    /// Creates an error with this reason. Only the first 1,024 bytes are kept.
+    /// Creates a refusal with this reason. Only the first 1,024 bytes are kept.
     #[must_use]
     pub fn new(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
@@ -56,6 +63,12 @@ impl ApplyError {
         }
     }
 
+    /// Creates a refusal whose reason is the text of `error`: `text.parse().map_err(ApplyError::refuse)?`.
+    #[must_use]
+    pub fn refuse(error: impl std::fmt::Display) -> Self {
+        Self::new(error.to_string())
+    }
+
     /// Creates an error that stops this node with [`NodeFailure::StateMachine`](crate::NodeFailure::StateMachine),
     /// instead of refusing the command: `write().map_err(ApplyError::fatal)?`. The other nodes still apply the command,
     /// so the proposer gets either their response or an unknown outcome. After a restart, this node applies the command
@@ -64,7 +77,7 @@ impl ApplyError {
     pub fn fatal(reason: impl std::fmt::Display) -> Self {
         Self {
             is_fatal: true,
-            ..Self::new(reason.to_string())
+            ..Self::refuse(reason)
         }
     }
 
@@ -76,11 +89,19 @@ impl ApplyError {
         }
     }
 
+    /// Converts the outer error of [`DiskStateMachine::apply`](crate::DiskStateMachine::apply). `?` also turns a refusal
+    /// into such an error, which would then stop every node.
+    pub(crate) fn of_database_command(error: Fatal) -> Self {
+        error
+            .downcast()
+            .map_or_else(Self::of_database, |error| *error)
+    }
+
     /// Creates the error that nodes return for a command that they cannot decode.
     ///
     /// Return it for commands of a version that the cluster does not use yet: nodes that run the old version cannot
     /// decode them, and all nodes must return the same error. See
-    /// [`StateMachine::version_changed`](crate::StateMachine::version_changed).
+    /// [`StateMachine::supported_version`](crate::StateMachine::supported_version).
     #[must_use]
     pub fn unknown_command() -> Self {
         Self::new("it is no command of this program")
@@ -130,9 +151,20 @@ impl PartialEq for ApplyError {
     }
 }
 
-// Because of this conversion, `ApplyError` cannot implement `Error`: it would conflict with `impl From<T> for T`.
-impl<E: std::error::Error> From<E> for ApplyError {
+impl std::error::Error for ApplyError {}
+
+/// An error whose type determines whether it refuses a command or stops the node. The trait exists for its message.
+#[diagnostic::on_unimplemented(
+    message = "does `{Self}` refuse the command, or stop this node?",
+    note = "if every node gets this error, such as invalid input, refuse the command: `.map_err(ApplyError::refuse)?`",
+    note = "if only this node may get it, such as a full disk, stop the node: `.map_err(ApplyError::fatal)?`"
+)]
+pub trait RefusalOrFatal {
+    fn into_apply_error(self) -> ApplyError;
+}
+
+impl<E: RefusalOrFatal> From<E> for ApplyError {
     fn from(error: E) -> Self {
-        Self::new(error.to_string())
+        error.into_apply_error()
     }
 }

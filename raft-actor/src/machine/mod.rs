@@ -44,6 +44,8 @@ pub(crate) use clone_sample::CloneSample;
 use disk::hook::DiskHook;
 pub use error::ApplyError;
 use error::RESPONSE_NOT_ENCODED_PREFIX;
+#[cfg(feature = "rocksdb")]
+pub(crate) use error::RefusalOrFatal;
 pub use simple::SimpleStateMachine;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
@@ -130,7 +132,7 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// Return an error to refuse the command, and leave the state unchanged. The proposer receives
     /// [`ProposeError::Refused`](crate::ProposeError::Refused) with this error, which must be the same on every node.
-    /// For an error of this node alone, such as a full disk, return [`ApplyError::fatal`], and do not use `?`.
+    /// For an error of this node alone, such as a full disk, return [`ApplyError::fatal`].
     ///
     /// # Panics
     /// A panic stops the node with [`NodeFailure::StateMachinePanicked`](crate::NodeFailure::StateMachinePanicked). The

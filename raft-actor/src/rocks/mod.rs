@@ -53,6 +53,7 @@
 
 mod database;
 mod deletions;
+mod error;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -68,6 +69,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::database::Database;
+pub use self::error::Error;
 pub use self::transaction::{Range, Transaction, View};
 use crate::{
     ApplyError, Consistency, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter,

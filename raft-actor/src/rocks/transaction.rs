@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::convert::identity;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use rocksdb::{
 };
 
 use super::database::{Database, Db, read_error};
-use super::deletions;
+use super::{Error, deletions};
 use crate::{Fatal, Record};
 
 /// The new value of a key, or `None` if it is deleted.
@@ -49,10 +50,13 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     /// RocksDB has failed. Pass the error on with `?`.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> io::Result<Option<Vec<u8>>> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         match self.writes.borrow().get(key.as_ref()) {
             Some(write) => Ok(write.clone()),
-            None => self.database.db.get(key).map_err(|error| self.fail(error)),
+            None => {
+                let stored = self.database.db.get(key);
+                stored.map_err(|error| Error(self.fail(error)))
+            }
         }
     }
 
@@ -67,8 +71,8 @@ impl<'a> Transaction<'a> {
     }
 
     /// Returns the keys in `keys` with their values. The iterator also sees changes that you make while it runs.
-    pub fn range<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Range<'_> {
-        Range::new(Source::Transaction(self), keys)
+    pub fn range<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Range<'_, Error> {
+        Range::new(Source::Transaction(self), keys, Error)
     }
 
     fn write(&self, key: &[u8], write: Write) {
@@ -170,7 +174,7 @@ impl View {
 
     /// Returns the keys in `keys` with their values. For all keys, pass `""..`.
     pub fn range<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Range<'_> {
-        Range::new(Source::View(self), keys)
+        Range::new(Source::View(self), keys, identity)
     }
 
     /// Returns all keys without filling the cache.
@@ -193,10 +197,11 @@ enum Source<'a> {
     View(&'a View),
 }
 
-/// An iterator over keys and their values, in the order of the keys' bytes. `rev` reverses it. It ends after an error.
+/// An iterator over keys and their values, in the order of the keys' bytes. `rev` reverses it. It ends after an error,
+/// which is an [`Error`] in a transaction.
 ///
 /// Needs the feature `rocksdb`.
-pub struct Range<'a> {
+pub struct Range<'a, E = io::Error> {
     source: Source<'a>,
     /// The keys that are left begin at `start`, and end before `end`.
     start: Vec<u8>,
@@ -204,6 +209,7 @@ pub struct Range<'a> {
     /// RocksDB's iterators for going forward and backward.
     cursors: [Option<DBRawIteratorWithThreadMode<'a, Db>>; 2],
     fills_cache: bool,
+    wrap_error: fn(io::Error) -> E,
 }
 
 /// Returns the lowest key after `key`.
@@ -211,8 +217,12 @@ fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-impl<'a> Range<'a> {
-    fn new<K: AsRef<[u8]>>(source: Source<'a>, keys: impl RangeBounds<K>) -> Self {
+impl<'a, E> Range<'a, E> {
+    fn new<K: AsRef<[u8]>>(
+        source: Source<'a>,
+        keys: impl RangeBounds<K>,
+        wrap_error: fn(io::Error) -> E,
+    ) -> Self {
         Self {
             source,
             start: match keys.start_bound() {
@@ -227,6 +237,7 @@ impl<'a> Range<'a> {
             },
             cursors: [None, None],
             fills_cache: true,
+            wrap_error,
         }
     }
 
@@ -315,10 +326,11 @@ impl<'a> Range<'a> {
                 Ok(stored) => stored,
                 Err(error) => {
                     self.end = Some(Vec::new());
-                    return Some(Err(match self.source {
+                    let error = match self.source {
                         Source::Transaction(tx) => tx.fail(error),
                         Source::View(view) => view.fail(error),
-                    }));
+                    };
+                    return Some(Err((self.wrap_error)(error)));
                 }
             };
 
@@ -339,23 +351,23 @@ impl<'a> Range<'a> {
     }
 }
 
-impl Iterator for Range<'_> {
-    type Item = io::Result<(Vec<u8>, Vec<u8>)>;
+impl<E> Iterator for Range<'_, E> {
+    type Item = Result<(Vec<u8>, Vec<u8>), E>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.step(false)
     }
 }
 
-impl DoubleEndedIterator for Range<'_> {
+impl<E> DoubleEndedIterator for Range<'_, E> {
     fn next_back(&mut self) -> Option<Self::Item> {
         self.step(true)
     }
 }
 
 macro_rules! opaque_debug {
-    ($($name:ident $(<$lifetime:lifetime>)?),*) => {$(
-        impl std::fmt::Debug for $name $(<$lifetime>)? {
+    ($($name:ident $(<$lifetime:lifetime $(, $error:ident)?>)?),*) => {$(
+        impl $($(<$error>)?)? std::fmt::Debug for $name $(<$lifetime $(, $error)?>)? {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.debug_struct(stringify!($name)).finish_non_exhaustive()
             }
@@ -363,4 +375,4 @@ macro_rules! opaque_debug {
     )*};
 }
 
-opaque_debug!(Transaction<'_>, View, Range<'_>);
+opaque_debug!(Transaction<'_>, View, Range<'_, E>);

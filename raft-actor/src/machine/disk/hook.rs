@@ -261,7 +261,7 @@ impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
                 }
 
                 apply_encoded(at, command, |command| {
-                    D::apply(&mut self.0, at, command).map_err(ApplyError::of_database)?
+                    D::apply(&mut self.0, at, command).map_err(ApplyError::of_database_command)?
                 })
             }
             MachineCall::Deadline(at) => {
