@@ -125,8 +125,8 @@ pub use machine::fingerprint::Pacer;
 #[doc(hidden)]
 pub use machine::snapshot_file::{SnapshotRest, skip_to_state};
 pub use machine::{
-    ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
-    StateMachine, read_snapshot, write_snapshot,
+    ApplyError, BytesStateMachine, EntryContext, OldFormat, SimpleStateMachine, SnapshotCheck,
+    SnapshotWriter, StateMachine, read_snapshot, write_snapshot, write_snapshot_in_background,
 };
 #[doc(hidden)]
 pub use machine::{
@@ -178,7 +178,7 @@ pub mod backup {
 /// Fingerprints of a state, and the results of [comparing](Raft::compare) the replicas.
 pub mod comparison {
     pub use crate::machine::fingerprint::{
-        Fingerprint, FingerprintWriter, PartHash, fingerprint_of,
+        Fingerprint, FingerprintWriter, PartHash, fingerprint_in_background, fingerprint_of,
     };
     pub use crate::message::compare::{Compare, CompareError, ComparedMember, Comparison, Verdict};
 }

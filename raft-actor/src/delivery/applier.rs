@@ -29,7 +29,6 @@ use raft_net::Frame;
 use raft_storage::{ReadEntries, Snapshots};
 
 use super::answers::AnswerBatch;
-use super::clone_watch::CloneWatch;
 use super::reads::WaitingReads;
 use super::replica::Replica;
 use super::subscription::SubscriptionLog;
@@ -130,7 +129,6 @@ pub(crate) struct Applier<P: ApplierPorts> {
     waiting_reads: WaitingReads,
     pub(crate) digests: Digests,
     timer_watch: TimerWatch,
-    clone_watch: CloneWatch,
     warnings: WarningSource,
     pub(super) is_leader: bool,
     pub(super) digest_announced_at: Instant,
@@ -183,7 +181,6 @@ impl<P: ApplierPorts> Applier<P> {
             waiting_reads: WaitingReads::default(),
             digests: Digests::new(id, metrics),
             timer_watch: TimerWatch::new(metrics),
-            clone_watch: CloneWatch::new(id),
             warnings: WarningSource::default(),
             is_leader: false,
             metrics: DeliveryMetrics::new(metrics),
@@ -442,7 +439,6 @@ impl<P: ApplierPorts> Applier<P> {
         let warnings = [
             self.digests.warning(),
             self.timer_watch.warning,
-            self.clone_watch.warning,
             self.replica.borrow_mut().database_warning(),
         ];
         *raft_net::lock(&self.warnings) = warnings.into_iter().flatten().collect();

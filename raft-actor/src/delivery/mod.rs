@@ -7,7 +7,6 @@ mod answers;
 pub(crate) mod applied_log;
 mod applier;
 mod batches;
-mod clone_watch;
 pub(crate) mod compare;
 mod cursor_store;
 mod cursor_watch;

@@ -27,7 +27,7 @@ use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, Snapsh
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::time_of_day::with_unix_time;
 use crate::machine::variants::Variants;
-use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
+use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, stack, with_versions};
 use crate::machine::{call_catching_panic, without_task_budget};
 use crate::{ApplyError, NodeFailure};
 
@@ -166,14 +166,13 @@ impl Replica {
         &mut self,
         call: impl FnOnce(&mut dyn BytesStateMachine) -> T,
     ) -> Result<Option<T>, String> {
-        let library = self.ledger.versions().library;
+        let versions = self.ledger.versions();
         let Some(machine) = self.machine.as_deref_mut() else {
             return Ok(None);
         };
 
         let call = || (call(machine), machine.next_deadline());
-        let (result, deadline_ms) =
-            call_catching_panic(|| codec::with_library_version(library, call))?;
+        let (result, deadline_ms) = call_catching_panic(|| with_versions(versions, call))?;
 
         // A database reports its deadline in a transaction.
         if self.journal.is_none() {
@@ -553,12 +552,11 @@ impl Replica {
     /// The state machine panicked.
     pub(crate) fn capture_state(&mut self) -> Result<CapturedState, NodeFailure> {
         let index = self.last_applied().index;
-        let version = self.ledger.versions().machine;
         let machine = self.call_machine(|machine| CapturedMachine {
             // Use a large stack, because many small commands can build a state that is nested more deeply than any
             // decoded value.
             writer: DropOnLargeStack(Some(stack::with_large_stack(|| machine.snapshot()))),
-            check: snapshot_check_of(machine, version),
+            check: machine.snapshot_check(),
         });
 
         Ok(CapturedState {

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 
 use self::compare::have_same_somes;
 use self::decode::NestedSomeMode;
-use self::encode::{Nils, TypeObserver};
+use self::encode::Nils;
 use self::ignored::FieldSearch;
 pub(crate) use self::ignored::{IgnoredField, find_ignored_fields};
 use self::source::Source;
@@ -110,7 +110,7 @@ impl Encoded {
             // Copying the result from a reused buffer takes one allocation. Growing a new `Vec` and converting it to
             // `Bytes` takes several.
             let mut buffer = ENCODE_BUFFER.take();
-            let nils = encode::serialize(value, &mut buffer, true, depth, None)
+            let nils = encode::serialize(value, &mut buffer, true, depth)
                 .map_err(|error| CodecError::Encode(error.to_string()))?;
             let bytes = if buffer.capacity() <= MAX_ENCODE_BUFFER_BYTES {
                 let copy = Bytes::copy_from_slice(&buffer);
@@ -244,34 +244,49 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
 /// # Errors
 /// The value cannot be encoded or written, or is nested too deeply.
 pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<()> {
-    write_state(value, to, None)
+    write_state(value, to, lib_version() >= NESTED_OPTIONS_VERSION).map(drop)
 }
 
-/// Like [`write()`], but also passes the name of each value's type to `observer`.
-///
-/// # Errors
-/// The same as those of [`write()`].
-pub(crate) fn write_observing_types<T: Serialize>(
-    value: &T,
-    to: &mut dyn Write,
-    observer: impl Fn(&'static str),
-) -> io::Result<()> {
-    write_state(value, to, Some(&observer))
-}
+fn write_state<T: Serialize>(value: &T, to: impl Write, uses_extension: bool) -> io::Result<Nils> {
+    let write = |depth: &Depth| encode::serialize(value, to, uses_extension, depth);
 
-fn write_state<T: Serialize>(
-    value: &T,
-    to: &mut dyn Write,
-    type_observer: Option<TypeObserver<'_>>,
-) -> io::Result<()> {
-    let uses_extension = lib_version() >= NESTED_OPTIONS_VERSION;
-    let write = |depth: &Depth| encode::serialize(value, to, uses_extension, depth, type_observer);
-
-    match Depth::run_on_large_stack(MAX_NESTING, write) {
-        Ok(_) => Ok(()),
+    Depth::run_on_large_stack(MAX_NESTING, write).map_err(|error| match error {
         // The text of this variant leaves out the cause, such as a full disk.
-        Err(rmp_serde::encode::Error::InvalidValueWrite(error)) => Err(error.into()),
-        Err(error) => Err(io::Error::other(error)),
+        rmp_serde::encode::Error::InvalidValueWrite(error) => error.into(),
+        error => io::Error::other(error),
+    })
+}
+
+/// A state that was encoded before it is written to a snapshot.
+pub(crate) struct EncodedState {
+    bytes: Vec<u8>,
+    /// The encoding for the versions before [`NESTED_OPTIONS_VERSION`], if it differs and may be needed.
+    plain: Option<Vec<u8>>,
+}
+
+impl EncodedState {
+    /// Encodes a state as [`write()`] does.
+    ///
+    /// # Errors
+    /// The value cannot be encoded, or is nested too deeply.
+    pub(crate) fn new<T: Serialize>(value: &T) -> io::Result<Self> {
+        let mut bytes = Vec::new();
+        let nils = write_state(value, &mut bytes, lib_version() >= NESTED_OPTIONS_VERSION)?;
+
+        // An actor can encode its state on its own thread, which does not know the cluster's version.
+        let mut plain = None;
+        if LIBRARY.get().is_none() && nils.some_count > 0 {
+            write_state(value, plain.insert(Vec::new()), false)?;
+        }
+        Ok(Self { bytes, plain })
+    }
+
+    /// Returns the encoding for the rules that this thread [currently uses](with_library_version).
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        match self.plain {
+            Some(plain) if lib_version() < NESTED_OPTIONS_VERSION => plain,
+            _ => self.bytes,
+        }
     }
 }
 
@@ -280,17 +295,32 @@ fn write_state<T: Serialize>(
 /// # Errors
 /// The value cannot be read, or has another type.
 pub(crate) fn read_state<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
-    let (somes, max_kept) = match lib_version() {
-        ..NESTED_OPTIONS_VERSION => (NestedSomeMode::Ignored, 0),
-        _ if retains_whole_snapshots() => (NestedSomeMode::Lenient, usize::MAX),
-        _ => (NestedSomeMode::Lenient, MAX_RETAINED_BYTES),
+    let max_kept = match lib_version() {
+        ..NESTED_OPTIONS_VERSION => 0,
+        _ if retains_whole_snapshots() => usize::MAX,
+        _ => MAX_RETAINED_BYTES,
+    };
+    decode_state(Source::from_reader(from, max_kept))
+}
+
+/// Like [`read_state`], for a state that is already in memory.
+///
+/// # Errors
+/// The bytes are incomplete, or have another type.
+pub(crate) fn read_state_from_slice<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    decode_state(Source::from_slice(bytes))
+}
+
+fn decode_state<T: DeserializeOwned>(source: Source<'_>) -> io::Result<T> {
+    let somes = match lib_version() {
+        ..NESTED_OPTIONS_VERSION => NestedSomeMode::Ignored,
+        _ => NestedSomeMode::Lenient,
     };
     let limit = match LIBRARY.get() {
         Some(_) => MAX_LEGACY_NESTING,
         None => max_nesting(),
     };
 
-    let source = Source::from_reader(from, max_kept);
     let field_search = FieldSearch::begin();
     let read = Depth::run_on_large_stack(limit, |depth| {
         decode::deserialize(&source, somes, depth, field_search.as_ref())

@@ -19,7 +19,7 @@ use super::{call_catching_panic, stack};
 mod tests;
 mod value;
 
-pub use value::fingerprint_of;
+pub use value::{fingerprint_in_background, fingerprint_of};
 
 /// The limits that let a fingerprint fit into one frame.
 const MAX_PARTS: usize = 400;
@@ -108,6 +108,14 @@ impl Fingerprint {
     #[must_use]
     pub fn pacer(&self) -> Pacer {
         self.pacer.clone()
+    }
+
+    /// Adds the rows of `other`.
+    fn merge(&mut self, other: Self) {
+        for (part, rows) in other.parts {
+            self.add_rows(&part, rows);
+        }
+        self.other_parts.add(other.other_parts);
     }
 
     fn add_rows(&mut self, part: &str, rows: PartHash) {

@@ -22,36 +22,41 @@ use crate::{CodecError, Fatal, FingerprintWriter};
 
 mod call;
 mod check;
-mod clone_sample;
 pub(crate) mod codec;
 pub(crate) mod disk;
 mod error;
 pub(crate) mod fingerprint;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
+mod old_format;
 pub(crate) mod query;
 mod simple;
+mod snapshot;
 pub(crate) mod snapshot_file;
 pub(crate) mod stack;
 pub(crate) mod time_of_day;
 mod undecodable;
 pub(crate) mod variants;
+mod version;
 
 pub(crate) use call::{call_catching_panic, without_task_budget};
 pub use check::SnapshotCheck;
-pub(crate) use check::{snapshot_check_of, write_and_check};
-pub(crate) use clone_sample::CloneSample;
+pub(crate) use check::write_and_check;
 use disk::hook::DiskHook;
 pub use error::ApplyError;
 use error::RESPONSE_NOT_ENCODED_PREFIX;
 #[cfg(feature = "rocksdb")]
 pub(crate) use error::RefusalOrFatal;
+pub use old_format::OldFormat;
 pub use simple::SimpleStateMachine;
+pub use snapshot::{SnapshotWriter, read_snapshot, write_snapshot, write_snapshot_in_background};
+pub(crate) use version::with_versions;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
-/// commands in the same order, each to its own state. If the state can be cloned and serialized, implement
+/// commands in the same order, each to its own state. If the state can be serialized, implement
 /// [`SimpleStateMachine`] instead, which needs only `apply`. If it is in a database, implement
-/// [`DiskStateMachine`](crate::DiskStateMachine).
+/// [`DiskStateMachine`](crate::DiskStateMachine). This trait is for a state that the rest of your program also uses, behind
+/// a lock or in an actor.
 ///
 /// Commands and responses are encoded as MessagePack, with structs as maps keyed by field name. [`write_snapshot`]
 /// encodes a state in the same way. A value can be nested at most 1,000 levels deep, where each struct, list, map,
@@ -68,7 +73,8 @@ pub use simple::SimpleStateMachine;
 /// ```
 /// use std::collections::BTreeMap;
 /// use std::io;
-/// use raft_actor::{ApplyError, EntryContext, SnapshotWriter, StateMachine, write_snapshot, read_snapshot};
+/// use raft_actor::{ApplyError, EntryContext, Fatal, FingerprintWriter, SnapshotWriter, StateMachine};
+/// use raft_actor::{fingerprint_of, read_snapshot, write_snapshot};
 ///
 /// #[derive(Default)]
 /// struct Store(BTreeMap<String, u64>);
@@ -81,11 +87,14 @@ pub use simple::SimpleStateMachine;
 ///         Ok(self.0.insert(key, value))
 ///     }
 ///     fn snapshot(&self) -> SnapshotWriter {
-///         write_snapshot(self.0.clone())
+///         write_snapshot(&self.0)
 ///     }
 ///     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
 ///         self.0 = read_snapshot(from)?;
 ///         Ok(())
+///     }
+///     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+///         Ok(Some(fingerprint_of(&self.0)))
 ///     }
 /// }
 /// ```
@@ -146,15 +155,14 @@ pub trait StateMachine: Send + 'static {
 
     /// Captures the current state and returns a function that writes it.
     ///
-    /// No commands are applied during this call, so it should be fast: for example, clone the state. The returned
-    /// function runs later, on another thread. If it returns an error, the log keeps its entries, and the node tries
-    /// again later. If the state can be cloned and serialized, pass a clone to [`write_snapshot`].
-    /// Later commands must not change that clone, so clone the data behind a lock, and not the `Arc` around it.
+    /// No commands are applied during this call. The returned function runs later, on another thread, and must write the
+    /// state as it was during this call. [`write_snapshot`] returns such a function for any serializable state. If the
+    /// function returns an error, the log keeps its entries, and the node tries again later.
     fn snapshot(&self) -> SnapshotWriter;
 
     /// Replaces the whole state with the one in a snapshot. The node calls this when it starts with a snapshot, and
     /// when it is so far behind that the leader sends it a snapshot instead of log entries. `from` loads the snapshot
-    /// from disk while you read.
+    /// from disk while you read. A tokio task that this method spawns runs on another thread, so you can wait for it.
     ///
     /// # Errors
     /// Return an error if the snapshot cannot be read. The node then does not start
@@ -200,36 +208,23 @@ pub trait StateMachine: Send + 'static {
         0
     }
 
-    /// Called with the version of the state machine that the cluster uses. The default implementation does nothing.
+    /// Migrates the state when the cluster switches to the version `to`. The default implementation does nothing.
     ///
-    /// - When the cluster switches versions, `from` is lower than `to`. Every node calls this at the same log entry,
-    ///   and the commands after it are of version `to`. Migrate the state here if necessary. Like
-    ///   [`apply`](Self::apply), the migration must have the same result on all nodes. The cluster can skip versions.
-    /// - When the node starts, and before and after each [`restore`](Self::restore), `from` equals `to`. Store the
-    ///   version, but do not migrate: the state already has this version.
+    /// - At a switch, `from` is lower than `to`. Every node calls this at the same log entry, and the commands after it are
+    ///   of version `to`. Like [`apply`](Self::apply), the migration must have the same result on all nodes.
+    /// - When the node starts, and before and after each [`restore`](Self::restore), `from` equals `to`. Do not migrate:
+    ///   the state already has this version. If the format of your snapshots depends on the version, store it.
     ///
     /// If the state machine does not support the current version, the node does not call this. The node applies no
     /// further commands, logs the problem, reports that it is not [ready](crate::Health::ready), and has to be
     /// restarted with a newer version of the application.
-    ///
-    /// ```
-    /// # struct Store { version: u32, names: Vec<String> }
-    /// # impl Store {
-    /// fn version_changed(&mut self, from: u32, to: u32) {
-    ///     self.version = to;
-    ///     if from < 2 && to >= 2 {
-    ///         self.names.sort();
-    ///     }
-    /// }
-    /// # }
-    /// ```
     fn version_changed(&mut self, from: u32, to: u32) {
         let _ = (from, to);
     }
 
     /// Returns a check that reads a new snapshot back, before the node removes the log entries that the snapshot
-    /// replaces. The default is [`SnapshotCheck::automatic`], which has an effect only after the process has restored a
-    /// snapshot. To check every snapshot, return [`SnapshotCheck::restores`].
+    /// replaces. The default is [`SnapshotCheck::automatic`], which covers what [`write_snapshot`] has encoded. For
+    /// an encoding of your own, return [`SnapshotCheck::restores`].
     ///
     /// If the check fails, the snapshot is deleted, the log keeps its entries, and the node logs the reason and tries
     /// again later.
@@ -238,15 +233,13 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns a function that hashes the whole state, so that the nodes can [compare](crate::Raft::compare) their
-    /// replicas. Like [`snapshot`](Self::snapshot), it must pin the state before it returns. The default is `None`, and
-    /// the nodes then compare only their responses. [`fingerprint_of`](crate::fingerprint_of) hashes any serializable
-    /// state. The node also calls this method once at its start, and drops the function.
+    /// replicas. Like [`snapshot`](Self::snapshot), it must pin the state before it returns.
+    /// [`fingerprint_of`](crate::fingerprint_of) hashes any serializable state. With `Ok(None)`, the nodes compare only their
+    /// responses. The node also calls this method once at its start, and drops the function.
     ///
     /// # Errors
     /// After an error, this node takes no part in the current comparison. It keeps running.
-    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        Ok(None)
-    }
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal>;
 
     /// Returns whether this state machine stores its state itself. The default is `false`; see
     /// [`BytesStateMachine::is_persistent`].
@@ -270,11 +263,6 @@ pub trait StateMachine: Send + 'static {
     fn persist(&mut self, through: LogIndex, ledger: &[u8]) -> io::Result<()> {
         let _ = (through, ledger);
         Ok(())
-    }
-
-    #[doc(hidden)]
-    fn clone_sample(&self) -> Option<CloneSample> {
-        None
     }
 
     #[doc(hidden)]
@@ -326,16 +314,16 @@ pub trait BytesStateMachine: Send + 'static {
         let _ = (from, to);
     }
 
-    /// Returns a check that reads a new snapshot back; see [`StateMachine::snapshot_check`]. The default is
-    /// [`SnapshotCheck::none`], which accepts every snapshot.
+    /// Returns a check that reads a new snapshot back; see [`StateMachine::snapshot_check`].
     fn snapshot_check(&self) -> SnapshotCheck {
-        SnapshotCheck::none()
+        SnapshotCheck::automatic()
     }
 
-    /// Returns a function that hashes the whole state; see [`StateMachine::fingerprint`].
-    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        Ok(None)
-    }
+    /// Returns a function that hashes the whole state, or `None`; see [`StateMachine::fingerprint`].
+    ///
+    /// # Errors
+    /// After an error, this node takes no part in the current comparison.
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal>;
 
     /// Returns the command and response types if `self` is a [`StateMachine`]. For internal use only.
     #[doc(hidden)]
@@ -345,11 +333,6 @@ pub trait BytesStateMachine: Send + 'static {
 
     #[doc(hidden)]
     fn variants(&self) -> Option<variants::Variants> {
-        None
-    }
-
-    #[doc(hidden)]
-    fn clone_sample(&self) -> Option<CloneSample> {
         None
     }
 
@@ -479,10 +462,6 @@ impl<S: StateMachine> BytesStateMachine for S {
         variants::Variants::of::<S::Command>()
     }
 
-    fn clone_sample(&self) -> Option<CloneSample> {
-        StateMachine::clone_sample(self)
-    }
-
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
         StateMachine::disk_hook(self)
     }
@@ -549,30 +528,6 @@ impl EntryContext {
             log_time_ms,
         }
     }
-}
-
-/// A function that writes a captured state to the given writer, in any number of pieces. [`StateMachine::snapshot`]
-/// returns it.
-pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
-
-/// Returns a function that writes `value` as MessagePack, for [`StateMachine::snapshot`]. To read the value, use
-/// [`read_snapshot`]. The function fails if the value is nested more than 1,000 levels deep.
-#[must_use]
-pub fn write_snapshot<T: Serialize + Send + 'static>(value: T) -> SnapshotWriter {
-    Box::new(move |to| check::write(&value, to))
-}
-
-/// Reads a value that was written with [`write_snapshot`], for [`StateMachine::restore`].
-///
-/// If `restore` reads a snapshot with a field that `T` ignores, the node logs a warning, because a renamed field would lose
-/// its data. Serde hides some fields from this check: all fields of a struct that uses `flatten`, and those of an enum with
-/// `tag` or `untagged`. The check also reports what your type writes but never reads, such as the `tag` of a struct.
-///
-/// # Errors
-/// The value cannot be read, or is not of type `T`.
-pub fn read_snapshot<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
-    check::register_reader::<T>();
-    codec::read_state(from)
 }
 
 /// The kind of a node's state machine, for code that has no access to the state machine itself.

@@ -5,58 +5,82 @@ use std::io;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{ApplyError, CloneSample, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine};
-use crate::{Fatal, FingerprintWriter, fingerprint_of};
+use super::{
+    ApplyError, EntryContext, OldFormat, SnapshotCheck, SnapshotWriter, StateMachine,
+    read_snapshot, version, write_snapshot, write_snapshot_in_background,
+};
+use crate::{Fatal, FingerprintWriter, fingerprint_in_background, fingerprint_of};
 
-/// A [`StateMachine`] that needs only [`apply`](Self::apply), because its state can be cloned and serialized.
-///
-/// To take a snapshot, the node clones the state and writes the clone on another thread. It reads every snapshot back
-/// before it removes entries from the log. So it needs memory for up to two more copies of the state. Implement
-/// [`StateMachine`] yourself if that is too much, or if a new version changes the format of the state.
-///
-/// **A clone must not change along with the original**, as an `Arc<RwLock<_>>` does. A snapshot would then contain later
-/// commands, and a restart would apply them twice. For such a state, implement [`StateMachine`], as `docs/migrating.md`
-/// shows. A node looks for this mistake during its first commands, and [warns](crate::HealthWarning::ReplicasMayDiffer).
-/// It does so only if the encoded state has at most 64 KiB, and if a lock or an atomic is among the serialized fields.
-/// Your own `Serialize`, `serialize_with` and `transparent` hide such a field. [`testing::check`](crate::testing::check)
-/// finds the mistake in those cases too.
-///
-/// A snapshot's clone can exist during any command. So change the value in an `Arc` with `Arc::make_mut`, and not with
-/// `get_mut`.
+/// A [`StateMachine`] that needs only [`apply`](Self::apply), because its state can be serialized. To refuse commands,
+/// add [`check`](Self::check).
 ///
 /// ```
-/// use std::collections::BTreeMap;
 /// use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
 ///
-/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-/// struct Store(BTreeMap<String, u64>);
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Stock(u64);
 ///
-/// impl SimpleStateMachine for Store {
-///     type Command = (String, u64);
-///     type Response = Option<u64>;
+/// impl SimpleStateMachine for Stock {
+///     /// How many items to add or to take.
+///     type Command = i64;
+///     type Response = u64;
 ///
-///     fn apply(&mut self, _: EntryContext, (key, value): (String, u64)) -> Result<Option<u64>, ApplyError> {
-///         Ok(self.0.insert(key, value))
+///     fn check(&self, _: EntryContext, change: &i64) -> Result<(), ApplyError> {
+///         match self.0.checked_add_signed(*change) {
+///             Some(_) => Ok(()),
+///             None => Err(ApplyError::new("the stock does not allow this change")),
+///         }
+///     }
+///
+///     fn apply(&mut self, _: EntryContext, change: i64) -> u64 {
+///         self.0 = self.0.saturating_add_signed(change);
+///         self.0
 ///     }
 /// }
 /// ```
-pub trait SimpleStateMachine:
-    Clone + Default + Serialize + DeserializeOwned + Send + 'static
-{
+///
+/// A refused command has no effect, because `check` cannot change the state, and `apply` cannot refuse:
+///
+/// ```compile_fail,E0053
+/// # use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Stock(u64);
+/// impl SimpleStateMachine for Stock {
+///     type Command = ();
+///     type Response = u64;
+///
+///     fn apply(&mut self, _: EntryContext, (): ()) -> Result<u64, ApplyError> {
+///         self.0 += 1;
+///         Err(ApplyError::new("too late"))
+///     }
+/// }
+/// ```
+///
+/// For a snapshot, the node encodes the state between two commands. It reads the snapshot back into a second state before
+/// it removes entries from the log, so it needs memory for one more copy. A restore replaces the whole value. If the rest of
+/// your program shares the state through an `Arc`, implement [`StateMachine`], and restore the state in place.
+pub trait SimpleStateMachine: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The commands that clients propose; see [`StateMachine::Command`].
     type Command: Serialize + DeserializeOwned;
     /// The response to a command; see [`StateMachine::Response`].
     type Response: Serialize + DeserializeOwned;
 
-    /// Applies a command and returns the response. It must be deterministic; see [`StateMachine::apply`].
+    /// Decides whether to refuse a command. The default accepts every command.
+    ///
+    /// Every node calls this just before [`apply`](Self::apply), with the same state and arguments: after the timers that
+    /// are due, and also when it replays its log. It is not called when the command is proposed. Like `apply`, it must be
+    /// deterministic. In a test, [`StateMachine::apply`] calls both methods.
     ///
     /// # Errors
-    /// Return an error to refuse the command, and leave the state unchanged.
-    fn apply(
-        &mut self,
-        at: EntryContext,
-        command: Self::Command,
-    ) -> Result<Self::Response, ApplyError>;
+    /// An error refuses the command. The proposer receives it in [`ProposeError::Refused`](crate::ProposeError::Refused).
+    fn check(&self, at: EntryContext, command: &Self::Command) -> Result<(), ApplyError> {
+        let _ = (at, command);
+        Ok(())
+    }
+
+    /// Applies a command that [`check`](Self::check) has accepted, and returns the response. It must be deterministic, and
+    /// must not panic; see [`StateMachine::apply`].
+    fn apply(&mut self, at: EntryContext, command: Self::Command) -> Self::Response;
 
     /// Returns the log time of the next timer; see [`StateMachine::next_deadline`].
     fn next_deadline(&self) -> Option<u64> {
@@ -73,16 +97,43 @@ pub trait SimpleStateMachine:
         0
     }
 
-    /// Called with the current version of the state machine; see [`StateMachine::version_changed`].
+    /// Migrates the state at a switch of versions; see [`StateMachine::version_changed`].
     fn version_changed(&mut self, from: u32, to: u32) {
         let _ = (from, to);
     }
 
-    /// Returns a function that hashes the state; see [`StateMachine::fingerprint`]. The default passes a clone to
-    /// [`fingerprint_of`]. Override it if a serialized field may differ between nodes.
-    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        Ok(Some(fingerprint_of(self.clone())))
+    /// Returns the format that the state had in `version`, or `None` if that is the format of `Self`, which is the default.
+    /// The node writes and reads the snapshots of that version in this format, so that old nodes can use them.
+    /// [`StateMachine::supported_version`] has an example.
+    #[must_use]
+    fn old_format(version: u32) -> Option<OldFormat<Self>> {
+        let _ = version;
+        None
     }
+
+    /// Returns `Some(self.clone())` if the state consists of persistent collections, such as those of the crate `imbl`,
+    /// whose clones are cheap and never change. The node then encodes and hashes the clone while it applies further
+    /// commands. With the default, `None`, commands wait for that work.
+    fn cheap_clone(&self) -> Option<Self> {
+        None
+    }
+
+    /// Returns a function that hashes the state; see [`StateMachine::fingerprint`]. The default hashes all serialized
+    /// fields, as [`fingerprint_of`] does. Override it if such a field may differ between nodes.
+    ///
+    /// # Errors
+    /// After an error, this node takes no part in the current comparison.
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(Some(match self.cheap_clone() {
+            Some(clone) => fingerprint_in_background(clone),
+            None => fingerprint_of(self),
+        }))
+    }
+}
+
+/// Returns the old format, if the snapshot that this thread writes or reads has one.
+fn format_in_use<S: SimpleStateMachine>() -> Option<OldFormat<S>> {
+    S::old_format(version::current()?)
 }
 
 impl<S: SimpleStateMachine> StateMachine for S {
@@ -90,15 +141,24 @@ impl<S: SimpleStateMachine> StateMachine for S {
     type Response = S::Response;
 
     fn apply(&mut self, at: EntryContext, command: S::Command) -> Result<S::Response, ApplyError> {
-        SimpleStateMachine::apply(self, at, command)
+        self.check(at, &command)?;
+        Ok(SimpleStateMachine::apply(self, at, command))
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        super::write_snapshot(self.clone())
+        match (self.cheap_clone(), format_in_use()) {
+            (None, None) => write_snapshot(self),
+            (None, Some(old)) => (old.write)(self),
+            (Some(clone), None) => write_snapshot_in_background(clone),
+            (Some(clone), Some(old)) => Box::new(move |to| (old.write)(&clone)(to)),
+        }
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        *self = super::read_snapshot(from)?;
+        *self = match format_in_use() {
+            Some(old) => (old.read)(from)?,
+            None => read_snapshot(from)?,
+        };
         Ok(())
     }
 
@@ -106,11 +166,8 @@ impl<S: SimpleStateMachine> StateMachine for S {
         SimpleStateMachine::fingerprint(self)
     }
 
-    fn clone_sample(&self) -> Option<CloneSample> {
-        CloneSample::of(self)
-    }
-
     fn snapshot_check(&self) -> SnapshotCheck {
+        // This check reads the file, so the encoded state is freed before the second state is built.
         SnapshotCheck::restores(S::default())
     }
 

@@ -8,8 +8,8 @@
 //! The content is 0 without a state machine, 1 with one, and 2 in a [checkpoint](super::checkpoints), which ends after
 //! the ledger. The storage checks each chunk of the file. Numbers are big-endian.
 //!
-//! Invariant: this module never holds the whole file or the whole state in memory. It does hold the whole ledger, whose
-//! size is limited.
+//! Invariant: this module makes no copy of the whole file or the whole state in memory. It does hold the whole ledger,
+//! whose size is limited.
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -19,12 +19,12 @@ use raft_core::{ClusterId, LogId, LogIndex, SnapshotMeta, Term};
 use raft_net::{ChunkSource, SnapshotOffer};
 use raft_storage::{CHUNK_BYTES, SnapshotSink, SnapshotSource, Snapshots, StorageError};
 
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, Versions};
 use crate::machine::call_catching_panic;
 use crate::machine::check::VerifyFn;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::stack::DropOnLargeStack;
-use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
+use crate::machine::{SnapshotCheck, SnapshotWriter, stack, with_versions, write_and_check};
 
 /// The version of the snapshot file format.
 const FORMAT_VERSION: u8 = 1;
@@ -91,16 +91,16 @@ impl CapturedState {
     ) -> Result<WrittenSnapshot, StateError> {
         let mut sink = self.create_file(snapshots, meta).map_err(error_text)?;
 
-        let library = self.ledger.versions().library;
+        let versions = self.ledger.versions();
         let written = match self.machine {
-            Some(machine) => machine.write(sink.as_mut(), library, self.tolerated_damage)?,
+            Some(machine) => machine.write(sink.as_mut(), versions, self.tolerated_damage)?,
             None => WrittenMachine::default(),
         };
         let bytes = sink.finish().map_err(error_text)?.bytes;
 
         // The log is compacted after this call. A snapshot that cannot be read would then be the only copy of the state.
         if let Some(verify) = written.verify
-            && let Err(why) = read_back(snapshots, meta.last, library, verify)
+            && let Err(why) = read_back(snapshots, meta.last, versions, verify)
         {
             snapshots.remove(meta.last).map_err(error_text)?;
             return Err(format!(
@@ -147,14 +147,14 @@ struct WrittenMachine {
 }
 
 impl CapturedMachine {
-    /// Appends the state machine's data to `sink`, in the encoding of the library version `library`.
+    /// Appends the state machine's data to `sink`, in the encoding of these `versions`.
     ///
     /// # Errors
     /// The state machine has failed, or has found worse damage in its database than `tolerated`.
     fn write(
         mut self,
         sink: &mut dyn SnapshotSink,
-        library: u32,
+        versions: Versions,
         tolerated: Option<Damage>,
     ) -> Result<WrittenMachine, StateError> {
         let Some(write_state) = self.writer.0.take() else {
@@ -167,7 +167,7 @@ impl CapturedMachine {
         };
         let mut finding = None;
         let result = stack::with_large_stack(|| {
-            codec::with_library_version(library, || {
+            with_versions(versions, || {
                 write_and_check(self.check, || {
                     if let Err(error) = write_state(&mut output) {
                         let error = classify_write_error(error.into(), output.bytes_written);
@@ -176,7 +176,7 @@ impl CapturedMachine {
                         }
                         finding = Some(error);
                     }
-                    Ok(output.bytes_written)
+                    Ok(())
                 })
             })
         });
@@ -210,14 +210,14 @@ fn is_tolerated(error: &StateError, tolerated: Option<Damage>) -> bool {
 fn read_back(
     snapshots: &dyn Snapshots,
     last: LogId,
-    library: u32,
+    versions: Versions,
     verify: VerifyFn,
 ) -> Result<(), String> {
     let mut data = open(snapshots, last)?
         .machine_reader
         .ok_or("it has no state machine")?;
 
-    call_catching_panic(|| codec::with_library_version(library, || verify(&mut data)))?
+    call_catching_panic(|| with_versions(versions, || verify(&mut data)))?
         .map_err(|error| error.to_string())
 }
 

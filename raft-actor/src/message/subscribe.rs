@@ -9,9 +9,11 @@ use raft_core::{LogId, LogIndex, Term};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
+use crate::ledger::Versions;
 use crate::machine::codec;
 use crate::machine::disk::prefix;
 use crate::machine::snapshot_file::SnapshotContentReader;
+use crate::machine::{BytesStateMachine, with_versions};
 use crate::message::catch_up::CatchUp;
 use crate::message::ending::SubscriptionControl;
 use crate::{CodecError, SubscribeError, UpdateBatch};
@@ -62,12 +64,12 @@ pub enum Compacted {
     },
 }
 
-/// Reads a snapshot as the state machine has written it: pass it to
-/// [`StateMachine::restore`](crate::StateMachine::restore) or [`read_snapshot`](crate::read_snapshot). The content is
-/// loaded from disk while you read, and remains available until this value is dropped.
+/// A snapshot that a subscriber receives. [`into_state`](Self::into_state) turns it into a state machine, and [`io::Read`]
+/// returns the bytes that the state machine has written. The content is loaded from disk while you read, and remains
+/// available until this value is dropped.
 pub struct SnapshotReader {
     pub(crate) last: LogId,
-    pub(crate) machine_version: u32,
+    pub(crate) versions: Versions,
     pub(crate) reading: SnapshotContentReader,
 }
 
@@ -82,7 +84,23 @@ impl SnapshotReader {
     /// snapshot's last entry. The state has the format of this version.
     #[must_use]
     pub fn machine_version(&self) -> u32 {
-        self.machine_version
+        self.versions.machine
+    }
+
+    /// Restores the snapshot into a new state machine, as a node does. This works for a snapshot of every version that `M`
+    /// supports. The result is the state at the snapshot's [last entry](Self::last), so later migrations have not run.
+    ///
+    /// # Errors
+    /// The file cannot be read, or does not contain a state of `M`.
+    pub fn into_state<M: BytesStateMachine + Default>(mut self) -> io::Result<M> {
+        let version = self.versions.machine;
+        let mut machine = M::default();
+        with_versions(self.versions, || {
+            machine.version_changed(version, version);
+            machine.restore(&mut self.reading)?;
+            machine.version_changed(version, version);
+            Ok(machine)
+        })
     }
 }
 

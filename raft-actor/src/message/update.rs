@@ -80,9 +80,8 @@ pub enum Update<C = Bytes> {
         /// The new versions. One of them may be unchanged.
         to: VersionSwitch,
     },
-    /// A snapshot that replaces updates which were removed from the log. Pass it to
-    /// [`StateMachine::restore`](crate::StateMachine::restore) or [`read_snapshot`](crate::read_snapshot). Delivery
-    /// continues after the last entry that the snapshot covers.
+    /// A snapshot that replaces updates which were removed from the log. [`SnapshotReader::into_state`] returns its state.
+    /// Delivery continues after the last entry that the snapshot covers.
     Snapshot(SnapshotReader),
     /// The next updates were removed from the log, so they are skipped. No snapshot can replace them, because the node
     /// has no state machine.

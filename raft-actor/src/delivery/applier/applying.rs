@@ -115,8 +115,6 @@ impl<P: ApplierPorts> Applier<P> {
             .then(|| replica.capture_checkpoint());
         let sync = checkpoint.is_some();
 
-        let clone = self.clone_watch.before_batch(replica);
-
         // Beginning a transaction blocks this thread while another program locks the database. The node's thread then
         // finds the index here, and warns.
         let first = replica.last_applied().index.next();
@@ -125,7 +123,6 @@ impl<P: ApplierPorts> Applier<P> {
             self.memory.clear_beginning_index();
             self.apply_runs(replica, batch, run, began, settled)
         })?;
-        self.clone_watch.after_batch(clone);
 
         let was_at_marker = std::mem::take(&mut self.is_at_marker);
         if was_at_marker && replica.has_machine() {
@@ -185,7 +182,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Tells the node that the last applied entry is the marker of a comparison, and pins the state for it.
     fn report_marker(&mut self, replica: &mut Replica) {
-        // Pinning can clone the state, and no comparison waits for a marker from before this start.
+        // Pinning can hash the whole state, and no comparison waits for a marker from before this start.
         let message = if replica.last_applied() <= replica.last_at_start {
             FromDelivery::OldMarker(replica.ledger.log_time_ms())
         } else {
@@ -319,7 +316,6 @@ impl<P: ApplierPorts> Applier<P> {
         }
 
         self.replica.borrow_mut().is_halted = false;
-        self.clone_watch.restart();
         self.publish_database();
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");

@@ -35,39 +35,37 @@ impl Subscription {
         }
 
         // Opening the file is quick. The subscriber then reads the file on its own thread.
-        let (reading, machine_version) =
-            match snapshot_file::open(self.log.snapshots.as_ref(), last) {
-                Ok(opened) if opened.kind == SnapshotKind::Checkpoint => {
-                    drop(opened);
-                    while self.log.log_start.get().1 == last {
-                        self.log.is_snapshot_wanted.set(true);
-                        sleep(Duration::from_millis(10)).await;
-                    }
-                    return Ok(());
+        let (reading, versions) = match snapshot_file::open(self.log.snapshots.as_ref(), last) {
+            Ok(opened) if opened.kind == SnapshotKind::Checkpoint => {
+                drop(opened);
+                while self.log.log_start.get().1 == last {
+                    self.log.is_snapshot_wanted.set(true);
+                    sleep(Duration::from_millis(10)).await;
                 }
-                Ok(opened) => (opened.machine_reader, opened.ledger.versions().machine),
-                // A newer snapshot has just replaced this one, or is about to because this one is damaged.
-                Err(why) => {
-                    tracing::debug!(%last, "a subscriber waits for a readable snapshot: {why}");
-                    for _ in 0..MAX_READ_ATTEMPTS {
-                        sleep(READ_RETRY_DELAY).await;
-                        let is_replaced = self.log.log_start.get().1 != last;
-                        if is_replaced
-                            || snapshot_file::open(self.log.snapshots.as_ref(), last).is_ok()
-                        {
-                            return Ok(());
-                        }
+                return Ok(());
+            }
+            Ok(opened) => (opened.machine_reader, opened.ledger.versions()),
+            // A newer snapshot has just replaced this one, or is about to because this one is damaged.
+            Err(why) => {
+                tracing::debug!(%last, "a subscriber waits for a readable snapshot: {why}");
+                for _ in 0..MAX_READ_ATTEMPTS {
+                    sleep(READ_RETRY_DELAY).await;
+                    let is_replaced = self.log.log_start.get().1 != last;
+                    if is_replaced || snapshot_file::open(self.log.snapshots.as_ref(), last).is_ok()
+                    {
+                        return Ok(());
                     }
-                    return Err(SubscriptionEnd::NodeEnded.into());
                 }
-            };
+                return Err(SubscriptionEnd::NodeEnded.into());
+            }
+        };
         let Some(reading) = reading else {
             return Err(SubscriptionEnd::Compacted { first }.into());
         };
 
         let snapshot = SnapshotReader {
             last,
-            machine_version,
+            versions,
             reading,
         };
         self.send_compacted(Compacted::Snapshot(snapshot), last.index);

@@ -25,24 +25,18 @@ pub(super) struct Nils {
     pub(super) some_count: usize,
 }
 
-/// Receives the name of the type of each value that is written.
-pub(super) type TypeObserver<'a> = &'a dyn Fn(&'static str);
-
 /// Writes `value`. A `Some` around nil is written as the extension if `extension` is set, and otherwise as nil.
 pub(super) fn serialize<T: Serialize>(
     value: &T,
     to: impl Write,
     extension: bool,
     depth: &Depth,
-    type_observer: Option<TypeObserver<'_>>,
 ) -> Result<Nils, rmp_serde::encode::Error> {
     let context = &EncodeContext {
         uses_nil_extension: extension,
         depth,
         nil_counts: Cell::default(),
-        type_observer,
     };
-    context.report_type::<T>();
 
     value.serialize(EncodeWrapper {
         inner: &mut rmp_serde::Serializer::new(to).with_struct_map(),
@@ -57,15 +51,6 @@ struct EncodeContext<'c> {
     uses_nil_extension: bool,
     depth: &'c Depth,
     nil_counts: Cell<Nils>,
-    type_observer: Option<TypeObserver<'c>>,
-}
-
-impl EncodeContext<'_> {
-    fn report_type<T: ?Sized>(&self) {
-        if let Some(observer) = self.type_observer {
-            observer(std::any::type_name::<T>());
-        }
-    }
 }
 
 /// Wraps a serializer or a value, so that the depth limit and the encoding of `Some(None)` also apply to nested values.
@@ -95,8 +80,6 @@ impl<'c, T> EncodeWrapper<'c, T> {
 
 impl<T: Serialize + ?Sized> Serialize for EncodeWrapper<'_, &T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.context.report_type::<T>();
-
         let serializer = self.wrap(serializer, 0, self.enclosing_somes);
         let serialize = || self.inner.serialize(serializer);
         self.context

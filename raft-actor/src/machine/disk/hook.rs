@@ -16,9 +16,7 @@ use super::{
     prefix,
 };
 use crate::FingerprintWriter;
-use crate::machine::{
-    ApplyError, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine, apply_encoded,
-};
+use crate::machine::{ApplyError, EntryContext, SnapshotWriter, StateMachine, apply_encoded};
 
 /// A call with which a log entry changes the state.
 #[derive(Clone, Copy, Debug)]
@@ -135,10 +133,6 @@ impl<D: DiskStateMachine> StateMachine for OnDisk<D> {
         let writer = self.database.as_ref().ok_or(NOT_OPEN)?.fingerprint();
         DiskHook::check_files(self)?;
         writer
-    }
-
-    fn snapshot_check(&self) -> SnapshotCheck {
-        SnapshotCheck::none()
     }
 
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {

@@ -9,6 +9,7 @@ use serde::ser::{self, Error as _, Serialize, Serializer};
 use twox_hash::XxHash3_128;
 
 use super::{Fingerprint, FingerprintWriter, PartHash};
+use crate::machine::call_catching_panic;
 use crate::machine::stack::{Depth, MAX_LEGACY_NESTING};
 
 /// The name of the only part of a state that is not a struct.
@@ -16,7 +17,8 @@ const WHOLE_STATE: &str = "state";
 /// How many bytes of work each value counts as when the hashing is paced. A string also counts with its length.
 const BYTES_PER_VALUE: usize = 8;
 
-/// Returns a function that hashes `state`, for [`StateMachine::fingerprint`](crate::StateMachine::fingerprint).
+/// Hashes `state` at once, and returns a function that reports the result, for
+/// [`StateMachine::fingerprint`](crate::StateMachine::fingerprint).
 ///
 /// Each field of a struct is a part, and the items of that field are its rows. Any other state is one part. The hash
 /// ignores what can differ between correct replicas:
@@ -26,21 +28,37 @@ const BYTES_PER_VALUE: usize = 8;
 /// - The type of a number, the sign of zero, the bits of a NaN, and a `Some` around `None`.
 /// - Fields that are empty, zero, `false` or `None`. So a new release can add such a field with `#[serde(default)]`.
 ///   For any other change to the state's type, raise [`supported_version`](crate::StateMachine::supported_version).
-pub fn fingerprint_of(state: impl Serialize + Send + 'static) -> FingerprintWriter {
-    Box::new(move |fingerprint| {
-        let hashed = Depth::run_on_large_stack(MAX_LEGACY_NESTING, |depth| {
-            state.serialize(Hasher {
-                fingerprint,
-                depth,
-                level: 0,
-                is_root: true,
-            })
-        })
-        .map_err(io::Error::other)?;
+pub fn fingerprint_of<T: Serialize>(state: &T) -> FingerprintWriter {
+    // This fingerprint has no rate limit, because commands wait for it.
+    let mut own = Fingerprint::default();
+    let hashed = call_catching_panic(|| add_state(state, &mut own));
 
-        hashed.add_as_part(WHOLE_STATE, fingerprint);
+    Box::new(move |fingerprint| {
+        hashed.map_err(io::Error::other)??;
+        fingerprint.merge(own);
         Ok(())
     })
+}
+
+/// Like [`fingerprint_of`], but hashes `state` on another thread, while further commands are applied. That shortens the
+/// pause for a persistent collection, such as those of the crate `imbl`, whose clone is cheap and never changes.
+pub fn fingerprint_in_background(state: impl Serialize + Send + 'static) -> FingerprintWriter {
+    Box::new(move |fingerprint| add_state(&state, fingerprint))
+}
+
+fn add_state(state: &impl Serialize, fingerprint: &mut Fingerprint) -> io::Result<()> {
+    let hashed = Depth::run_on_large_stack(MAX_LEGACY_NESTING, |depth| {
+        state.serialize(Hasher {
+            fingerprint,
+            depth,
+            level: 0,
+            is_root: true,
+        })
+    })
+    .map_err(io::Error::other)?;
+
+    hashed.add_as_part(WHOLE_STATE, fingerprint);
+    Ok(())
 }
 
 /// The kind of a value. Its number is part of the hash.
