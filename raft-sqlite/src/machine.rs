@@ -555,11 +555,22 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn version_changed(batch: &mut Batch<'_, A>, from: u32, to: u32) -> Result<(), Fatal> {
+        let entry = EntryContext::new(LogIndex::ZERO, raft_actor::Term(0), 0);
+        Self::version_changed_at(batch, entry, from, to)
+    }
+
+    fn version_changed_at(
+        batch: &mut Batch<'_, A>,
+        entry: EntryContext,
+        from: u32,
+        to: u32,
+    ) -> Result<(), Fatal> {
         batch.machine.version = to;
 
-        // A version switch has no entry context. The version is used as the term, so that each switch gets different
-        // random numbers.
-        let at = EntryContext::new(LogIndex::ZERO, raft_actor::Term(to.into()), 0);
+        // A migration sees only the entry's time of day, and old logs depend on that. The version is used as the term, so
+        // that each switch gets different random numbers.
+        let at = EntryContext::new(LogIndex::ZERO, raft_actor::Term(to.into()), 0)
+            .with_unix_time(entry.unix_time_ms());
         if let Err(error) = batch.run(at, None, Work::VersionSwitch { from })? {
             tracing::error!(
                 "the cluster has switched to version {to}, but `version_changed` was {error}"

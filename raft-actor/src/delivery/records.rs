@@ -15,7 +15,6 @@ use crate::{CommandOutcome, Delivered, EntryContext, Update, UpdateBatch, Versio
 #[derive(Clone, Copy)]
 pub(super) struct UpdateRecord {
     pub(super) at: EntryContext,
-    unix_time_ms: Option<u64>,
     replay: bool,
     kind: UpdateKind,
 }
@@ -68,18 +67,10 @@ pub(super) fn record_updates(
     let index = entry.id.index;
     let mut push = |timestamp_ms, kind| {
         let log_time_ms = ledger.log_time_at(index, timestamp_ms);
-        let at = EntryContext {
-            index,
-            term: entry.id.term,
-            log_time_ms,
-        };
-        let unix_time_ms = ledger.unix_time_at(index, log_time_ms);
-        records.push(UpdateRecord {
-            at,
-            unix_time_ms,
-            replay,
-            kind,
-        });
+        let at = EntryContext::new(index, entry.id.term, log_time_ms)
+            .with_unix_time(ledger.unix_time_at(index, log_time_ms))
+            .with_version(ledger.machine_version_at(index));
+        records.push(UpdateRecord { at, replay, kind });
     };
 
     if let Some((timestamp_ms, to)) = VersionSwitch::decode(&entry.data) {
@@ -99,6 +90,27 @@ pub(super) fn record_updates(
     }
 }
 
+/// Adds the versions that the ledger no longer knows. `version` is the version before the records, if the subscription
+/// knows it, and becomes the version after them.
+pub(super) fn track_version(records: &mut Arc<[UpdateRecord]>, version: &mut Option<u32>) {
+    // The ledger knows the versions from some entry on, so the other records come first.
+    let unknown = records.partition_point(|record| record.at.version().is_none());
+    if unknown > 0
+        && let Some(version) = version
+    {
+        for record in &mut Arc::make_mut(records)[..unknown] {
+            if let UpdateKind::VersionSwitch(to) = record.kind {
+                *version = to.machine.max(*version);
+            }
+            record.at = record.at.with_version(*version);
+        }
+    }
+
+    if let Some(last) = records.last() {
+        *version = last.at.version();
+    }
+}
+
 /// Combines records and commands while the subscriber iterates, so that subscribers can share both lists.
 pub(super) fn to_update_batch(
     records: Arc<[UpdateRecord]>,
@@ -106,30 +118,15 @@ pub(super) fn to_update_batch(
 ) -> UpdateBatch {
     let mut next_command = 0;
     UpdateBatch(Box::new((0..records.len()).map(move |position| {
-        let UpdateRecord {
-            at,
-            unix_time_ms,
-            replay,
-            kind,
-        } = records[position];
+        let UpdateRecord { at, replay, kind } = records[position];
         match kind {
-            UpdateKind::Timer => Update::Timer {
-                at,
-                unix_time_ms,
-                replay,
-            },
-            UpdateKind::VersionSwitch(to) => Update::VersionSwitch {
-                at,
-                unix_time_ms,
-                replay,
-                to,
-            },
+            UpdateKind::Timer => Update::Timer { at, replay },
+            UpdateKind::VersionSwitch(to) => Update::VersionSwitch { at, replay, to },
             UpdateKind::Command(outcome) => {
                 let command = commands[next_command].command.clone();
                 next_command += 1;
                 Update::Command {
                     at,
-                    unix_time_ms,
                     replay,
                     outcome,
                     command,

@@ -25,7 +25,6 @@ use crate::machine::disk::damage::Damage;
 use crate::machine::disk::hook::MachineCall;
 use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
-use crate::machine::time_of_day::with_unix_time;
 use crate::machine::variants::Variants;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, stack, with_versions};
 use crate::machine::{call_catching_panic, without_task_budget};
@@ -418,11 +417,9 @@ impl Replica {
             self.warn_if_time_stepped_back(entry, previous_time_ms);
         }
 
-        let at = EntryContext {
-            index,
-            term: entry.id.term,
-            log_time_ms: self.ledger.log_time_ms(),
-        };
+        let at = EntryContext::new(index, entry.id.term, self.ledger.log_time_ms())
+            .with_unix_time(self.ledger.unix_time_ms())
+            .with_version(self.ledger.versions().machine);
         while let Some(deadline_ms) = self.deadline_ms
             && step.is_request()
             && self.ledger.is_timer_due(deadline_ms)
@@ -451,7 +448,7 @@ impl Replica {
                 let needs_deadline =
                     self.journal.is_some() && previous.library != to.library && to.library >= 3;
                 if previous.machine != to.machine || needs_deadline {
-                    let switch = MachineCall::VersionChanged(previous.machine, to.machine);
+                    let switch = MachineCall::VersionChanged(at, previous.machine, to.machine);
                     drop(self.call(batch, index, switch)?);
                 }
                 Ok(None)
@@ -505,9 +502,7 @@ impl Replica {
         let library = self.ledger.versions().library;
         let result = call_catching_panic(|| {
             codec::with_library_version(library, || {
-                with_unix_time(self.ledger.unix_time_ms(), || {
-                    batch.call(self.machine.as_deref_mut(), call, &mut self.deadline_ms)
-                })
+                batch.call(self.machine.as_deref_mut(), call, &mut self.deadline_ms)
             })
         });
         self.ledger.track_deadline(self.deadline_ms);

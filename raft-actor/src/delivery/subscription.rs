@@ -33,7 +33,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
 use crate::delivery::recent::RecentEntries;
-use crate::delivery::records::{UpdateRecord, record_updates, to_delivered};
+use crate::delivery::records::{UpdateRecord, record_updates, to_delivered, track_version};
 use crate::delivery::subscriber::SubscriberState;
 use crate::error::storage::{READ_RETRY_DELAY, is_damage, is_unreadable};
 use crate::ledger::ApplyProgress;
@@ -124,6 +124,8 @@ pub(crate) struct Subscription {
     subscriber: Rc<SubscriberState>,
     compaction_recipient: Option<Recipient<Compacted>>,
     next_index: LogIndex,
+    /// The state machine's version before `next_index`, if the updates so far have shown it.
+    machine_version: Option<u32>,
     /// Entries up to this index are marked as replays: they were applied or stored before the subscription began.
     replays_through: LogIndex,
     progress: watch::Receiver<ApplyProgress>,
@@ -185,6 +187,7 @@ impl Subscription {
             subscriber: Rc::clone(subscriber),
             compaction_recipient: compacted,
             next_index: subscriber.position().next(),
+            machine_version: (subscriber.position() == LogIndex::ZERO).then_some(0),
             replays_through: applied.max(log.last_index_at_start),
             progress,
             log: Rc::clone(log),
@@ -280,10 +283,13 @@ impl Subscription {
 
         match self.read_batch(through).await? {
             NextBatch::Entries(batch) => {
-                let batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;
+                let mut batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;
                 let last = batch.last_index;
                 self.memory_permit = batch.memory_permit;
                 self.next_index = last.next();
+                if let Some(records) = &mut batch.records {
+                    track_version(records, &mut self.machine_version);
+                }
 
                 self.subscriber
                     .send_batch(batch.events, batch.records, last);

@@ -46,6 +46,7 @@ use super::index_set::IndexSet;
 use super::sessions::{GUARANTEED_OUTCOMES, MAX_OUTCOMES, MAX_SESSIONS, Session, Sessions};
 use super::time_of_day::{ClockOffset, TIME_OF_DAY_VERSION};
 use super::timer::MAX_BACKOFF_MS;
+use super::versions::VersionHistory;
 use super::versions::{RECORDS_VERSION, Versions};
 use super::window::{OutcomeWindow, RecordedOutcome, WINDOW};
 use super::{Ledger, MachineResponse, SessionId};
@@ -307,6 +308,7 @@ impl Ledger {
             log_time_ms,
             digest,
             versions,
+            machine_versions: VersionHistory::since(last_applied.index, versions.machine),
             suppressed_indexes,
             sessions,
             ..Self::new()

@@ -48,6 +48,7 @@ use digest::{HashedEntry, OutcomeTag};
 use index_set::IndexSet;
 use sessions::Sessions;
 use time_of_day::{ClockOffset, ClockReading};
+use versions::VersionHistory;
 use window::RecordedOutcome;
 
 /// How far a node has applied the log.
@@ -202,6 +203,8 @@ pub(crate) struct Ledger {
     log_time_ms: u64,
     digest: u128,
     versions: Versions,
+    /// It is not encoded, so a decoded ledger knows only its current version.
+    machine_versions: VersionHistory,
     /// The entries whose commands were skipped, for example as duplicates.
     suppressed_indexes: IndexSet,
     /// The entries whose commands the state machine has refused.
@@ -229,6 +232,7 @@ impl Ledger {
             log_time_ms: 0,
             digest: 0,
             versions: Versions::default(),
+            machine_versions: VersionHistory::since(LogIndex::ZERO, 0),
             suppressed_indexes: IndexSet::new(),
             refused_indexes: IndexSet::new(),
             timer_indexes: IndexSet::new(),
@@ -245,6 +249,7 @@ impl Ledger {
     pub(crate) fn after_first_entry(entry: &Entry, versions: Versions) -> Self {
         let mut ledger = Self {
             versions,
+            machine_versions: VersionHistory::since(entry.id.index, versions.machine),
             ..Self::new()
         };
         ledger.finish_entry(&HashedEntry::from_entry(entry), OutcomeTag::NoCommand, &[]);
@@ -288,6 +293,11 @@ impl Ledger {
         self.versions
     }
 
+    /// Returns the state machine's version at the applied entry `index`, if it is known.
+    pub(crate) fn machine_version_at(&self, index: LogIndex) -> Option<u32> {
+        self.machine_versions.at(index)
+    }
+
     /// Starts processing the next committed entry. If the entry has a command to apply, the caller must then call
     /// [`record_response`](Self::record_response).
     ///
@@ -321,6 +331,8 @@ impl Ledger {
         if let Some((time_ms, to)) = Versions::from_switch_entry(entry) {
             let previous = self.versions;
             self.versions = previous.max(to);
+            self.machine_versions
+                .push(entry.id.index, self.versions.machine);
             if previous.library < RECORDS_VERSION {
                 // Nodes that have restored a snapshot do not have the earlier records.
                 self.refused_indexes.forget_before(entry.id.index);

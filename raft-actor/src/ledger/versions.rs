@@ -8,7 +8,7 @@
 //! Invariant: a version never decreases. A switch to a version lower than the current one is ignored.
 
 use bytes::{Buf, Bytes};
-use raft_core::{Entry, EntryKind};
+use raft_core::{Entry, EntryKind, LogIndex};
 
 /// The newest version of the library's own rules that this release supports. Version 1 distinguishes `Some(None)` from
 /// `None` in commands, responses and snapshots. Version 2 limits how deeply these values can be nested. Version 3
@@ -93,5 +93,31 @@ impl std::fmt::Display for Versions {
             f,
             "version {machine} of the state machine and {library} of the library"
         )
+    }
+}
+
+/// The known versions of the state machine, each with the entry from which it applies. Both increase.
+#[derive(Clone, Debug)]
+pub(super) struct VersionHistory(Vec<(LogIndex, u32)>);
+
+impl VersionHistory {
+    /// Creates the history of a state that has `version` at the entry `index`.
+    pub(super) fn since(index: LogIndex, version: u32) -> Self {
+        // A version never decreases, so all earlier entries have version 0 too.
+        let first = if version == 0 { LogIndex::ZERO } else { index };
+        Self(vec![(first, version)])
+    }
+
+    /// Records the version after the switch at `index`.
+    pub(super) fn push(&mut self, index: LogIndex, version: u32) {
+        if self.at(index) != Some(version) {
+            self.0.push((index, version));
+        }
+    }
+
+    /// Returns `None` for an entry before the beginning of the history.
+    pub(super) fn at(&self, index: LogIndex) -> Option<u32> {
+        let (_, version) = self.0.iter().rfind(|(first, _)| *first <= index)?;
+        Some(*version)
     }
 }

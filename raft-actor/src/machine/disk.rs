@@ -136,7 +136,7 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     }
 
     /// Called once when the cluster switches to a higher version, to migrate the state. It is not called at a start or a
-    /// restore, so store the version in the database if you need it.
+    /// restore. Commands find the version in their [context](EntryContext::version).
     fn version_changed(tx: &mut Self::Transaction<'_>, from: u32, to: u32) -> Result<(), Fatal> {
         let _ = (tx, from, to);
         Ok(())
@@ -172,6 +172,18 @@ pub trait DiskStateMachine: Sized + Send + 'static {
         at: EntryContext,
     ) -> Result<Result<(), ApplyError>, Fatal> {
         Self::on_deadline(tx, at).map(Ok)
+    }
+
+    /// Like [`version_changed`](Self::version_changed), but with the entry of the switch.
+    #[doc(hidden)]
+    fn version_changed_at(
+        tx: &mut Self::Transaction<'_>,
+        at: EntryContext,
+        from: u32,
+        to: u32,
+    ) -> Result<(), Fatal> {
+        let _ = at;
+        Self::version_changed(tx, from, to)
     }
 
     /// Returns the error because of which [`next_deadline`](Self::next_deadline) finds no deadline.

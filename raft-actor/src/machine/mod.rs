@@ -14,7 +14,7 @@ use std::any::{Any, TypeId, type_name};
 use std::io;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, Term};
+use raft_core::LogIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,6 +23,7 @@ use crate::{CodecError, Fatal, FingerprintWriter};
 mod call;
 mod check;
 pub(crate) mod codec;
+mod context;
 pub(crate) mod disk;
 mod error;
 pub(crate) mod fingerprint;
@@ -34,7 +35,6 @@ mod simple;
 mod snapshot;
 pub(crate) mod snapshot_file;
 pub(crate) mod stack;
-pub(crate) mod time_of_day;
 mod undecodable;
 pub(crate) mod variants;
 mod version;
@@ -42,6 +42,7 @@ mod version;
 pub(crate) use call::{call_catching_panic, without_task_budget};
 pub use check::SnapshotCheck;
 pub(crate) use check::write_and_check;
+pub use context::EntryContext;
 use disk::hook::DiskHook;
 pub use error::ApplyError;
 use error::RESPONSE_NOT_ENCODED_PREFIX;
@@ -497,35 +498,6 @@ impl MachineType {
         Self {
             types: TypeId::of::<(M::Command, M::Response)>(),
             type_name: type_name::<M>(),
-        }
-    }
-}
-
-/// Describes the log entry that contains a command, for [`StateMachine::apply`]. All nodes receive the same values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EntryContext {
-    /// The index of the entry.
-    pub index: LogIndex,
-    /// The term of the entry.
-    pub term: Term,
-    /// The log time of the entry: how long the cluster has had a leader in total, in milliseconds. It never decreases,
-    /// and a wrong system clock does not affect it. Use it for deadlines, and [`unix_time_ms`](Self::unix_time_ms) for
-    /// dates.
-    ///
-    /// It never runs faster than real time. It stands still during elections. If all nodes restart, it continues from
-    /// the time of the last command or timer.
-    pub log_time_ms: u64,
-}
-
-impl EntryContext {
-    /// Creates the context of an entry, so that a test can call a state machine directly.
-    #[must_use]
-    pub const fn new(index: LogIndex, term: Term, log_time_ms: u64) -> Self {
-        Self {
-            index,
-            term,
-            log_time_ms,
         }
     }
 }

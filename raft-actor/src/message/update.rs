@@ -1,7 +1,7 @@
 //! Updates: the events of a subscription that reports what happened at each entry.
 //!
 //! Invariant: a replay reports the same updates as the live subscription did, except that the outcome of a command from
-//! before library version 2 can become unknown.
+//! before library version 2 can become unknown, and so can the [version](EntryContext::version) of an entry.
 
 use std::fmt;
 
@@ -17,19 +17,16 @@ use crate::{CodecError, Compacted, EntryContext, SnapshotReader, VersionSwitch};
 /// Something that has happened to the replicated state. [`Updates`](crate::Updates) and [`UpdateBatch`] return these
 /// events in log order. `C` is the type of the commands.
 ///
-/// Each `at` is the value that the state machine has received, so you can pass it to a second state machine. If
-/// that one reads the time of day, call it inside [`EntryContext::with_unix_time`]. For `replay`,
-/// see [`Delivered::replay`](crate::Delivered::replay).
+/// Each `at` is the value that the state machine has received, so you can pass it to a second state machine. For
+/// `replay`, see [`Delivered::replay`](crate::Delivered::replay).
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Update<C = Bytes> {
     /// A committed command.
     #[non_exhaustive]
     Command {
-        /// The index, term and log time of the command's entry.
+        /// The position, the times and the version of the command's entry.
         at: EntryContext,
-        /// The [time of day](EntryContext::unix_time_ms) of the entry.
-        unix_time_ms: Option<u64>,
         /// Whether an earlier subscription on this node may have received this update.
         replay: bool,
         /// Whether the state machine has applied or refused the command.
@@ -40,10 +37,8 @@ pub enum Update<C = Bytes> {
     /// A committed command that cannot be decoded as `C`.
     #[non_exhaustive]
     Unreadable {
-        /// The index, term and log time of the command's entry.
+        /// The position, the times and the version of the command's entry.
         at: EntryContext,
-        /// The [time of day](EntryContext::unix_time_ms) of the entry.
-        unix_time_ms: Option<u64>,
         /// Whether an earlier subscription on this node may have received this update.
         replay: bool,
         /// Usually not `Applied`, because state machines refuse commands that they cannot decode.
@@ -60,10 +55,8 @@ pub enum Update<C = Bytes> {
     /// advances.
     #[non_exhaustive]
     Timer {
-        /// The index, term and log time of the entry at which the timer has fired.
+        /// The position, the times and the version of the entry at which the timer has fired.
         at: EntryContext,
-        /// The [time of day](EntryContext::unix_time_ms) of the entry.
-        unix_time_ms: Option<u64>,
         /// Whether an earlier subscription on this node may have received this update.
         replay: bool,
     },
@@ -71,10 +64,8 @@ pub enum Update<C = Bytes> {
     /// Before the first switch, both versions are 0.
     #[non_exhaustive]
     VersionSwitch {
-        /// The index, term and log time of the switch.
+        /// The position and the times of the switch, and the version after it.
         at: EntryContext,
-        /// The [time of day](EntryContext::unix_time_ms) of the entry.
-        unix_time_ms: Option<u64>,
         /// Whether an earlier subscription on this node may have received this update.
         replay: bool,
         /// The new versions. One of them may be unchanged.
@@ -147,14 +138,12 @@ impl Update {
         match self {
             Self::Command {
                 at,
-                unix_time_ms,
                 replay,
                 outcome,
                 command,
             }
             | Self::Unreadable {
                 at,
-                unix_time_ms,
                 replay,
                 outcome,
                 command,
@@ -162,40 +151,20 @@ impl Update {
             } => match codec::decode(prefix::strip(&command)) {
                 Ok(command) => Update::Command {
                     at,
-                    unix_time_ms,
                     replay,
                     outcome,
                     command,
                 },
                 Err(error) => Update::Unreadable {
                     at,
-                    unix_time_ms,
                     replay,
                     outcome,
                     command,
                     error,
                 },
             },
-            Self::Timer {
-                at,
-                unix_time_ms,
-                replay,
-            } => Update::Timer {
-                at,
-                unix_time_ms,
-                replay,
-            },
-            Self::VersionSwitch {
-                at,
-                unix_time_ms,
-                replay,
-                to,
-            } => Update::VersionSwitch {
-                at,
-                unix_time_ms,
-                replay,
-                to,
-            },
+            Self::Timer { at, replay } => Update::Timer { at, replay },
+            Self::VersionSwitch { at, replay, to } => Update::VersionSwitch { at, replay, to },
             Self::Snapshot(snapshot) => Update::Snapshot(snapshot),
             Self::Gap { from, first } => Update::Gap { from, first },
         }

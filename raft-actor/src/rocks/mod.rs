@@ -127,7 +127,8 @@ pub trait Application: 'static {
         0
     }
 
-    /// Called when the cluster switches versions, but not at a restart. Store the version if you need it.
+    /// Called when the cluster switches versions, but not at a restart. Commands find the version in their
+    /// [context](EntryContext::version).
     ///
     /// # Errors
     /// An error stops this node.

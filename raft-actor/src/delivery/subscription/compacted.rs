@@ -76,6 +76,10 @@ impl Subscription {
     fn send_compacted(&mut self, compacted: Compacted, last: LogIndex) {
         let first = self.next_index;
         self.next_index = last.next();
+        self.machine_version = match &compacted {
+            Compacted::Snapshot(snapshot) => Some(snapshot.machine_version()),
+            Compacted::Gap { .. } => None,
+        };
 
         let subscriber = &self.subscriber;
         match (&self.compaction_recipient, &subscriber.destination) {

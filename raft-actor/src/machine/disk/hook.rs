@@ -26,7 +26,7 @@ pub enum MachineCall<'c> {
     /// Fires the timer.
     Deadline(EntryContext),
     /// Switches from the first version to the second.
-    VersionChanged(u32, u32),
+    VersionChanged(EntryContext, u32, u32),
 }
 
 /// A `SqlHook`, whose type depends on the handle `Raft` and so belongs to a higher layer.
@@ -262,9 +262,10 @@ impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
                 D::try_deadline(&mut self.0, at).map_err(ApplyError::of_database)??;
                 Ok(Bytes::new())
             }
-            MachineCall::VersionChanged(from, to) => {
+            MachineCall::VersionChanged(at, from, to) => {
                 if from != to {
-                    D::version_changed(&mut self.0, from, to).map_err(ApplyError::of_database)?;
+                    D::version_changed_at(&mut self.0, at, from, to)
+                        .map_err(ApplyError::of_database)?;
                 }
                 Ok(Bytes::new())
             }

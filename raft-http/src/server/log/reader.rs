@@ -137,7 +137,6 @@ impl Reader {
     fn to_entry(&self, update: Update) -> Option<LogEntry> {
         let Update::Command {
             at,
-            unix_time_ms,
             outcome,
             command,
             ..
@@ -161,7 +160,7 @@ impl Reader {
             term: at.term.0,
             position: self.cluster.qualify(at.index),
             log_time_ms: at.log_time_ms,
-            unix_time_ms,
+            unix_time_ms: at.unix_time_ms(),
             command,
             command_base64,
             sql,
