@@ -217,7 +217,7 @@ impl RaftActor {
         machine: Option<Box<dyn Machine>>,
     ) -> Result<Addr<Self>, StartError> {
         let (mut prepared, id) = prepare_blocking(config, machine)?;
-        let state = prepared.finish_recovery()?;
+        let state = prepared.with_task_thread(PreparedNode::finish_recovery)?;
         Self::run(prepared, id, &state)
     }
 

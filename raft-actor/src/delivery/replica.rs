@@ -27,7 +27,7 @@ use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, Snapsh
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::variants::Variants;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, stack, with_versions};
-use crate::machine::{call_catching_panic, without_task_budget};
+use crate::machine::{TaskSpawner, call_catching_panic, without_task_budget};
 use crate::{ApplyError, NodeFailure};
 
 use crate::shared::reads::ReadState;
@@ -188,28 +188,26 @@ impl Replica {
         self.retrying_restore(|replica| replica.try_restore(snapshots, last))
     }
 
-    /// Like [`restore`](Self::restore), but on the thread that applies commands. The tasks that the state machine spawns
-    /// meanwhile run on the [`TaskThread`].
-    pub(super) fn restore_while_running(
-        &mut self,
-        snapshots: &dyn Snapshots,
-        last: LogId,
-    ) -> Result<(), String> {
-        let runtime = self.task_thread.as_ref().map(|it| it.runtime.clone());
-        let _entered = runtime.as_ref().map(|runtime| runtime.enter());
-        self.restore(snapshots, last)
-    }
-
-    /// Calls `restore`, and calls it again if its failure has made the codec change how it reads snapshots.
+    /// Calls `restore`, and calls it again if its failure has made the codec change how it reads snapshots. The tasks that
+    /// the state machine spawns meanwhile run on the [`TaskThread`].
     pub(super) fn retrying_restore(
         &mut self,
         restore: impl Fn(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
         let kept_snapshots = codec::retains_whole_snapshots();
-        stack::with_large_stack(|| match restore(self) {
-            Err(_) if codec::retains_whole_snapshots() != kept_snapshots => restore(self),
-            restored => restored,
+        self.task_spawner().run(|| {
+            stack::with_large_stack(|| match restore(self) {
+                Err(_) if codec::retains_whole_snapshots() != kept_snapshots => restore(self),
+                restored => restored,
+            })
         })
+    }
+
+    fn task_spawner(&self) -> TaskSpawner {
+        self.task_thread
+            .as_ref()
+            .map(TaskThread::spawner)
+            .unwrap_or_default()
     }
 
     pub(super) fn restore_machine(&mut self, from: &mut dyn std::io::Read) -> Result<(), String> {
@@ -566,6 +564,7 @@ impl Replica {
     pub(super) fn capture_checkpoint(&self) -> CapturedState {
         CapturedState {
             kind: SnapshotKind::Checkpoint,
+            tasks: self.task_spawner(),
             cluster: self.snapshot_cluster_id,
             ledger: self.ledger.clone(),
             machine: None,

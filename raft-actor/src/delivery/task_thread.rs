@@ -4,13 +4,14 @@
 
 use std::io;
 
-use actix::ArbiterHandle;
+use actix::{Arbiter, ArbiterHandle, System};
 use tokio::runtime::Handle;
+
+use crate::machine::TaskSpawner;
 
 /// See the [module](self). Dropping this value ends the tasks.
 pub(crate) struct TaskThread {
-    /// Enter this runtime before calling the state machine.
-    pub(crate) runtime: Handle,
+    runtime: Handle,
     arbiters: Vec<ArbiterHandle>,
 }
 
@@ -27,6 +28,25 @@ impl TaskThread {
             runtime,
             arbiters: vec![arbiter],
         })
+    }
+
+    /// Starts a thread for a state machine that runs without a node.
+    pub(crate) fn without_node() -> io::Result<Self> {
+        // An arbiter needs a system, which must not replace the caller's.
+        let start = std::thread::Builder::new().spawn(|| {
+            let _system = System::new();
+            Arbiter::builder()
+                .name(|_, _| "raft-tasks".into())
+                .try_build()
+        })?;
+        let arbiter = start
+            .join()
+            .map_err(|_| io::Error::other("its thread has panicked"))??;
+        Self::new(arbiter.handle())
+    }
+
+    pub(crate) fn spawner(&self) -> TaskSpawner {
+        TaskSpawner(Some(self.runtime.clone()))
     }
 
     /// Makes another thread, on which the state machine has started actors, end together with this one.

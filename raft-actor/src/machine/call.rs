@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use futures_util::FutureExt as _;
 use futures_util::future::lazy;
+use tokio::runtime::Handle;
 
 use super::stack::with_machine_stack;
 
@@ -15,6 +16,19 @@ const TOKIO_BLOCKING_PANICS: [&str; 3] = [
     "Cannot block the current thread from within a runtime",
     "can call blocking only when running on the multi-threaded runtime",
 ];
+
+/// The runtime for the tokio tasks that a state machine spawns. The state machine can wait for them, because they run on
+/// another thread. The default leaves them to the current runtime.
+#[derive(Clone, Default)]
+pub(crate) struct TaskSpawner(pub(crate) Option<Handle>);
+
+impl TaskSpawner {
+    /// Runs `call`, in which `tokio::spawn` uses this runtime.
+    pub(crate) fn run<T>(self, call: impl FnOnce() -> T) -> T {
+        let _entered = self.0.as_ref().map(Handle::enter);
+        call()
+    }
+}
 
 /// Runs the application's code with [enough stack](with_machine_stack), and turns a panic into an error.
 pub(crate) fn call_catching_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {

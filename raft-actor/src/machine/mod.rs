@@ -39,7 +39,7 @@ mod undecodable;
 pub(crate) mod variants;
 mod version;
 
-pub(crate) use call::{call_catching_panic, without_task_budget};
+pub(crate) use call::{TaskSpawner, call_catching_panic, without_task_budget};
 pub use check::SnapshotCheck;
 pub(crate) use check::write_and_check;
 pub use context::EntryContext;

@@ -24,7 +24,9 @@ use crate::machine::call_catching_panic;
 use crate::machine::check::VerifyFn;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::stack::DropOnLargeStack;
-use crate::machine::{SnapshotCheck, SnapshotWriter, stack, with_versions, write_and_check};
+use crate::machine::{
+    SnapshotCheck, SnapshotWriter, TaskSpawner, stack, with_versions, write_and_check,
+};
 
 /// The version of the snapshot file format.
 const FORMAT_VERSION: u8 = 1;
@@ -54,6 +56,8 @@ pub(crate) struct CapturedState {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     pub(crate) machine: Option<CapturedMachine>,
+    /// Runs the tasks of the state machine that reads the snapshot back.
+    pub(crate) tasks: TaskSpawner,
     /// The worst damage in the database despite which the snapshot is kept.
     pub(crate) tolerated_damage: Option<Damage>,
 }
@@ -100,7 +104,9 @@ impl CapturedState {
 
         // The log is compacted after this call. A snapshot that cannot be read would then be the only copy of the state.
         if let Some(verify) = written.verify
-            && let Err(why) = read_back(snapshots, meta.last, versions, verify)
+            && let Err(why) = self
+                .tasks
+                .run(|| read_back(snapshots, meta.last, versions, verify))
         {
             snapshots.remove(meta.last).map_err(error_text)?;
             return Err(format!(

@@ -15,6 +15,7 @@ use raft_storage::offline::FileKind;
 use super::spawn::{PreparedNode, random_cluster_id};
 use crate::config::wording::SettingSyntax;
 use crate::ledger::Ledger;
+use crate::machine::TaskSpawner;
 use crate::machine::snapshot_file::FIRST_ENTRY;
 use crate::machine::snapshot_file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
@@ -139,6 +140,7 @@ impl PreparedNode {
                 writer: DropOnLargeStack(Some(writer)),
                 check: SnapshotCheck::none(),
             }),
+            tasks: TaskSpawner::default(),
             tolerated_damage: None,
         }
     }

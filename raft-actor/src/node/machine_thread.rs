@@ -3,7 +3,7 @@
 //! The caller's thread stays free, so the state machine can wait for an actor there. It can also wait for the tasks and
 //! actors that it has created during the start, which live as long as the node:
 //!
-//! - A tokio task runs on the [`TaskThread`](crate::delivery::TaskThread).
+//! - A tokio task runs on the [`TaskThread`].
 //! - An actor cannot move to another thread. So it keeps this thread, and the state machine gets a new one.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 
 use super::spawn::PreparedNode;
+use crate::delivery::TaskThread;
 use crate::{NodeFailure, StartError};
 
 /// The state machine's own thread, before the node runs. Dropping this value stops the thread.
@@ -42,7 +43,7 @@ impl PreparedNode {
         step: impl FnOnce(&mut Self) -> Result<T, StartError> + Send + 'static,
     ) -> Result<(Self, T), StartError> {
         let Some(thread) = self.thread_for_steps() else {
-            let value = step(&mut self)?;
+            let value = self.with_task_thread(step)?;
             return Ok((self, value));
         };
 
@@ -65,16 +66,20 @@ impl PreparedNode {
         }
     }
 
+    /// Runs `step` on the current thread. The tokio tasks that it spawns run on the task thread.
+    pub(crate) fn with_task_thread<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> T {
+        let tasks = self.task_thread.as_ref().map(TaskThread::spawner);
+        tasks.unwrap_or_default().run(|| step(self))
+    }
+
     fn run_step<T>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, StartError>,
     ) -> Result<T, StartError> {
-        let runtime = self.task_thread.as_ref().map(|it| it.runtime.clone());
         let mut actors = LocalSet::new();
         let value = {
-            let _runtime = runtime.as_ref().map(|runtime| runtime.enter());
             let _actors = actors.enter();
-            step(self)?
+            self.with_task_thread(step)?
         };
 
         let has_actors = (&mut actors).now_or_never().is_none();

@@ -44,7 +44,7 @@ pub(crate) fn prepare_blocking(
     mut machine: Option<Box<dyn Machine>>,
 ) -> Result<(PreparedNode, NodeId), StartError> {
     let mut prepared = PreparedNode::open(config, machine.as_deref_mut(), None)?;
-    prepared.recover(machine)?;
+    prepared.with_task_thread(|node| node.recover(machine))?;
     with_stored_id(prepared)
 }
 

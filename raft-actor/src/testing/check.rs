@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Rng;
+use crate::delivery::TaskThread;
 use crate::machine::variants::{Name, Variants, hides_variants};
 use crate::machine::{Machine, codec, stack};
 use crate::{Fingerprint, PartHash, StateMachine};
@@ -330,10 +331,14 @@ where
     /// The state machine breaks a rule.
     ///
     /// # Panics
-    /// A command cannot be encoded, a temporary folder cannot be created, or `RAFT_CHECK_SEED` is not a number.
+    /// A command cannot be encoded, a thread or a temporary folder cannot be created, or `RAFT_CHECK_SEED` is not a number.
     pub fn try_run(self) -> Result<(), CheckFailure> {
+        let task_thread = TaskThread::without_node().expect("cannot start a thread");
+
         // Otherwise, each snapshot and each fingerprint would allocate a stack.
-        stack::with_large_stack(|| self.run_seeds())
+        task_thread
+            .spawner()
+            .run(|| stack::with_large_stack(|| self.run_seeds()))
     }
 
     fn run_seeds(&self) -> Result<(), CheckFailure> {

@@ -15,7 +15,7 @@ use raft_storage::{StoreKind, open_folder};
 use rmpv::ValueRef;
 
 use super::times::{self, Before};
-use crate::delivery::recover_replica;
+use crate::delivery::{TaskThread, recover_replica};
 use crate::{BytesStateMachine, Config, Fatal, SqliteLeftover};
 
 /// How many characters of a command [`Extracted`] shows.
@@ -117,7 +117,12 @@ impl Extraction {
             .chain(&self.logs)
             .map(PathBuf::as_path)
             .collect();
-        let fill = |folder: &Path, to: &File| self.fill(machine, &sources, folder, to);
+        let task_thread = TaskThread::without_node().map_err(|error| ExtractError(error.into()))?;
+        let fill = |folder: &Path, to: &File| {
+            task_thread
+                .spawner()
+                .run(|| self.fill(machine, &sources, folder, to))
+        };
         offline::extract_with_folder(&sources, file, fill).map_err(ExtractError)
     }
 

@@ -306,7 +306,7 @@ impl<P: ApplierPorts> Applier<P> {
         let restored = self
             .replica
             .borrow_mut()
-            .restore_while_running(self.snapshots.as_ref(), last);
+            .restore(self.snapshots.as_ref(), last);
         if let Err(why) = restored {
             self.fail(NodeFailure::StateMachine {
                 index: last.index,

@@ -5,13 +5,15 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
+
 use super::case::{Log, MAX_COMMANDS, Step};
 use super::replica::{End, Snapshot, TestReplica};
 use super::{NewMachine, OldRelease, Rule};
 use crate::StateMachine;
 use crate::delivery::TimerProblem;
 use crate::ledger::MachineResponse;
-use crate::machine::{call_catching_panic, codec};
+use crate::machine::{TaskSpawner, call_catching_panic, codec};
 
 /// How often a log is applied again to see whether the results vary. Two keys of a `HashMap` have the same order half of
 /// the time.
@@ -254,9 +256,10 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
 
         let captured = source.capture().map_err(Rule::NoFailure.broken())?;
         let (applying, applied) = mpsc::channel::<()>();
+        let tasks = TaskSpawner(Handle::try_current().ok());
         let writer = thread::spawn(move || {
             let _ = applied.recv_timeout(MAX_WRITE_DELAY);
-            Snapshot::write(captured)
+            tasks.run(|| Snapshot::write(captured))
         });
         let followed = self.follow(&mut source, log, trace, Rule::Deterministic);
         drop(applying);
