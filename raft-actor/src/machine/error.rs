@@ -155,9 +155,7 @@ impl std::error::Error for ApplyError {}
 
 /// An error whose type determines whether it refuses a command or stops the node. The trait exists for its message.
 #[diagnostic::on_unimplemented(
-    message = "does `{Self}` refuse the command, or stop this node?",
-    note = "if every node gets this error, such as invalid input, refuse the command: `.map_err(ApplyError::refuse)?`",
-    note = "if only this node may get it, such as a full disk, stop the node: `.map_err(ApplyError::fatal)?`"
+    label = "if every node gets this error, refuse the command with `.map_err(ApplyError::refuse)?`; otherwise, stop this node with `.map_err(ApplyError::fatal)?`"
 )]
 pub trait RefusalOrFatal {
     fn into_apply_error(self) -> ApplyError;
