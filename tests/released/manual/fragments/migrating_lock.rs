@@ -16,7 +16,7 @@ impl StateMachine for Store {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(block_on(self.0.read()).clone())
+        write_snapshot(&*block_on(self.0.read()))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -29,7 +29,7 @@ impl StateMachine for Store {
     }
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        Ok(Some(fingerprint_of(block_on(self.0.read()).clone())))
+        Ok(Some(fingerprint_of(&*block_on(self.0.read()))))
     }
 }
 

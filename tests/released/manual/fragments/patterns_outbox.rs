@@ -1,5 +1,5 @@
 use std::{collections::BTreeMap, time::Duration};
-use raft_actor::{ApplyError, EntryContext, Position, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, Position, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -16,12 +16,11 @@ impl SimpleStateMachine for Outbox {
     type Command = Command;
     type Response = ();
 
-    fn apply(&mut self, at: EntryContext, command: Command) -> Result<(), ApplyError> {
+    fn apply(&mut self, at: EntryContext, command: Command) {
         match command {
             Command::Mail(text) => self.0.insert((at.term.0, at.index.0), text),
             Command::Sent(key) => self.0.remove(&key),
         };
-        Ok(())
     }
 }
 

@@ -1,5 +1,5 @@
 use std::collections::BTreeSet;
-use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+use raft_actor::{EntryContext, SimpleStateMachine};
 
 /// Invitations with their deadlines, the earliest first.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -9,9 +9,8 @@ impl SimpleStateMachine for Invitations {
     type Command = String;
     type Response = ();
 
-    fn apply(&mut self, at: EntryContext, name: String) -> Result<(), ApplyError> {
+    fn apply(&mut self, at: EntryContext, name: String) {
         self.0.insert((at.log_time_ms + 60_000, name));
-        Ok(())
     }
 
     fn next_deadline(&self) -> Option<u64> {

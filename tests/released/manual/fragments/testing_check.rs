@@ -1,4 +1,4 @@
-use raft_actor::{ApplyError, EntryContext, SimpleStateMachine, testing::check};
+use raft_actor::{EntryContext, SimpleStateMachine, testing::check};
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
@@ -7,9 +7,9 @@ impl SimpleStateMachine for Counter {
     type Command = u64;
     type Response = u64;
 
-    fn apply(&mut self, _: EntryContext, amount: u64) -> Result<u64, ApplyError> {
+    fn apply(&mut self, _: EntryContext, amount: u64) -> u64 {
         self.0 += amount;
-        Ok(self.0)
+        self.0
     }
 }
 

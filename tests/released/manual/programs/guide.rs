@@ -1,4 +1,4 @@
-use raft_actor::{ApplyError, Config, EntryContext, Position, Raft, SimpleStateMachine};
+use raft_actor::{Config, EntryContext, Position, Raft, SimpleStateMachine};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -8,12 +8,8 @@ impl SimpleStateMachine for Store {
     type Command = (String, u64);
     type Response = Option<u64>;
 
-    fn apply(
-        &mut self,
-        _: EntryContext,
-        (key, value): (String, u64),
-    ) -> Result<Option<u64>, ApplyError> {
-        Ok(self.0.insert(key, value))
+    fn apply(&mut self, _: EntryContext, (key, value): (String, u64)) -> Option<u64> {
+        self.0.insert(key, value)
     }
 }
 

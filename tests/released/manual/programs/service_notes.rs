@@ -1,4 +1,4 @@
-use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+use raft_actor::{EntryContext, SimpleStateMachine};
 use raft_http::{Api, Service};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -18,11 +18,11 @@ impl SimpleStateMachine for Notes {
     type Command = Command;
     type Response = Option<String>;
 
-    fn apply(&mut self, _: EntryContext, command: Command) -> Result<Option<String>, ApplyError> {
-        Ok(match command {
+    fn apply(&mut self, _: EntryContext, command: Command) -> Option<String> {
+        match command {
             Command::Put { key, value } => self.by_key.insert(key, value),
             Command::Delete { key } => self.by_key.remove(&key),
-        })
+        }
     }
 }
 

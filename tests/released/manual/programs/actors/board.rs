@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+use raft_actor::{EntryContext, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -18,8 +18,8 @@ impl SimpleStateMachine for Board {
     type Command = Post;
     type Response = usize;
 
-    fn apply(&mut self, at: EntryContext, post: Post) -> Result<usize, ApplyError> {
+    fn apply(&mut self, at: EntryContext, post: Post) -> usize {
         self.posts.insert(at.index.0, post);
-        Ok(self.posts.len())
+        self.posts.len()
     }
 }
