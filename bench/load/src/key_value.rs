@@ -25,7 +25,7 @@ pub(crate) enum State {
     /// A plain log.
     #[default]
     None,
-    /// A `BTreeMap`, which is cloned for each snapshot.
+    /// A `BTreeMap`, which is encoded between two commands for each snapshot.
     Map,
     /// An `imbl::OrdMap`, whose clones share their memory.
     PersistentMap,
@@ -117,19 +117,15 @@ async fn start_with(
     })
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Map(BTreeMap<String, String>);
 
 impl SimpleStateMachine for Map {
     type Command = (String, String);
     type Response = Option<String>;
 
-    fn apply(
-        &mut self,
-        _: EntryContext,
-        (key, value): Self::Command,
-    ) -> Result<Self::Response, ApplyError> {
-        Ok(self.0.insert(key, value))
+    fn apply(&mut self, _: EntryContext, (key, value): Self::Command) -> Self::Response {
+        self.0.insert(key, value)
     }
 }
 
@@ -140,12 +136,12 @@ impl SimpleStateMachine for PersistentMap {
     type Command = (Arc<str>, Arc<str>);
     type Response = Option<Arc<str>>;
 
-    fn apply(
-        &mut self,
-        _: EntryContext,
-        (key, value): Self::Command,
-    ) -> Result<Self::Response, ApplyError> {
-        Ok(self.0.insert(key, value))
+    fn apply(&mut self, _: EntryContext, (key, value): Self::Command) -> Self::Response {
+        self.0.insert(key, value)
+    }
+
+    fn cheap_clone(&self) -> Option<Self> {
+        Some(self.clone())
     }
 }
 

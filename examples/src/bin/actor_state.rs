@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use actix::prelude::*;
 use raft_actor::{
-    ApplyError, EntryContext, Fatal, FingerprintWriter, Propose, Raft, SnapshotCheck,
-    SnapshotWriter, StateMachine, block_on, fingerprint_of, read_snapshot, write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, Propose, Raft, SnapshotWriter,
+    StateMachine, block_on, fingerprint_of, read_snapshot, write_snapshot,
 };
 use raft_http::axum::{Router, routing::post};
 use raft_http::wire::Problem;
@@ -32,20 +32,25 @@ impl Actor for Store {
 
 /// Changes the state, so only the state machine may send it.
 #[derive(Message)]
-#[rtype(result = "u64")]
+#[rtype(result = "Result<u64, ApplyError>")]
 struct Record {
+    at: EntryContext,
     page: String,
-    unix_ms: u64,
 }
 
 impl Handler<Record> for Store {
-    type Result = u64;
+    type Result = Result<u64, ApplyError>;
 
-    fn handle(&mut self, Record { page, unix_ms }: Record, _: &mut Context<Self>) -> u64 {
+    fn handle(&mut self, Record { at, page }: Record, _: &mut Context<Self>) -> Self::Result {
+        // Unlike the system's clock, the entry's time is the same on every node and in every replay.
+        let Some(unix_ms) = at.unix_time_ms() else {
+            return Err(ApplyError::new("the cluster has no time of day yet"));
+        };
+
         let visits = self.0.entry(page).or_default();
         visits.count += 1;
         visits.last_unix_ms = unix_ms;
-        visits.count
+        Ok(visits.count)
     }
 }
 
@@ -94,19 +99,13 @@ impl StateMachine for Forwarder {
     type Response = u64;
 
     fn apply(&mut self, at: EntryContext, page: String) -> Result<u64, ApplyError> {
-        // The entry's time is the same on every node. Only this thread can read it, so pass it to the actor.
-        let Some(unix_ms) = at.unix_time_ms() else {
-            return Err(ApplyError::new("the cluster has no time of day yet"));
-        };
-
-        // A closed mailbox must stop this node. `?` would refuse a command that the other nodes apply.
-        block_on(self.0.send(Record { page, unix_ms })).map_err(ApplyError::fatal)
+        // Only this node's mailbox is closed, so that error stops the node instead of refusing the command.
+        block_on(self.0.send(Record { at, page })).map_err(ApplyError::fatal)?
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        // The writer runs while later commands are applied, so ask for the copy now.
         match block_on(self.0.send(CopyPages)) {
-            Ok(pages) => write_snapshot(pages),
+            Ok(pages) => write_snapshot(&pages),
             Err(error) => Box::new(move |_| Err(io::Error::other(error))),
         }
     }
@@ -117,14 +116,9 @@ impl StateMachine for Forwarder {
         block_on(self.0.send(ReplacePages(pages))).map_err(io::Error::other)
     }
 
-    fn snapshot_check(&self) -> SnapshotCheck {
-        // The check must not restore the snapshot into the live actor.
-        SnapshotCheck::new(|from| read_snapshot::<Pages>(from).map(drop))
-    }
-
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
         let pages = block_on(self.0.send(CopyPages))?;
-        Ok(Some(fingerprint_of(pages)))
+        Ok(Some(fingerprint_of(&pages)))
     }
 }
 

@@ -9,8 +9,8 @@ use actix::prelude::*;
 use anyhow::Result;
 use raft_actor::service::{Signals, parse_args};
 use raft_actor::{
-    ApplyError, Compacted, ConfigArgs, Delivered, EntryContext, LogIndex, Propose, RaftActor,
-    Shutdown, SimpleStateMachine, Subscribe, WaitForEnd, WatchLeadership, read_snapshot,
+    Compacted, ConfigArgs, Delivered, EntryContext, LogIndex, Propose, RaftActor, Shutdown,
+    SimpleStateMachine, Subscribe, WaitForEnd, WatchLeadership,
 };
 use serde::{Deserialize, Serialize};
 
@@ -34,19 +34,18 @@ struct Post {
 }
 
 /// The last 100 posts. A snapshot of this state replaces the old entries of the log.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Board(BTreeMap<LogIndex, Post>);
 
 impl SimpleStateMachine for Board {
     type Command = Post;
     type Response = ();
 
-    fn apply(&mut self, at: EntryContext, post: Post) -> Result<(), ApplyError> {
+    fn apply(&mut self, at: EntryContext, post: Post) {
         self.0.insert(at.index, post);
         if self.0.len() > 100 {
             self.0.pop_first();
         }
-        Ok(())
     }
 }
 
@@ -61,7 +60,7 @@ impl Board {
 
     fn from_snapshot(compacted: Compacted) -> Result<Self> {
         match compacted {
-            Compacted::Snapshot(mut snapshot) => Ok(read_snapshot(&mut snapshot)?),
+            Compacted::Snapshot(snapshot) => Ok(snapshot.into_state()?),
             Compacted::Gap { .. } => anyhow::bail!("the node has no state machine"),
         }
     }

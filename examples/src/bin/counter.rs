@@ -19,9 +19,10 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use examples::Processes;
 use raft_actor::{
-    ApplyError, Config, EntryContext, NodeId, OpenSession, Propose, Raft, Role, Session, SessionId,
-    SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    Config, EntryContext, NodeId, OpenSession, Propose, Raft, Role, Session, SessionId,
+    SimpleStateMachine,
 };
+use serde::{Deserialize, Serialize};
 
 /// Three processes increment a shared counter, while the leader is killed several times.
 #[derive(Parser)]
@@ -32,27 +33,18 @@ const KILLS: u64 = 6;
 /// A leader is killed after it has made this number of increments as the leader.
 const INCREMENTS_BEFORE_KILL: u32 = 100;
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Counter(u64);
 
-impl StateMachine for Counter {
+impl SimpleStateMachine for Counter {
     /// The number to add.
     type Command = u64;
     /// The new value of the counter.
     type Response = u64;
 
-    fn apply(&mut self, _: EntryContext, number: u64) -> Result<u64, ApplyError> {
+    fn apply(&mut self, _: EntryContext, number: u64) -> u64 {
         self.0 += number;
-        Ok(self.0)
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.0)
-    }
-
-    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.0 = read_snapshot(from)?;
-        Ok(())
+        self.0
     }
 }
 

@@ -4,15 +4,11 @@
 //! machine keeps the first one, so all nodes get the same result. The result stays the same when the leader stops, and
 //! when all nodes restart.
 
-use std::io;
-
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use raft_actor::testing::TestCluster;
-use raft_actor::{
-    ApplyError, EntryContext, NodeId, Raft, SnapshotWriter, StateMachine, read_snapshot,
-    write_snapshot,
-};
+use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
+use serde::{Deserialize, Serialize};
 
 /// Three nodes agree on where to have dinner.
 #[derive(Parser)]
@@ -20,26 +16,17 @@ use raft_actor::{
 struct Args;
 
 /// The restaurant, or `None` before the first proposal.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Dinner(Option<String>);
 
-impl StateMachine for Dinner {
+impl SimpleStateMachine for Dinner {
     /// The proposed restaurant.
     type Command = String;
     /// The restaurant that was proposed first.
     type Response = String;
 
-    fn apply(&mut self, _: EntryContext, proposed: String) -> Result<String, ApplyError> {
-        Ok(self.0.get_or_insert(proposed).clone())
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.0.clone())
-    }
-
-    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.0 = read_snapshot(from)?;
-        Ok(())
+    fn apply(&mut self, _: EntryContext, proposed: String) -> String {
+        self.0.get_or_insert(proposed).clone()
     }
 }
 

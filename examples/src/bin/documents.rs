@@ -79,7 +79,7 @@ impl Application for Documents {
                     changed_ms: at.log_time_ms,
                     json: document.to_string(),
                 };
-                tx.put(&id, rmp_serde::to_vec(&stored)?);
+                tx.put(&id, rmp_serde::to_vec(&stored).map_err(ApplyError::refuse)?);
                 Ok(stored.revision)
             }
             Command::Delete { id } => {

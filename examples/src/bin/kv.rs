@@ -4,9 +4,7 @@
 
 use std::{collections::BTreeMap, process::ExitCode, sync::Arc};
 
-use raft_actor::{
-    ApplyError, EntryContext, LogIndex, MemberRole, NodeId, Propose, Raft, SimpleStateMachine,
-};
+use raft_actor::{EntryContext, LogIndex, MemberRole, NodeId, Propose, Raft, SimpleStateMachine};
 use raft_http::axum::extract::{DefaultBodyLimit, Path, Query, State};
 use raft_http::axum::response::{IntoResponse, Response};
 use raft_http::axum::routing::{get, post, put};
@@ -37,7 +35,7 @@ impl Serialize for Value {
     }
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(transparent)]
 struct Store(BTreeMap<String, Value>);
 
@@ -46,11 +44,11 @@ impl SimpleStateMachine for Store {
     /// The previous value of the key.
     type Response = Option<Value>;
 
-    fn apply(&mut self, _: EntryContext, command: Command) -> Result<Option<Value>, ApplyError> {
-        Ok(match command {
+    fn apply(&mut self, _: EntryContext, command: Command) -> Option<Value> {
+        match command {
             Command::Put { key, value } => self.0.insert(key, value.into()),
             Command::Delete { key } => self.0.remove(&key),
-        })
+        }
     }
 }
 

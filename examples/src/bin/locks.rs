@@ -40,22 +40,17 @@ struct Lease {
     end_ms: u64,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Locks {
     leases: BTreeMap<String, Lease>,
     /// The end of each lease and the name of its lock, with the earliest first.
     ends: BTreeSet<(u64, String)>,
-    /// The version that the cluster uses. The node sets it again at each start.
-    #[serde(skip)]
-    version: u32,
 }
 
-impl Locks {
-    fn new_token(&self, at: EntryContext) -> u64 {
-        match self.version {
-            0 => at.index.0,
-            _ => (at.term.0 << 32) + at.index.0,
-        }
+fn new_token(at: EntryContext) -> u64 {
+    match at.version() {
+        Some(0) => at.index.0,
+        _ => (at.term.0 << 32) + at.index.0,
     }
 }
 
@@ -65,20 +60,23 @@ impl SimpleStateMachine for Locks {
     /// The fencing token.
     type Response = u64;
 
-    fn apply(
-        &mut self,
-        at: EntryContext,
-        (name, action): Self::Command,
-    ) -> Result<u64, ApplyError> {
+    fn check(&self, _: EntryContext, (name, action): &Self::Command) -> Result<(), ApplyError> {
         // Due timers run before a command, so this lease has not ended.
-        let held = self.leases.get(&name).copied();
-        let is_holder = |token| held.is_some_and(|lease| lease.token == token);
+        let holder = self.leases.get(name).map(|lease| lease.token);
+        match *action {
+            Action::Acquire { .. } if holder.is_some() => Err(ApplyError::new("the lock is held")),
+            Action::Renew { token, .. } | Action::Release { token } if holder != Some(token) => {
+                Err(ApplyError::new("this token does not hold the lock"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn apply(&mut self, at: EntryContext, (name, action): Self::Command) -> u64 {
         let (token, seconds) = match action {
-            Action::Acquire { seconds } if held.is_none() => (self.new_token(at), seconds),
-            Action::Acquire { .. } => return Err(ApplyError::new("the lock is held")),
-            Action::Renew { token, seconds } if is_holder(token) => (token, seconds),
-            Action::Release { token } if is_holder(token) => (token, 0),
-            _ => return Err(ApplyError::new("this token does not hold the lock")),
+            Action::Acquire { seconds } => (new_token(at), seconds),
+            Action::Renew { token, seconds } => (token, seconds),
+            Action::Release { token } => (token, 0),
         };
 
         if let Some(lease) = self.leases.remove(&name) {
@@ -89,15 +87,11 @@ impl SimpleStateMachine for Locks {
             self.ends.insert((end_ms, name.clone()));
             self.leases.insert(name, Lease { token, end_ms });
         }
-        Ok(token)
+        token
     }
 
     fn supported_version(&self) -> u32 {
         1
-    }
-
-    fn version_changed(&mut self, _from: u32, to: u32) {
-        self.version = to;
     }
 
     fn next_deadline(&self) -> Option<u64> {
@@ -278,16 +272,17 @@ mod tests {
     #[test]
     fn tokens_contain_the_term_only_after_the_switch() {
         let token = |version, term, index| {
-            let mut locks = Locks::default();
-            locks.version_changed(0, version);
             let at = EntryContext::new(raft_actor::LogIndex(index), raft_actor::Term(term), 0);
-            locks.apply(at, ("door".into(), Action::Acquire { seconds: 1 }))
+            Locks::default().apply(
+                at.with_version(version),
+                ("door".into(), Action::Acquire { seconds: 1 }),
+            )
         };
 
-        assert_eq!(token(0, 3, 25), Ok(25));
-        assert_eq!(token(1, 3, 25), Ok(12_884_901_913));
+        assert_eq!(token(0, 3, 25), 25);
+        assert_eq!(token(1, 3, 25), 12_884_901_913);
         // A restore lowers the index, and raises the term.
-        assert_eq!(token(1, 1_000_002, 7), Ok(4_294_975_885_934_599));
+        assert_eq!(token(1, 1_000_002, 7), 4_294_975_885_934_599);
     }
 
     #[tokio::test]

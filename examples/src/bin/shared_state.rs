@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use raft_actor::{
-    ApplyError, EntryContext, Fatal, FingerprintWriter, Propose, Raft, SnapshotCheck,
-    SnapshotWriter, StateMachine, block_on, fingerprint_of, read_snapshot, write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, Propose, Raft, SnapshotWriter,
+    StateMachine, block_on, fingerprint_of, read_snapshot, write_snapshot,
 };
 use raft_http::axum::{Router, routing::post};
 use raft_http::wire::Problem;
@@ -22,7 +22,7 @@ struct Visits {
     last_unix_ms: u64,
 }
 
-/// Clones share the map, so this type must not be a `SimpleStateMachine`. Only the node changes the map.
+/// The program and the node each have a clone, and share the map. Only the node changes it.
 #[derive(Clone, Default)]
 struct Store(Arc<RwLock<HashMap<String, Visits>>>);
 
@@ -37,10 +37,6 @@ impl Store {
 
     async fn get(&self, page: &str) -> Visits {
         self.0.read().await.get(page).copied().unwrap_or_default()
-    }
-
-    async fn copy(&self) -> HashMap<String, Visits> {
-        self.0.read().await.clone()
     }
 }
 
@@ -58,8 +54,7 @@ impl StateMachine for Store {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        // The writer runs while later commands are applied, so it needs a copy of the map.
-        write_snapshot(block_on(self.copy()))
+        write_snapshot(&*block_on(self.0.read()))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -69,13 +64,8 @@ impl StateMachine for Store {
         Ok(())
     }
 
-    fn snapshot_check(&self) -> SnapshotCheck {
-        // With `self.clone()`, the check would overwrite the live map.
-        SnapshotCheck::restores(Self::default())
-    }
-
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        Ok(Some(fingerprint_of(block_on(self.copy()))))
+        Ok(Some(fingerprint_of(&*block_on(self.0.read()))))
     }
 }
 
@@ -105,7 +95,7 @@ fn the_store_follows_the_rules() {
     raft_actor::testing::check(
         Store::default,
         |rng| format!("page {}", rng.u8(..5)),
-        |store| block_on(store.copy()),
+        |store| block_on(store.0.read()).clone(),
     )
     .seeds(40)
     .strict()

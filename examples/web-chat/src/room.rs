@@ -54,7 +54,7 @@ impl SimpleStateMachine for Room {
     /// The number of the line, if the command has a draft.
     type Response = Option<u64>;
 
-    fn apply(&mut self, _: EntryContext, command: Command) -> Result<Option<u64>, ApplyError> {
+    fn check(&self, _: EntryContext, command: &Command) -> Result<(), ApplyError> {
         self.check_name(&command.name, &command.key_hash)?;
         if let Some(draft) = &command.draft
             && !(1..=MAX_TEXT_CHARS).contains(&draft.text.chars().count())
@@ -62,14 +62,15 @@ impl SimpleStateMachine for Room {
             let reason = format!("a line must have 1 to {MAX_TEXT_CHARS} characters");
             return Err(ApplyError::new(reason));
         }
+        Ok(())
+    }
 
+    fn apply(&mut self, _: EntryContext, command: Command) -> Option<u64> {
         self.key_hashes
             .insert(command.name.clone(), command.key_hash);
 
-        let Some(draft) = command.draft else {
-            return Ok(None);
-        };
-        Ok(Some(self.add_line(command.name, draft)))
+        let draft = command.draft?;
+        Some(self.add_line(command.name, draft))
     }
 }
 

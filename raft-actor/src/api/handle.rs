@@ -43,15 +43,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// ```
 /// use raft_actor::{ApplyError, Config, EntryContext, Position, Raft, SimpleStateMachine};
 ///
-/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// struct Users(std::collections::BTreeSet<String>);
 ///
 /// impl SimpleStateMachine for Users {
 ///     type Command = String;
 ///     type Response = bool;
 ///
-///     fn apply(&mut self, _: EntryContext, name: String) -> Result<bool, ApplyError> {
-///         Ok(self.0.insert(name))
+///     fn apply(&mut self, _: EntryContext, name: String) -> bool {
+///         self.0.insert(name)
 ///     }
 /// }
 ///

@@ -179,9 +179,15 @@ pub(crate) type BatchIter<T> = Box<dyn ExactSizeIterator<Item = T> + Send + Sync
 ///
 /// ```
 /// use actix::prelude::*;
-/// use raft_actor::{CommandOutcome, Update, UpdateBatch, read_snapshot};
+/// use raft_actor::{CommandOutcome, Update, UpdateBatch};
 ///
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// struct Sum(u64);
+/// # impl raft_actor::SimpleStateMachine for Sum {
+/// #     type Command = u64;
+/// #     type Response = ();
+/// #     fn apply(&mut self, _: raft_actor::EntryContext, number: u64) { self.0 += number; }
+/// # }
 /// # impl Actor for Sum { type Context = Context<Self>; }
 ///
 /// impl Handler<UpdateBatch> for Sum {
@@ -191,7 +197,7 @@ pub(crate) type BatchIter<T> = Box<dyn ExactSizeIterator<Item = T> + Send + Sync
 ///         for update in batch {
 ///             match update.decode::<u64>() {
 ///                 Update::Command { command, outcome: CommandOutcome::Applied, .. } => self.0 += command,
-///                 Update::Snapshot(mut state) => self.0 = read_snapshot(&mut state).expect("a sum"),
+///                 Update::Snapshot(snapshot) => *self = snapshot.into_state().expect("a sum"),
 ///                 _ => {}
 ///             }
 ///         }

@@ -12,23 +12,23 @@ use raft_net::simulation::{End, handshake};
 
 use super::*;
 use crate::config::TICK;
-use crate::{ApplyError, EntryContext, SimpleStateMachine};
+use crate::{EntryContext, SimpleStateMachine};
 
 /// How much simulated time a wait may take.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Counts its commands. A command is the number of milliseconds that it takes, and the response is its log time.
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Counter(u64);
 
 impl SimpleStateMachine for Counter {
     type Command = u64;
     type Response = u64;
 
-    fn apply(&mut self, at: EntryContext, ms: u64) -> Result<u64, ApplyError> {
+    fn apply(&mut self, at: EntryContext, ms: u64) -> u64 {
         spend(Duration::from_millis(ms));
         self.0 += 1;
-        Ok(at.log_time_ms)
+        at.log_time_ms
     }
 }
 

@@ -50,15 +50,15 @@ const MAX_SHORTENING_STEPS: usize = 20_000;
 /// use std::collections::HashMap;
 /// use raft_actor::{ApplyError, EntryContext, SimpleStateMachine, testing};
 ///
-/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// struct Store(HashMap<u8, u64>);
 ///
 /// impl SimpleStateMachine for Store {
 ///     type Command = (u8, u64);
 ///     type Response = Option<u64>;
 ///
-///     fn apply(&mut self, _: EntryContext, (key, value): (u8, u64)) -> Result<Option<u64>, ApplyError> {
-///         Ok(self.0.insert(key, value))
+///     fn apply(&mut self, _: EntryContext, (key, value): (u8, u64)) -> Option<u64> {
+///         self.0.insert(key, value)
 ///     }
 /// }
 ///

@@ -125,13 +125,13 @@ fn decode_message_pack<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecErr
 ///
 /// ```
 /// # use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
-/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// # struct Store(std::collections::BTreeMap<String, String>);
 /// # impl SimpleStateMachine for Store {
 /// #     type Command = (String, String);
 /// #     type Response = Option<String>;
-/// #     fn apply(&mut self, _: EntryContext, (key, value): Self::Command) -> Result<Self::Response, ApplyError> {
-/// #         Ok(self.0.insert(key, value))
+/// #     fn apply(&mut self, _: EntryContext, (key, value): Self::Command) -> Self::Response {
+/// #         self.0.insert(key, value)
 /// #     }
 /// # }
 /// let api = raft_http::Api::of::<Store>().queries(|store: &Store, key: String| store.0.get(&key).cloned());

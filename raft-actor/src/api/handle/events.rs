@@ -35,9 +35,8 @@ use crate::{
 pub enum Event {
     /// A committed command.
     Delivered(Delivered),
-    /// A snapshot that replaces commands which were removed from the log. The reader returns the state that they have
-    /// produced. Pass it to [`StateMachine::restore`](crate::StateMachine::restore) or
-    /// [`read_snapshot`](crate::read_snapshot). Delivery continues after the last entry that the snapshot covers.
+    /// A snapshot that replaces commands which were removed from the log. [`SnapshotReader::into_state`] returns the
+    /// state that they have produced. Delivery continues after the last entry that the snapshot covers.
     Snapshot(SnapshotReader),
     /// The next commands were removed from the log, so they are skipped. No snapshot can replace them, because the node
     /// has no state machine.

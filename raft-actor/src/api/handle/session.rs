@@ -339,14 +339,14 @@ impl Session {
     ///
     /// ```
     /// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, OpenSession, Raft, SimpleStateMachine};
-    /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
     /// # struct Sum(u64);
     /// # impl SimpleStateMachine for Sum {
     /// #   type Command = u64;
     /// #   type Response = u64;
-    /// #   fn apply(&mut self, _: EntryContext, command: u64) -> Result<u64, ApplyError> {
+    /// #   fn apply(&mut self, _: EntryContext, command: u64) -> u64 {
     /// #       self.0 += command;
-    /// #       Ok(self.0)
+    /// #       self.0
     /// #   }
     /// # }
     /// # futures_executor::block_on(async {

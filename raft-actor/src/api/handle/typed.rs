@@ -14,16 +14,16 @@ use crate::{CodecError, Propose, ReadError, ReadValue, StateMachine, SubscribeEr
 /// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, SimpleStateMachine};
 /// use raft_actor::{Position, Raft};
 ///
-/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// struct Queue(Vec<String>);
 ///
 /// impl SimpleStateMachine for Queue {
 ///     type Command = String;
 ///     type Response = usize;
 ///     // ...
-/// #   fn apply(&mut self, _: EntryContext, task: String) -> Result<usize, ApplyError> {
+/// #   fn apply(&mut self, _: EntryContext, task: String) -> usize {
 /// #       self.0.push(task);
-/// #       Ok(self.0.len())
+/// #       self.0.len()
 /// #   }
 /// }
 ///

@@ -33,13 +33,16 @@ use crate::{
 /// use raft_actor::{CommandOutcome, Position, Raft, Update};
 ///
 /// /// Refuses a name that is taken.
-/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// struct Names(std::collections::BTreeSet<String>);
 /// # impl SimpleStateMachine for Names {
 /// #     type Command = String;
 /// #     type Response = ();
-/// #     fn apply(&mut self, _: EntryContext, name: String) -> Result<(), ApplyError> {
-/// #         if self.0.insert(name) { Ok(()) } else { Err(ApplyError::new("taken")) }
+/// #     fn check(&self, _: EntryContext, name: &String) -> Result<(), ApplyError> {
+/// #         if self.0.contains(name) { Err(ApplyError::new("taken")) } else { Ok(()) }
+/// #     }
+/// #     fn apply(&mut self, _: EntryContext, name: String) {
+/// #         self.0.insert(name);
 /// #     }
 /// # }
 ///

@@ -70,12 +70,12 @@ struct NoFlags;
 ///
 /// ```no_run
 /// # use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
-/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// # struct Counter(u64);
 /// # impl SimpleStateMachine for Counter {
 /// #     type Command = u64;
 /// #     type Response = ();
-/// #     fn apply(&mut self, _: EntryContext, amount: u64) -> Result<(), ApplyError> { Ok(self.0 += amount) }
+/// #     fn apply(&mut self, _: EntryContext, amount: u64) { self.0 += amount; }
 /// # }
 /// use raft_http::{Api, Service};
 ///
