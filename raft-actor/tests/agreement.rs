@@ -14,9 +14,9 @@ use std::time::Duration;
 use actix::Addr;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 use raft_actor::{
-    ApplyError, Config, EntryContext, GetHealth, GetHealthWarnings, HealthWarning, MemoryDisk,
-    NodeFailure, Propose, RaftActor, Shutdown, SnapshotWriter, StateMachine, read_snapshot,
-    write_snapshot,
+    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, GetHealth, GetHealthWarnings,
+    HealthWarning, MemoryDisk, NodeFailure, Propose, RaftActor, Shutdown, SnapshotWriter,
+    StateMachine, read_snapshot, write_snapshot,
 };
 
 use crate::support::{CapturedLogs, Cluster, Requests, patient, wait_for, wait_until};
@@ -44,12 +44,16 @@ impl StateMachine for Counter {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.command_count)
+        write_snapshot(&self.command_count)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         self.command_count = read_snapshot(from)?;
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

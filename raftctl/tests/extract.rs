@@ -7,8 +7,8 @@ use std::{fs, io};
 use crate::common::{patient, told};
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, Consistency, EntryContext, NodeId, Raft, SnapshotCheck, SnapshotWriter,
-    StateMachine,
+    ApplyError, Consistency, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, SnapshotCheck,
+    SnapshotWriter, StateMachine,
 };
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -73,6 +73,10 @@ impl StateMachine for Text {
 
     fn snapshot_check(&self) -> SnapshotCheck {
         SnapshotCheck::none()
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

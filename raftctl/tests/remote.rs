@@ -11,8 +11,7 @@ use crate::common::{patient, run, told};
 use processes::{Capture, Process, Signal};
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, Role,
-    SimpleStateMachine,
+    Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, Role, SimpleStateMachine,
 };
 use raft_http::wire::{
     ClusterReport, Code, HistoryEvent, MemberReport, MemberState, NodeReport, Problem,
@@ -795,8 +794,8 @@ impl SimpleStateMachine for Byte {
     type Command = ();
     type Response = u64;
 
-    fn apply(&mut self, _: EntryContext, (): ()) -> Result<u64, ApplyError> {
-        Ok(self.response)
+    fn apply(&mut self, _: EntryContext, (): ()) -> u64 {
+        self.response
     }
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {

@@ -1,7 +1,7 @@
 //! The handle, the metrics, HTTP and raftctl show the same warnings.
 
 use raft_actor::testing::TestCluster;
-use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
 use raft_http::{Access, Api, HttpConfig};
 use serde_json::Value;
 use test_support::{TIMEOUT, wait_for};
@@ -17,9 +17,7 @@ impl SimpleStateMachine for Empty {
     type Command = ();
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
-        Ok(())
-    }
+    fn apply(&mut self, _: EntryContext, (): ()) {}
 }
 
 #[test]

@@ -15,8 +15,8 @@ use crate::shared::message::{AppendedProposals, Apply, Returned};
 use crate::shared::proposal::{Budget, Proposal, ReplyTo, Settled, Waiter};
 use crate::shared::reads::{ConfirmedReads, ReadJob};
 use crate::{
-    ApplyError, Committed, EntryContext, ProposeError, SnapshotWriter, StateMachine, UnknownCause,
-    write_snapshot,
+    ApplyError, Committed, EntryContext, Fatal, FingerprintWriter, ProposeError, SnapshotWriter,
+    StateMachine, UnknownCause, write_snapshot,
 };
 
 mod cursors;
@@ -344,11 +344,15 @@ impl StateMachine for SlowMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(())
+        write_snapshot(&())
     }
 
     fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

@@ -542,6 +542,8 @@ impl<M: BytesStateMachine> Machine for M {}
 
 #[cfg(test)]
 mod tests {
+    use raft_core::Term;
+
     use super::*;
 
     /// A test state machine that adds numbers, and refuses a number that would cause an overflow.
@@ -559,22 +561,22 @@ mod tests {
         }
 
         fn snapshot(&self) -> SnapshotWriter {
-            write_snapshot(self.0)
+            write_snapshot(&self.0)
         }
 
         fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
             self.0 = read_snapshot(from)?;
             Ok(())
         }
+
+        fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+            Ok(None)
+        }
     }
 
     #[test]
     fn a_typed_state_machine_accepts_bytes() {
-        let at = EntryContext {
-            index: LogIndex(1),
-            term: Term(1),
-            log_time_ms: 0,
-        };
+        let at = EntryContext::new(LogIndex(1), Term(1), 0);
         let mut sum = SumMachine::default();
         let bytes: &mut dyn BytesStateMachine = &mut sum;
         let command = |n: u64| Bytes::from(rmp_serde::to_vec_named(&n).unwrap());

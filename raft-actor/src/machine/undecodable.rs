@@ -66,11 +66,7 @@ mod tests {
             .with_writer(move || writer.clone())
             .finish();
 
-        let at = EntryContext {
-            index: LogIndex(7),
-            term: Term(1),
-            log_time_ms: 0,
-        };
+        let at = EntryContext::new(LogIndex(7), Term(1), 0);
         tracing::subscriber::with_default(subscriber, || {
             for _ in 0..3 {
                 let why =

@@ -104,11 +104,7 @@ fn rows(view: &View) -> Rows {
     view.range(""..).map(Result::unwrap).collect()
 }
 
-const AT: EntryContext = EntryContext {
-    index: LogIndex(1),
-    term: Term(1),
-    log_time_ms: 0,
-};
+const AT: EntryContext = EntryContext::new(LogIndex(1), Term(1), 0);
 
 fn commit(machine: &mut Machine, steps: Vec<Step>) -> Result<(), Fatal> {
     let mut tx = machine.begin(false)?;

@@ -26,7 +26,7 @@ use crate::group::view::Peer;
 use crate::group::view::tests::{VOTERS, View};
 use crate::ledger::ApplyProgress;
 use crate::shared::message::{Apply, ToDelivery};
-use crate::{ApplyError, EntryContext, SnapshotWriter, StateMachine};
+use crate::{ApplyError, EntryContext, Fatal, FingerprintWriter, SnapshotWriter, StateMachine};
 
 struct EmptyMachine;
 
@@ -39,11 +39,15 @@ impl StateMachine for EmptyMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        crate::write_snapshot(())
+        crate::write_snapshot(&())
     }
 
     fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

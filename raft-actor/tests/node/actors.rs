@@ -32,9 +32,8 @@ impl SimpleStateMachine for Delay {
     type Command = u64;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, _: u64) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, _: u64) {
         std::thread::sleep(Duration::from_millis(self.0));
-        Ok(())
     }
 }
 

@@ -34,7 +34,7 @@ impl StateMachine for Waiting {
         wait();
         Box::new(move |to| {
             wait();
-            write_snapshot(count)(to)
+            write_snapshot(&count)(to)
         })
     }
 
@@ -53,7 +53,7 @@ impl StateMachine for Waiting {
         wait();
         Ok(Some(Box::new(move |fingerprint| {
             wait();
-            fingerprint_of(count)(fingerprint)
+            fingerprint_of(&count)(fingerprint)
         })))
     }
 }

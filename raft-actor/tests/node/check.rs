@@ -11,8 +11,8 @@ use std::{fs, io};
 
 use raft_actor::testing::{Check, Rng, Rule, check};
 use raft_actor::{
-    ApplyError, DiskStateMachine, EntryContext, Fatal, OnDisk, Record, SnapshotWriter,
-    StateMachine, read_snapshot, write_snapshot,
+    ApplyError, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, OnDisk, Record,
+    SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -142,11 +142,11 @@ impl StateMachine for Store {
             Mistake::OmitsState | Mistake::OmitsStateOutsideView => state.writes = 0,
             Mistake::OmitsTimer => state.clear_at = None,
             Mistake::SharesState => {
-                return Box::new(move |to| write_snapshot(shared.lock().unwrap().clone())(to));
+                return Box::new(move |to| write_snapshot(&*shared.lock().unwrap())(to));
             }
             _ => {}
         }
-        write_snapshot(state)
+        write_snapshot(&state)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -177,6 +177,10 @@ impl StateMachine for Store {
 
     fn version_changed(&mut self, _: u32, to: u32) {
         self.version = to;
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 
@@ -267,7 +271,7 @@ impl DiskStateMachine for SumFile {
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
-        Ok(write_snapshot(self.read().0))
+        Ok(write_snapshot(&self.read().0))
     }
 
     fn restore(empty: &Path, _: u32, from: &mut dyn io::Read) -> Result<(), Fatal> {

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, Compare, CompareError, EntryContext, Fatal, FingerprintWriter, GetHealth,
-    GetHealthWarnings, HealthWarning, NodeFailure, Propose, SimpleStateMachine, TakeSnapshot,
-    Verdict, WaitForEnd,
+    Compare, CompareError, EntryContext, Fatal, FingerprintWriter, GetHealth, GetHealthWarnings,
+    HealthWarning, NodeFailure, Propose, SimpleStateMachine, TakeSnapshot, Verdict, WaitForEnd,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -26,7 +25,7 @@ impl SimpleStateMachine for Unordered {
     type Command = u32;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, count: u32) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, count: u32) {
         self.set.extend(0..count);
         // The sign of each NaN depends on the order of the set, so it differs between the nodes.
         self.map.extend(
@@ -35,7 +34,6 @@ impl SimpleStateMachine for Unordered {
                 .copied()
                 .zip([f64::NAN, -f64::NAN].into_iter().cycle()),
         );
-        Ok(())
     }
 }
 
@@ -233,10 +231,9 @@ impl SimpleStateMachine for FirstRelease {
     type Command = u32;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, amount: u32) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, amount: u32) {
         self.total += amount;
         self.writes += 1;
-        Ok(())
     }
 }
 
@@ -244,9 +241,8 @@ impl SimpleStateMachine for SecondRelease {
     type Command = u32;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, amount: u32) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, amount: u32) {
         self.total += amount;
-        Ok(())
     }
 }
 

@@ -599,7 +599,7 @@ async fn a_first_state_reaches_the_nodes_that_join() {
         sum: 70,
         ..Account::default()
     };
-    write_snapshot(account.clone())(&mut fs::File::create(&file).unwrap()).unwrap();
+    write_snapshot(&account)(&mut fs::File::create(&file).unwrap()).unwrap();
     let mut nodes = vec![
         Raft::lead_with(config(1).first_state(&file), machine())
             .await

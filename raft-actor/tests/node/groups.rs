@@ -1,7 +1,7 @@
 //! Several clusters in one process, as `docs/patterns.md` describes.
 
 use futures_util::future::try_join_all;
-use raft_actor::{ApplyError, Config, EntryContext, Raft, SimpleStateMachine};
+use raft_actor::{Config, EntryContext, Raft, SimpleStateMachine};
 use test_support::{TIMEOUT, free_ports};
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -11,9 +11,8 @@ impl SimpleStateMachine for Counter {
     type Command = u64;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, amount: u64) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, amount: u64) {
         self.0 += amount;
-        Ok(())
     }
 }
 

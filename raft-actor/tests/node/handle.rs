@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
 use raft_actor::{
-    ApplyError, Cancellation, CommandError, Config, EntryContext, Event, Events, LogIndex,
-    NodeEnded, NodeFailure, NodeId, NodeView, OpenSession, Phase, Position, Propose, ProposeError,
-    Raft, ReadError, Session, SnapshotWriter, StartError, StateMachine, SubscribeError,
-    SubscriptionEnd, UnknownCause, read_snapshot, write_snapshot,
+    ApplyError, Cancellation, CommandError, Config, EntryContext, Event, Events, Fatal,
+    FingerprintWriter, LogIndex, NodeEnded, NodeFailure, NodeId, NodeView, OpenSession, Phase,
+    Position, Propose, ProposeError, Raft, ReadError, Session, SnapshotWriter, StartError,
+    StateMachine, SubscribeError, SubscriptionEnd, UnknownCause, read_snapshot, write_snapshot,
 };
 
 use crate::support::{
@@ -42,12 +42,16 @@ impl StateMachine for Sum {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot((self.sum, self.applied))
+        write_snapshot(&(self.sum, self.applied))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         (self.sum, self.applied) = read_snapshot(from)?;
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

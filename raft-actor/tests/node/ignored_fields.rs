@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::{
-    ApplyError, Config, EntryContext, Propose, Read, SimpleStateMachine, TakeSnapshot,
-};
+use raft_actor::{Config, EntryContext, Propose, Read, SimpleStateMachine, TakeSnapshot};
 use serde::{Deserialize, Serialize};
 
 use crate::support::process::in_own_process;
@@ -37,10 +35,9 @@ impl SimpleStateMachine for OldBank {
     type Command = String;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, name: String) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, name: String) {
         self.owner = name.clone();
         self.accounts.insert(name, OldAccount { balance: 7 });
-        Ok(())
     }
 }
 
@@ -48,9 +45,7 @@ impl SimpleStateMachine for Bank {
     type Command = String;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, _: String) -> Result<(), ApplyError> {
-        Ok(())
-    }
+    fn apply(&mut self, _: EntryContext, _: String) {}
 }
 
 #[test]

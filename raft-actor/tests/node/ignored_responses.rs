@@ -53,8 +53,8 @@ impl SimpleStateMachine for Registry {
     type Command = Command;
     type Response = Response;
 
-    fn apply(&mut self, at: EntryContext, command: Command) -> Result<Response, ApplyError> {
-        Ok(match command {
+    fn apply(&mut self, at: EntryContext, command: Command) -> Response {
+        match command {
             Command::List => Response::Services((0..100).map(|id| (id, 0)).collect()),
             Command::LogIn => {
                 let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
@@ -71,7 +71,7 @@ impl SimpleStateMachine for Registry {
                 }
                 Response::Number(0)
             }
-        })
+        }
     }
 }
 

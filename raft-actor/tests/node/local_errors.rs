@@ -21,10 +21,14 @@ impl SimpleStateMachine for Counter {
     type Command = ();
     type Response = u64;
 
-    fn apply(&mut self, _: EntryContext, (): ()) -> Result<u64, ApplyError> {
+    fn check(&self, _: EntryContext, (): &()) -> Result<(), ApplyError> {
         if self.is_disk_full {
             return Err(ApplyError::fatal("the disk is full"));
         }
+        Ok(())
+    }
+
+    fn apply(&mut self, _: EntryContext, (): ()) -> u64 {
         self.count += block_on(async {
             // These operations use up the budget after which tokio makes a task yield.
             let lock = tokio::sync::Mutex::new(());
@@ -34,7 +38,7 @@ impl SimpleStateMachine for Counter {
             tokio::time::sleep(Duration::from_millis(1)).await;
             tokio::spawn(async { 1 }).await.unwrap()
         });
-        Ok(self.count)
+        self.count
     }
 }
 

@@ -55,7 +55,6 @@ mod secret;
 mod serving;
 mod session_limit;
 mod sessions;
-mod shared_clones;
 mod simple_machine;
 mod snapshot_checks;
 mod start;

@@ -4,8 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, CodecError, CommandError, Config, EntryContext, LogIndex, OpenSession, Propose,
-    ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    ApplyError, CodecError, CommandError, Config, EntryContext, Fatal, FingerprintWriter, LogIndex,
+    OpenSession, Propose, ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine,
+    read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -55,7 +56,7 @@ impl StateMachine for Conjunction {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.0.clone())
+        write_snapshot(&self.0)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -67,6 +68,10 @@ impl StateMachine for Conjunction {
     /// restored.
     fn snapshot_check(&self) -> SnapshotCheck {
         SnapshotCheck::none()
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

@@ -108,12 +108,16 @@ impl StateMachine for WithHelper {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(())
+        write_snapshot(&())
     }
 
     fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
         self.helper = Some((self.start)(Arc::clone(&self.alive)));
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use raft_actor::{
-    ApplyError, ChangeMembership, EntryContext, GetHealth, NodeId, NodeStatus, NotReady, Phase,
-    Propose, ProposeError, Read, ReadError, ReadIndex, SnapshotWriter, StateMachine, TakeSnapshot,
-    read_snapshot, write_snapshot,
+    ApplyError, ChangeMembership, EntryContext, Fatal, FingerprintWriter, GetHealth, NodeId,
+    NodeStatus, NotReady, Phase, Propose, ProposeError, Read, ReadError, ReadIndex, SnapshotWriter,
+    StateMachine, TakeSnapshot, read_snapshot, write_snapshot,
 };
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
@@ -38,7 +38,7 @@ impl StateMachine for BlockableMachine {
 
     /// Writes a 4 MiB snapshot, which takes a minute to send at the lowest transfer rate.
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(ByteBuf::from(vec![7; 4 << 20]))
+        write_snapshot(&ByteBuf::from(vec![7; 4 << 20]))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -51,6 +51,10 @@ impl StateMachine for BlockableMachine {
 
     fn version_changed(&mut self, _: u32, to: u32) {
         self.version = to;
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

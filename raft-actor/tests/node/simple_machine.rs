@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use raft_actor::testing::TestCluster;
-use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine, SnapshotError};
+use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine, SnapshotError};
 use serde::{Deserialize, Serialize};
 
 use crate::support::PatientConfig;
@@ -24,14 +24,13 @@ impl SimpleStateMachine for Rules {
     type Command = bool;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, is_address: bool) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, is_address: bool) {
         let ip = Ipv4Addr::LOCALHOST.into();
         self.0.push(if is_address {
             Rule::Address { ip }
         } else {
             Rule::All
         });
-        Ok(())
     }
 }
 
@@ -68,7 +67,7 @@ async fn even_the_first_snapshot_is_checked() {
         type Command = bool;
         type Response = ();
 
-        fn apply(&mut self, at: EntryContext, is_address: bool) -> Result<(), ApplyError> {
+        fn apply(&mut self, at: EntryContext, is_address: bool) {
             self.0.apply(at, is_address)
         }
     }

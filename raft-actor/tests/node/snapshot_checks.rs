@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, EntryContext, LogIndex, Raft, SnapshotCheck, SnapshotError, SnapshotWriter,
-    StateMachine, read_snapshot, write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, LogIndex, Raft, SnapshotCheck,
+    SnapshotError, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +44,7 @@ impl StateMachine for RuleMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.rules.clone())
+        write_snapshot(&self.rules)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -59,6 +59,10 @@ impl StateMachine for RuleMachine {
         } else {
             SnapshotCheck::automatic()
         }
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

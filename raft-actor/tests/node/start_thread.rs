@@ -62,7 +62,7 @@ impl StateMachine for Recorder {
 
     fn snapshot(&self) -> SnapshotWriter {
         self.record();
-        write_snapshot(self.count)
+        write_snapshot(&self.count)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -125,7 +125,7 @@ async fn no_async_start_calls_the_state_machine_on_the_callers_thread() {
 #[actix::test]
 async fn a_first_state_is_restored_on_the_thread_that_applies_commands() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
-    write_snapshot(7)(&mut file).unwrap();
+    write_snapshot(&7)(&mut file).unwrap();
 
     let recorder = Recorder::default();
     let config = Host::without_socket().config().first_state(file.path());

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use raft_actor::{
-    ApplyError, Config, DeliveredBatch, EntryContext, NodeFailure, NodeId, Propose, RaftActor,
-    Shutdown, SnapshotWriter, StateMachine, Subscribe, WaitForEnd, write_snapshot,
+    ApplyError, Config, DeliveredBatch, EntryContext, Fatal, FingerprintWriter, NodeFailure,
+    NodeId, Propose, RaftActor, Shutdown, SnapshotWriter, StateMachine, Subscribe, WaitForEnd,
+    write_snapshot,
 };
 use tokio::time::timeout;
 
@@ -48,11 +49,15 @@ impl StateMachine for RecordingMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(())
+        write_snapshot(&())
     }
 
     fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

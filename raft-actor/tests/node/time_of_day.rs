@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use raft_actor::testing::TestCluster;
-use raft_actor::{ApplyError, EntryContext, NodeId, Position, Raft, SimpleStateMachine, Update};
+use raft_actor::{EntryContext, NodeId, Position, Raft, SimpleStateMachine, Update};
 use serde::{Deserialize, Serialize};
 
 use crate::support::{PatientConfig, patient, wait_for};
@@ -19,10 +19,9 @@ impl SimpleStateMachine for Times {
     type Command = ();
     type Response = ();
 
-    fn apply(&mut self, at: EntryContext, (): ()) -> Result<(), ApplyError> {
+    fn apply(&mut self, at: EntryContext, (): ()) {
         self.seen.push(at.unix_time_ms());
         self.deadline_ms = Some(at.log_time_ms);
-        Ok(())
     }
 
     fn next_deadline(&self) -> Option<u64> {
@@ -84,14 +83,8 @@ async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
     let mut copy = Times::default();
     while copy.seen.len() < seen.len() {
         match updates.recv().await.unwrap() {
-            Update::Command {
-                at, unix_time_ms, ..
-            } => at
-                .with_unix_time(unix_time_ms, |at| copy.apply(at, ()))
-                .unwrap(),
-            Update::Timer {
-                at, unix_time_ms, ..
-            } => at.with_unix_time(unix_time_ms, |at| copy.on_deadline(at)),
+            Update::Command { at, .. } => copy.apply(at, ()),
+            Update::Timer { at, .. } => copy.on_deadline(at),
             _ => {}
         }
     }

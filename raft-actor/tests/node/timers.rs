@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_actor::testing::TestCluster;
-use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -25,15 +25,11 @@ impl SimpleStateMachine for Alarms {
     /// How often the timer had fired before the command.
     type Response = usize;
 
-    fn apply(
-        &mut self,
-        at: EntryContext,
-        (delays, is_stuck): Self::Command,
-    ) -> Result<usize, ApplyError> {
+    fn apply(&mut self, at: EntryContext, (delays, is_stuck): Self::Command) -> usize {
         self.deadlines
             .extend(delays.iter().map(|ms| at.log_time_ms + ms));
         self.is_stuck = is_stuck;
-        Ok(self.calls.len())
+        self.calls.len()
     }
 
     fn next_deadline(&self) -> Option<u64> {

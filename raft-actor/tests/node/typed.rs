@@ -4,9 +4,9 @@ use std::io;
 
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, CodecError, CommandError, EntryContext, Event, Members, MemoryDisk, NodeId,
-    NodeStatus, Position, ProposeError, Raft, SnapshotWriter, StateMachine, UnknownCause,
-    read_snapshot, write_snapshot,
+    ApplyError, CodecError, CommandError, EntryContext, Event, Fatal, FingerprintWriter, Members,
+    MemoryDisk, NodeId, NodeStatus, Position, ProposeError, Raft, SnapshotWriter, StateMachine,
+    UnknownCause, read_snapshot, write_snapshot,
 };
 
 use crate::support::{PatientConfig, patient};
@@ -24,12 +24,16 @@ impl StateMachine for QueueMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.0.clone())
+        write_snapshot(&self.0)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         self.0 = read_snapshot(from)?;
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 
@@ -120,12 +124,16 @@ impl StateMachine for Counter {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.0)
+        write_snapshot(&self.0)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         self.0 = read_snapshot(from)?;
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

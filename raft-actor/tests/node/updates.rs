@@ -1,14 +1,16 @@
 //! Subscriptions that report outcomes, timers and version switches, and subscribers that catch up.
 
+use std::io;
 use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::StreamExt;
 use raft_actor::CommandOutcome::{Applied, Refused, Unknown};
 use raft_actor::{
-    ApplyError, CatchUpError, CommandOutcome, Config, EntryContext, LogIndex, OpenSession,
-    Position, Propose, Raft, ReadError, RecvAppliedError, SimpleStateMachine, SnapshotPolicy,
-    Subscribe, Subscription, SubscriptionEnd, Update, UpdateBatch, read_snapshot,
+    ApplyError, CatchUpError, CommandOutcome, Config, EntryContext, Fatal, FingerprintWriter,
+    LogIndex, OpenSession, Position, Propose, Raft, ReadError, RecvAppliedError, SnapshotPolicy,
+    SnapshotWriter, StateMachine, Subscribe, Subscription, SubscriptionEnd, Update, UpdateBatch,
+    fingerprint_of, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +49,7 @@ struct Journal {
 
 const MACHINE_VERSION: u32 = 3;
 
-impl SimpleStateMachine for Journal {
+impl StateMachine for Journal {
     type Command = Command;
     type Response = ();
 
@@ -62,6 +64,19 @@ impl SimpleStateMachine for Journal {
         }
         self.calls.push(Call::Applied(numbers(at), command));
         Ok(())
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        write_snapshot(self)
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        *self = read_snapshot(from)?;
+        Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(Some(fingerprint_of(self)))
     }
 
     fn next_deadline(&self) -> Option<u64> {

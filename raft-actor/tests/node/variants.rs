@@ -34,9 +34,9 @@ impl<C: Command> SimpleStateMachine for Sum<C> {
     type Command = C;
     type Response = u8;
 
-    fn apply(&mut self, _: EntryContext, command: C) -> Result<u8, ApplyError> {
+    fn apply(&mut self, _: EntryContext, command: C) -> u8 {
         self.0 = command.apply(self.0);
-        Ok(self.0)
+        self.0
     }
 }
 
@@ -153,9 +153,13 @@ async fn a_command_that_was_refused_before_the_switch_does_not_prevent_a_rollbac
         type Command = New;
         type Response = u8;
 
-        fn apply(&mut self, _: EntryContext, _: New) -> Result<u8, ApplyError> {
+        fn check(&self, _: EntryContext, _: &New) -> Result<(), ApplyError> {
             std::thread::sleep(std::time::Duration::from_millis(300));
             Err(ApplyError::unknown_command())
+        }
+
+        fn apply(&mut self, _: EntryContext, _: New) -> u8 {
+            unreachable!("every command is refused")
         }
 
         fn supported_version(&self) -> u32 {

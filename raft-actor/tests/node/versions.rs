@@ -5,8 +5,9 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, CommandError, EntryContext, HealthWarning, NodeId, NotReady, ProposeError, Raft,
-    SnapshotCheck, SnapshotWriter, StateMachine, VersionStatus, read_snapshot, write_snapshot,
+    ApplyError, CommandError, EntryContext, Fatal, FingerprintWriter, HealthWarning, NodeId,
+    NotReady, ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, VersionStatus,
+    read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -50,7 +51,7 @@ impl StateMachine for VersionedMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.history.clone())
+        write_snapshot(&self.history)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -75,6 +76,10 @@ impl StateMachine for VersionedMachine {
 
     fn snapshot_check(&self) -> SnapshotCheck {
         SnapshotCheck::restores(Self::with_supported_version(self.supported_version))
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 
@@ -306,11 +311,15 @@ impl StateMachine for OtherMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(())
+        write_snapshot(&())
     }
 
     fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 
@@ -352,11 +361,15 @@ impl StateMachine for PanickingMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(())
+        write_snapshot(&())
     }
 
     fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

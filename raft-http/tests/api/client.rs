@@ -849,13 +849,9 @@ mod slow {
             type Command = String;
             type Response = (u64, String);
 
-            fn apply(
-                &mut self,
-                _: raft_actor::EntryContext,
-                _: String,
-            ) -> Result<Self::Response, raft_actor::ApplyError> {
+            fn apply(&mut self, _: raft_actor::EntryContext, _: String) -> Self::Response {
                 self.0 += 1;
-                Ok((self.0, "x".repeat(3 << 20)))
+                (self.0, "x".repeat(3 << 20))
             }
         }
         let nodes = patient_cluster(1).start_with(Large::default).await.unwrap();

@@ -560,7 +560,7 @@ async fn the_description_suits_generated_clients() {
 async fn a_command_can_clear_many_fields() {
     use std::collections::HashMap;
 
-    use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+    use raft_actor::{EntryContext, SimpleStateMachine};
     use serde::{Deserialize, Deserializer, Serialize};
 
     fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u8>>, D::Error> {
@@ -579,9 +579,9 @@ async fn a_command_can_clear_many_fields() {
         type Command = Change;
         type Response = usize;
 
-        fn apply(&mut self, _: EntryContext, change: Change) -> Result<usize, ApplyError> {
+        fn apply(&mut self, _: EntryContext, change: Change) -> usize {
             let Change::Patch { fields } = change;
-            Ok(fields.values().filter(|it| it.0 == Some(None)).count())
+            fields.values().filter(|it| it.0 == Some(None)).count()
         }
     }
     let nodes = patient_cluster(1)

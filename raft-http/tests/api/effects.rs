@@ -1,6 +1,6 @@
 //! The effect that is reported for a request that has changed something, or may have.
 
-use raft_actor::{ApplyError, EntryContext, MembershipError, SimpleStateMachine};
+use raft_actor::{EntryContext, MembershipError, SimpleStateMachine};
 use raft_http::wire::{Effect, Problem};
 use raft_http::{Api, Client};
 use serde::{Deserialize, Serialize, Serializer};
@@ -60,9 +60,9 @@ impl SimpleStateMachine for Sum {
     type Command = u64;
     type Response = UnencodableResponse;
 
-    fn apply(&mut self, _: EntryContext, amount: u64) -> Result<Self::Response, ApplyError> {
+    fn apply(&mut self, _: EntryContext, amount: u64) -> Self::Response {
         self.0 += amount;
-        Ok(UnencodableResponse)
+        UnencodableResponse
     }
 }
 

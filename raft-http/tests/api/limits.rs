@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+use raft_actor::{EntryContext, SimpleStateMachine};
 use raft_http::axum::{self, Router, routing::post};
 use raft_http::{Api, Right};
 use serde_json::json;
@@ -111,8 +111,8 @@ impl SimpleStateMachine for Padding {
     type Command = usize;
     type Response = String;
 
-    fn apply(&mut self, _: EntryContext, length: usize) -> Result<String, ApplyError> {
-        Ok("x".repeat(length))
+    fn apply(&mut self, _: EntryContext, length: usize) -> String {
+        "x".repeat(length)
     }
 }
 

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
 use raft_actor::testing::TestCluster;
-use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
 use raft_http::{Api, Service};
 use serde::{Deserialize, Serialize};
 use test_support::http::{exchange, port_in, send};
@@ -23,9 +23,8 @@ impl SimpleStateMachine for Seat {
     type Command = Self;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, seat: Self) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, seat: Self) {
         *self = seat;
-        Ok(())
     }
 }
 
@@ -84,9 +83,7 @@ impl SimpleStateMachine for NewerSeat {
     type Command = ();
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
-        Ok(())
-    }
+    fn apply(&mut self, _: EntryContext, (): ()) {}
 
     fn supported_version(&self) -> u32 {
         1
@@ -246,9 +243,7 @@ impl SimpleStateMachine for SlowStart {
     type Command = ();
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
-        Ok(())
-    }
+    fn apply(&mut self, _: EntryContext, (): ()) {}
 
     fn version_changed(&mut self, _: u32, _: u32) {
         send_sigterm();

@@ -36,13 +36,17 @@ impl SimpleStateMachine for Counters {
     type Command = Add;
     type Response = u64;
 
-    fn apply(&mut self, _: EntryContext, Add { key, by }: Add) -> Result<u64, ApplyError> {
-        if by == 0 {
+    fn check(&self, _: EntryContext, Add { key, by }: &Add) -> Result<(), ApplyError> {
+        if *by == 0 {
             return Err(ApplyError::new(format!("nothing to add to {key}")));
         }
+        Ok(())
+    }
+
+    fn apply(&mut self, _: EntryContext, Add { key, by }: Add) -> u64 {
         let value = self.0.entry(key).or_default();
         *value += by;
-        Ok(*value)
+        *value
     }
 }
 

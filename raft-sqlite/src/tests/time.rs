@@ -121,9 +121,8 @@ fn commands_keep_their_own_time_when_they_are_repeated_after_a_lost_transaction(
 
     for (number, (sql, is_applied)) in (1..).zip(commands) {
         let entry = EntryContext::new(LogIndex(number), Term(1), 0);
-        let outcome = entry.with_unix_time(Some(1000 * number), |entry| {
-            Machine::apply(&mut batch, entry, vec![sql.to_owned()])
-        });
+        let entry = entry.with_unix_time(1000 * number);
+        let outcome = Machine::apply(&mut batch, entry, vec![sql.to_owned()]);
         assert_eq!(outcome.unwrap().is_ok(), is_applied);
     }
 

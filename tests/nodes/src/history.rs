@@ -30,7 +30,6 @@ pub(crate) type CommandId = u64;
 pub(crate) struct AppliedCommand {
     pub(crate) command: CommandId,
     pub(crate) context: EntryContext,
-    pub(crate) unix_time_ms: Option<u64>,
     pub(crate) machine_version: u32,
     pub(crate) is_refused: bool,
     /// The deadlines before the command.
@@ -172,7 +171,7 @@ impl History {
         if let Err(what) = self.log_time.check_timestamp(entry, (proposed, now)) {
             self.record_violation(format!("{what} at index {index}"));
         }
-        if let Some(time_ms) = applied.unix_time_ms
+        if let Some(time_ms) = applied.context.unix_time_ms()
             && let Err(what) =
                 self.clocks
                     .check((entry.0, time_ms as i64), (proposed, now), &mut self.counts)

@@ -194,7 +194,6 @@ impl BytesStateMachine for CountingMachine {
         let applied = AppliedCommand {
             command: command.id,
             context,
-            unix_time_ms: context.unix_time_ms(),
             machine_version: self.state.active_version,
             is_refused: command.is_refused,
             deadlines: self.state.deadlines,

@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use raft_actor::simulation::{Received, SubscriberKind};
-use raft_actor::{CommandOutcome, Compacted, LogId, LogIndex, Update};
+use raft_actor::{CommandOutcome, Compacted, EntryContext, LogId, LogIndex, Update};
 
 use crate::events::Event;
 use crate::history::History;
@@ -85,7 +85,8 @@ impl Subscriber {
 
         match update {
             Update::Timer { at, .. }
-                if next_timer == Some(*at) && is_no_command_before(at.index) =>
+                if next_timer.is_some_and(|next| is_same_entry(*at, next))
+                    && is_no_command_before(at.index) =>
             {
                 self.timers_through = at.index;
                 return Ok(Event::TimerDelivered);
@@ -100,14 +101,14 @@ impl Subscriber {
             }
             Update::Command {
                 at,
-                unix_time_ms,
                 outcome,
                 command,
                 ..
             } => {
                 let id = Command::decode(command).unwrap_or_default().id;
                 if let Some(next) = next_command
-                    && (next.context, next.unix_time_ms, next.command) == (*at, *unix_time_ms, id)
+                    && is_same_entry(*at, next.context)
+                    && next.command == id
                     && is_no_timer_through(at.index)
                     && match outcome {
                         CommandOutcome::Applied => !next.is_refused,
@@ -203,4 +204,9 @@ impl World {
             }
         }
     }
+}
+
+/// Whether an update has the context that the state machine has received. Only its version may be missing.
+fn is_same_entry(update: EntryContext, applied: EntryContext) -> bool {
+    update.with_version(update.version().or(applied.version())) == applied
 }

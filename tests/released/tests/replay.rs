@@ -14,8 +14,9 @@ use std::{fs, io};
 
 use raft_actor::comparison::Verdict;
 use raft_actor::{
-    ApplyError, BytesStateMachine, Config, EntryContext, LogIndex, ProposalId, Raft, SessionId,
-    SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, LogIndex,
+    ProposalId, Raft, SessionId, SnapshotWriter, StateMachine, fingerprint_of, read_snapshot,
+    write_snapshot,
 };
 use raft_sqlite::{Db, Options};
 
@@ -147,12 +148,16 @@ impl StateMachine for State {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.clone())
+        write_snapshot(self)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         *self = read_snapshot(from)?;
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(Some(fingerprint_of(self)))
     }
 
     fn next_deadline(&self) -> Option<u64> {

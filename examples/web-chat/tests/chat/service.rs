@@ -54,9 +54,8 @@ fn build_with_state_machine() -> Result<PathBuf> {
             type Command = Post;
             type Response = ();
 
-            fn apply(&mut self, _: raft_actor::EntryContext, post: Post) -> Result<(), raft_actor::ApplyError> {
+            fn apply(&mut self, _: raft_actor::EntryContext, post: Post) {
                 self.0.push(post);
-                Ok(())
             }
         }";
 

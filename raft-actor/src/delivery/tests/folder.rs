@@ -12,7 +12,9 @@ use raft_storage::{Batch, MetadataUpdate, OpenedStore, StoreKind, open_folder};
 use tempfile::TempDir;
 
 use crate::delivery::Replica;
-use crate::{ApplyError, BytesStateMachine, EntryContext, SnapshotWriter};
+use crate::{
+    ApplyError, BytesStateMachine, EntryContext, Fatal, FingerprintWriter, SnapshotWriter,
+};
 
 const NODE: NodeId = NodeId(1);
 
@@ -50,6 +52,10 @@ impl BytesStateMachine for Counter {
 
     fn load_persisted(&mut self) -> std::io::Result<Option<Bytes>> {
         Ok(self.persisted.clone())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

@@ -6,7 +6,10 @@ use std::sync::Arc;
 use super::*;
 
 fn of(state: impl Serialize + Send + 'static) -> Parts {
-    Fingerprint::compute(fingerprint_of(state), None, None).unwrap()
+    let at_once = Fingerprint::compute(fingerprint_of(&state), None, None).unwrap();
+    let in_background = Fingerprint::compute(fingerprint_in_background(state), None, None).unwrap();
+    assert_eq!(at_once, in_background);
+    at_once
 }
 
 #[derive(Serialize)]
@@ -113,7 +116,7 @@ fn deep_nesting_does_not_overflow_the_stack() {
 #[test]
 fn one_large_row_is_paced_and_can_be_cancelled() {
     let writer = || {
-        fingerprint_of(Old {
+        fingerprint_in_background(Old {
             a: vec![vec!["x".repeat(1024); 256]],
         })
     };

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, Weak};
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::{Fatal, Record};
+use crate::{Fatal, FingerprintWriter, Record};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Content {
@@ -62,7 +62,7 @@ impl BytesStateMachine for Database {
 
     fn snapshot(&self) -> SnapshotWriter {
         let state = self.lock();
-        crate::write_snapshot(state.snapshot.as_ref().unwrap_or(&state.current).clone())
+        crate::write_snapshot(state.snapshot.as_ref().unwrap_or(&state.current))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -74,6 +74,10 @@ impl BytesStateMachine for Database {
 
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
         Some(self)
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 
@@ -109,16 +113,6 @@ impl DiskHook for Database {
     }
 }
 
-/// Returns the time of day that a state machine on this thread would see.
-pub(super) fn current_unix_time_ms() -> Option<u64> {
-    let at = EntryContext {
-        index: LogIndex::ZERO,
-        term: Term(0),
-        log_time_ms: 0,
-    };
-    at.unix_time_ms()
-}
-
 struct Transaction<'a> {
     database: &'a Database,
     content: Content,
@@ -140,7 +134,7 @@ impl DiskTransaction for Transaction<'_> {
                 content.deadline_ms = None;
                 content.timer_count += 1;
             }
-            MachineCall::VersionChanged(..) => content.switched_at = current_unix_time_ms(),
+            MachineCall::VersionChanged(at, ..) => content.switched_at = at.unix_time_ms(),
         }
         Ok(Bytes::new())
     }

@@ -23,15 +23,14 @@ fn commands_and_their_updates_have_the_leaders_time_of_day() {
         database.lock().current.switched_at,
         Some(START_UNIX_TIME_MS)
     );
-    assert_eq!(database::current_unix_time_ms(), None);
 
     let updates = single.node.subscribe(LogIndex(1), SubscriberKind::Updates);
     let times = receive(&mut single, &updates)
         .into_iter()
         .map(|it| match it {
-            Received::Update(
-                Update::Command { unix_time_ms, .. } | Update::VersionSwitch { unix_time_ms, .. },
-            ) => unix_time_ms,
+            Received::Update(Update::Command { at, .. } | Update::VersionSwitch { at, .. }) => {
+                at.unix_time_ms()
+            }
             other => panic!("{other:?}"),
         });
     expected.insert(0, Some(START_UNIX_TIME_MS));

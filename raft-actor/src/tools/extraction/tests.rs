@@ -11,7 +11,7 @@ use super::*;
 use crate::delivery::tests::folder::{Counter, command_at, folder_of, log_of};
 use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{Request, Versions};
-use crate::{ApplyError, EntryContext, LogTimes, SimpleStateMachine};
+use crate::{EntryContext, LogTimes, SimpleStateMachine};
 
 const NOON_MS: u64 = 1_798_545_600_000;
 
@@ -107,16 +107,14 @@ fn a_program_that_lacks_a_variant_extracts_only_the_states_before_it() {
         Old,
     }
 
-    #[derive(Clone, Default, Deserialize, Serialize)]
+    #[derive(Default, Deserialize, Serialize)]
     struct OldProgram;
 
     impl SimpleStateMachine for OldProgram {
         type Command = Command;
         type Response = ();
 
-        fn apply(&mut self, _: EntryContext, _: Command) -> Result<(), ApplyError> {
-            Ok(())
-        }
+        fn apply(&mut self, _: EntryContext, _: Command) {}
     }
 
     // The format for long strings marks a variant that its sender knows.

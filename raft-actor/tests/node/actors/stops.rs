@@ -8,6 +8,7 @@ use fastrand::Rng;
 use super::requests::{Request, saved_position};
 use super::*;
 use crate::support::LIMIT;
+use raft_actor::{Fatal, FingerprintWriter};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ending {
@@ -159,11 +160,15 @@ impl BytesStateMachine for AnyCommand {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(())
+        write_snapshot(&())
     }
 
     fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 

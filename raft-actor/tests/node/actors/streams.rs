@@ -117,16 +117,18 @@ impl SimpleStateMachine for Timers {
     type Command = u64;
     type Response = ();
 
-    fn apply(&mut self, at: EntryContext, number: u64) -> Result<(), ApplyError> {
+    fn check(&self, _: EntryContext, number: &u64) -> Result<(), ApplyError> {
         if number % 5 == 4 {
             return Err(ApplyError::new("refused"));
         }
+        Ok(())
+    }
 
+    fn apply(&mut self, at: EntryContext, number: u64) {
         // The timer then fires at the entry of the next command.
         if number.is_multiple_of(2) {
             self.deadline_ms = Some(at.log_time_ms);
         }
-        Ok(())
     }
 
     fn next_deadline(&self) -> Option<u64> {

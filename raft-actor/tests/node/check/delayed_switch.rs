@@ -30,9 +30,8 @@ impl SimpleStateMachine for Old {
     type Command = OldCommand;
     type Response = ();
 
-    fn apply(&mut self, _: EntryContext, _: OldCommand) -> Result<(), ApplyError> {
+    fn apply(&mut self, _: EntryContext, _: OldCommand) {
         self.count += 1;
-        Ok(())
     }
 }
 
@@ -49,15 +48,20 @@ impl<const MISTAKE: u8> SimpleStateMachine for New<MISTAKE> {
     type Command = Command;
     type Response = ();
 
-    fn apply(&mut self, at: EntryContext, command: Command) -> Result<(), ApplyError> {
+    fn check(&self, at: EntryContext, command: &Command) -> Result<(), ApplyError> {
         assert!(MISTAKE != UNWRAPS_TIME && self.version == 0 || at.unix_time_ms().is_some());
         match (command, self.version, MISTAKE) {
-            (Command::Add, ..) => self.count += 1,
-            (_, 0, CORRECT | UNWRAPS_TIME) => return Err(ApplyError::unknown_command()),
-            (_, 0, REFUSES_DIFFERENTLY) => return Err(ApplyError::new("not yet")),
-            (Command::Tag(tag), ..) => self.tags.push(tag),
+            (Command::Tag(_), 0, CORRECT | UNWRAPS_TIME) => Err(ApplyError::unknown_command()),
+            (Command::Tag(_), 0, REFUSES_DIFFERENTLY) => Err(ApplyError::new("not yet")),
+            _ => Ok(()),
         }
-        Ok(())
+    }
+
+    fn apply(&mut self, _: EntryContext, command: Command) {
+        match command {
+            Command::Add => self.count += 1,
+            Command::Tag(tag) => self.tags.push(tag),
+        }
     }
 
     fn supported_version(&self) -> u32 {

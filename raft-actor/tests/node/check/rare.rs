@@ -1,10 +1,14 @@
 //! Mistakes that few lists of commands show, checked with the fingerprint as the view.
 
 use std::collections::HashMap;
+use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use raft_actor::testing::{CheckFailure, Rng, Rule, check, check_by_fingerprint};
-use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+use raft_actor::{
+    ApplyError, EntryContext, Fatal, FingerprintWriter, SnapshotWriter, StateMachine,
+    fingerprint_of, read_snapshot, write_snapshot,
+};
 use serde::{Deserialize, Serialize};
 
 use super::fix_seeds;
@@ -50,7 +54,7 @@ fn today() -> u64 {
         / 86_400
 }
 
-impl<const MISTAKE: u8> SimpleStateMachine for Cache<MISTAKE> {
+impl<const MISTAKE: u8> StateMachine for Cache<MISTAKE> {
     type Command = Command;
     type Response = bool;
 
@@ -81,6 +85,19 @@ impl<const MISTAKE: u8> SimpleStateMachine for Cache<MISTAKE> {
             Command::Reset => self.resets += 1,
         }
         Ok(true)
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        write_snapshot(self)
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        *self = read_snapshot(from)?;
+        Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(Some(fingerprint_of(self)))
     }
 }
 

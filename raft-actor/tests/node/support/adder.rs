@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_actor::{
-    ApplyError, EntryContext, LogIndex, Propose, SnapshotWriter, StateMachine, read_snapshot,
-    write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, LogIndex, Propose, SnapshotWriter,
+    StateMachine, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 
@@ -102,7 +102,7 @@ impl StateMachine for Adder {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.state.clone())
+        write_snapshot(&self.state)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
@@ -146,5 +146,9 @@ impl StateMachine for Adder {
         let mut writing = std::fs::File::create(&new)?;
         StateMachine::snapshot(self)(&mut writing)?;
         std::fs::rename(&new, file)
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }

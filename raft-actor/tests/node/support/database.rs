@@ -31,15 +31,21 @@ impl SimpleStateMachine for Account {
     type Command = Command;
     type Response = i64;
 
-    fn apply(&mut self, at: EntryContext, command: Command) -> Result<i64, ApplyError> {
+    fn check(&self, _: EntryContext, command: &Command) -> Result<(), ApplyError> {
         match command {
             Command::Add(amount) if self.sum + amount < 0 => {
-                return Err(ApplyError::new(format!("has {}", self.sum)));
+                Err(ApplyError::new(format!("has {}", self.sum)))
             }
+            _ => Ok(()),
+        }
+    }
+
+    fn apply(&mut self, at: EntryContext, command: Command) -> i64 {
+        match command {
             Command::Add(amount) => self.sum += amount,
             Command::AddLater(ms) => self.deadline = Some(at.log_time_ms + ms),
         }
-        Ok(self.sum)
+        self.sum
     }
 }
 
@@ -134,7 +140,7 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
     ) -> Result<Result<i64, ApplyError>, Fatal> {
         db.probe.enter("apply")?;
         db.probe.calls().commands += 1;
-        Ok(SimpleStateMachine::apply(account, at, command))
+        Ok(raft_actor::StateMachine::apply(account, at, command))
     }
 
     fn commit((db, account): Self::Transaction<'_>, record: &Record) -> Result<(), Fatal> {
@@ -154,7 +160,7 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
         self.probe.enter("snapshot")?;
         self.probe.calls().snapshots += 1;
-        Ok(write_snapshot(self.account.clone()))
+        Ok(write_snapshot(&self.account))
     }
 
     fn check_files(&self) -> std::io::Result<()> {

@@ -178,9 +178,11 @@ fn the_exit_code_of_a_failed_node_takes_precedence() {
         type Command = ();
         type Response = ();
 
-        fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
+        fn check(&self, _: EntryContext, (): &()) -> Result<(), ApplyError> {
             Err(ApplyError::fatal("the disk is broken"))
         }
+
+        fn apply(&mut self, _: EntryContext, (): ()) {}
     }
 
     // Alone, this error of the startup code would give 2.

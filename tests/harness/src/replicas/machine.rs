@@ -8,7 +8,9 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use raft_actor::{ApplyError, EntryContext, SnapshotWriter, StateMachine};
+use raft_actor::{
+    ApplyError, EntryContext, Fatal, FingerprintWriter, SnapshotWriter, StateMachine,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::linear::INITIAL_VALUE;
@@ -217,6 +219,10 @@ impl StateMachine for Machine {
         self.counter = header.counter;
         self.count_by_number = header.marks;
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 }
 
