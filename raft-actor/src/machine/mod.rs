@@ -238,6 +238,21 @@ pub trait StateMachine: Send + 'static {
     /// [`fingerprint_of`](crate::fingerprint_of) hashes any serializable state. With `Ok(None)`, the nodes compare only their
     /// responses. The node also calls this method once at its start, and drops the function.
     ///
+    /// This method has no default, so that no program loses the comparison by accident:
+    ///
+    /// ```compile_fail,E0046
+    /// # use raft_actor::*;
+    /// # struct Store;
+    /// impl StateMachine for Store {
+    ///     // Everything except `fingerprint`.
+    /// #   type Command = ();
+    /// #   type Response = ();
+    /// #   fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> { Ok(()) }
+    /// #   fn snapshot(&self) -> SnapshotWriter { write_snapshot(&()) }
+    /// #   fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> { Ok(()) }
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// After an error, this node takes no part in the current comparison. It keeps running.
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal>;
@@ -321,6 +336,17 @@ pub trait BytesStateMachine: Send + 'static {
     }
 
     /// Returns a function that hashes the whole state, or `None`; see [`StateMachine::fingerprint`].
+    ///
+    /// ```compile_fail,E0046
+    /// # use raft_actor::*;
+    /// # struct Store;
+    /// impl BytesStateMachine for Store {
+    ///     // Without `fingerprint`, this does not compile.
+    /// #   fn apply(&mut self, _: EntryContext, command: &bytes::Bytes) -> Result<bytes::Bytes, ApplyError> { Ok(command.clone()) }
+    /// #   fn snapshot(&self) -> SnapshotWriter { write_snapshot(&()) }
+    /// #   fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> { Ok(()) }
+    /// }
+    /// ```
     ///
     /// # Errors
     /// After an error, this node takes no part in the current comparison.

@@ -166,6 +166,14 @@ fn damage_is_reported_even_if_the_application_ignores_it() {
         let error = commit(&mut machine, vec![step]).unwrap_err();
         assert_eq!(Damage::of(&*error), Some(Damage::File), "{error}");
     }
+
+    // An application that passes the error on gets no refusal from it.
+    let tx = machine.begin(false).unwrap();
+    assert!(ApplyError::from(tx.get([1]).unwrap_err()).is_fatal);
+    let error = io::Error::from(tx.range(""..).next().unwrap().unwrap_err());
+    assert_eq!(Damage::of(&error), Some(Damage::File), "{error}");
+    drop(tx);
+
     assert_eq!(machine.take_damage(), None);
     machine.view().get([1]).unwrap_err();
     assert_eq!(machine.take_damage(), Some(Damage::File));

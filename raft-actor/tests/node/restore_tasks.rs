@@ -1,4 +1,4 @@
-//! State machines whose `restore` starts a task or an actor, for which `apply` then waits.
+//! State machines whose `restore` starts a task or an actor, for which they then wait.
 
 use std::io;
 use std::sync::{Arc, mpsc as blocking};
@@ -191,4 +191,148 @@ async fn a_task_from_the_leaders_snapshot_answers_and_ends_with_its_node() {
     drop(leader);
     drop(cluster);
     wait_until_dropped(&alive).await;
+}
+
+/// A sum whose `restore` starts a task. Both `restore` and `next_deadline` wait for that task.
+#[derive(Default)]
+struct WaitingSum {
+    sum: u64,
+    /// Makes this node's state differ from the others'.
+    error: u64,
+    helper: Option<Helper>,
+}
+
+impl WaitingSum {
+    fn wait_for_task(&self) {
+        if let Some(helper) = &self.helper {
+            let (reply, answer) = blocking::channel();
+            helper(Ping(reply));
+            answer.recv_timeout(LIMIT / 4).expect("the task runs");
+        }
+    }
+}
+
+impl StateMachine for WaitingSum {
+    type Command = u64;
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, number: u64) -> Result<(), ApplyError> {
+        self.sum += number + self.error;
+        Ok(())
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        write_snapshot(&self.sum)
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.sum = read_snapshot(from)?;
+        self.helper = Some(start_task(Arc::default()));
+        self.wait_for_task();
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        self.wait_for_task();
+        None
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(Some(fingerprint_of(&self.sum)))
+    }
+
+    fn snapshot_check(&self) -> SnapshotCheck {
+        SnapshotCheck::restores(Self::default())
+    }
+}
+
+async fn read_sum(node: &Addr<RaftActor>) -> u64 {
+    let read = Read::new(|machine: &WaitingSum| machine.sum);
+    node.ask_ok(read).await.value
+}
+
+/// Leaves a folder with a snapshot whose sum is 5. The check of that snapshot waits for a task too.
+async fn take_snapshot_of_sum(config: Config) {
+    let raft = Raft::start_with(config, WaitingSum::default())
+        .await
+        .unwrap();
+    raft.apply::<WaitingSum>(&5).await.unwrap();
+    raft.take_snapshot().await.unwrap();
+    raft.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_task_answers_during_the_start_of_a_handle() {
+    let config = Cluster::without_sockets(1).config(1);
+    take_snapshot_of_sum(config.clone()).await;
+
+    let raft = Raft::start_with(config, WaitingSum::default())
+        .await
+        .unwrap();
+    assert_eq!(read_sum(raft.addr()).await, 5);
+    raft.shutdown().await.unwrap();
+}
+
+#[actix::test]
+async fn a_task_answers_during_a_blocking_start() {
+    let config = Cluster::without_sockets(1).config(1);
+    take_snapshot_of_sum(config.clone()).await;
+
+    let node = RaftActor::spawn_with(config, WaitingSum::default()).unwrap();
+    assert_eq!(read_sum(&node).await, 5);
+    node.stop().await;
+}
+
+#[actix::test]
+async fn a_task_answers_during_a_rebuild() {
+    let new_machine = |id| WaitingSum {
+        error: u64::from(id == NodeId(3)),
+        ..WaitingSum::default()
+    };
+    let cluster = test_cluster(3).start_with_id(new_machine).await.unwrap();
+    let trusted = cluster.node(NodeId(1));
+    let wrong = cluster.node(NodeId(3));
+    trusted.apply::<WaitingSum>(&5).await.unwrap();
+    assert_eq!(read_sum(wrong.addr()).await, 6);
+
+    // On a busy machine, a comparison can miss a node.
+    wait_until("the decision", async || {
+        let found = trusted.trust(NodeId(1)).await;
+        found.is_ok_and(|found| found.verdict == Verdict::MinorityDiffers)
+    })
+    .await;
+    wait_until("the rebuild", async || {
+        let sum = wrong.read(|machine: &WaitingSum| machine.sum).await;
+        assert!(
+            !matches!(sum, Err(ReadError::NodeEnded)),
+            "{:?}",
+            wrong.ended().await
+        );
+        sum.is_ok_and(|sum| sum.value == 5)
+    })
+    .await;
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn a_task_answers_during_an_extraction() {
+    let cluster = test_cluster(1);
+    take_snapshot_of_sum(cluster.config(NodeId(1))).await;
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("state");
+    let extraction = service::Extraction::new(cluster.data_dir(NodeId(1)));
+    extraction.write(WaitingSum::default(), &file).unwrap();
+    assert_eq!(std::fs::read(file).unwrap(), [5]);
+}
+
+#[test]
+fn a_task_answers_during_a_check() {
+    testing::check(
+        WaitingSum::default,
+        |rng| rng.u64(..9),
+        |machine| machine.sum,
+    )
+    .seeds(3)
+    .run();
 }

@@ -59,24 +59,9 @@ async fn the_state_is_restored_from_a_snapshot() {
 
 #[tokio::test]
 async fn even_the_first_snapshot_is_checked() {
-    /// No other test restores this type, which would enable the automatic check.
-    #[derive(Clone, Default, Serialize, Deserialize)]
-    struct NeverRestored(Rules);
-
-    impl SimpleStateMachine for NeverRestored {
-        type Command = bool;
-        type Response = ();
-
-        fn apply(&mut self, at: EntryContext, is_address: bool) {
-            self.0.apply(at, is_address)
-        }
-    }
-
     let cluster = TestCluster::new(1).unwrap();
-    let raft = Raft::start_with(cluster.patient_config(NodeId(1)), NeverRestored::default())
-        .await
-        .unwrap();
-    raft.apply::<NeverRestored>(&true).await.unwrap();
+    let raft = start(&cluster).await;
+    raft.apply::<Rules>(&true).await.unwrap();
     let error = raft.take_snapshot().await.unwrap_err();
     assert!(
         matches!(&error, SnapshotError::Write(why) if why.contains("cannot read its own snapshot")),

@@ -4,9 +4,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use bytes::Bytes;
 use raft_actor::{
-    ApplyError, EntryContext, Fatal, FingerprintWriter, LogIndex, Raft, SnapshotCheck,
-    SnapshotError, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    ApplyError, BytesStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex, Propose, Raft,
+    SnapshotCheck, SnapshotError, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    write_snapshot_in_background,
 };
 use serde::{Deserialize, Serialize};
 
@@ -113,4 +115,80 @@ async fn snapshots_are_checked_after_the_first_restore() {
     raft.shutdown().await.unwrap();
     let raft = start_node(&cluster, false).await;
     assert_snapshot_refused(raft, &cluster, last.index).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn even_the_first_snapshot_is_checked_by_default() {
+    let cluster = Cluster::new(1)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO));
+    let raft = start_node(&cluster, false).await;
+    assert_snapshot_refused(raft, &cluster, LogIndex::ZERO).await;
+}
+
+/// How a [`Names`] writes its snapshots.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Writer {
+    Plain,
+    AfterHeader,
+    InBackground,
+}
+
+/// An empty list is left out of the snapshot, but cannot be missing when it is read.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct NameList {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    names: Vec<Vec<u8>>,
+}
+
+struct Names(NameList, Writer);
+
+impl BytesStateMachine for Names {
+    /// Adds the command to the list, unless it is empty.
+    fn apply(&mut self, _: EntryContext, name: &Bytes) -> Result<Bytes, ApplyError> {
+        if !name.is_empty() {
+            self.0.names.push(name.to_vec());
+        }
+        Ok(Bytes::new())
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let write = write_snapshot(&self.0);
+        match self.1 {
+            Writer::Plain => write,
+            Writer::AfterHeader => Box::new(|to| {
+                to.write_all(b"header")?;
+                write(to)
+            }),
+            Writer::InBackground => write_snapshot_in_background(self.0.clone()),
+        }
+    }
+
+    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
+        unreachable!("the automatic check uses no state machine")
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
+    }
+}
+
+#[tokio::test]
+async fn the_default_check_reads_every_encoded_value_back() {
+    for writer in [Writer::Plain, Writer::AfterHeader, Writer::InBackground] {
+        let config = Cluster::without_sockets(1).config(1);
+        let raft = Raft::start_with(config, Names(NameList::default(), writer))
+            .await
+            .unwrap();
+        raft.propose(Propose::new("")).await.unwrap();
+
+        let error = raft.take_snapshot().await.unwrap_err().to_string();
+        assert!(
+            error.contains("cannot read its own snapshot: missing field `names`"),
+            "{writer:?}: {error}"
+        );
+
+        raft.propose(Propose::new("ann")).await.unwrap();
+        raft.take_snapshot().await.unwrap();
+        raft.shutdown().await.unwrap();
+    }
 }

@@ -503,3 +503,18 @@ fn a_failed_write_returns_the_error_of_the_writer() {
         assert_eq!(error.kind(), io::ErrorKind::WriteZero, "{error}");
     }
 }
+
+#[test]
+fn a_state_that_is_encoded_on_another_thread_is_written_in_the_clusters_version() {
+    let state: Option<Option<u8>> = Some(None);
+    for (library, expected) in [(0, "c0"), (NESTED_OPTIONS_VERSION, "d46e01")] {
+        let by_actor = crate::write_snapshot(&state);
+        let by_node = with_library_version(library, || crate::write_snapshot(&state));
+
+        for writer in [by_actor, by_node] {
+            let mut written = Vec::new();
+            with_library_version(library, || writer(&mut written)).unwrap();
+            assert_eq!(hex(&written), expected);
+        }
+    }
+}

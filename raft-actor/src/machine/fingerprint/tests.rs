@@ -130,3 +130,18 @@ fn one_large_row_is_paced_and_can_be_cancelled() {
         "the comparison was cancelled"
     );
 }
+
+#[test]
+fn merging_keeps_the_rows_beyond_the_limit_on_parts() {
+    let add_parts = |to: &mut Fingerprint| {
+        for part in 0..MAX_PARTS + 5 {
+            to.add(&part.to_string(), b"row").unwrap();
+        }
+    };
+    let [mut direct, mut other, mut merged] = Default::default();
+    add_parts(&mut direct);
+    add_parts(&mut other);
+
+    Fingerprint::merge(&mut merged, other);
+    assert!(merged.has_same_rows(&direct));
+}

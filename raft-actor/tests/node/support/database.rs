@@ -140,7 +140,9 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
     ) -> Result<Result<i64, ApplyError>, Fatal> {
         db.probe.enter("apply")?;
         db.probe.calls().commands += 1;
-        Ok(raft_actor::StateMachine::apply(account, at, command))
+
+        // `?` wraps a refusal in a `Fatal`, which must not stop the node.
+        Ok(Ok(raft_actor::StateMachine::apply(account, at, command)?))
     }
 
     fn commit((db, account): Self::Transaction<'_>, record: &Record) -> Result<(), Fatal> {
