@@ -9,14 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use clap::Parser;
-use raft_actor::{ApplyError, ConfigArgs, EntryContext, Raft, SimpleStateMachine};
+use raft_actor::{ApplyError, ConfigArgs, EntryContext, Raft, SimpleStateMachine, Verdict};
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::LevelFilter;
 
-const COMMANDS: &str =
-    "commands: acquire NAME SECONDS, renew NAME TOKEN SECONDS, release NAME TOKEN, show NAME";
+const COMMANDS: &str = "commands: acquire NAME SECONDS, renew NAME TOKEN SECONDS, release NAME TOKEN, show NAME, compare";
 
 /// Runs one node of a lock service, and reads commands from the standard input.
 #[derive(Parser)]
@@ -125,6 +124,7 @@ async fn run(raft: &Raft, line: &str) -> Result<String> {
             (name, Action::Release { token }, "released")
         }
         ["show", name] => return show(raft, name.to_owned()).await,
+        ["compare"] => return compare(raft).await,
         _ => bail!(COMMANDS),
     };
 
@@ -142,6 +142,16 @@ async fn show(raft: &Raft, name: String) -> Result<String> {
         None => format!("{name} is free"),
     });
     Ok(read.await?.value)
+}
+
+/// Checks that all nodes have the same locks, and have given the same answers.
+async fn compare(raft: &Raft) -> Result<String> {
+    let found = raft.compare().await?;
+    ensure!(
+        found.verdict == Verdict::Equal && found.covers_state,
+        "{found:?}"
+    );
+    Ok("the replicas are equal".to_owned())
 }
 
 #[tokio::main(flavor = "current_thread")]
