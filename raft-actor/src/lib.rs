@@ -61,8 +61,8 @@
 //! | your state | use | you write |
 //! |---|---|---|
 //! | none, or your subscribers keep it | no state machine: [`RaftActor::start`] or [`Raft::start`] | a subscriber |
-//! | a Rust value that can be cloned and serialized | [`SimpleStateMachine`] | `apply` |
-//! | a Rust value that is too large to clone, or whose format changes | [`StateMachine`] | `apply`, `snapshot` and `restore` |
+//! | a Rust value that can be serialized | [`SimpleStateMachine`] | `apply`, and `check` to refuse commands |
+//! | a Rust value behind a lock or in an actor | [`StateMachine`] | `apply`, `snapshot`, `restore` and `fingerprint` |
 //! | a Rust value, with your own encoding of commands | [`BytesStateMachine`] | the same methods, for bytes |
 //! | tables in SQLite | `Db` in the crate `raft-actor-sqlite` | SQL, and optionally commands in Rust |
 //! | keys and values in RocksDB | the module `rocks` | `apply` |

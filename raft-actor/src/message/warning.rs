@@ -291,7 +291,7 @@ warnings! {
         certificate: CertificateValidity,
     },
     /// A restarted node can compute another state than the others. The cause is the statistics or the setup of a SQLite
-    /// database, or a [`SimpleStateMachine`](crate::SimpleStateMachine) whose clones share mutable state.
+    /// database.
     #[error("a restart can make this node differ from the others, because {cause}. Then run `raftctl compare`")]
     ReplicasMayDiffer: Today {
         /// What the node has found, and how to correct it.

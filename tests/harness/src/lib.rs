@@ -66,6 +66,8 @@ mod documents {
     struct TestingDoctests;
     #[doc = include_str!("../../../docs/migrating.md")]
     struct MigratingDoctests;
+    #[doc = include_str!("../../../docs/upgrade.md")]
+    struct UpgradeDoctests;
     #[doc = include_str!("../../../docs/http.md")]
     struct HttpDoctests;
     #[doc = include_str!("../../../docs/service.md")]
