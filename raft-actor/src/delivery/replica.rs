@@ -203,7 +203,7 @@ impl Replica {
         })
     }
 
-    fn task_spawner(&self) -> TaskSpawner {
+    pub(super) fn task_spawner(&self) -> TaskSpawner {
         self.task_thread
             .as_ref()
             .map(TaskThread::spawner)

@@ -155,7 +155,8 @@ impl std::error::Error for ApplyError {}
 
 /// An error whose type determines whether it refuses a command or stops the node. The trait exists for its message.
 #[diagnostic::on_unimplemented(
-    label = "if every node gets this error, refuse the command with `.map_err(ApplyError::refuse)?`; otherwise, stop this node with `.map_err(ApplyError::fatal)?`"
+    label = "if every node gets this error, refuse the command with `.map_err(ApplyError::refuse)?`; otherwise, stop this node with `.map_err(ApplyError::fatal)?`",
+    note = "`ApplyError::new(reason)` refuses a command with your own text"
 )]
 pub trait RefusalOrFatal {
     fn into_apply_error(self) -> ApplyError;

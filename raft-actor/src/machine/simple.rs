@@ -79,7 +79,7 @@ pub trait SimpleStateMachine: Default + Serialize + DeserializeOwned + Send + 's
     }
 
     /// Applies a command that [`check`](Self::check) has accepted, and returns the response. It must be deterministic, and
-    /// must not panic; see [`StateMachine::apply`].
+    /// must not panic; see [`StateMachine::apply`]. A response that is an `Err` is no refusal.
     fn apply(&mut self, at: EntryContext, command: Self::Command) -> Self::Response;
 
     /// Returns the log time of the next timer; see [`StateMachine::next_deadline`].

@@ -13,7 +13,7 @@ use crate::ledger::Versions;
 use crate::machine::codec;
 use crate::machine::disk::prefix;
 use crate::machine::snapshot_file::SnapshotContentReader;
-use crate::machine::{BytesStateMachine, with_versions};
+use crate::machine::{BytesStateMachine, TaskSpawner, with_versions, without_task_budget};
 use crate::message::catch_up::CatchUp;
 use crate::message::ending::SubscriptionControl;
 use crate::{CodecError, SubscribeError, UpdateBatch};
@@ -71,6 +71,7 @@ pub struct SnapshotReader {
     pub(crate) last: LogId,
     pub(crate) versions: Versions,
     pub(crate) reading: SnapshotContentReader,
+    pub(crate) tasks: TaskSpawner,
 }
 
 impl SnapshotReader {
@@ -91,16 +92,25 @@ impl SnapshotReader {
     /// supports. The result is the state at the snapshot's [last entry](Self::last), so later migrations have not run.
     ///
     /// # Errors
-    /// The file cannot be read, or does not contain a state of `M`.
+    /// The file cannot be read, does not contain a state of `M`, or has a version that `M` does not support.
     pub fn into_state<M: BytesStateMachine + Default>(mut self) -> io::Result<M> {
         let version = self.versions.machine;
         let mut machine = M::default();
-        with_versions(self.versions, || {
+        let supported = machine.supported_version();
+        if version > supported {
+            return Err(io::Error::other(format!(
+                "the snapshot has version {version}, but this state machine supports only version {supported}"
+            )));
+        }
+
+        let restore = || {
             machine.version_changed(version, version);
             machine.restore(&mut self.reading)?;
             machine.version_changed(version, version);
             Ok(machine)
-        })
+        };
+        self.tasks
+            .run(|| with_versions(self.versions, || without_task_budget(restore)))
     }
 }
 

@@ -194,7 +194,8 @@ impl OldRelease<'_> {
 /// Ends the details of [`Rule::CompatibleBeforeSwitch`].
 const UPGRADE_ADVICE: &str = "\nTo change a command, leave its variant as it is, and add a new variant to the outermost enum. For \
     any other change, raise `supported_version`, and behave like the old release until the switch. Until then, refuse \
-    what that release cannot decode with `unknown_command()`";
+    what that release cannot decode with `unknown_command()`. If the state's type has changed, write and read its \
+    snapshots in the old format until then: see `SimpleStateMachine::old_format`";
 
 /// A rule that a state machine must follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -253,7 +254,10 @@ pub enum Rule {
 /// A broken rule, and how to see it again.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
-#[error("{rule}\n{details}\nsteps:\n  {}\nTo repeat this, set {SEED_VARIABLE}={seed}", steps.join("\n  "))]
+#[error(
+    "{rule}\n{details}\n{}To repeat this, set {SEED_VARIABLE}={seed}",
+    list_steps(steps)
+)]
 pub struct CheckFailure {
     /// The rule that the state machine has broken.
     pub rule: Rule,
@@ -263,6 +267,13 @@ pub struct CheckFailure {
     pub steps: Vec<String>,
     /// The value for [`Check::seed`].
     pub seed: u64,
+}
+
+fn list_steps(steps: &[String]) -> String {
+    if steps.is_empty() {
+        return String::new();
+    }
+    format!("steps:\n  {}\n", steps.join("\n  "))
 }
 
 impl<'a, M, V> Check<'a, M, V>

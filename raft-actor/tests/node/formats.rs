@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raft_actor::testing::check;
 use raft_actor::{
-    Config, EntryContext, OldFormat, Position, Raft, SimpleStateMachine, SnapshotError, Update,
-    Verdict,
+    Config, EntryContext, OldFormat, Position, Raft, SimpleStateMachine, SnapshotError,
+    SnapshotReader, Update, Verdict,
 };
 use serde::{Deserialize, Serialize};
 
@@ -99,13 +99,18 @@ async fn deposit_and_compact(raft: &Raft) {
     .await;
 }
 
-/// Returns the version and the state of the snapshot with which a new subscription begins.
-async fn receive_snapshot(raft: &Raft) -> (u32, Bank) {
+/// Returns the snapshot with which a new subscription begins.
+async fn first_snapshot(raft: &Raft) -> SnapshotReader {
     let mut updates = raft.updates(Position::Start).await.unwrap();
     match updates.recv().await.unwrap() {
-        Update::Snapshot(snapshot) => (snapshot.machine_version(), snapshot.into_state().unwrap()),
+        Update::Snapshot(snapshot) => snapshot,
         other => panic!("{other:?}"),
     }
+}
+
+async fn receive_snapshot(raft: &Raft) -> (u32, Bank) {
+    let snapshot = first_snapshot(raft).await;
+    (snapshot.machine_version(), snapshot.into_state().unwrap())
 }
 
 async fn switch(raft: &Raft) {
@@ -168,6 +173,16 @@ async fn a_subscriber_gets_the_current_type_from_a_snapshot_of_either_version() 
 
     deposit_and_compact(&raft).await;
     assert_eq!(receive_snapshot(&raft).await, (1, bank_with(2, 2)));
+
+    let error = first_snapshot(&raft)
+        .await
+        .into_state::<OldBank>()
+        .err()
+        .unwrap();
+    assert!(
+        error.to_string().contains("supports only version 0"),
+        "{error}"
+    );
     raft.shutdown().await.unwrap();
 }
 
@@ -183,6 +198,40 @@ fn the_upgrade_follows_the_rules_with_and_without_cheap_clones() {
         .seeds(20)
         .strict()
         .run();
+}
+
+#[test]
+fn the_check_names_the_remedy_for_a_renamed_field() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Renamed {
+        accounts: BTreeMap<u8, u64>,
+    }
+
+    impl SimpleStateMachine for Renamed {
+        type Command = u8;
+        type Response = u64;
+
+        fn apply(&mut self, _: EntryContext, account: u8) -> u64 {
+            let balance = self.accounts.entry(account).or_default();
+            *balance += 1;
+            *balance
+        }
+    }
+
+    let check = check(
+        Renamed::default,
+        |rng| rng.u8(..3),
+        |bank| bank.accounts.clone(),
+    );
+    let failure = check
+        .upgrade_from(OldBank::default)
+        .try_run()
+        .unwrap_err()
+        .to_string();
+    assert!(
+        failure.contains("old_format") && !failure.contains("steps:"),
+        "{failure}"
+    );
 }
 
 #[tokio::test]

@@ -313,6 +313,25 @@ async fn a_task_answers_during_a_rebuild() {
     .await;
 }
 
+#[tokio::test]
+async fn a_task_answers_while_a_subscriber_restores_a_snapshot() {
+    let config = Cluster::without_sockets(1)
+        .config(1)
+        .snapshots(MANUAL_SNAPSHOTS)
+        .keep_log(Duration::ZERO);
+    take_snapshot_of_sum(config.clone()).await;
+
+    let raft = Raft::start_with(config, WaitingSum::default())
+        .await
+        .unwrap();
+    let mut updates = raft.updates(Position::Start).await.unwrap();
+    let Update::Snapshot(snapshot) = updates.recv().await.unwrap() else {
+        panic!("the log was not compacted");
+    };
+    assert_eq!(snapshot.into_state::<WaitingSum>().unwrap().sum, 5);
+    raft.shutdown().await.unwrap();
+}
+
 #[cfg(feature = "cli")]
 #[tokio::test]
 async fn a_task_answers_during_an_extraction() {

@@ -67,6 +67,7 @@ impl Subscription {
             last,
             versions,
             reading,
+            tasks: self.log.replica.borrow().task_spawner(),
         };
         self.send_compacted(Compacted::Snapshot(snapshot), last.index);
         Ok(())

@@ -16,7 +16,9 @@ use super::{
     prefix,
 };
 use crate::FingerprintWriter;
-use crate::machine::{ApplyError, EntryContext, SnapshotWriter, StateMachine, apply_encoded};
+use crate::machine::{
+    ApplyError, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine, apply_encoded,
+};
 
 /// A call with which a log entry changes the state.
 #[derive(Clone, Copy, Debug)]
@@ -133,6 +135,11 @@ impl<D: DiskStateMachine> StateMachine for OnDisk<D> {
         let writer = self.database.as_ref().ok_or(NOT_OPEN)?.fingerprint();
         DiskHook::check_files(self)?;
         writer
+    }
+
+    fn snapshot_check(&self) -> SnapshotCheck {
+        // The automatic check keeps the encoded state in memory, and a database can be larger.
+        SnapshotCheck::none()
     }
 
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
