@@ -180,6 +180,7 @@ impl Pacer {
     }
 
     /// Counts `bytes` of work, and pauses if the work is ahead of its rate.
+    #[inline]
     fn pace(&mut self, bytes: usize) -> io::Result<()> {
         self.check_cancelled()?;
 
@@ -198,6 +199,7 @@ impl Pacer {
         Ok(())
     }
 
+    #[inline]
     fn check_cancelled(&self) -> io::Result<()> {
         if let Some(requester) = &self.requester
             && requester.strong_count() == 0

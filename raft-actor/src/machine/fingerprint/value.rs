@@ -76,6 +76,7 @@ enum Kind {
     Struct = 9,
 }
 
+#[inline]
 fn pair(first: u128, second: u128) -> u128 {
     XxHash3_128::oneshot([first.to_le_bytes(), second.to_le_bytes()].as_flattened())
 }
@@ -86,24 +87,30 @@ fn named(name: &str, hash: u128) -> u128 {
 
 struct Hashed {
     kind: Kind,
-    hash: u128,
+    content: u128,
     rows: u64,
     /// Whether a field with this value counts as absent.
     is_empty: bool,
 }
 
 impl Hashed {
+    #[inline]
     fn new(kind: Kind, content: u128) -> Self {
         Self {
             kind,
-            hash: pair(kind as u128, content),
+            content,
             rows: 1,
             is_empty: content == 0,
         }
     }
 
+    #[inline]
+    fn hash(&self) -> u128 {
+        pair(self.kind as u128, self.content)
+    }
+
     fn in_variant(self, name: &str) -> Self {
-        Self::new(Kind::Map, named(name, self.hash))
+        Self::new(Kind::Map, named(name, self.hash()))
     }
 
     fn add_as_part(self, name: &str, to: &mut Fingerprint) {
@@ -112,7 +119,7 @@ impl Hashed {
                 name,
                 PartHash {
                     rows: self.rows.max(1),
-                    hash: self.hash,
+                    hash: self.hash(),
                 },
             );
         }
@@ -155,7 +162,8 @@ impl<'a> Hasher<'a> {
             kind,
             variant,
             total: PartHash::default(),
-            key: 0,
+            key: None,
+            position: 0,
         })
     }
 }
@@ -235,6 +243,7 @@ impl<'a> Serializer for Hasher<'a> {
         }
     }
 
+    #[inline]
     fn serialize_bytes(self, value: &[u8]) -> Result<Hashed, Error> {
         self.fingerprint
             .pacer
@@ -285,26 +294,29 @@ struct Items<'a> {
     kind: Kind,
     variant: Option<Name>,
     total: PartHash,
-    /// The hash of the next item's key or name, or its position in a tuple.
-    key: u128,
+    /// The next item's key or name. Its hash is finished after the item is read, so that both cache misses overlap.
+    key: Option<Hashed>,
+    /// The position of the next item in a tuple, and otherwise 0.
+    position: u128,
 }
 
 impl Items<'_> {
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let item = self.hasher.hash_child(value, false)?;
         if self.is_collection() || !item.is_empty {
-            let hash = pair(self.key, item.hash);
+            let key = self.key.as_ref().map_or(self.position, Hashed::hash);
+            let hash = pair(key, item.hash());
             self.total.add(PartHash { rows: 1, hash });
         }
 
         if self.kind == Kind::Tuple {
-            self.key += 1;
+            self.position += 1;
         }
         Ok(())
     }
 
     fn set_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.key = self.hasher.hash_child(key, false)?.hash;
+        self.key = Some(self.hasher.hash_child(key, false)?);
         Ok(())
     }
 
