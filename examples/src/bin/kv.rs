@@ -35,7 +35,7 @@ impl Serialize for Value {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 struct Store(BTreeMap<String, Value>);
 
@@ -49,6 +49,10 @@ impl SimpleStateMachine for Store {
             Command::Put { key, value } => self.0.insert(key, value.into()),
             Command::Delete { key } => self.0.remove(&key),
         }
+    }
+
+    fn cheap_clone(&self) -> Option<Self> {
+        Some(self.clone())
     }
 }
 

@@ -111,9 +111,9 @@ pub trait SimpleStateMachine: Default + Serialize + DeserializeOwned + Send + 's
         None
     }
 
-    /// Returns `Some(self.clone())` if the state consists of persistent collections, such as those of the crate `imbl`,
-    /// whose clones are cheap and never change. The node then encodes and hashes the clone while it applies further
-    /// commands. With the default, `None`, commands wait for that work.
+    /// Returns `Some(self.clone())` if a clone is cheap and never changes, as with the collections of the crate `imbl`, or
+    /// with large values in an `Arc<str>`. The node then encodes and hashes the clone while it applies further commands.
+    /// With the default, `None`, commands wait for that work.
     fn cheap_clone(&self) -> Option<Self> {
         None
     }

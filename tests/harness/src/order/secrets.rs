@@ -29,7 +29,7 @@ const SECOND_SECRET: &str = "q3Zr+8vLw0/NxT5kYh1mB7dPcE9aUf2sGj6oRi4yVn8=";
 
 /// Texts that people and their editors write, each with the bare secrets of a node that must be able to connect.
 const TEXTS: [(&str, &str); 20] = [
-    // Line endings.
+    // With and without a line break at the end.
     ("$S", "$S"),
     ("$S\n", "$S"),
     ("$S\r\n", "$S"),
