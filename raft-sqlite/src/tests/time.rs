@@ -130,6 +130,48 @@ fn commands_keep_their_own_time_when_they_are_repeated_after_a_lost_transaction(
     assert_eq!(replica.query("SELECT at FROM events").unwrap(), "2.0, 3.0");
 }
 
+#[tokio::test]
+async fn a_version_switch_has_the_time_of_its_entry() {
+    struct Migrating;
+
+    impl Application for Migrating {
+        type Command = ();
+        type Response = ();
+
+        fn apply(_: &Connection, _: Context, (): &()) -> Result<(), Error> {
+            Ok(())
+        }
+
+        fn supported_version() -> u32 {
+            1
+        }
+
+        fn version_changed(db: &Connection, _: u32, _: u32) -> Result<(), Error> {
+            db.execute("INSERT INTO events DEFAULT VALUES", [])?;
+            Ok(())
+        }
+    }
+
+    let cluster = TestCluster::new(1).unwrap();
+    let config = cluster.config(NodeId(1)).propose_timeout(TIMEOUT);
+    let machine = Db::<Migrating>::with(Options::new().initial_schema(EVENTS));
+    let raft = raft_actor::Raft::start_with(config, machine).await.unwrap();
+
+    let mut updates = raft.updates(Position::Start).await.unwrap();
+    let Update::VersionSwitch { at, .. } = updates.recv().await.unwrap() else {
+        panic!("the log does not begin with a switch");
+    };
+
+    let db = Db::<Migrating>::new(raft.clone());
+    let sql = "SELECT CAST(round(at * 1000) AS INTEGER) FROM events";
+    let stored = db.read(move |db| Ok(db.query_row(sql, [], |row| row.get::<_, i64>(0))?));
+    assert_eq!(
+        Some(stored.await.unwrap().cast_unsigned()),
+        at.unix_time_ms()
+    );
+    raft.shutdown().await.unwrap();
+}
+
 const SESSIONS: &str = "CREATE TABLE sessions (id INTEGER PRIMARY KEY, deadline);
                         CREATE TABLE visits (session INTEGER REFERENCES sessions ON DELETE CASCADE);
                         CREATE TABLE other (x)";
