@@ -83,7 +83,10 @@ impl Cluster {
     }
 
     fn json(&self, args: &[&str]) -> Value {
-        serde_json::from_str(&self.until(&[args, &["--json"]].concat(), 0, "")).unwrap()
+        // Notes on the standard error, such as those about a slow node, follow the JSON.
+        let output = self.until(&[args, &["--json"]].concat(), 0, "");
+        let mut values = serde_json::Deserializer::from_str(&output).into_iter();
+        values.next().unwrap().unwrap()
     }
 
     fn stop(&self, place: usize) {

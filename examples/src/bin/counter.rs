@@ -83,12 +83,10 @@ async fn run_node(id: NodeId, first_port: u16, folder: &Path) -> Result<()> {
 
         if view.borrow().role == Role::Leader {
             increments_as_leader += 1;
-        } else {
-            increments_as_leader = 0;
-        }
-        if increments_as_leader == INCREMENTS_BEFORE_KILL {
-            // When the parent reads this line, it kills this process.
-            println!("is the leader");
+            if increments_as_leader == INCREMENTS_BEFORE_KILL {
+                // When the parent reads this line, it kills this process.
+                println!("is the leader");
+            }
         }
 
         if !requests.is_empty() || requests.is_closed() {

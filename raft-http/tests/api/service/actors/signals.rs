@@ -91,7 +91,10 @@ fn a_failure_after_a_signal_gives_the_exit_code_1() {
                 serve_until(Signal::TERM, &program, &node).await;
 
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                assert!(!panics, "while stopping");
+                if panics {
+                    // On a busy machine, printing a backtrace can take longer than the service waits.
+                    std::panic::resume_unwind(Box::new("while stopping"));
+                }
                 Err("while stopping".into())
             });
             assert_eq!(code, 1.into());
