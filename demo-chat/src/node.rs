@@ -493,8 +493,8 @@ async fn start_replica(
     let started = match start {
         Start::Listed => RaftActor::start(config).await,
         Start::Cluster(addresses) => RaftActor::start(config.cluster(addresses)).await,
-        Start::Lead => RaftActor::lead(config).await,
-        Start::Join(addresses) => RaftActor::join(config, addresses).await,
+        Start::Lead => RaftActor::start(config.lead()).await,
+        Start::Join(addresses) => RaftActor::start(config.join(addresses)).await,
     };
     let raft = started.map_err(|error| no_start(&error))?;
     Ok((raft, server))

@@ -2,8 +2,8 @@
 
 use actix::Addr;
 use raft_actor::{
-    ChangeMembership, GetMembers, GetMissingLeader, Invite, Leave, MembershipChanged,
-    MembershipError, NodeId, RaftActor, TransferLeadership,
+    ChangeMembership, GetHealth, GetMembers, Invite, Leave, MembershipChanged, MembershipError,
+    NodeId, RaftActor, TransferLeadership,
 };
 
 use crate::members;
@@ -48,7 +48,7 @@ impl Wish {
         match self.ask(raft.clone()).await {
             Ok(Said::Line(outcome)) => Said::Line(format!("done {what}: {outcome}")),
             Ok(members) => members,
-            Err(error @ MembershipError::NoLeader { .. }) => {
+            Err(error @ (MembershipError::NoLeader { .. } | MembershipError::NotFormed)) => {
                 let why = no_leader(raft).await.unwrap_or_else(|| error.to_string());
                 Said::Line(format!("failed {what}: {why}"))
             }
@@ -98,7 +98,7 @@ impl Wish {
 /// Explains why there is no leader, which voters are missing and what to do. Returns `None` if there is a leader or the
 /// node has stopped.
 pub(crate) async fn no_leader(raft: Addr<RaftActor>) -> Option<String> {
-    let missing = raft.send(GetMissingLeader).await.ok()?;
+    let missing = raft.send(GetHealth).await.ok()?.missing_leader;
     Some(missing?.to_string())
 }
 

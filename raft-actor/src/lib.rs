@@ -49,7 +49,7 @@
 //! | test your state machine | [`testing::check`], [`testing::TestCluster`] |
 //! | stop a node | [`Raft::shutdown`] |
 //!
-//! The error of a command says whether the command [certainly has no effect](CommandError::is_certainly_not_applied).
+//! The error of a command says whether the command [certainly has no effect](ProposeError::is_certainly_not_applied).
 //! Every queue has a limit, and every request that needs other nodes has a [timeout](Config::propose_timeout). While a
 //! new cluster waits for its nodes, that timeout does not run. A node that cannot continue safely stops, answers all
 //! waiting callers, and reports a [`NodeFailure`].
@@ -110,7 +110,7 @@ mod tools;
 
 pub use api::actor::RaftActor;
 pub use api::blocking::block_on;
-pub use api::handle::{CommandError, Raft, TypedRaft, Updates};
+pub use api::handle::{Raft, TypedRaft, Updates};
 pub use config::Config;
 #[cfg(feature = "cli")]
 pub use config::args::ConfigArgs;
@@ -247,19 +247,18 @@ pub mod members {
 /// | see refusals and timers, catch up | [`updates`](Raft::updates), [`Updates::catch_up`] | [`Subscribe::updates`], [`Subscription::caught_up`] |
 /// | run a task on the leader | [`while_leader`](Raft::while_leader) | [`WatchLeadership`] |
 /// | use the types of a state machine | [`Raft::of`], [`TypedRaft`] | [`Propose::of`], [`Delivered::command_as`] |
-/// | add and replace nodes | [`join`](Raft::join), [`add`](Raft::add), [`replace`](Raft::replace) | [`RaftActor::join`], [`Invite`] |
+/// | add and replace nodes | [`add`](Raft::add), [`replace`](Raft::replace) | [`Invite`] |
 /// | change the members | [`members`](Raft::members), [`remove`](Raft::remove), [`promote`](Raft::promote), [`demote`](Raft::demote), [`change`](Raft::change), [`leave`](Raft::leave) | [`GetMembers`], [`ChangeMembership`], [`Leave`] |
 /// | choose the leader | [`transfer_leadership`](Raft::transfer_leadership), [`set_priority`](Raft::set_priority) | [`TransferLeadership`], [`ChangeMembership::priority`] |
 /// | upgrade the state machine | [`versions`](Raft::versions), [`allow_upgrade`](Raft::allow_upgrade) | [`GetVersions`], [`AllowUpgrade`] |
 /// | monitor the cluster | [`report`](Raft::report), [`local_report`](Raft::local_report) | [`GetReport`] |
 /// | publish labels | [`set_label`](Raft::set_label), [`watch_labels`](Raft::watch_labels), [`advertise_url`](Raft::advertise_url) | [`SetLabel`], [`WatchLabels`], [`AdvertiseUrl`] |
-/// | monitor a node | [`status`](Raft::status), [`watch`](Raft::watch), [`health`](Raft::health), [`health_warnings`](Raft::health_warnings), [`missing_leader`](Raft::missing_leader), [`metrics`](Raft::metrics) | [`GetStatus`], [`Watch`], [`WatchStatus`], [`GetHealth`], [`GetHealthWarnings`], [`GetMissingLeader`], [`GetMetrics`] |
+/// | monitor a node | [`status`](Raft::status), [`watch`](Raft::watch), [`health`](Raft::health), [`metrics`](Raft::metrics) | [`GetStatus`], [`Watch`], [`WatchStatus`], [`GetHealth`], [`GetMetrics`] |
 /// | take a snapshot, shorten the log | [`take_snapshot`](Raft::take_snapshot), [`shorten_log`](Raft::shorten_log) | [`TakeSnapshot`], [`ShortenLog`] |
 /// | stop a node | [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`Shutdown`], [`WaitForEnd`] |
 pub mod messages {
     pub use crate::api::metrics::GetMetrics;
-    pub use crate::message::health::{GetHealth, GetHealthWarnings};
-    pub use crate::message::missing_leader::GetMissingLeader;
+    pub use crate::message::health::GetHealth;
     pub use crate::message::report::{AdvertiseUrl, GetReport};
     pub use crate::message::shorten_log::ShortenLog;
     pub use crate::message::watch::{StatusChanged, Watch, WatchStatus};
@@ -305,7 +304,9 @@ pub mod settings {
 
 /// The details of [`Updates`], and other ways to receive committed commands.
 pub mod subscriptions {
-    pub use crate::api::handle::{CommandReceiver, CommandSender, Event, Events, RecvAppliedError};
+    pub use crate::api::handle::{
+        CommandReceiver, CommandSender, RecvAppliedError, RecvCommandError,
+    };
     pub use crate::delivery::applied_log::{AppliedLog, GetAppliedLog};
     pub use crate::message::catch_up::CatchUpError;
     pub use crate::message::update::{CommandOutcome, UpdateBatch};

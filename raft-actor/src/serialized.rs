@@ -159,6 +159,7 @@ mod tests {
                 ready: false,
                 leader: Some(NodeId(1)),
                 why: Some(NotReady::Failed(failure)),
+                ..Health::default()
             });
         }
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 use actix::Addr;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 use raft_actor::{
-    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, GetHealth, GetHealthWarnings,
-    HealthWarning, MemoryDisk, NodeFailure, Propose, RaftActor, Shutdown, SnapshotWriter,
-    StateMachine, read_snapshot, write_snapshot,
+    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, GetHealth, HealthWarning,
+    MemoryDisk, NodeFailure, Propose, RaftActor, Shutdown, SnapshotWriter, StateMachine,
+    read_snapshot, write_snapshot,
 };
 
 use crate::support::{CapturedLogs, Cluster, Requests, patient, wait_for, wait_until};
@@ -96,7 +96,7 @@ async fn each_node_reports_when_all_replicas_differ() {
     for node in &nodes {
         node.wait_for("the good command to be applied", |it| it.applied >= good)
             .await;
-        assert_eq!(node.ask(GetHealthWarnings).await, []);
+        assert_eq!(node.ask(GetHealth).await.warnings, []);
     }
     assert_eq!(replicas_differ_gauges(&snapshotter), [0.0; 3]);
 
@@ -104,7 +104,7 @@ async fn each_node_reports_when_all_replicas_differ() {
     let bad = propose(&nodes[0]).await;
     for node in &nodes {
         let warnings = wait_for("the warning", async || {
-            let warnings = node.ask(GetHealthWarnings).await;
+            let warnings = node.ask(GetHealth).await.warnings;
             (!warnings.is_empty()).then_some(warnings)
         })
         .await;
@@ -144,7 +144,8 @@ async fn each_node_reports_when_all_replicas_differ() {
         let ended = nodes[at].ask(Shutdown).await;
         assert!(matches!(ended, Ok(()) | Err(NodeFailure::Diverged { .. })));
         let config = patient(Config::at(&addresses[at]).memory(MemoryDisk::new()));
-        let joined = RaftActor::join_with(config, [addresses[member].clone()], machine(0)).await;
+        let joined =
+            RaftActor::start_with(config.join([addresses[member].clone()]), machine(0)).await;
         nodes[at] = joined.unwrap();
         wait_for("the node to vote", async || {
             let status = nodes[at].status().await;
@@ -156,7 +157,7 @@ async fn each_node_reports_when_all_replicas_differ() {
     propose(&nodes[0]).await;
     for node in &nodes {
         wait_for("the end of the warning", async || {
-            let warnings = node.ask(GetHealthWarnings).await;
+            let warnings = node.ask(GetHealth).await.warnings;
             warnings.is_empty().then_some(())
         })
         .await;

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use raft_actor::{
-    CodecError, CommandError, Committed, Config, Consistency, LogIndex, MemberRole, OnDisk,
-    Propose, ProposeError, Raft, ReadError, TypedRaft,
+    CodecError, Committed, Config, Consistency, LogIndex, MemberRole, OnDisk, Propose,
+    ProposeError, Raft, ReadError, TypedRaft,
 };
 use rusqlite::{Connection, Row};
 use serde::de::DeserializeOwned;
@@ -421,7 +421,7 @@ impl<A: Application> Db<A> {
 
         let proposal = proposal.with_prefix(&Prefix { stamp, sql }.encode()?);
         let result = self.raft.propose(proposal).await;
-        let committed = self.explain(result.map_err(CommandError::from)).await?;
+        let committed = self.explain(result).await?;
         self.shared.has_stamped.store(true, Ordering::Relaxed);
         Ok(committed)
     }
@@ -446,11 +446,9 @@ impl<A: Application> Db<A> {
     }
 
     /// Adds this node's explanation to a refusal.
-    async fn explain<T>(&self, result: Result<T, CommandError>) -> Result<T, Error> {
+    async fn explain<T>(&self, result: Result<T, ProposeError>) -> Result<T, Error> {
         let (index, reason) = match result {
-            Err(CommandError::Propose(ProposeError::Refused { index, reason, .. })) => {
-                (index, reason)
-            }
+            Err(ProposeError::Refused { index, reason, .. }) => (index, reason),
             other => return Ok(other?),
         };
 

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_actor::{CodecError, CommandError, ProposeError, ReadError, StartError};
+use raft_actor::{CodecError, ProposeError, ReadError, StartError};
 use rusqlite::ffi;
 
 /// The start of a reason that names SQLite's extended result code.
@@ -29,7 +29,7 @@ pub enum Error {
     Sqlite(#[from] rusqlite::Error),
     /// The command was not committed, or its outcome is unknown; see [`Error::is_certainly_not_applied`].
     #[error(transparent)]
-    Propose(ProposeError),
+    Propose(#[from] ProposeError),
     /// A command cannot be encoded, or its response cannot be decoded.
     #[error(transparent)]
     Codec(CodecError),
@@ -265,15 +265,4 @@ fn add_advice(text: String) -> String {
     }
 
     text
-}
-
-impl From<CommandError> for Error {
-    fn from(error: CommandError) -> Self {
-        match error {
-            CommandError::Propose(error) => Self::Propose(error),
-            CommandError::Codec(error) => Self::Codec(error),
-            // The command may have been applied, as after a response that cannot be decoded.
-            other => Self::Codec(CodecError::Decode(other.to_string())),
-        }
-    }
 }

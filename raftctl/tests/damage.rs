@@ -90,9 +90,10 @@ impl Node {
     async fn damage(&self) -> Option<String> {
         self.db
             .raft()
-            .health_warnings()
+            .health()
             .await
             .ok()?
+            .warnings
             .into_iter()
             .find(|it| matches!(it, HealthWarning::Damaged { .. }))
             .map(|it| it.to_string())
@@ -456,7 +457,7 @@ mod slow {
         // The trial of the snapshot cannot create its folder.
         fs::write(folder.join("state/trial"), "").unwrap();
         wait_until("a failed attempt", async || {
-            let warnings = victim.db.raft().health_warnings().await.unwrap();
+            let warnings = victim.db.raft().health().await.unwrap().warnings;
             let has_failed = |it: &_| {
                 matches!(
                     it,
@@ -566,7 +567,7 @@ mod slow {
         let update = "UPDATE users SET photo = 1 WHERE name = 'user 0007'";
         intact.db.execute(update, []).await.unwrap();
         wait_until("the difference", async || {
-            let warnings = intact.db.raft().health_warnings().await.unwrap();
+            let warnings = intact.db.raft().health().await.unwrap().warnings;
             warnings
                 .iter()
                 .any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))

@@ -77,7 +77,7 @@ fn the_status_and_readyz_name_a_locked_database() {
     let lock = LOCK.lock();
     runtime.spawn(apply(raft.clone()));
     wait_until(true);
-    let warnings = runtime.block_on(raft.health_warnings()).unwrap();
+    let warnings = runtime.block_on(raft.health()).unwrap().warnings;
     assert_eq!(warnings[0].kind(), "DatabaseLocked");
     drop(lock);
     wait_until(false);

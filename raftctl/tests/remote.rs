@@ -218,7 +218,7 @@ fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
     let nodes = [1, 2].map(NodeId).map(|id| {
         runtime.block_on(async {
             let config = Config::at(places.address(id)).data_dir(places.data_dir(id));
-            let raft = Raft::lead(patient(config)).await.unwrap();
+            let raft = Raft::start(patient(config).lead()).await.unwrap();
             raft.propose("first").await.unwrap();
             let cluster = raft.status().await.unwrap().cluster.unwrap().to_string();
             let access = Access::new().token(TOKEN, [Right::Admin]);
@@ -402,12 +402,12 @@ fn a_waiting_node_is_added() {
     let places = TestCluster::new(2).unwrap();
     let config =
         |id| patient(Config::at(places.address(NodeId(id)))).data_dir(places.data_dir(NodeId(id)));
-    let leader = runtime.block_on(Raft::lead(config(1))).unwrap();
+    let leader = runtime.block_on(Raft::start(config(1).lead())).unwrap();
     let server = runtime
         .block_on(raft_http::serve("127.0.0.1:0", &leader, Api::new()))
         .unwrap();
     let address = places.address(NodeId(2));
-    let joining = runtime.spawn(Raft::join(config(2), Vec::<String>::new()));
+    let joining = runtime.spawn(Raft::start(config(2).join(Vec::<String>::new())));
     until(server.url(), &["add", &address, "--dry-run"], 0, "Dry run");
     assert!(!joining.is_finished());
     until(

@@ -43,11 +43,11 @@ fn all_views_agree_while_the_state_machine_is_blocked() {
         run(&format!("export RAFTCTL_TOKEN={TOKEN}"), &args)
     };
     let views = || {
-        let warnings =
-            runtime.block_on(async { tokio::time::timeout(TIMEOUT, raft.health_warnings()).await });
-        let handle: Vec<_> = warnings
+        let health = runtime.block_on(async { tokio::time::timeout(TIMEOUT, raft.health()).await });
+        let handle: Vec<_> = health
             .unwrap()
             .unwrap()
+            .warnings
             .iter()
             .map(|warning| warning.kind().to_owned())
             .collect();

@@ -58,7 +58,7 @@ impl State {
     pub(crate) async fn start(self, config: Config, members: &[String]) -> Result<Addr<RaftActor>> {
         match self {
             Self::None if members.is_empty() => Ok(RaftActor::spawn(config)?),
-            Self::None => Ok(RaftActor::join(config, members).await?),
+            Self::None => Ok(RaftActor::start(config.join(members)).await?),
             Self::Map => start_with(config, members, Map::default()).await,
             Self::PersistentMap => start_with(config, members, PersistentMap::default()).await,
             Self::Sqlite => {
@@ -113,7 +113,7 @@ async fn start_with(
 ) -> Result<Addr<RaftActor>> {
     Ok(match members {
         [] => RaftActor::spawn_with(config, machine)?,
-        _ => RaftActor::join_with(config, members, machine).await?,
+        _ => RaftActor::start_with(config.join(members), machine).await?,
     })
 }
 

@@ -350,7 +350,7 @@ async fn take_snapshot(raft: Addr<RaftActor>) -> Result<Response> {
     loop {
         match raft.send(TakeSnapshot).await.context(NO_RESPONSE)? {
             Ok(_) | Err(SnapshotError::NothingNew) => return Ok(Response::Done),
-            Err(SnapshotError::UnderWay) if Instant::now() < deadline => {
+            Err(SnapshotError::InProgress) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             Err(error) => return Err(error.into()),

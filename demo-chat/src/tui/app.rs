@@ -153,7 +153,7 @@ impl App {
             }
         }
 
-        self.missing_leader = report.missing_leader;
+        self.missing_leader = report.health.missing_leader;
         self.set_status(status);
     }
 

@@ -30,11 +30,10 @@ use crate::node::{Node, QueueRead};
 use crate::shared::reads::ReadJob;
 use crate::shared::warnings::LimitedWarning;
 use crate::{
-    AdvertiseUrl, AllowUpgrade, ChangeMembership, Compare, CompareError, GetHealth,
-    GetHealthWarnings, GetMembers, GetMissingLeader, GetReport, GetStatus, GetVersions, Invite,
-    LabelError, MembershipError, NodeEnded, NodeFailure, NodeStatus, Phase, Read, ReadIndex,
-    Resolve, SetLabel, ShortenLog, SnapshotError, TakeSnapshot, TransferLeadership, VersionStatus,
-    Watch, WatchLabels,
+    AdvertiseUrl, AllowUpgrade, ChangeMembership, Compare, CompareError, GetHealth, GetMembers,
+    GetReport, GetStatus, GetVersions, Invite, LabelError, MembershipError, NodeEnded, NodeFailure,
+    NodeStatus, Phase, Read, ReadIndex, Resolve, SetLabel, ShortenLog, SnapshotError, TakeSnapshot,
+    TransferLeadership, VersionStatus, Watch, WatchLabels,
 };
 
 /// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
@@ -203,20 +202,6 @@ forward! {
     GetVersions => node, VersionStatus::default();
 }
 
-impl Handler<GetHealthWarnings> for RaftActor {
-    type Result = ResponseFuture<<GetHealthWarnings as Message>::Result>;
-
-    fn handle(&mut self, _: GetHealthWarnings, _: &mut Self::Context) -> Self::Result {
-        let state = &self.published_state;
-        let warnings = if state.health().live {
-            state.warnings.borrow().clone()
-        } else {
-            Vec::new()
-        };
-        Box::pin(std::future::ready(warnings))
-    }
-}
-
 impl<S: 'static, R: Send + 'static> Handler<Read<S, R>> for RaftActor {
     type Result = DeferredReply<<Read<S, R> as Message>::Result>;
 
@@ -296,14 +281,6 @@ impl Handler<GetHealth> for RaftActor {
         // Check now, because the next periodic liveness check can be up to 100 ms away.
         self.check_node_alive();
         MessageResult(self.published_state.health())
-    }
-}
-
-impl Handler<GetMissingLeader> for RaftActor {
-    type Result = MessageResult<GetMissingLeader>;
-
-    fn handle(&mut self, _: GetMissingLeader, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.published_state.missing_leader())
     }
 }
 

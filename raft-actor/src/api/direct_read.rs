@@ -45,7 +45,9 @@ impl Raft {
 
         let waited = self.addr().send(AwaitDatabase(consistency)).await;
         match waited.unwrap_or(Err(ReadError::NodeEnded)) {
-            Err(ReadError::TimedOut { .. }) if is_stale => reads.stop_waiting_for_own_writes(),
+            Err(ReadError::TimedOut { .. } | ReadError::Outvoted) if is_stale => {
+                reads.stop_waiting_for_own_writes()
+            }
             result => result?,
         }
         Ok(handle(false))

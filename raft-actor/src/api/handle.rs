@@ -7,8 +7,8 @@
 //! - No method needs a runtime or blocks its thread. Timers run in the actix system.
 //! - No call waits forever: it returns when the response arrives, or when the responding actor has stopped.
 
+mod batch_receiver;
 mod channels;
-mod events;
 mod leader_task;
 mod methods;
 mod session;
@@ -21,8 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use channels::{CommandReceiver, CommandSender};
-pub use events::{Event, Events};
+pub use channels::{CommandReceiver, CommandSender, RecvCommandError};
 pub use leader_task::{Leadership, WatchLeadership};
 pub use session::Session;
 pub(crate) use system::HandleSystem;
@@ -30,8 +29,8 @@ use system::{NodeSystem, SharedState};
 pub use typed::TypedRaft;
 pub use updates::{RecvAppliedError, Updates};
 
+use crate::Propose;
 use crate::machine::MachineKind;
-use crate::{CodecError, Propose, ProposeError};
 
 /// The delay before retrying a request that was temporarily refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -85,9 +84,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// | [Monitoring](#monitoring) | [`report`](Self::report), [`health`](Self::health), [`metrics`](Self::metrics) |
 /// | [Maintenance](#maintenance) | [`open_backup`](Self::open_backup), [`compare`](Self::compare), [`versions`](Self::versions) |
 ///
-/// Most programs do not need the other ways to [start](#other-ways-to-start), to
-/// [follow the log](#other-ways-to-follow-the-log) or to [add a node](#other-ways-to-add-a-node). If your application
-/// uses actix, you can send messages to [`RaftActor`](crate::RaftActor) instead of calling these methods.
+/// Most programs do not need the other ways to [follow the log](#other-ways-to-follow-the-log) or to
+/// [add a node](#other-ways-to-add-a-node). If your application uses actix,
+/// you can send messages to [`RaftActor`](crate::RaftActor) instead of calling these methods.
 ///
 /// The node runs on threads of its own, and clones of the handle refer to the same node. The node keeps running as long
 /// as there is a clone, or a value that was made from one, such as a [`TypedRaft`], [`Updates`] or a [`Session`]. When
@@ -99,35 +98,6 @@ pub struct Raft {
     system: Arc<NodeSystem>,
     machine_kind: MachineKind,
     pub(crate) shared: SharedState,
-}
-
-/// The error that [`Raft::apply`] returns for a typed command.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum CommandError {
-    /// The proposal failed, or its outcome is unknown.
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-    /// The command or its response cannot be converted to or from MessagePack.
-    ///
-    /// - [`CodecError::Encode`]: the command cannot be encoded, or it belongs to a state machine that this node does
-    ///   not have. It was not proposed.
-    /// - [`CodecError::Decode`]: the command was applied, but its response does not have the expected type.
-    #[error(transparent)]
-    Codec(#[from] CodecError),
-}
-
-impl CommandError {
-    /// Returns whether the command certainly has no effect, now or later, so that it is safe to propose it again; see
-    /// [`ProposeError::is_certainly_not_applied`].
-    #[must_use]
-    pub fn is_certainly_not_applied(&self) -> bool {
-        match self {
-            Self::Propose(error) => error.is_certainly_not_applied(),
-            Self::Codec(CodecError::Encode(_)) => true,
-            Self::Codec(CodecError::Decode(_)) => false,
-        }
-    }
 }
 
 impl std::fmt::Debug for Raft {

@@ -34,7 +34,11 @@ impl FailureLog {
         let failed = LimitedWarning::new(node);
         let log = Arc::new(move |outcome: Outcome| {
             let (warning, error) = match outcome {
-                Ok(_) | Err(ProposeError::ResponseForgotten { .. }) => return,
+                Ok(_)
+                | Err(
+                    ProposeError::ResponseForgotten { .. }
+                    | ProposeError::ResponseNotEncoded { .. },
+                ) => return,
                 Err(error @ ProposeError::Refused { .. }) => (&refused, error),
                 Err(error) => (&failed, error),
             };

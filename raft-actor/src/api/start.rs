@@ -9,8 +9,7 @@ use crate::api::proposals::FailureLog;
 use crate::api::watchers::StatusWatchers;
 use crate::group::reads::ReadLimiter;
 use crate::machine::Machine;
-use crate::node::attempt::{ResourceGuard, StartAttempt};
-use crate::node::join::{join_cluster, prepare_first_node};
+use crate::node::attempt::StartAttempt;
 use crate::node::spawn::{PreparedNode, prepare_as_configured, prepare_blocking};
 use crate::shared::message::RecoveredState;
 use crate::shared::warnings::LimitedWarning;
@@ -30,18 +29,14 @@ impl RaftActor {
     /// is called, or until it fails. Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd)
     /// waits until it has stopped, and returns the reason.
     ///
-    /// If the configuration has [`Config::lead`] or [`Config::join`] in place of `cluster`, this function acts as
-    /// [`lead`](Self::lead) or [`join`](Self::join). With none of the three, it acts as [`spawn`](Self::spawn).
+    /// If you do not know all addresses in advance, use [`Config::lead`] and [`Config::join`] in place of `cluster`. With
+    /// none of the three, this function acts as [`spawn`](Self::spawn).
     ///
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder or the address, or why the node
-    /// cannot create or join the cluster. [`JoinError::Malformed`](crate::JoinError::Malformed) reports an invalid list
-    /// of addresses.
+    /// cannot create or join the cluster.
     pub async fn start(config: Config) -> Result<Addr<Self>, StartError> {
-        Self::start_async(config, |config, guard| {
-            prepare_as_configured(config, None, guard)
-        })
-        .await
+        Self::start_async(config, None).await
     }
 
     /// Starts a node with a state machine. Apart from that, it does the same as [`start`](Self::start).
@@ -57,16 +52,13 @@ impl RaftActor {
     /// `Drop` must not wait for that actor, because a start that fails or is dropped can run it on the caller's thread.
     ///
     /// # Errors
-    /// Those of [`start`](Self::start), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
+    /// Those of [`start`](Self::start), and [`StartError::Restore`] or [`StartError::PersistedState`] if the state cannot be
     /// restored.
     pub async fn start_with(
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
-        Self::start_async(config, |config, guard| {
-            prepare_as_configured(config, Some(Box::new(machine)), guard)
-        })
-        .await
+        Self::start_async(config, Some(Box::new(machine))).await
     }
 }
 
@@ -82,7 +74,7 @@ impl RaftActor {
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder or the address. This function
     /// cannot wait for other nodes, so a new node with [`Config::cluster`] needs [`start`](Self::start)
-    /// ([`ConfigError::NotBorn`](crate::ConfigError::NotBorn)).
+    /// ([`ConfigError::NoCluster`](crate::ConfigError::NoCluster)).
     pub fn spawn(config: Config) -> Result<Addr<Self>, StartError> {
         Self::start_blocking(config, None)
     }
@@ -93,7 +85,7 @@ impl RaftActor {
     /// restores the state on the caller's thread, so it hangs if the state machine waits for an actor on that thread.
     ///
     /// # Errors
-    /// Those of [`spawn`](Self::spawn), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
+    /// Those of [`spawn`](Self::spawn), and [`StartError::Restore`] or [`StartError::PersistedState`] if the state cannot be
     /// restored.
     pub fn spawn_with(
         config: Config,
@@ -102,107 +94,14 @@ impl RaftActor {
         Self::start_blocking(config, Some(Box::new(machine)))
     }
 
-    /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Other
-    /// nodes then [`join`](Self::join). The node runs until [`Shutdown`](crate::Shutdown), as after
-    /// [`start`](Self::start).
-    ///
-    /// Use it for the first node if you do not know all addresses in advance. It does the same as
-    /// [`start`](Self::start) with [`Config::lead`].
-    ///
-    /// **With an empty data folder, call this only once for each cluster, and by hand.** Each such call creates a new
-    /// cluster, and an accidental second cluster splits your data. In scripts, use [`Config::cluster`] or call
-    /// [`join`](Self::join), which also continue with an existing folder.
-    ///
-    /// The first node has the id 1. Before it creates the cluster, it listens for at least 1.5 s. If a node of an
-    /// existing cluster connects in this time, the call fails, because this node probably belongs to that cluster and
-    /// has lost its data folder.
-    ///
-    /// # Errors
-    /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`](crate::ConfigError::IdGiven) if the configuration has an id, and
-    /// [`JoinError::Expected`](crate::JoinError::Expected) if an existing cluster expects one of its members at this address.
-    pub async fn lead(config: Config) -> Result<Addr<Self>, StartError> {
-        Self::start_async(config, |config, guard| {
-            prepare_first_node(config, None, guard)
-        })
-        .await
-    }
-
-    /// Creates a cluster with a state machine, or continues with the cluster in the data folder.
-    ///
-    /// Use it in the same case as [`lead`](Self::lead). It does the same as [`start_with`](Self::start_with) with
-    /// [`Config::lead`].
-    ///
-    /// # Errors
-    /// Those of [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
-    pub async fn lead_with(
+    async fn start_async(
         config: Config,
-        machine: impl BytesStateMachine,
+        machine: Option<Box<dyn Machine>>,
     ) -> Result<Addr<Self>, StartError> {
-        Self::start_async(config, |config, guard| {
-            prepare_first_node(config, Some(Box::new(machine)), guard)
-        })
-        .await
-    }
-
-    /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
-    /// One reachable member is enough. A host name can resolve to several members. The node runs until
-    /// [`Shutdown`](crate::Shutdown), as after [`start`](Self::start).
-    ///
-    /// Use it for the later nodes if you do not know all addresses in advance. It does the same as
-    /// [`start`](Self::start) with [`Config::join`].
-    ///
-    /// The leader assigns a new id to the node. This returns when the membership is committed and recorded on the
-    /// node's disk. The node then receives the log as a learner; see
-    /// [when it becomes a voter](crate::ChangeMembership::promote).
-    ///
-    /// Without addresses, the node waits until a member adds it with [`Invite`](crate::Invite). If the call is
-    /// interrupted, repeat it with the same configuration.
-    ///
-    /// Whenever the running node cannot reach a member, it asks at `addresses` every few seconds whether that member
-    /// has moved.
-    ///
-    /// # Errors
-    /// Those of [`spawn`](Self::spawn), and [`JoinError`](crate::JoinError).
-    pub async fn join<A: Into<String>>(
-        config: Config,
-        addresses: impl IntoIterator<Item = A>,
-    ) -> Result<Addr<Self>, StartError> {
-        let addresses = addresses.into_iter().map(Into::into).collect();
-        Self::start_async(config, |config, guard| {
-            join_cluster(config, None, addresses, guard)
-        })
-        .await
-    }
-
-    /// Joins a cluster with a state machine, or continues with the cluster in the data folder.
-    ///
-    /// Use it in the same case as [`join`](Self::join). It does the same as [`start_with`](Self::start_with) with
-    /// [`Config::join`].
-    ///
-    /// # Errors
-    /// Those of [`join`](Self::join) and [`spawn_with`](Self::spawn_with).
-    pub async fn join_with<A: Into<String>>(
-        config: Config,
-        addresses: impl IntoIterator<Item = A>,
-        machine: impl BytesStateMachine,
-    ) -> Result<Addr<Self>, StartError> {
-        let addresses = addresses.into_iter().map(Into::into).collect();
-        Self::start_async(config, |config, guard| {
-            join_cluster(config, Some(Box::new(machine)), addresses, guard)
-        })
-        .await
-    }
-
-    async fn start_async<F>(
-        config: Config,
-        prepare: impl FnOnce(Config, ResourceGuard) -> F,
-    ) -> Result<Addr<Self>, StartError>
-    where
-        F: Future<Output = Result<(PreparedNode, NodeId), StartError>>,
-    {
         let attempt = StartAttempt::begin(&config).await;
         // The box keeps the caller's future small.
-        let (prepared, id) = Box::pin(prepare(config, attempt.guard())).await?;
+        let (prepared, id) =
+            Box::pin(prepare_as_configured(config, machine, attempt.guard())).await?;
         let (prepared, state) = prepared
             .on_machine_thread(PreparedNode::finish_recovery)
             .await?;

@@ -103,10 +103,7 @@ impl UnconfirmedCommands {
         let counts = self.counts.borrow();
         match counts.pending_count + counts.failed_count {
             0 => Ok(()),
-            count => Err(NodeFailure::Storage(format!(
-                "{count} of the commands that were sent through channels may be missing from the log: no majority \
-                 committed them before the node ended, or an earlier warning names the reason"
-            ))),
+            count => Err(NodeFailure::UnconfirmedCommands { count }),
         }
     }
 }

@@ -79,8 +79,8 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// | settings | start |
 /// |---|---|
 /// | `--at b:7001 --cluster-start a:7001,b:7001,c:7001` | from a [list of addresses](Config::cluster) |
-/// | `--at a:7001 --cluster-start lead` | as [`lead`](crate::RaftActor::lead) |
-/// | `--at b:7001 --cluster-start join=a:7001` | as [`join`](crate::RaftActor::join); `join` alone waits for an invitation |
+/// | `--at a:7001 --cluster-start lead` | as [`lead`](crate::Config::lead) |
+/// | `--at b:7001 --cluster-start join=a:7001` | as [`join`](crate::Config::join); `join` alone waits for an invitation |
 /// | `--id 2 --peers 1=a:7001,2=b:7001,3=c:7001` | from a [list of peers](Config::peers) |
 ///
 /// ```

@@ -181,7 +181,7 @@ impl Config {
                 listed: peers.keys().copied().collect(),
             }),
             Some(id) if id.0 == 0 => Err(ConfigError::NodeIdZero),
-            None if self.at.is_none() => Err(ConfigError::NotSaid),
+            None if self.at.is_none() => Err(ConfigError::NoAddress),
             _ => Ok(peers),
         }
     }
@@ -301,8 +301,8 @@ pub enum ConfigError {
     #[error(
         "this node has no address: give its address (`at`) to lead, join or resume, or its id and the list of peers"
     )]
-    NotSaid,
-    /// [`lead`](crate::RaftActor::lead) or [`join`](crate::RaftActor::join) was called with an id in the configuration.
+    NoAddress,
+    /// [`lead`](crate::Config::lead) or [`join`](crate::Config::join) is combined with an id in the configuration.
     /// The cluster assigns the id; use [`Config::at`]. With a new data folder, `lead` also refuses a list of peers with
     /// any id other than 1.
     #[error(
@@ -314,19 +314,19 @@ pub enum ConfigError {
         id: NodeId,
     },
     /// The data folder does not belong to a cluster yet, and the configuration has no list of peers. Call
-    /// [`start`](crate::RaftActor::start) with [`Config::cluster`], [`lead`](crate::RaftActor::lead) or
-    /// [`join`](crate::RaftActor::join) instead of [`spawn`](crate::RaftActor::spawn).
+    /// [`start`](crate::RaftActor::start) with [`Config::cluster`], [`lead`](crate::Config::lead) or
+    /// [`join`](crate::Config::join), instead of [`spawn`](crate::RaftActor::spawn).
     #[error("{}", SettingSyntax::current().no_cluster_error())]
-    NotBorn,
+    NoCluster,
     /// The data folder was created with a list of peers, but the node has never been part of a cluster, and the
-    /// configuration no longer has the list. Start the node with the list, or let it [`join`](crate::RaftActor::join) a
+    /// configuration no longer has the list. Start the node with the list, or let it [`join`](crate::Config::join) a
     /// cluster.
     #[error(
         "the data folder belongs to node {id}, which has never been part of a cluster: start it with the list of peers, or \
          join a cluster with {}",
         SettingSyntax::current().format_join()
     )]
-    Unborn {
+    MissingPeers {
         /// The node id that is stored in the data folder.
         id: NodeId,
     },
@@ -396,10 +396,10 @@ impl ConfigError {
             | Self::DuplicateAddress { .. }
             | Self::Address { .. } => Some("peers"),
             Self::NotListed { .. } | Self::IdGiven { .. } => Some("id"),
-            Self::NoDataDir | Self::NotBorn | Self::Unborn { .. } => Some("data"),
+            Self::NoDataDir | Self::NoCluster | Self::MissingPeers { .. } => Some("data"),
             Self::OwnAddress { setting, .. } | Self::OutOfRange { setting, .. } => Some(setting),
             Self::OwnTlsName { .. } => Some("own_tls_name"),
-            Self::NotSaid => Some("at"),
+            Self::NoAddress => Some("at"),
             Self::TlsIncomplete { given, .. } => Some(given),
             Self::TlsWithinProcess { .. } => Some("tls_ca"),
             Self::TlsName { .. } | Self::TlsNameTwice { .. } => Some("tls_names"),

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::Delivery;
 use super::records::{record_updates, to_delivered, to_update_batch};
 use super::subscription::{MAX_BATCH_EVENTS, SubscriptionLog};
+use crate::error::storage::is_unreadable;
 use crate::ledger::ApplyProgress;
 use crate::{NodeEnded, SubscriptionEnd, UpdateBatch};
 
@@ -73,8 +74,8 @@ impl AppliedLog {
     /// The read stops after 16,384 entries, or after the entry that reaches `max_bytes`.
     ///
     /// # Errors
-    /// [`SubscriptionEnd::Compacted`] if the next entry is neither in the log nor in memory, and
-    /// [`SubscriptionEnd::NodeEnded`].
+    /// [`SubscriptionEnd::Compacted`] if the next entry is neither in the log nor in memory,
+    /// [`SubscriptionEnd::Damaged`] and [`SubscriptionEnd::NodeEnded`].
     pub async fn read_after(&self, index: LogIndex, max_bytes: usize) -> ReadResult {
         self.delivery
             .send(ReadAfter(index, max_bytes.max(1)))
@@ -110,10 +111,11 @@ impl Handler<ReadAfter> for Delivery {
     ) -> Self::Result {
         let applied = self.applier.ports.progress.borrow().deliverable();
         let read = read_after(Rc::clone(self.log()), after, applied, bytes).into_actor(self);
-        Box::pin(read.map(|read, delivery, _| {
+        Box::pin(read.map(move |read, delivery, _| {
             read.map_err(|error| match error {
                 StorageError::Compacted { first } => SubscriptionEnd::Compacted { first },
                 StorageError::Closed => SubscriptionEnd::NodeEnded,
+                error if is_unreadable(&error) => SubscriptionEnd::Damaged { next: after.next() },
                 error => {
                     delivery.applier.fail(error.into());
                     SubscriptionEnd::NodeEnded

@@ -460,7 +460,7 @@ impl Replica {
                 let command = entry.data.slice_ref(command);
                 let answer = self.call(batch, index, MachineCall::Apply(at, &command))?;
                 if let Err(error) = &answer
-                    && !error.was_command_applied()
+                    && crate::machine::encoding_failure(error.reason()).is_none()
                 {
                     self.ledger.record_refusal(index);
                 }

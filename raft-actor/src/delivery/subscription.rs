@@ -86,18 +86,24 @@ impl SubscriptionLog {
         self.subscription_count.get() > MAX_SUBSCRIPTIONS_WITHOUT_BUDGET
     }
 
-    /// Reads entries from the log. If they are damaged, waits for a while for the snapshot that replaces them. Entries
-    /// that stay unreadable result in [`StorageError::Closed`], so that the reader turns to another node.
+    /// Reads entries from the log. If they are damaged, waits for a while for the snapshot that replaces them. If they
+    /// stay [unreadable](is_unreadable), the reader must turn to another node.
     pub(super) async fn read(&self, read: ReadEntries) -> Result<Vec<Entry>, StorageError> {
-        for _ in 0..MAX_READ_ATTEMPTS {
+        let mut attempts = 0;
+        loop {
             let response = self.log_reader.send(read).await;
+            attempts += 1;
+
             match response.unwrap_or(Err(StorageError::Closed)) {
-                Err(error) if is_damage(&error) && !self.replica.borrow().has_machine() => break,
-                Err(error) if is_unreadable(&error) => sleep(READ_RETRY_DELAY).await,
+                Err(error) if is_damage(&error) && !self.replica.borrow().has_machine() => {
+                    return Err(error);
+                }
+                Err(error) if is_unreadable(&error) && attempts < MAX_READ_ATTEMPTS => {
+                    sleep(READ_RETRY_DELAY).await
+                }
                 result => return result,
             }
         }
-        Err(StorageError::Closed)
     }
 
     /// Records that the log now begins at `first`, after `snapshot`. Returns the lowest index for which the node must
@@ -369,6 +375,9 @@ impl Subscription {
                 Ok(NextBatch::Compacted)
             }
             Err(StorageError::Closed) => Err(SubscriptionEnd::NodeEnded.into()),
+            Err(error) if is_unreadable(&error) => {
+                Err(SubscriptionEnd::Damaged { next: read.from }.into())
+            }
             Err(error) => Err(StopReason::Failure(error.into())),
         }
     }

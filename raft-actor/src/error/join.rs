@@ -18,8 +18,8 @@ pub enum JoinError {
         refusal: Box<Refusal>,
     },
     /// No cluster accepted this node within [`Config::join_timeout`](crate::Config::join_timeout). If the nodes that
-    /// answered were also trying to join, the error message says so: one of them must call
-    /// [`lead`](crate::RaftActor::lead) to create the cluster.
+    /// answered were also trying to join, the error message says so: one of them must use
+    /// [`lead`](crate::Config::lead) to create the cluster.
     #[error("could not join a cluster within {} ms: {}", waited.as_millis(), format_answers(.asked))]
     TimedOut {
         /// How long the node tried to join.
@@ -40,7 +40,7 @@ pub enum JoinError {
         ours: ClusterId,
     },
     /// The data folder is empty, but an existing cluster expects one of its members at this address. This node has
-    /// probably lost its folder, and a new cluster would split the data. Use [`join`](crate::RaftActor::join) instead.
+    /// probably lost its folder, and a new cluster would split the data. Use [`join`](crate::Config::join) instead.
     #[error(
         "node {from} of cluster {cluster} expects node {node} at this address: to enter that cluster, replace `lead` with \
          `join` and the address of a member. To create a separate cluster, give this node another address"
@@ -53,14 +53,37 @@ pub enum JoinError {
         /// The id of the existing cluster.
         cluster: ClusterId,
     },
-    /// None of the addresses has the form `host:port`, all of them are this node's own address, or a member has sent an
-    /// invalid response. With [`Config::cluster`](crate::Config::cluster): the list is invalid, or this node has no
-    /// suitable TLS name.
+    /// An address in [`Config::cluster`](crate::Config::cluster) or [`Config::join`](crate::Config::join) does not have
+    /// the form `host:port`, is listed twice, or is this node's own address in a list of members.
+    #[error("cannot join through {address}: {what}")]
+    #[non_exhaustive]
+    InvalidAddress {
+        /// The invalid address.
+        address: String,
+        /// What is wrong with the address.
+        what: String,
+    },
+    /// The list in [`Config::cluster`](crate::Config::cluster) is empty or too long.
+    #[error("the list of the cluster's nodes has {len} addresses, but must have 1 to {max}")]
+    #[non_exhaustive]
+    ListLength {
+        /// The number of addresses in the list.
+        len: usize,
+        /// The highest allowed number.
+        max: usize,
+    },
+    /// The node starts with [`Config::cluster`](crate::Config::cluster) and certificates, but has no suitable TLS name.
+    #[error(
+        "with certificates, a listed node needs the setting `own_tls_name` and a certificate for that name, which must not \
+         have the form node-ID: the id changes if the node loses its data folder"
+    )]
+    NoOwnTlsName,
+    /// A member has sent an invalid response.
     #[error("cannot join through {address}: {what}")]
     Malformed {
-        /// The invalid address, or the address of the member that sent the invalid response.
+        /// The address of the member.
         address: String,
-        /// What is wrong with the address or the response.
+        /// What is wrong with the response.
         what: String,
     },
 }

@@ -55,7 +55,7 @@ pub enum MembershipError {
         to: NodeId,
     },
     /// No leader was found before the timeout. Nothing was changed.
-    /// [`Raft::missing_leader`](crate::Raft::missing_leader) says which voters are missing and what to do.
+    /// [`Health::missing_leader`](crate::Health::missing_leader) says which voters are missing and what to do.
     #[error(
         "no leader was found within {} ms: a majority of the voters must run and reach each other, and the node's log \
          names those that are missing",
@@ -65,6 +65,9 @@ pub enum MembershipError {
         /// How long the request waited.
         waited: Duration,
     },
+    /// The cluster is new, and still waits for some of its nodes. Nothing was changed.
+    #[error("the cluster has not formed yet: start all its listed nodes first")]
+    NotFormed,
     /// The result was not known before the timeout. The change may still take effect. Usually, another change was in
     /// progress, a majority of the voters could not be reached, or an invited node has not answered.
     #[error("the outcome was not known within {} ms: the request may still take effect", waited.as_millis())]
@@ -72,8 +75,8 @@ pub enum MembershipError {
         /// How long the request waited.
         waited: Duration,
     },
-    /// No node is waiting to be added at this address. Nothing was changed. Call [`join`](crate::RaftActor::join)
-    /// without addresses on the new node first.
+    /// No node is waiting to be added at this address. Nothing was changed. First start the new node with
+    /// [`Config::join`](crate::Config::join) and no addresses.
     #[error("no node is waiting to be added at {address}: {why}")]
     Unreachable {
         /// The address that was tried.

@@ -85,17 +85,24 @@ pub enum StartError {
     },
     /// The latest snapshot cannot be restored: it is damaged, the state machine cannot read it, or it was written by a
     /// node with a state machine and this node has none (or vice versa).
-    #[error("{}", describe_restore(*.last, .why))]
+    #[error(
+        "cannot restore the snapshot through entry {last}: {why}. If `raftctl log verify` finds damage, keep the data \
+         folder, and use `raftctl repair`"
+    )]
     Restore {
         /// The last log entry that the snapshot covers.
         last: LogId,
         /// A description of what prevented the restore.
         why: String,
     },
+    /// The [first state](crate::Config::first_state) cannot be read or restored, or this start cannot use one. The text
+    /// is the reason.
+    #[error("cannot use the first state: {0}")]
+    FirstState(String),
     /// The state machine [stores its state itself](crate::BytesStateMachine::is_persistent), and that state cannot be
     /// loaded or does not match the log. The text is the reason.
     #[error("cannot use the state machine's own storage: {0}")]
-    OwnDisk(String),
+    PersistedState(String),
 }
 
 impl StartError {
@@ -131,16 +138,6 @@ fn describe_too_large(len: usize, max: usize) -> String {
     text
 }
 
-fn describe_restore(last: LogId, why: &str) -> String {
-    match last {
-        crate::machine::snapshot_file::FIRST_ENTRY => format!("cannot use the first state: {why}"),
-        _ => format!(
-            "cannot restore the snapshot through entry {last}: {why}. If `raftctl log verify` finds damage, keep the \
-             data folder, and use `raftctl repair`"
-        ),
-    }
-}
-
 impl From<ListenError> for StartError {
     fn from(error: ListenError) -> Self {
         Self::Listen(SettingSyntax::current().add_listen_advice(error))
@@ -167,6 +164,9 @@ pub enum ProposeError {
         /// of the leader, or of a member that is connected to the leader.
         max: usize,
     },
+    /// A typed command cannot be encoded, or belongs to a state machine that this node does not have. It was not proposed.
+    #[error("the command {0}")]
+    InvalidCommand(CodecError),
     /// Too many proposals are waiting on this node or on the leader
     /// ([`Config::max_pending_proposals`](crate::Config::max_pending_proposals)), or the leader has too many committed
     /// commands to apply ([`Config::max_unapplied_bytes`](crate::Config::max_unapplied_bytes)). The command was not
@@ -174,13 +174,20 @@ pub enum ProposeError {
     #[error("too many proposals are pending: try again later")]
     Busy,
     /// No leader was found before the timeout. The command was not proposed.
-    /// [`Raft::missing_leader`](crate::Raft::missing_leader) says which voters are missing.
-    #[error("{}", describe_no_leader(*.waited))]
+    /// [`Health::missing_leader`](crate::Health::missing_leader) says which voters are missing.
+    #[error(
+        "no leader was found within {} ms: a majority of the voters must run and reach each other, and the node's log \
+         names those that are missing",
+        waited.as_millis()
+    )]
     NoLeader {
-        /// How long the proposal waited. It is zero if the node has refused the proposal, because most of the listed
-        /// nodes belong to [another cluster](crate::HealthWarning::OtherCluster).
+        /// How long the proposal waited.
         waited: Duration,
     },
+    /// This node is the only member, and most of the listed nodes belong to
+    /// [another cluster](crate::HealthWarning::OtherCluster). The command was not proposed. Use another node.
+    #[error("{OUTNUMBERED_TEXT}")]
+    Outnumbered,
     /// A new leader has overwritten the log entry of the command before it was committed. The command was not applied
     /// and never will be. Usually, only proposals [without a session](crate::Propose::without_session) return this
     /// error, because the node sends all others again. The error also occurs if a client has already used the proposal
@@ -194,9 +201,6 @@ pub enum ProposeError {
     #[error("the node has failed: {0}")]
     Failed(NodeFailure),
     /// The state machine refused the command, on every node. This outcome is final, and the state is unchanged.
-    ///
-    /// There is one exception: you also get this error if the command was applied, but its response cannot be encoded.
-    /// [`is_certainly_not_applied`](Self::is_certainly_not_applied) then returns `false`.
     #[error("refused by the state machine: {reason}")]
     Refused {
         /// The index of the command's log entry.
@@ -237,6 +241,28 @@ pub enum ProposeError {
         /// The term of the command's log entry.
         term: Term,
     },
+    /// The command was applied, but its response cannot be encoded.
+    #[error("the command of entry {index} was applied, but its response cannot be encoded: {why}")]
+    #[non_exhaustive]
+    ResponseNotEncoded {
+        /// The index of the command's log entry.
+        index: LogIndex,
+        /// The term of the command's log entry.
+        term: Term,
+        /// The error of the encoder.
+        why: String,
+    },
+    /// A typed command was applied, but its response does not have the expected type.
+    #[error("the command of entry {index} was applied, but its response {error}")]
+    #[non_exhaustive]
+    ResponseNotDecoded {
+        /// The index of the command's log entry.
+        index: LogIndex,
+        /// The term of the command's log entry.
+        term: Term,
+        /// Why the response cannot be decoded.
+        error: CodecError,
+    },
     /// The cluster has 10,000 sessions, which is the limit. Close sessions that you no longer need, or wait until some
     /// expire.
     #[error("the cluster has too many sessions: close some, or try again later")]
@@ -264,25 +290,7 @@ pub enum ProposeError {
 const OUTNUMBERED_TEXT: &str = "this node does not serve, because most of its listed nodes belong to another cluster: \
                                 use another node, and read this node's log";
 
-fn describe_no_leader(waited: Duration) -> String {
-    if waited.is_zero() {
-        return OUTNUMBERED_TEXT.to_owned();
-    }
-
-    format!(
-        "no leader was found within {} ms: a majority of the voters must run and reach each other, and the node's log \
-         names those that are missing",
-        waited.as_millis()
-    )
-}
-
 impl ProposeError {
-    /// The refusal by a node whose listed nodes mostly belong to another cluster. It has no variant of its own, because
-    /// released programs retry after `NoLeader`.
-    pub(crate) const OUTNUMBERED: Self = Self::NoLeader {
-        waited: Duration::ZERO,
-    };
-
     /// Returns whether the command certainly has no effect, now or later. If so, you can safely propose it again with a
     /// new id. If not, propose it again only with the same id: the command is then applied at most once.
     ///
@@ -293,14 +301,15 @@ impl ProposeError {
     /// propose through a [`Session`](crate::Session).
     #[must_use]
     pub fn is_certainly_not_applied(&self) -> bool {
-        match self {
+        !matches!(
+            self,
             Self::Unknown { .. }
-            | Self::SessionExpired(_)
-            | Self::Done(_)
-            | Self::ResponseForgotten { .. } => false,
-            Self::Refused { reason, .. } => !reason.was_command_applied(),
-            _ => true,
-        }
+                | Self::SessionExpired(_)
+                | Self::Done(_)
+                | Self::ResponseForgotten { .. }
+                | Self::ResponseNotEncoded { .. }
+                | Self::ResponseNotDecoded { .. }
+        )
     }
 }
 
@@ -333,15 +342,24 @@ pub enum UnknownCause {
 #[non_exhaustive]
 pub enum ReadError {
     /// The read could not be answered before the timeout.
-    #[error("{}", describe_read_timeout(*.waited, *.why))]
+    #[error("the read was not answered within {} ms: {why}", waited.as_millis())]
     TimedOut {
-        /// How long the read waited. It is zero if waiting longer would not help: the node is
-        /// [outvoted](crate::HealthWarning::Outvoted), or most of the listed nodes belong to
-        /// [another cluster](crate::HealthWarning::OtherCluster).
+        /// How long the read waited.
         waited: Duration,
         /// What the read was waiting for.
         why: ReadTimeoutReason,
     },
+    /// This node is the only member, and most of the listed nodes belong to
+    /// [another cluster](crate::HealthWarning::OtherCluster). Use another node.
+    #[error("{OUTNUMBERED_TEXT}")]
+    Outnumbered,
+    /// This node's state was still [outvoted](crate::HealthWarning::Outvoted) or damaged when the read timed out. Use
+    /// another node.
+    #[error(
+        "this node answers no reads, because its state is outvoted or damaged: use another node, and see this node's \
+         health warnings"
+    )]
+    Outvoted,
     /// 10,000 reads are waiting on this node, which is the limit. Try again later.
     #[error("too many reads are waiting: try again later")]
     Busy,
@@ -358,37 +376,6 @@ pub enum ReadError {
     /// The node has failed.
     #[error("the node has failed: {0}")]
     Failed(NodeFailure),
-}
-
-impl ReadError {
-    /// Like [`ProposeError::OUTNUMBERED`], for a linearizable read.
-    pub(crate) const OUTNUMBERED: Self = Self::TimedOut {
-        waited: Duration::ZERO,
-        why: ReadTimeoutReason::NoLeader,
-    };
-
-    /// The timeout of a read on an outvoted node.
-    pub(crate) const OUTVOTED: Self = Self::TimedOut {
-        waited: Duration::ZERO,
-        why: ReadTimeoutReason::Behind,
-    };
-}
-
-fn describe_read_timeout(waited: Duration, why: ReadTimeoutReason) -> String {
-    let error = ReadError::TimedOut { waited, why };
-    if error == ReadError::OUTNUMBERED {
-        return OUTNUMBERED_TEXT.to_owned();
-    }
-    if error == ReadError::OUTVOTED {
-        return "this node answers no reads, because its state is outvoted or damaged: use another node, and see this \
-                node's health warnings"
-            .to_owned();
-    }
-
-    format!(
-        "the read was not answered within {} ms: {why}",
-        waited.as_millis()
-    )
 }
 
 /// What a read was waiting for when it timed out.
@@ -417,13 +404,16 @@ pub enum SnapshotError {
     NothingNew,
     /// Another snapshot is being written.
     #[error("another snapshot is being written")]
-    UnderWay,
+    InProgress,
     /// The snapshot could not be written or did not pass its [check](crate::SnapshotCheck), or this node does not
     /// support the version that the cluster uses. The text is the reason.
     #[error("the snapshot cannot be written: {0}")]
     Write(String),
-    /// The node has stopped, or its cluster has not started yet.
-    #[error("the node has ended, or its cluster has not formed yet")]
+    /// The cluster is new, and still waits for some of its nodes.
+    #[error("the cluster has not formed yet: start all its listed nodes first")]
+    NotFormed,
+    /// The node is shutting down or has stopped.
+    #[error("the node has ended")]
     NodeEnded,
 }
 
@@ -502,11 +492,19 @@ pub enum SubscribeError {
 pub enum NodeFailure {
     /// The disk failed, for example because it is full. The string is the error message. Nothing was written after the
     /// failure.
-    ///
-    /// A shutdown also returns this if commands that a [`CommandSender`](crate::CommandSender) has accepted may be
-    /// missing from the log. The disk is fine then.
     #[error("storage: {0}")]
     Storage(String),
+    /// The node has stopped, and commands that a [`CommandSender`](crate::CommandSender) has accepted may be missing from
+    /// the log.
+    #[error(
+        "{count} of the commands that were sent through channels may be missing from the log: no majority committed \
+         them before the node ended, or an earlier warning names the reason"
+    )]
+    #[non_exhaustive]
+    UnconfirmedCommands {
+        /// The number of such commands.
+        count: usize,
+    },
     /// A safety rule of Raft was violated, because a disk, another node or this node's software is faulty.
     #[error("protocol violation: {0}")]
     Violation(#[from] Violation),
@@ -556,7 +554,7 @@ pub enum NodeFailure {
     /// A bug in this library: its protocol implementation returned a response that was never requested. The string
     /// names the response.
     #[error("a bug in this program: the protocol returned {0}, which was not requested")]
-    NotAsked(
+    UnexpectedResponse(
         // With a plain `&str`, serde would derive only `Deserialize<'static>`. The full path prevents that.
         #[serde(deserialize_with = "crate::serialized::static_text")] &'static std::primitive::str,
     ),
@@ -584,7 +582,7 @@ pub enum NodeFailure {
         "cluster {cluster} was created with different nodes or data folders than this node expects: use the same list of \
          peers on all nodes"
     )]
-    OtherBirth {
+    OtherFounders {
         /// The cluster id found in the first log entry or in a snapshot.
         cluster: ClusterId,
     },
@@ -598,7 +596,7 @@ pub enum NodeFailure {
     CloseTimedOut(Duration),
     /// The first entry of the log, which has this index, does not contain the id of the cluster.
     #[error("entry {0}, the first one of the log, does not name its cluster")]
-    Birth(LogIndex),
+    MissingClusterId(LogIndex),
     /// The state machine panicked while it applied a command. It will panic again after a restart, and on every other
     /// node, until you deploy a fixed version of the application.
     #[error("the state machine panicked at entry {index}: {message}")]

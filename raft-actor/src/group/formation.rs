@@ -293,11 +293,11 @@ impl<P: Ports> Group<P> {
             _ => None,
         };
         let Some(ClusterFormation { cluster, members }) = formation else {
-            self.fail(NodeFailure::Birth(entry.id.index));
+            self.fail(NodeFailure::MissingClusterId(entry.id.index));
             return;
         };
         if self.view.known_members.recorded.folders() != members {
-            self.fail(NodeFailure::OtherBirth { cluster });
+            self.fail(NodeFailure::OtherFounders { cluster });
             return;
         }
 
@@ -324,7 +324,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn check_snapshot_cluster(&mut self, cluster: ClusterId) {
         match self.view.cluster {
             None => self.set_cluster_id(cluster),
-            Some(own) if own != cluster => self.fail(NodeFailure::OtherBirth { cluster }),
+            Some(own) if own != cluster => self.fail(NodeFailure::OtherFounders { cluster }),
             Some(_) => {}
         }
     }

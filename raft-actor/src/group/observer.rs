@@ -29,9 +29,8 @@ pub(crate) struct PublishedState {
     view: watch::Sender<NodeView>,
     pub(crate) leader_state: watch::Sender<LeaderState>,
     pub(crate) labels: watch::Sender<crate::ClusterLabels>,
-    /// The number of committed entries that are not applied yet, if the node is not ready to serve requests. Otherwise
-    /// `None`.
-    apply_lag_entries: Cell<Option<u64>>,
+    /// Why the node cannot [serve](super::serving), if that is so.
+    cannot_serve: RefCell<Option<NotReady>>,
     pub(super) missing_leader: RefCell<Option<MissingLeader>>,
     /// All warnings of the node, as [`health`](super::health) has collected them.
     pub(crate) warnings: RefCell<Vec<HealthWarning>>,
@@ -47,7 +46,7 @@ impl PublishedState {
             view: watch::Sender::new(NodeView::default()),
             leader_state: watch::Sender::default(),
             labels: watch::Sender::default(),
-            apply_lag_entries: Cell::new(None),
+            cannot_serve: RefCell::new(None),
             missing_leader: RefCell::new(None),
             warnings: RefCell::default(),
             is_outnumbered: Cell::new(false),
@@ -69,20 +68,18 @@ impl PublishedState {
     }
 
     pub(crate) fn health(&self) -> Health {
-        let mut health = Health::from_view(&self.view.borrow(), self.apply_lag_entries.get());
-        let is_running = matches!(health.why, None | Some(NotReady::Lagging { .. }));
-        if is_running && self.is_outnumbered.get() {
-            health.ready = false;
-            health.why = Some(NotReady::Forming {
-                waiting_for: Vec::new(),
-            });
-        }
-        health
-    }
+        let cannot_serve = if self.is_outnumbered.get() {
+            Some(NotReady::Outnumbered)
+        } else {
+            self.cannot_serve.borrow().clone()
+        };
 
-    /// Returns why there is no leader, or `None` if there is one.
-    pub(crate) fn missing_leader(&self) -> Option<MissingLeader> {
-        self.missing_leader.borrow().clone()
+        let mut health = Health::from_view(&self.view.borrow(), cannot_serve);
+        if health.live {
+            health.warnings = self.warnings.borrow().clone();
+        }
+        health.missing_leader = self.missing_leader.borrow().clone();
+        health
     }
 
     fn publish(&self, view: NodeView) {
@@ -224,8 +221,10 @@ impl<P: Ports> Group<P> {
         self.view.serving.progress = self.ports.applied();
 
         let view = &self.view;
-        let lagging = (!view.can_serve(view.id)).then(|| view.unapplied_count(view.id));
-        self.observer.shared.apply_lag_entries.set(lagging);
+        self.observer
+            .shared
+            .cannot_serve
+            .replace(view.why_not_serving());
 
         let raft = view.raft();
         let view_key = ViewFingerprint {

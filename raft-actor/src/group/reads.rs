@@ -303,7 +303,7 @@ impl<P: Ports> Group<P> {
         }
         if self.is_outnumbered() {
             for job in jobs.extract_if(.., |job| !job.is_for_backup) {
-                job.refuse(ReadError::OUTNUMBERED);
+                job.refuse(ReadError::Outnumbered);
             }
         }
         if jobs.is_empty() {

@@ -45,6 +45,11 @@ const MAX_APPLY_ERROR_BYTES: usize = 1024;
 /// contain only the text of an error, so the text must identify this case.
 pub(super) const RESPONSE_NOT_ENCODED_PREFIX: &str = "its response cannot be encoded: ";
 
+/// If `reason` belongs to a command that was applied, returns why its response cannot be encoded.
+pub(crate) fn encoding_failure(reason: &str) -> Option<&str> {
+    reason.strip_prefix(RESPONSE_NOT_ENCODED_PREFIX)
+}
+
 impl ApplyError {
     /// Creates a refusal with this reason. Only the first 1,024 bytes are kept.
     #[must_use]
@@ -111,11 +116,6 @@ impl ApplyError {
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.reason
-    }
-
-    /// Whether the command has changed the state despite this error.
-    pub(crate) fn was_command_applied(&self) -> bool {
-        self.reason.starts_with(RESPONSE_NOT_ENCODED_PREFIX)
     }
 }
 

@@ -48,6 +48,7 @@ pub use error::ApplyError;
 use error::RESPONSE_NOT_ENCODED_PREFIX;
 #[cfg(feature = "rocksdb")]
 pub(crate) use error::RefusalOrFatal;
+pub(crate) use error::encoding_failure;
 pub use old_format::OldFormat;
 pub use simple::SimpleStateMachine;
 pub use snapshot::{SnapshotWriter, read_snapshot, write_snapshot, write_snapshot_in_background};
@@ -389,7 +390,7 @@ pub trait BytesStateMachine: Send + 'static {
     ///
     /// # Errors
     /// Return an error if the storage cannot be read. The node then does not start
-    /// ([`StartError::OwnDisk`](crate::StartError::OwnDisk)).
+    /// ([`StartError::PersistedState`](crate::StartError::PersistedState)).
     fn load_persisted(&mut self) -> io::Result<Option<Bytes>> {
         Ok(None)
     }

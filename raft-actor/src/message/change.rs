@@ -18,7 +18,7 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// up to date. If two changes conflict, the later one wins. The request is idempotent, so you can send it again after
 /// any error.
 ///
-/// To add a node, call [`RaftActor::join`](crate::RaftActor::join) on the new node, or send [`Invite`](crate::Invite).
+/// To add a node, start it with [`Config::join`](crate::Config::join), or send [`Invite`](crate::Invite).
 ///
 /// ```
 /// use raft_actor::{ChangeMembership, NodeId};
@@ -185,8 +185,8 @@ pub struct Leave {
 #[rtype(result = "Result<Members, MembershipError>")]
 pub struct GetMembers;
 
-/// Adds a waiting node to the cluster. First call [`RaftActor::join`](crate::RaftActor::join) without addresses on the
-/// new node, which then waits for up to [`Config::join_timeout`](crate::Config::join_timeout). Any member accepts this
+/// Adds a waiting node to the cluster. First start the new node with [`Config::join`](crate::Config::join) and no
+/// addresses. It then waits for up to [`Config::join_timeout`](crate::Config::join_timeout). Any member accepts this
 /// message.
 ///
 /// The response is the id of the new node, and comes when the new membership is committed. The node starts as a

@@ -4,7 +4,8 @@ use actix::prelude::*;
 use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{HealthWarning, NodeFailure, NodeView, Phase};
+use crate::config::check::format_ids;
+use crate::{HealthWarning, MissingLeader, NodeFailure, NodeView, Phase};
 
 /// Asks whether this node can serve requests, and whether its process should be restarted. The response is [`Health`].
 ///
@@ -44,6 +45,16 @@ pub struct Health {
     pub leader: Option<NodeId>,
     /// Why the node is not ready, or `None` if it is.
     pub why: Option<NotReady>,
+    /// The problems that do not stop the node but need an operator's attention, the most urgent one first. The node
+    /// collects them ten times a second. The list is empty after the node has failed. It is not serialized.
+    #[serde(skip)]
+    pub warnings: Vec<HealthWarning>,
+    /// Why this node does not know a leader and what to do about it. Show the text to the user together with errors such
+    /// as [`ProposeError::NoLeader`](crate::ProposeError::NoLeader). It is at most 100 ms old, and is not serialized.
+    ///
+    /// This is `None` if the node knows a leader, or does not take part in a cluster.
+    #[serde(skip)]
+    pub missing_leader: Option<MissingLeader>,
 }
 
 /// Why a node should not receive requests at the moment.
@@ -51,25 +62,41 @@ pub struct Health {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum NotReady {
-    /// The cluster is new and has not started, because some of its nodes are not running yet. A node also gives this
-    /// reason if it is the only member, and most of the listed nodes belong to
-    /// [another cluster](HealthWarning::OtherCluster).
-    #[error("{}", describe_forming(.waiting_for))]
+    /// The cluster is new and has not started, because some of its nodes are not running yet.
+    #[error("waiting for {}", format_ids(.waiting_for))]
     Forming {
-        /// The nodes that have not answered yet. It is empty if the listed nodes belong to another cluster.
+        /// The nodes that have not answered yet.
         waiting_for: Vec<NodeId>,
     },
+    /// This node is the only member, and most of the listed nodes belong to
+    /// [another cluster](HealthWarning::OtherCluster).
+    #[error(
+        "most listed nodes belong to another cluster: this node's log says which data folders to empty"
+    )]
+    Outnumbered,
     /// No leader is known: there is an election, or this node has no connection to the majority.
     #[error("no leader is known")]
     NoLeader,
     /// The node has not applied committed entries [in time](Health::ready): it is replaying its log or waiting for
-    /// entries or a snapshot, or its state machine is slow or blocked. A node that does not support the cluster's
-    /// version also reports this, and applies nothing until it is upgraded.
-    #[error("{}", describe_lag(*.unapplied))]
+    /// entries or a snapshot, or its state machine is slow.
+    #[error("{unapplied} committed entries are not applied yet")]
     Lagging {
         /// The number of committed entries that are not applied.
         unapplied: u64,
     },
+    /// A command or a read has been running [for too long](Health::ready).
+    #[error("the state machine is blocked")]
+    Blocked,
+    /// The leader has not reported recently what is committed, so this node's data may be old.
+    #[error("the leader has not reported recently")]
+    LeaderSilent,
+    /// The cluster uses a version or a command that this [program does not have](HealthWarning::ProgramTooOld). The node
+    /// applies nothing until it is upgraded.
+    #[error("this node applies nothing until its program is upgraded")]
+    ProgramTooOld,
+    /// This node's state is [outvoted](HealthWarning::Outvoted) or damaged.
+    #[error("this node does not serve its state")]
+    Outvoted,
     /// The node has received [`Leave`](crate::Leave), and is leaving the cluster.
     #[error("the node is leaving the cluster")]
     Leaving,
@@ -81,24 +108,10 @@ pub enum NotReady {
     Failed(NodeFailure),
 }
 
-fn describe_lag(unapplied: u64) -> String {
-    match unapplied {
-        0 => "the state machine is blocked, or the leader has not reported recently".into(),
-        _ => format!("{unapplied} committed entries are not applied yet"),
-    }
-}
-
-fn describe_forming(waiting_for: &[NodeId]) -> String {
-    match waiting_for {
-        [] => "most listed nodes belong to another cluster: this node's log says which data folders to empty".into(),
-        _ => format!("waiting for {}", crate::config::check::format_ids(waiting_for)),
-    }
-}
-
 impl Health {
-    /// Computes a node's health from its current state, `view`. `lagging` is the number of unapplied entries if the
-    /// node is too far behind to serve requests.
-    pub(crate) fn from_view(view: &NodeView, lagging: Option<u64>) -> Self {
+    /// Computes a node's health from its current state, `view`. `cannot_serve` is the reason that applies if
+    /// the node runs and knows a leader.
+    pub(crate) fn from_view(view: &NodeView, cannot_serve: Option<NotReady>) -> Self {
         let why = match &view.phase {
             Phase::Forming { waiting_for } if waiting_for.is_empty() => Some(NotReady::NoLeader),
             Phase::Forming { waiting_for } => Some(NotReady::Forming {
@@ -108,7 +121,7 @@ impl Health {
             Phase::ShuttingDown => Some(NotReady::ShuttingDown),
             Phase::Failed(failure) => Some(NotReady::Failed(failure.clone())),
             Phase::Running if view.leader.is_none() => Some(NotReady::NoLeader),
-            Phase::Running => lagging.map(|unapplied| NotReady::Lagging { unapplied }),
+            Phase::Running => cannot_serve,
         };
 
         Self {
@@ -116,32 +129,10 @@ impl Health {
             ready: why.is_none(),
             leader: view.leader,
             why,
+            ..Self::default()
         }
     }
 }
-
-/// Asks for problems that do not stop the node but need an operator's attention. The response is empty if there are
-/// none, and also after the node has failed.
-///
-/// The most urgent warning comes first. The node collects its warnings ten times a second and answers from memory, so a
-/// blocked state machine does not delay the response.
-///
-/// ```
-/// # use actix::prelude::*;
-/// # use raft_actor::{Config, GetHealthWarnings, MemoryDisk, RaftActor};
-/// # #[actix::main]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let config = Config::at("memory/health:1").cluster(["memory/health:1"]).memory(MemoryDisk::new());
-/// let raft = RaftActor::start(config).await?;
-/// for warning in raft.send(GetHealthWarnings).await? {
-///     eprintln!("warning: {warning}");
-/// }
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "Vec<HealthWarning>")]
-pub struct GetHealthWarnings;
 
 #[cfg(test)]
 mod tests {
@@ -172,14 +163,17 @@ mod tests {
             live: true,
             ready: true,
             leader: Some(NodeId(2)),
-            why: None,
+            ..Health::default()
         };
         assert_eq!(health, ready);
     }
 
     #[test]
     fn not_ready_nodes_report_a_reason_and_stay_live_unless_failed() {
-        let lagging = Health::from_view(&running_view(), Some(10_001));
+        let lagging = Health::from_view(
+            &running_view(),
+            Some(NotReady::Lagging { unapplied: 10_001 }),
+        );
         let no_leader = Health::from_view(
             &NodeView {
                 leader: None,

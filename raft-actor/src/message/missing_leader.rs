@@ -3,20 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use actix::Message;
 use raft_core::NodeId;
 use raft_core::quorum::majority;
 
-/// Asks why this node does not know a leader. The response is a [`MissingLeader`], or `None` if the node knows a leader
-/// or does not take part in a cluster.
-///
-/// The node answers from memory, without using the disk or the network. The information is at most 100 ms old.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "Option<MissingLeader>")]
-pub struct GetMissingLeader;
-
-/// The response to [`GetMissingLeader`]. Its text ([`Display`](fmt::Display)) tells an operator which voters are
-/// missing and what to do.
+/// Why a node does not know a leader, in its [`Health`](crate::Health). The text ([`Display`](fmt::Display)) tells an
+/// operator which voters are missing and what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissingLeader {

@@ -230,6 +230,16 @@ impl Committed {
         }
         codec::decode(&self.response)
     }
+
+    /// Like [`response_as`](Self::response_as), but with an error that says that the command was applied.
+    pub(crate) fn typed_response<R: DeserializeOwned>(&self) -> Result<R, ProposeError> {
+        self.response_as()
+            .map_err(|error| ProposeError::ResponseNotDecoded {
+                index: self.index,
+                term: self.term,
+                error,
+            })
+    }
 }
 
 /// Opens a session, in which a client numbers its proposals so that each is applied only once. The response is the id

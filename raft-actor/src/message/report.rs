@@ -6,8 +6,8 @@ use actix::Message;
 use raft_core::{LogIndex, NodeId, Term};
 
 use crate::{
-    FailureTolerance, Health, HealthWarning, MemberRole, MissingLeader, NodeEnded, NodeStatus,
-    UnhealthyReason, VersionStatus,
+    FailureTolerance, Health, HealthWarning, MemberRole, NodeEnded, NodeStatus, UnhealthyReason,
+    VersionStatus,
 };
 
 /// Asks for a [`ClusterReport`]; see [`Raft::report`](crate::Raft::report).
@@ -46,10 +46,8 @@ pub struct ClusterReport {
     pub status: NodeStatus,
     /// The [name of the cluster](crate::Config::cluster_name) in this node's settings, if it has one.
     pub cluster_name: Option<String>,
-    /// Whether this node can serve requests.
+    /// Whether this node can serve requests, its warnings, and why there is no leader.
     pub health: Health,
-    /// Why there is no leader.
-    pub missing_leader: Option<MissingLeader>,
     /// The versions that the cluster uses, and the members that prevent a switch to newer ones.
     pub versions: VersionStatus,
     /// This node's warnings, disk usage and subscribers. It is `None` if they have not been measured yet and the node

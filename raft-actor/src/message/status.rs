@@ -253,9 +253,43 @@ pub enum UnhealthyReason {
     ///   timeouts (for example because its disk hangs), or the leader has not yet found the last entry that both logs
     ///   have in common.
     /// - It has not applied them, and is therefore not [ready](crate::Health::ready). The leader can also be behind in
-    ///   this way. The number can be 0, for example if a read blocks the member's state machine.
-    #[error("{}", describe_lag(*.0))]
+    ///   this way.
+    #[error("{0} entries not acknowledged or not applied")]
     Behind(u64),
+    /// The member lacks no entries, but is not [ready](crate::Health::ready), for example because a read blocks its state
+    /// machine. Its own [`Health`](crate::Health) has the reason.
+    #[error("not ready, although it has applied all committed entries")]
+    NotReady,
+    /// The member's program lacks a version or a command that the cluster uses. Only a [report](crate::ClusterReport)
+    /// tells this reason and the following ones from the two above.
+    #[error("applies nothing until its program is upgraded")]
+    ProgramTooOld,
+    /// The member's state is [outvoted](crate::HealthWarning::Outvoted) or damaged.
+    #[error("its state is outvoted or damaged")]
+    Outvoted,
+    /// The member is the only one, and most of its listed nodes belong to
+    /// [another cluster](crate::HealthWarning::OtherCluster).
+    #[error("most of its listed nodes belong to another cluster")]
+    Outnumbered,
+}
+
+impl UnhealthyReason {
+    /// Returns the reason of a member that answers but cannot serve, and lacks this many entries.
+    pub(crate) fn not_serving(missing_entries: u64) -> Self {
+        match missing_entries {
+            0 => Self::NotReady,
+            entries => Self::Behind(entries),
+        }
+    }
+
+    /// The inverse of [`not_serving`](Self::not_serving). Returns `None` if the member has another problem.
+    pub(crate) fn missing_entries(&self) -> Option<u64> {
+        match self {
+            Self::Behind(entries) => Some(*entries),
+            Self::NotReady | Self::ProgramTooOld | Self::Outvoted | Self::Outnumbered => Some(0),
+            Self::NotConnected(_) | Self::Silent | Self::Refuses(_) | Self::Snapshot => None,
+        }
+    }
 }
 
 impl FailureTolerance {
@@ -270,12 +304,5 @@ impl FailureTolerance {
     #[must_use]
     pub fn is_single_copy(&self) -> bool {
         self.voters == 1
-    }
-}
-
-fn describe_lag(entries: u64) -> String {
-    match entries {
-        0 => "not ready, although it has applied all committed entries".to_owned(),
-        _ => format!("{entries} entries not acknowledged or not applied"),
     }
 }

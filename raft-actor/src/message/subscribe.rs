@@ -405,9 +405,16 @@ pub enum SubscriptionEnd {
         /// The index of the first entry that is still in the log.
         first: LogIndex,
     },
-    /// The node was shut down or has failed, or the next entry is [damaged](crate::HealthWarning::Damaged) and the node
-    /// cannot replace it with a snapshot. Continue on another node.
-    #[error("the node has ended, or cannot read the next entry")]
+    /// The next entries are [damaged](crate::HealthWarning::Damaged), and the node cannot replace them with a snapshot.
+    /// Continue on another node.
+    #[error("this node cannot read its log from entry {next} on: continue on another node")]
+    #[non_exhaustive]
+    Damaged {
+        /// The index of the first entry that the subscriber has not received.
+        next: LogIndex,
+    },
+    /// The node was shut down or has failed.
+    #[error("the node has ended")]
     NodeEnded,
 }
 

@@ -172,7 +172,7 @@ impl Update {
 }
 
 /// An iterator over the events of one batch.
-pub(crate) type BatchIter<T> = Box<dyn ExactSizeIterator<Item = T> + Send + Sync>;
+pub(crate) type BatchIter = Box<dyn ExactSizeIterator<Item = Update> + Send + Sync>;
 
 /// The message that an actor receives after [`Subscribe::updates`](crate::Subscribe::updates): an iterator over one or
 /// more [`Update`]s. It covers at most as many log entries as a [`DeliveredBatch`](crate::DeliveredBatch).
@@ -206,7 +206,7 @@ pub(crate) type BatchIter<T> = Box<dyn ExactSizeIterator<Item = T> + Send + Sync
 /// ```
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct UpdateBatch(pub(crate) BatchIter<Update>);
+pub struct UpdateBatch(pub(crate) BatchIter);
 
 impl UpdateBatch {
     /// Creates the batch that replaces entries which were removed from the log.

@@ -76,8 +76,9 @@ impl ProposalMetrics {
 
         let result = match outcome {
             EntryOutcome::Applied {
-                response: Err(_), ..
-            } => ProposalResult::Refused,
+                response: Err(reason),
+                ..
+            } if crate::machine::encoding_failure(reason).is_none() => ProposalResult::Refused,
             EntryOutcome::Applied { .. }
             | EntryOutcome::SessionOpened { .. }
             | EntryOutcome::SessionClosed => {
@@ -102,11 +103,14 @@ impl ProposalMetrics {
         self.count_result(match error {
             ProposeError::TooLarge { .. } => ProposalResult::TooLarge,
             ProposeError::Busy => ProposalResult::Busy,
-            ProposeError::NoLeader { .. } => ProposalResult::NoLeader,
+            ProposeError::NoLeader { .. } | ProposeError::Outnumbered => ProposalResult::NoLeader,
             ProposeError::Superseded => ProposalResult::Superseded,
             ProposeError::ShuttingDown => ProposalResult::ShuttingDown,
             ProposeError::Failed(_) => ProposalResult::Failed,
             ProposeError::Refused { .. } => ProposalResult::Refused,
+            ProposeError::ResponseNotEncoded { .. } | ProposeError::ResponseNotDecoded { .. } => {
+                ProposalResult::Committed
+            }
             ProposeError::Cancelled => ProposalResult::Cancelled,
             ProposeError::SessionExpired(_) => ProposalResult::SessionExpired,
             ProposeError::TooManySessions => ProposalResult::TooManySessions,
@@ -114,6 +118,7 @@ impl ProposalMetrics {
                 ProposalResult::Forgotten
             }
             ProposeError::BeyondWindow(_)
+            | ProposeError::InvalidCommand(_)
             | ProposeError::SequenceZero
             | ProposeError::Malformed => ProposalResult::Invalid,
             ProposeError::Unknown { .. } => ProposalResult::Unknown,

@@ -24,13 +24,6 @@ use crate::{ClusterFormation, NodeFailure, SnapshotCheck, SnapshotWriter, StartE
 const RENAME_ADVICE: &str =
     "rename the first state, or a start without the data folder imports its old data again";
 
-fn first_state_error(why: String) -> StartError {
-    StartError::Restore {
-        last: FIRST_ENTRY,
-        why,
-    }
-}
-
 impl PreparedNode {
     /// Fails if a new node has a first state but does not start with `lead`, because the cluster would never get that
     /// state.
@@ -38,7 +31,7 @@ impl PreparedNode {
         let has_first_state =
             self.config.first_state.is_some() || self.store.recovered.snapshot.is_some();
         if has_first_state && self.store.identity.known.is_none() {
-            return Err(first_state_error(format!(
+            return Err(StartError::FirstState(format!(
                 "the settings or the data folder have one, but only `lead` can use it. Start the first node \
                  with {}, and let the others join without `first_state`",
                 SettingSyntax::current().format_lead()
@@ -84,7 +77,7 @@ impl PreparedNode {
         };
 
         let advice = advice_for_file(&path, self.replica.has_machine());
-        let failed = |why| first_state_error(format!("{}: {why}{advice}", path.display()));
+        let failed = |why| StartError::FirstState(format!("{}: {why}{advice}", path.display()));
         if !self.replica.has_machine() {
             return Err(failed("this program has no state machine".to_owned()));
         }

@@ -260,7 +260,7 @@ pub(super) fn record_admission(
 /// list that it had.
 pub(super) fn check_separators(addresses: &[String]) -> Result<(), JoinError> {
     match addresses.iter().find(|address| address.contains(';')) {
-        Some(address) => Err(JoinError::Malformed {
+        Some(address) => Err(JoinError::InvalidAddress {
             address: address.clone(),
             what: "separate the addresses with commas instead of semicolons".to_owned(),
         }),
@@ -276,7 +276,7 @@ fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinEr
         && !addresses.is_empty()
         && addresses.iter().all(|other| other == address)
     {
-        return Err(JoinError::Malformed {
+        return Err(JoinError::InvalidAddress {
             address: address.to_owned(),
             what: "this is the address of the new node itself: give the address of a member"
                 .to_owned(),
@@ -288,7 +288,7 @@ fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinEr
         let Some(what @ (Form | Placeholder | Url(_))) = AddressProblem::of(address) else {
             return Ok(());
         };
-        first.get_or_insert_with(|| JoinError::Malformed {
+        first.get_or_insert_with(|| JoinError::InvalidAddress {
             address: address.clone(),
             what: format!("the address {what}"),
         });

@@ -64,7 +64,7 @@ pub(super) async fn prepare_from_list(
             list.join(",")
         );
     } else if node.is_none() {
-        check_tls_name(&prepared, own)?;
+        check_tls_name(&prepared)?;
     }
 
     start.founding_obstacle = Some(OBSTACLE_LISTENING.to_owned());
@@ -247,15 +247,19 @@ async fn ask(
 }
 
 fn check_list(list: &[String]) -> Result<(), JoinError> {
-    let malformed = |address, what| Err(JoinError::Malformed { address, what });
     if !(1..=MAX_ADDRESSES).contains(&list.len()) {
-        let what = format!("it must have 1 to {MAX_ADDRESSES} addresses");
-        return malformed("the list".to_owned(), what);
+        return Err(JoinError::ListLength {
+            len: list.len(),
+            max: MAX_ADDRESSES,
+        });
     }
 
     for address in list {
         if let Some(problem) = AddressProblem::of(address) {
-            return malformed(address.clone(), format!("the address {problem}"));
+            return Err(JoinError::InvalidAddress {
+                address: address.clone(),
+                what: format!("the address {problem}"),
+            });
         }
     }
     Ok(())
@@ -266,7 +270,7 @@ fn check_list(list: &[String]) -> Result<(), JoinError> {
 fn check_no_duplicate(list: &[String]) -> Result<(), JoinError> {
     let mut seen = BTreeSet::new();
     match list.iter().find(|address| !seen.insert(*address)) {
-        Some(address) => Err(JoinError::Malformed {
+        Some(address) => Err(JoinError::InvalidAddress {
             address: address.clone(),
             what: "the list has this address twice, but each node needs its own address".to_owned(),
         }),
@@ -276,19 +280,13 @@ fn check_no_duplicate(list: &[String]) -> Result<(), JoinError> {
 
 /// Checks that a listed node has a TLS name that does not depend on its id, because it needs the name to return under
 /// a new id. The certificate is checked now, because a name that the founders have recorded is final.
-fn check_tls_name(prepared: &PreparedNode, address: String) -> Result<(), StartError> {
+fn check_tls_name(prepared: &PreparedNode) -> Result<(), StartError> {
     let has_own_name = prepared.config.own_tls_name.as_ref().is_some_and(|name| {
         name.strip_prefix("node-")
             .is_none_or(|id| id.parse::<u64>().is_err())
     });
     if prepared.tls.as_ref().is_some_and(Tls::has_certificates) && !has_own_name {
-        let what = "with certificates, a listed node needs the setting `own_tls_name` and a certificate for that name, \
-                    which must not have the form node-ID: the id changes if the node loses its data folder";
-        return Err(JoinError::Malformed {
-            address,
-            what: what.to_owned(),
-        }
-        .into());
+        return Err(JoinError::NoOwnTlsName.into());
     }
 
     prepared.load_own_tls(NodeId::default())?;

@@ -54,8 +54,10 @@ fn with_stored_id(prepared: PreparedNode) -> Result<(PreparedNode, NodeId), Star
 
     let identity = &prepared.store.identity;
     match (identity.node, &identity.known) {
-        (None, _) => Err(ConfigError::NotBorn.into()),
-        (Some(id), None) if prepared.addresses.is_empty() => Err(ConfigError::Unborn { id }.into()),
+        (None, _) => Err(ConfigError::NoCluster.into()),
+        (Some(id), None) if prepared.addresses.is_empty() => {
+            Err(ConfigError::MissingPeers { id }.into())
+        }
         (Some(id), None) => {
             prepared.warn_of_join_settings();
             Ok((prepared, id))

@@ -115,7 +115,7 @@ impl ReadTimeoutHandle {
             if now < job.deadline {
                 jobs.push_back(job);
             } else if is_outvoted {
-                job.refuse(ReadError::OUTVOTED);
+                job.refuse(ReadError::Outvoted);
             } else {
                 job.timeout_reason = ReadTimeoutReason::Behind;
                 job.time_out(now);

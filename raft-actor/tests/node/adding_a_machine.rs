@@ -31,7 +31,7 @@ async fn restart_all_with_a_machine(cluster: &mut Cluster) {
         let (sum, _) = node.sum_and_count().await;
         assert_eq!(sum, 100);
         wait_until("the end of the warnings", async || {
-            node.ask(GetHealthWarnings).await.is_empty()
+            node.ask(GetHealth).await.warnings.is_empty()
         })
         .await;
     }

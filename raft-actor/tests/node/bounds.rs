@@ -8,8 +8,8 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures_util::future::join_all;
 use raft_actor::{
-    Config, Delivered, DeliveredBatch, Event, LogIndex, Position, Propose, ProposeBatch,
-    ProposeError, Raft, Subscribe,
+    Config, Delivered, DeliveredBatch, LogIndex, Position, Propose, ProposeBatch, ProposeError,
+    Raft, Subscribe,
 };
 
 use crate::support::{
@@ -283,7 +283,7 @@ async fn check_stalled_subscribers(
         if let Some(subscribe) = subscribe {
             raft.addr().ask_ok(subscribe).await;
         } else {
-            let mut events = raft.subscribe(Position::Index(index)).await.unwrap();
+            let mut events = raft.updates(Position::Index(index)).await.unwrap();
             // Some subscribers stall at once, some in their first batch, and some in a later batch.
             for _ in 0..[0, 1, (100_000 / (len + 50)).max(2)][n as usize % 3] {
                 events.recv().await.unwrap();
@@ -293,21 +293,19 @@ async fn check_stalled_subscribers(
 
         if n % 50 == 49 {
             // The log read for this subscriber is queued behind the reads for all earlier subscribers.
-            let mut reader = raft.subscribe(Position::Start).await.unwrap();
+            let mut reader = raft.updates(Position::Start).await.unwrap();
             reader.recv().await.unwrap();
             let grown = resident_mib().saturating_sub(before);
             assert!(grown <= 256, "{} subscribers need {grown} MiB", n + 1);
         }
     }
 
-    let mut reader = raft.subscribe(Position::Start).await.unwrap();
+    let mut reader = raft.updates(Position::Start).await.unwrap();
     let mut last = LogIndex::ZERO;
     for _ in 0..count {
-        let Ok(Event::Delivered(event)) = reader.recv().await else {
-            panic!("no command after {last}");
-        };
-        assert!(event.index > last && event.command == vec![7; len]);
-        last = event.index;
+        let (at, command) = reader.recv_applied().await.unwrap();
+        assert!(at.index > last && command == vec![7; len]);
+        last = at.index;
     }
 
     let grown = resident_mib().saturating_sub(before);

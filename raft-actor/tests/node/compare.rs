@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use raft_actor::{
-    Compare, CompareError, EntryContext, Fatal, FingerprintWriter, GetHealth, GetHealthWarnings,
-    HealthWarning, NodeFailure, Propose, SimpleStateMachine, TakeSnapshot, Verdict, WaitForEnd,
+    Compare, CompareError, EntryContext, Fatal, FingerprintWriter, GetHealth, HealthWarning,
+    NodeFailure, Propose, SimpleStateMachine, TakeSnapshot, Verdict, WaitForEnd,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -114,7 +114,7 @@ async fn a_minority_only_warns_and_hands_over_until_the_replicas_are_equal_again
     for (node, value) in cluster.nodes().zip([9, 1, 1]) {
         wait_for_difference(node).await;
         let is_expected = |it: &_| matches!(it, HealthWarning::ReplicasDiffer { is_in_minority, .. } if *is_in_minority == (value == 9));
-        assert!(node.ask(GetHealthWarnings).await.iter().any(is_expected));
+        assert!(node.ask(GetHealth).await.warnings.iter().any(is_expected));
         assert_eq!(sum(node).await, value);
         wait_until("readiness", async || node.ask(GetHealth).await.ready).await;
     }
@@ -141,8 +141,9 @@ async fn a_difference_stays_noted_while_the_node_that_differs_is_down() {
     let is_difference = |it: &_| matches!(it, HealthWarning::ReplicasDiffer { .. });
     assert!(
         cluster[1]
-            .ask(GetHealthWarnings)
+            .ask(GetHealth)
             .await
+            .warnings
             .iter()
             .any(is_difference)
     );

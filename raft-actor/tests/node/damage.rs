@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    Config, Event, HealthWarning, LogIndex, NodeId, OnDisk, Position, Propose, Raft,
-    SnapshotPolicy, StoreKind, SubscriptionEnd,
+    Config, HealthWarning, LogIndex, NodeId, OnDisk, Position, Propose, Raft, SnapshotPolicy,
+    StoreKind, SubscriptionEnd, Update,
 };
 
 use crate::support::database::Command::Add;
@@ -84,7 +84,7 @@ async fn wait_until_repaired(raft: &Raft) {
         };
         has("raft_damage_found_total", " 1")
             && has("raft_damaged{", " 0")
-            && raft.health_warnings().await.unwrap().is_empty()
+            && raft.health().await.unwrap().warnings.is_empty()
     })
     .await;
 }
@@ -149,14 +149,14 @@ async fn a_subscriber_gets_a_snapshot_instead_of_a_damaged_entry() {
     raft.propose(MARKED).await.unwrap_err();
     push_out_of_memory(&raft).await;
     damage_entry(&cluster.data_dir(NODE_1));
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
+    let mut events = raft.updates(Position::Start).await.unwrap();
     assert!(matches!(
         in_time(events.recv()).await,
-        Ok(Event::Delivered(_))
+        Ok(Update::Command { .. })
     ));
     assert!(matches!(
         in_time(events.recv()).await,
-        Ok(Event::Snapshot(_))
+        Ok(Update::Snapshot(_))
     ));
     wait_until_repaired(&raft).await;
 }
@@ -278,7 +278,7 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
     .await;
 
     wait_until("the repair", async || {
-        nodes[0].health_warnings().await.unwrap().is_empty()
+        nodes[0].health().await.unwrap().warnings.is_empty()
     })
     .await;
     // The substitute is deleted together with the damaged snapshot.
@@ -335,7 +335,7 @@ async fn a_node_that_cannot_commit_a_later_entry_does_not_claim_to_heal_its_snap
     damage_snapshot(&cluster.data_dir(NODE_1));
 
     wait_until("a warning", async || {
-        let warnings = nodes[0].health_warnings().await.unwrap();
+        let warnings = nodes[0].health().await.unwrap().warnings;
         let is_stalled = |it: &_| {
             matches!(
                 it,
@@ -364,10 +364,10 @@ async fn a_log_without_a_state_machine_is_kept_and_another_node_leads() {
     push_out_of_memory(&nodes[0]).await;
     damage_entry(&cluster.data_dir(NODE_1));
     let first_event = async |raft: &Raft| {
-        in_time(raft.subscribe(Position::Index(index)).await.unwrap().recv()).await
+        in_time(raft.updates(Position::Index(index)).await.unwrap().recv()).await
     };
     let is_safe = async |safe| {
-        let warnings = nodes[0].health_warnings().await.unwrap();
+        let warnings = nodes[0].health().await.unwrap().warnings;
         matches!(warnings[..], [HealthWarning::Damaged { can_heal: false, can_be_replaced, .. }] if can_be_replaced == safe)
     };
     assert_eq!(
@@ -377,7 +377,9 @@ async fn a_log_without_a_state_machine_is_kept_and_another_node_leads() {
     wait_until("a warning", async || is_safe(false).await).await;
 
     let late = start(3).await;
-    assert!(matches!(first_event(&late).await, Ok(Event::Delivered(it)) if it.command == MARKED));
+    assert!(
+        matches!(first_event(&late).await, Ok(Update::Command { command, .. }) if command == MARKED)
+    );
     wait_until("a healthy majority", async || is_safe(true).await).await;
     wait_until("the report of another node", async || {
         let members = late.report().await.unwrap().members;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    BackupError, CommandError, CommandOutcome, Config, ConfigError, Consistency, HealthWarning,
-    MemoryDisk, NodeFailure, NodeId, OfflineError, OnDisk, OpenSession, Position, ProposeError,
-    Raft, SnapshotPolicy, StartError, Update, read_snapshot, write_snapshot,
+    BackupError, CommandOutcome, Config, ConfigError, Consistency, HealthWarning, MemoryDisk,
+    NodeFailure, NodeId, OfflineError, OnDisk, OpenSession, Position, ProposeError, Raft,
+    SnapshotPolicy, StartError, Update, read_snapshot, write_snapshot,
 };
 use raft_storage::offline;
 
@@ -206,10 +206,7 @@ async fn a_disk_error_stops_one_node_and_is_no_refusal() {
         let applied = log.last_index();
         probes[0].calls().fails_in = method;
         let error = nodes[0].apply::<Disk>(&Add(10)).await.unwrap_err();
-        assert!(
-            matches!(error, CommandError::Propose(ProposeError::Unknown { .. })),
-            "{error}"
-        );
+        assert!(matches!(error, ProposeError::Unknown { .. }), "{error}");
         let failure = nodes[0].ended().await.unwrap_err();
         assert!(
             matches!(failure, NodeFailure::StateMachine { .. })
@@ -233,7 +230,7 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
     let refusal = async |cluster: &TestCluster, expected: &str| {
         let error = try_start(cluster, 1, &Probe::default()).await.unwrap_err();
         assert!(
-            matches!(error, StartError::OwnDisk(_)) && error.to_string().contains(expected),
+            matches!(error, StartError::PersistedState(_)) && error.to_string().contains(expected),
             "{error}"
         );
     };
@@ -332,7 +329,7 @@ async fn a_lost_database_is_rebuilt_if_the_log_behind_the_checkpoint_is_whole() 
 async fn wait_for_database_damage(raft: &Raft, mut meanwhile: impl AsyncFnMut()) {
     wait_until("a warning", async || {
         meanwhile().await;
-        let warnings = raft.health_warnings().await.unwrap();
+        let warnings = raft.health().await.unwrap().warnings;
         warnings.iter().any(|it| {
             matches!(
                 it,
@@ -373,7 +370,7 @@ async fn a_node_whose_snapshot_has_found_damage_keeps_its_log_and_says_how_to_re
     raft.take_snapshot().await.unwrap_err();
     add_ones(&raft, 100).await;
     wait_for_database_damage(&raft, async || ()).await;
-    let warning = raft.health_warnings().await.unwrap()[0].to_string();
+    let warning = raft.health().await.unwrap().warnings[0].to_string();
     assert!(warning.contains("move `state` out"), "{warning}");
     raft.shutdown().await.unwrap();
     fs::remove_dir_all(cluster.data_dir(NODE_1).join("state")).unwrap();
@@ -471,7 +468,7 @@ async fn a_leader_that_cannot_take_a_snapshot_lets_another_node_send_one() {
     let late = start(&cluster, 3, &probes[2]).await;
     assert_eq!(sum(&late).await, expected);
     assert_eq!(probes[1].calls().snapshots, 1);
-    let warnings = nodes[0].health_warnings().await.unwrap();
+    let warnings = nodes[0].health().await.unwrap().warnings;
     assert!(
         matches!(
             warnings[..],
@@ -581,16 +578,16 @@ async fn a_first_state_reaches_the_nodes_that_join() {
     let first = [cluster.address(NODE_1)];
     let machine = OnDisk::<FileDb<3>>::new;
     fs::write(&file, "no account").unwrap();
-    let error = Raft::lead_with(config(1).first_state(&file), machine())
+    let error = Raft::start_with(config(1).first_state(&file).lead(), machine())
         .await
         .unwrap_err();
     assert!(error.to_string().contains("existing"), "{error}");
     fs::write(&file, "raftback..").unwrap();
-    let error = Raft::lead_with(config(1).first_state(&file), machine())
+    let error = Raft::start_with(config(1).first_state(&file).lead(), machine())
         .await
         .unwrap_err();
     assert!(error.to_string().contains("raftctl restore"), "{error}");
-    let error = Raft::join_with(config(2).first_state(&file), first.clone(), machine())
+    let error = Raft::start_with(config(2).first_state(&file).join(first.clone()), machine())
         .await
         .unwrap_err();
     assert!(error.to_string().contains("only `lead`"), "{error}");
@@ -601,7 +598,7 @@ async fn a_first_state_reaches_the_nodes_that_join() {
     };
     write_snapshot(&account)(&mut fs::File::create(&file).unwrap()).unwrap();
     let mut nodes = vec![
-        Raft::lead_with(config(1).first_state(&file), machine())
+        Raft::start_with(config(1).first_state(&file).lead(), machine())
             .await
             .unwrap(),
     ];
@@ -609,13 +606,13 @@ async fn a_first_state_reaches_the_nodes_that_join() {
     assert_eq!(account.sum, 71);
     for id in [2, 3] {
         nodes.push(
-            Raft::join_with(config(id), first.clone(), machine())
+            Raft::start_with(config(id).join(first.clone()), machine())
                 .await
                 .unwrap(),
         );
     }
     nodes[0].shutdown().await.unwrap();
-    nodes[0] = Raft::lead_with(config(1).first_state(&file), machine())
+    nodes[0] = Raft::start_with(config(1).first_state(&file).lead(), machine())
         .await
         .unwrap();
     for raft in &nodes {

@@ -56,7 +56,7 @@ async fn lead_refuses_a_list_of_peers_and_leaves_the_folder_usable() {
         (NodeId(1), free_address()),
         (NodeId(2), host.address.clone()),
     ];
-    let error = RaftActor::lead(host.config().peers(peers.clone()))
+    let error = RaftActor::start(host.config().peers(peers.clone()).lead())
         .await
         .unwrap_err();
     assert!(

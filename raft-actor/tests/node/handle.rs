@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
 use raft_actor::{
-    ApplyError, Cancellation, CommandError, Config, EntryContext, Event, Events, Fatal,
-    FingerprintWriter, LogIndex, NodeEnded, NodeFailure, NodeId, NodeView, OpenSession, Phase,
-    Position, Propose, ProposeError, Raft, ReadError, Session, SnapshotWriter, StartError,
-    StateMachine, SubscribeError, SubscriptionEnd, UnknownCause, read_snapshot, write_snapshot,
+    ApplyError, Cancellation, Config, EntryContext, Fatal, FingerprintWriter, LogIndex, NodeEnded,
+    NodeFailure, NodeId, NodeView, OpenSession, Phase, Position, Propose, ProposeError, Raft,
+    ReadError, Session, SnapshotWriter, StartError, StateMachine, SubscribeError, SubscriptionEnd,
+    UnknownCause, Update, Updates, read_snapshot, write_snapshot,
 };
 
 use crate::support::{
@@ -75,17 +75,12 @@ async fn start_when_free(cluster: &Cluster) -> Raft {
     wait_for("the address and the disk to be free", start).await
 }
 
-async fn next_command(events: &mut Events) -> (LogIndex, String) {
-    match in_time(events.recv()).await.unwrap() {
-        Event::Delivered(event) => {
-            let text = String::from_utf8_lossy(&event.command).into_owned();
-            (event.index, text)
-        }
-        other => panic!("{other:?}"),
-    }
+async fn next_command(events: &mut Updates) -> (LogIndex, String) {
+    let (at, command) = in_time(events.recv_applied()).await.unwrap();
+    (at.index, String::from_utf8_lossy(&command).into_owned())
 }
 
-async fn next_commands(events: &mut Events, count: usize) -> Vec<(LogIndex, String)> {
+async fn next_commands(events: &mut Updates, count: usize) -> Vec<(LogIndex, String)> {
     let mut taken = Vec::new();
     for _ in 0..count {
         taken.push(next_command(events).await);
@@ -97,7 +92,7 @@ async fn next_commands(events: &mut Events, count: usize) -> Vec<(LogIndex, Stri
 fn handles_can_be_used_on_any_thread() {
     fn assert_send_sync<T: Send + Sync + 'static>(_: &T) {}
     fn assert_spawnable<F: Future + Send + 'static>(_: F) {}
-    fn assert_trait_bounds(raft: Raft, events: Events, session: Session) {
+    fn assert_trait_bounds(raft: Raft, events: Updates, session: Session) {
         assert_send_sync(&raft.clone());
         assert_send_sync(&session.clone());
         assert_send_sync(&events);
@@ -142,23 +137,23 @@ async fn three_nodes_deliver_in_the_same_order() {
     }
     committed.sort();
     for node in &nodes {
-        let mut events = node.subscribe(Position::Start).await.unwrap();
+        let mut events = node.updates(Position::Start).await.unwrap();
         assert_eq!(next_commands(&mut events, 180).await, committed);
         let index = committed[100].0;
-        let mut events = node.subscribe(Position::Index(index)).await.unwrap();
-        assert_eq!(events.first(), index);
+        let mut events = node.updates(Position::Index(index)).await.unwrap();
+        assert_eq!(events.subscription().next, index);
         assert_eq!(next_command(&mut events).await, committed[100]);
         // This node may learn the commit index a moment later than the proposers.
         assert!(node.read_index().await.unwrap() >= committed[179].0);
-        let mut events = node.subscribe(Position::Now).await.unwrap();
-        assert!(events.first() > committed[179].0);
+        let mut events = node.updates(Position::Now).await.unwrap();
+        assert!(events.subscription().next > committed[179].0);
         let late = node.propose("late").await.unwrap();
         assert_eq!(
             next_command(&mut events).await,
             (late.index, "late".to_owned())
         );
     }
-    let zero = nodes[0].subscribe(Position::Index(LogIndex(0))).await;
+    let zero = nodes[0].updates(Position::Index(LogIndex(0))).await;
     assert_eq!(zero.map(drop).unwrap_err(), SubscribeError::IndexZero);
 
     let leads = find_leader(&nodes).await;
@@ -214,10 +209,7 @@ async fn a_state_machine_can_be_read_and_restored() {
     assert_eq!(other, Err(ReadError::NoSuchMachine));
     let refused = raft.apply::<Sum>(&13).await.unwrap_err();
     assert!(
-        matches!(
-            &refused,
-            CommandError::Propose(ProposeError::Refused { .. })
-        ),
+        matches!(&refused, ProposeError::Refused { .. }),
         "{refused}"
     );
 
@@ -226,25 +218,25 @@ async fn a_state_machine_can_be_read_and_restored() {
     // Restart the node, because the subscriber would otherwise receive the compacted commands from memory.
     in_time(raft.shutdown()).await.unwrap();
     let raft = Raft::start_with(config, Sum::default()).await.unwrap();
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
-    let Ok(Event::Snapshot(mut snapshot)) = in_time(events.recv()).await else {
+    let mut events = raft.updates(Position::Start).await.unwrap();
+    let Ok(Update::Snapshot(mut snapshot)) = in_time(events.recv()).await else {
         panic!("the beginning is compacted")
     };
     assert_eq!(snapshot.last(), last);
     let mut replica = Sum::default();
     replica.restore(&mut snapshot).unwrap();
     assert_eq!((replica.sum, snapshot.read(&mut [0]).unwrap()), (42, 0));
-    let Ok(Event::Delivered(event)) = in_time(events.recv()).await else {
+    let Ok(Update::Command { at, .. }) = in_time(events.recv()).await else {
         panic!("the rest is in the log")
     };
-    assert!(event.index > last.index);
+    assert!(at.index > last.index);
 
     let (_, mut receiver) = raft.channels(Position::Start).await.unwrap();
     let end = SubscriptionEnd::Compacted {
         first: last.index.next(),
     };
-    assert_eq!(in_time(receiver.recv()).await, Err(end));
-    assert_eq!(in_time(receiver.recv()).await, Err(end));
+    assert_eq!(in_time(receiver.recv()).await, Err(end.into()));
+    assert_eq!(in_time(receiver.recv()).await, Err(end.into()));
     in_time(raft.shutdown()).await.unwrap();
 }
 
@@ -262,8 +254,8 @@ async fn compacted_commands_are_reported_as_a_gap_without_a_state_machine() {
 
     let raft = Raft::start(config).await.unwrap();
     let three = raft.propose("three").await.unwrap();
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
-    let Ok(Event::Gap { from, first }) = in_time(events.recv()).await else {
+    let mut events = raft.updates(Position::Start).await.unwrap();
+    let Ok(Update::Gap { from, first, .. }) = in_time(events.recv()).await else {
         panic!("the beginning is compacted")
     };
     // The log still contains the command "two", so the gap ends there.
@@ -283,7 +275,7 @@ async fn an_event_stream_reports_why_it_ended() {
     let (_cluster, raft) = one_node().await;
     raft.propose("one").await.unwrap();
 
-    let events = raft.subscribe(Position::Start).await.unwrap();
+    let events = raft.updates(Position::Start).await.unwrap();
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let events = events.inspect(move |_| {
         let _ = sender.send(());
@@ -292,15 +284,15 @@ async fn an_event_stream_reports_why_it_ended() {
     // The stream ends when the node stops, even if more events are pending. So wait for the first event.
     in_time(receiver.recv()).await.unwrap();
 
-    let mut failing = raft.subscribe(Position::Start).await.unwrap();
+    let mut failing = raft.updates(Position::Start).await.unwrap();
     assert!(matches!(
         failing.try_next().await,
-        Ok(Some(Event::Delivered(_)))
+        Ok(Some(Update::Command { .. }))
     ));
 
     in_time(raft.shutdown()).await.unwrap();
     let items = in_time(collecting).await.unwrap();
-    assert!(matches!(items[0], Ok(Event::Delivered(_))));
+    assert!(matches!(items[0], Ok(Update::Command { .. })));
     assert_eq!(items[1].as_ref().unwrap_err(), &SubscriptionEnd::NodeEnded);
     assert_eq!(items.len(), 2);
 
@@ -308,7 +300,7 @@ async fn an_event_stream_reports_why_it_ended() {
         let end = in_time(failing.recv()).await.unwrap_err();
         assert_eq!(end, SubscriptionEnd::NodeEnded);
     }
-    let gone = raft.subscribe(Position::Start).await;
+    let gone = raft.updates(Position::Start).await;
     assert_eq!(gone.map(drop).unwrap_err(), SubscribeError::NodeEnded);
 }
 
@@ -322,16 +314,16 @@ async fn a_cursor_advances_only_past_handled_events() {
         outcome.unwrap();
     }
     let cursor = || Position::Cursor("reader".to_owned());
-    let mut events = raft.subscribe(cursor()).await.unwrap();
+    let mut events = raft.updates(cursor()).await.unwrap();
     let taken: Vec<_> = next_commands(&mut events, 700).await;
     assert_eq!(taken[699].1, "699");
     // Wait long enough that a cursor that advances too early would have advanced.
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let used = raft.subscribe(cursor()).await.map(drop).unwrap_err();
+    let used = raft.updates(cursor()).await.map(drop).unwrap_err();
     assert_eq!(used, SubscribeError::CursorInUse("reader".to_owned()));
     in_time(events.close()).await;
 
-    let mut events = raft.subscribe(cursor()).await.unwrap();
+    let mut events = raft.updates(cursor()).await.unwrap();
     let (_, again) = next_command(&mut events).await;
     let again: usize = again.parse().unwrap();
     assert!((1..700).contains(&again), "delivered again from {again} on");
@@ -345,20 +337,20 @@ async fn a_cursor_advances_only_past_handled_events() {
     in_time(raft.shutdown()).await.unwrap();
 
     let raft = cluster.handle(1).await;
-    let mut events = raft.subscribe(cursor()).await.unwrap();
+    let mut events = raft.updates(cursor()).await.unwrap();
     raft.propose("new").await.unwrap();
     assert_eq!(next_command(&mut events).await.1, "new");
     in_time(events.close()).await;
     raft.forget_cursor("reader").await.unwrap();
-    let mut events = raft.subscribe(cursor()).await.unwrap();
+    let mut events = raft.updates(cursor()).await.unwrap();
     assert_eq!(next_command(&mut events).await.1, "0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unread_stream_does_not_delay_others() {
     let (_cluster, raft) = one_node().await;
-    let mut idle = raft.subscribe(Position::Start).await.unwrap();
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
+    let mut idle = raft.updates(Position::Start).await.unwrap();
+    let mut events = raft.updates(Position::Start).await.unwrap();
     for round in 0..5 {
         let texts: Vec<_> = (0..1000).map(|i| format!("{round}-{i}")).collect();
         for outcome in raft.propose_batch(texts).await {
@@ -376,7 +368,7 @@ async fn an_unread_stream_does_not_delay_others() {
 async fn a_node_stops_when_its_last_handle_is_dropped() {
     let (cluster, raft) = one_node().await;
     raft.propose("kept").await.unwrap();
-    let events = raft.subscribe(Position::Start).await.unwrap();
+    let events = raft.updates(Position::Start).await.unwrap();
     let addr = raft.addr().clone();
     drop(raft.clone());
     drop(raft);
@@ -388,7 +380,7 @@ async fn a_node_stops_when_its_last_handle_is_dropped() {
     drop(events);
     wait_until("the end of the node", async || !addr.connected()).await;
     let raft = cluster.handle(1).await;
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
+    let mut events = raft.updates(Position::Start).await.unwrap();
     assert_eq!(next_command(&mut events).await.1, "kept");
 }
 
@@ -426,10 +418,7 @@ async fn a_failed_node_reports_why_and_frees_its_disk() {
     let cluster = Cluster::new(1);
     let raft = cluster.handle_with(1, Sum::default()).await;
     let error = raft.apply::<Sum>(&66).await.unwrap_err();
-    assert!(
-        matches!(&error, CommandError::Propose(ProposeError::Unknown { .. })),
-        "{error}"
-    );
+    assert!(matches!(&error, ProposeError::Unknown { .. }), "{error}");
     for _ in 0..2 {
         let failure = in_time(raft.ended()).await.unwrap_err();
         assert!(
@@ -451,8 +440,8 @@ async fn all_calls_return_when_the_actix_system_stops() {
     let cluster = Cluster::new(1).configure(patient);
     let raft = cluster.handle_with(1, Sum::default()).await;
     raft.apply::<Sum>(&1).await.unwrap();
-    let mut events = raft.subscribe(Position::Now).await.unwrap();
-    let mut started = raft.subscribe(Position::Start).await.unwrap();
+    let mut events = raft.updates(Position::Now).await.unwrap();
+    let mut started = raft.updates(Position::Start).await.unwrap();
     next_command(&mut started).await;
     let ended = tokio::spawn({
         let raft = raft.clone();
@@ -473,10 +462,10 @@ async fn all_calls_return_when_the_actix_system_stops() {
     assert!(
         matches!(
             &error,
-            Err(CommandError::Propose(ProposeError::Unknown {
+            Err(ProposeError::Unknown {
                 cause: UnknownCause::NodeEnded,
                 ..
-            })) | Ok(100)
+            }) | Ok(100)
         ),
         "{error:?}"
     );
@@ -709,7 +698,7 @@ fn a_handle_needs_no_async_runtime() {
         let cluster = Cluster::new(1);
         let config = cluster.config(1).max_pending_proposals(1, 1 << 20);
         let raft = Raft::start_with(config, Sum::default()).await.unwrap();
-        let mut events = raft.subscribe(Position::Start).await.unwrap();
+        let mut events = raft.updates(Position::Start).await.unwrap();
         let session = raft.open_session(OpenSession::new()).await.unwrap();
         assert_eq!(session.apply::<Sum>(&1).await, Ok(1));
 
@@ -725,7 +714,7 @@ fn a_handle_needs_no_async_runtime() {
         );
 
         for _ in 0..4 {
-            assert!(matches!(events.recv().await, Ok(Event::Delivered(_))));
+            assert!(matches!(events.recv().await, Ok(Update::Command { .. })));
         }
         assert_eq!(raft.read(|sum: &Sum| sum.sum).await.unwrap().value, 4);
         raft.take_snapshot().await.unwrap();
@@ -824,7 +813,7 @@ mod slow {
             "no other session was opened between them"
         );
 
-        let mut events = raft.subscribe(Position::Start).await.unwrap();
+        let mut events = raft.updates(Position::Start).await.unwrap();
         let texts: BTreeSet<_> = next_commands(&mut events, 1 + BATCH_COUNT * PROPOSALS_PER_BATCH)
             .await
             .into_iter()

@@ -105,7 +105,7 @@ mod slow {
         }
         let late = it.start_node(3).await;
         wait_until("the second failure", async || {
-            let warnings = it.nodes[1].health_warnings().await.unwrap();
+            let warnings = it.nodes[1].health().await.unwrap().warnings;
             warnings
                 .iter()
                 .any(|it| matches!(it, HealthWarning::SnapshotFailed { .. }))

@@ -6,13 +6,13 @@ use crate::support::{Host, wait_for};
 
 async fn join(host: &Host, at: &[&Host]) -> Raft {
     let addresses = at.iter().map(|host| host.address.clone());
-    Raft::join(host.config(), addresses).await.unwrap()
+    Raft::start(host.config().join(addresses)).await.unwrap()
 }
 
 /// Starts a cluster in which all members are healthy, with the highest odd number of voters.
 async fn start_cluster<const N: usize>() -> ([Host; N], Vec<Raft>) {
     let hosts = [(); N].map(|()| Host::new());
-    let mut nodes = vec![Raft::lead(hosts[0].config()).await.unwrap()];
+    let mut nodes = vec![Raft::start(hosts[0].config().lead()).await.unwrap()];
     for host in &hosts[1..] {
         nodes.push(join(host, &[&hosts[0]]).await);
         // Without this wait, a later node could catch up first and become the voter.
@@ -80,7 +80,7 @@ async fn a_new_leader_replaces_a_removed_voter_with_a_spare_learner() {
 async fn the_only_voter_can_leave_right_after_a_restart() {
     let (hosts, nodes) = start_cluster::<2>().await;
     shut_down(&nodes).await;
-    let first = Raft::lead(hosts[0].config()).await.unwrap();
+    let first = Raft::start(hosts[0].config().lead()).await.unwrap();
     commit_command(&first).await;
     let (left, second) = tokio::join!(first.leave(), async {
         first.members().await.unwrap();
@@ -98,7 +98,7 @@ async fn a_moved_node_that_starts_first_finds_the_others() {
     let [one, two, three] = hosts.each_ref().map(Host::with_new_address);
     let nodes = [
         join(&three, &[&one]).await,
-        Raft::lead(one.config()).await.unwrap(),
+        Raft::start(one.config().lead()).await.unwrap(),
         join(&two, &[&one]).await,
     ];
     wait_for_peers(&nodes[0]).await;
@@ -113,7 +113,7 @@ async fn a_moved_node_that_starts_last_is_found_by_the_others() {
     let [one, two, three] = hosts.each_ref().map(Host::with_new_address);
     let mut nodes = vec![join(&two, &[&one]).await, join(&three, &[&two]).await];
     commit_command(&nodes[0]).await;
-    nodes.push(Raft::lead(one.config()).await.unwrap());
+    nodes.push(Raft::start(one.config().lead()).await.unwrap());
     wait_for_peers(&nodes[2]).await;
     shut_down(&nodes).await;
 }

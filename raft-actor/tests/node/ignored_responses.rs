@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use raft_actor::{
     ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, GetHealth,
-    GetHealthWarnings, HealthWarning, NodeFailure, Propose, RaftActor, Read, ReadIndex, Shutdown,
-    SimpleStateMachine, SnapshotWriter, TakeSnapshot, Verdict, WaitForEnd,
+    HealthWarning, NodeFailure, Propose, RaftActor, Read, ReadIndex, Shutdown, SimpleStateMachine,
+    SnapshotWriter, TakeSnapshot, Verdict, WaitForEnd,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -100,7 +100,7 @@ async fn assert_no_difference(cluster: &Cluster) {
     tokio::time::sleep(DIGEST_EXCHANGE).await;
     for node in cluster.nodes() {
         wait_until("readiness", async || node.ask(GetHealth).await.ready).await;
-        let warnings = node.ask(GetHealthWarnings).await;
+        let warnings = node.ask(GetHealth).await.warnings;
         let is_difference = |it: &HealthWarning| {
             matches!(
                 it,
@@ -318,7 +318,7 @@ async fn after_a_correction_and_trust_the_comparison_can_be_turned_on_again() {
     cluster.make_leader(2).await;
     let host = Host::new();
     let members = [cluster.host(2).address.clone()];
-    let joined = RaftActor::join_with(host.config(), members, FixedResponse::new(1, 0)).await;
+    let joined = RaftActor::start_with(host.config().join(members), FixedResponse::new(1, 0)).await;
     let joined = Node::new(joined.unwrap()).await;
     wait_until("the new node to be equal", async || {
         let members = compare_until(&joined, Verdict::Equal).await.members;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_actor::{
-    Config, GetHealthWarnings, GetReport, HealthWarning, Propose, ProposeBatch, SnapshotPolicy,
+    Config, GetHealth, GetReport, HealthWarning, Propose, ProposeBatch, SnapshotPolicy,
     TakeSnapshot,
 };
 
@@ -89,7 +89,7 @@ async fn an_age_that_does_not_fit_is_cut_with_a_warning() {
     assert!((12..=16).contains(&kept), "{kept}");
     wait_until("the warning", async || {
         matches!(
-            cluster[1].ask(GetHealthWarnings).await[..],
+            cluster[1].ask(GetHealth).await.warnings[..],
             [HealthWarning::KeepLogTooLong { .. }]
         )
     })

@@ -406,7 +406,7 @@ async fn a_state_machine_ahead_of_the_log_is_refused() {
     cluster[1].stop().await;
     cluster.disk(1).lose_from(LogIndex(applied.0 - 1));
     let error = cluster.try_spawn(1).unwrap_err();
-    assert!(matches!(error, StartError::OwnDisk(_)), "{error}");
+    assert!(matches!(error, StartError::PersistedState(_)), "{error}");
 }
 
 #[actix::test]

@@ -63,7 +63,7 @@ async fn join_until_admitted(host: &Host, at: &Host) {
     let config = host
         .config()
         .at_step(|step| assert_ne!(step, Step::JoinTold));
-    let joining = actix_rt::spawn(RaftActor::join(config, [at.address.clone()]));
+    let joining = actix_rt::spawn(RaftActor::start(config.join([at.address.clone()])));
     assert!(joining.await.unwrap_err().is_panic());
     // The tasks of the failed start free the address a moment later.
     wait_for("a free address", async || {
@@ -105,7 +105,9 @@ async fn a_permanent_learner_only_votes_when_promoted() {
     let (hosts, nodes) = three_nodes().await;
     let host = Host::new();
     let config = host.config().learner(true);
-    let actor = RaftActor::join(config, [&hosts[1].address]).await.unwrap();
+    let actor = RaftActor::start(config.join([&hosts[1].address]))
+        .await
+        .unwrap();
     let learner = Node::new(actor).await;
     nodes[0].commit("for the learner").await;
     wait_for("the learner to have it all", async || {
@@ -130,7 +132,7 @@ async fn a_wiped_node_rejoins_and_replaces_its_old_member() {
     third.stop().await;
     // `lead` does not start a second cluster at the address of a node that others try to reach.
     let wiped = hosts[2].with_empty_disk();
-    match RaftActor::lead(wiped.config()).await {
+    match RaftActor::start(wiped.config().lead()).await {
         Err(StartError::Join(JoinError::Expected { node, .. })) => assert_eq!(node, third.id),
         other => panic!("{other:?}"),
     }
@@ -156,7 +158,8 @@ async fn only_a_stopped_member_can_be_replaced() {
     let (hosts, nodes) = three_nodes().await;
     let [first, second, third] = nodes;
     let host = Host::new();
-    let replacing = |id| RaftActor::join(host.config().replacing(id), [hosts[0].address.clone()]);
+    let replacing =
+        |id| RaftActor::start(host.config().replacing(id).join([hosts[0].address.clone()]));
     let refused = refusal(replacing(second.id).await);
     assert_eq!(refused, Refusal::Alive { node: second.id });
     let refused = refusal(replacing(NodeId(9)).await);
@@ -173,7 +176,7 @@ async fn an_unreachable_node_cannot_join() {
     let host = Host::new();
     let unreachable = free_address();
     let config = host.config().advertise(&unreachable);
-    let refused = refusal(RaftActor::join(config, [&hosts[1].address]).await);
+    let refused = refusal(RaftActor::start(config.join([&hosts[1].address])).await);
     assert_eq!(
         refused,
         Refusal::Unreachable {
@@ -187,7 +190,7 @@ async fn an_unreachable_node_cannot_join() {
 #[actix::test]
 async fn joins_can_be_turned_off() {
     let hosts = [Host::new(), Host::new()];
-    let actor = RaftActor::lead(hosts[0].config().accept_joins(false))
+    let actor = RaftActor::start(hosts[0].config().accept_joins(false).lead())
         .await
         .unwrap();
     let _first = Node::new(actor).await;
@@ -288,17 +291,20 @@ async fn invalid_starts_return_errors() {
             Err(StartError::Config(ConfigError::IdGiven { id: NodeId(3) }))
         )
     };
-    assert!(id_given(RaftActor::lead(given.clone()).await));
-    assert!(id_given(RaftActor::join(given, ["127.0.0.1:1"]).await));
+    assert!(id_given(RaftActor::start(given.clone().lead()).await));
+    assert!(id_given(
+        RaftActor::start(given.join(["127.0.0.1:1"])).await
+    ));
 
     assert!(matches!(
         RaftActor::spawn(host.config()),
-        Err(StartError::Config(ConfigError::NotBorn))
+        Err(StartError::Config(ConfigError::NoCluster))
     ));
 
-    match RaftActor::join(
-        host.config().join_timeout(Duration::from_secs(1)),
-        [free_address()],
+    match RaftActor::start(
+        host.config()
+            .join_timeout(Duration::from_secs(1))
+            .join([free_address()]),
     )
     .await
     {
@@ -313,7 +319,9 @@ async fn invalid_starts_return_errors() {
         ("${POD}:7001", "placeholder"),
         (host.address.as_str(), "give the address of a member"),
     ] {
-        let error = RaftActor::join(host.config(), [address]).await.unwrap_err();
+        let error = RaftActor::start(host.config().join([address]))
+            .await
+            .unwrap_err();
         assert!(matches!(
             error,
             StartError::Join(JoinError::Malformed { .. })
@@ -332,7 +340,7 @@ async fn invalid_starts_return_errors() {
 async fn a_member_that_never_starts_is_removed() {
     let hosts = [Host::new(), Host::new()];
     let config = hosts[0].config().pending_member_timeout(5 * STEADY);
-    let first = Node::new(RaftActor::lead(config).await.unwrap()).await;
+    let first = Node::new(RaftActor::start(config.lead()).await.unwrap()).await;
     join_until_admitted(&Host::new(), &hosts[0]).await;
     wait_for("it to be removed", async || {
         let configuration = first.status().await.configuration;
@@ -388,7 +396,12 @@ async fn a_node_follows_an_unknown_leader() {
 async fn the_only_voter_ignores_a_removed_node() {
     let hosts = [Host::new(), Host::new()];
     let first = hosts[0].lead().await;
-    let learner = RaftActor::join(hosts[1].config().learner(true), [hosts[0].address.clone()]);
+    let learner = RaftActor::start(
+        hosts[1]
+            .config()
+            .learner(true)
+            .join([hosts[0].address.clone()]),
+    );
     let second = Node::new(learner.await.unwrap()).await;
     second.stop().await;
     let change = ChangeMembership::new().remove(second.id);

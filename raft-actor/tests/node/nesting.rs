@@ -4,9 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, CodecError, CommandError, Config, EntryContext, Fatal, FingerprintWriter, LogIndex,
-    OpenSession, Propose, ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine,
-    read_snapshot, write_snapshot,
+    ApplyError, CodecError, Config, EntryContext, Fatal, FingerprintWriter, LogIndex, OpenSession,
+    Propose, ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, read_snapshot,
+    write_snapshot,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -125,7 +125,7 @@ async fn a_command_beyond_the_nesting_limit_is_not_proposed() {
         .apply::<Conjunction>(&nested_nots(1001))
         .await
         .unwrap_err();
-    let CommandError::Codec(CodecError::Encode(why)) = error else {
+    let ProposeError::InvalidCommand(CodecError::Encode(why)) = error else {
         panic!("{error}");
     };
     assert!(why.contains("more than 1000 levels"), "{why}");

@@ -52,7 +52,7 @@ impl FirstNode {
 }
 
 async fn lead(config: Config) -> Node {
-    Node::new(RaftActor::lead(config).await.unwrap()).await
+    Node::new(RaftActor::start(config.lead()).await.unwrap()).await
 }
 
 /// A node that starts from the old copy of its data folder always stops, whatever the other nodes remember about it.
@@ -143,7 +143,7 @@ async fn a_node_with_an_old_folder_waits_for_its_learner() {
     let hosts = [Host::new(), Host::new()];
     let one = first.lead_from_folder("current").await;
     let learner = hosts[0].config().learner(true);
-    let learner = RaftActor::join(learner, [first.host.address.clone()]);
+    let learner = RaftActor::start(learner.join([first.host.address.clone()]));
     let second = Node::new(learner.await.unwrap()).await;
     one.commit("with a learner").await;
     one.stop().await;

@@ -185,7 +185,7 @@ async fn an_empty_node_leads_no_second_cluster_while_an_old_member_dials_it() {
 
     // The node waits for an election timeout, so the member has time to dial it.
     let config = election_timeout(NEVER)(host.config());
-    let error = in_time(RaftActor::lead(config)).await.unwrap_err();
+    let error = in_time(RaftActor::start(config.lead())).await.unwrap_err();
     assert!(
         matches!(error, StartError::Join(JoinError::Expected { .. })),
         "{error}"

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use raft_actor::{
-    Compare, CompareError, Consistency, GetAppliedLog, GetHealth, GetHealthWarnings, HealthWarning,
-    LogIndex, NodeFailure, NodeId, OpenSession, Position, ProposalId, Propose, Raft, Read,
-    ReadError, ReadIndex, Shutdown, TakeSnapshot, Verdict, WaitForEnd,
+    Compare, CompareError, Consistency, GetAppliedLog, GetHealth, HealthWarning, LogIndex,
+    NodeFailure, NodeId, OpenSession, Position, ProposalId, Propose, Raft, Read, ReadError,
+    ReadIndex, Shutdown, TakeSnapshot, Verdict, WaitForEnd,
 };
 use tempfile::TempDir;
 
@@ -78,7 +78,7 @@ async fn an_outvoted_node_votes_but_serves_nothing_and_keeps_its_state_until_tru
         LogIndex::ZERO
     );
     let raft = Raft::from_addr(cluster[3].actor.clone()).await.unwrap();
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
+    let mut events = raft.updates(Position::Start).await.unwrap();
     assert!(tokio::time::timeout(WHILE, events.recv()).await.is_err());
     assert!(!cluster[3].ask(GetHealth).await.ready);
     cluster[3].ask(TakeSnapshot).await.unwrap_err();
@@ -96,8 +96,9 @@ async fn an_outvoted_node_votes_but_serves_nothing_and_keeps_its_state_until_tru
     };
     wait_until("the warning", async || {
         cluster[3]
-            .ask(GetHealthWarnings)
+            .ask(GetHealth)
             .await
+            .warnings
             .iter()
             .any(has_grown)
     })

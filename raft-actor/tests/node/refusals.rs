@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_actor::testing::TestCluster;
-use raft_actor::{
-    ApplyError, CommandError, EntryContext, NodeId, ProposeError, Raft, SimpleStateMachine,
-};
+use raft_actor::{ApplyError, EntryContext, NodeId, ProposeError, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
 use crate::support::{PatientConfig, test_cluster};
@@ -84,11 +82,11 @@ async fn assert_only_ann_with_all_her_money(raft: &Raft) {
 }
 
 #[track_caller]
-fn assert_refused(result: Result<(), CommandError>, expected: &str) {
+fn assert_refused(result: Result<(), ProposeError>, expected: &str) {
     let error = result.unwrap_err();
     assert!(error.is_certainly_not_applied());
     assert!(
-        matches!(&error, CommandError::Propose(ProposeError::Refused { reason, .. }) if reason.reason() == expected),
+        matches!(&error, ProposeError::Refused { reason, .. } if reason.reason() == expected),
         "{error}"
     );
 }

@@ -9,7 +9,7 @@ use crate::support::{CapturedLogs, Host, Node, Requests, wait_for};
 /// Starts three nodes, calls `prepare` with the leader and node 2, and replaces node 2 with the returned host.
 async fn prepare_and_replace(prepare: impl AsyncFnOnce(&Raft, &Host, &Node) -> Host) {
     let hosts = [Host::new(), Host::new(), Host::new()];
-    let first = Raft::lead(hosts[0].config()).await.unwrap();
+    let first = Raft::start(hosts[0].config().lead()).await.unwrap();
     let old = hosts[1].join(&[&hosts[0]]).await;
     let third = hosts[2].join(&[&hosts[0]]).await;
     let wait_for_voters = async |ids: [u64; 3]| {
@@ -93,7 +93,7 @@ async fn a_node_whose_name_resolves_slowly_joins() {
     let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
     let host = Host::new();
     let first = host.lead().await;
-    let joined = RaftActor::join(node_with_slow_name().0, [&host.address]).await;
+    let joined = RaftActor::start(node_with_slow_name().0.join([&host.address])).await;
     let joined = Node::new(joined.unwrap()).await;
     joined.commit("x").await;
     assert_eq!(joined.status().await.cluster, first.status().await.cluster);
@@ -103,10 +103,10 @@ async fn a_node_whose_name_resolves_slowly_joins() {
 
 #[actix::test]
 async fn a_node_whose_name_resolves_slowly_can_be_invited() {
-    let first = Raft::lead(Host::new().config()).await.unwrap();
+    let first = Raft::start(Host::new().config().lead()).await.unwrap();
     first.propose("x").await.unwrap();
     let (config, name) = node_with_slow_name();
-    let joining = actix::spawn(Raft::join(config, Vec::<String>::new()));
+    let joining = actix::spawn(Raft::start(config.join(Vec::<String>::new())));
     assert_eq!(first.add(name).await, Ok(NodeId(2)));
     joining.await.unwrap().unwrap().shutdown().await.unwrap();
     first.shutdown().await.unwrap();

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_actor::{
-    ApplyError, Config, DiskStateMachine, EntryContext, Fatal, GetHealth, GetHealthWarnings,
-    HealthWarning, LogIndex, NodeFailure, NodeId, OnDisk, Raft, RaftActor, Record, SnapshotPolicy,
-    SnapshotWriter, TakeSnapshot, Term,
+    ApplyError, Config, DiskStateMachine, EntryContext, Fatal, GetHealth, HealthWarning, LogIndex,
+    NodeFailure, NodeId, OnDisk, Raft, RaftActor, Record, SnapshotPolicy, SnapshotWriter,
+    TakeSnapshot, Term,
 };
 use raft_storage::offline;
 
@@ -148,12 +148,15 @@ async fn a_restored_node_is_not_ready_while_most_of_its_list_is_in_another_clust
     empty[0].stop().await;
     // Unlike `start`, `join` also checks the list before the node runs.
     let list = hosts.iter().map(|host| &host.address);
-    let joining = RaftActor::join_with(hosts[0].config().data_dir(folder), list, Adder::default());
+    let joining = RaftActor::start_with(
+        hosts[0].config().data_dir(folder).join(list),
+        Adder::default(),
+    );
     let restored = Node::new(joining.await.unwrap()).await;
 
     for (node, expected) in [(&restored, 2), (&empty[1], 1), (&empty[2], 1)] {
         wait_until("a warning", async || {
-            let warnings = node.ask(GetHealthWarnings).await;
+            let warnings = node.ask(GetHealth).await.warnings;
             matches!(warnings[..], [HealthWarning::OtherCluster { nodes, .. }] if nodes == expected)
         })
         .await;
@@ -173,7 +176,7 @@ async fn a_restored_node_is_not_ready_while_most_of_its_list_is_in_another_clust
     let third = start(config(&hosts[2].with_empty_disk())).await;
     assert_all_vote_and_have_the_data([&restored, &second, &third]).await;
     wait_until("the warning to end", async || {
-        is_ready(&restored).await && restored.ask(GetHealthWarnings).await.is_empty()
+        is_ready(&restored).await && restored.ask(GetHealth).await.warnings.is_empty()
     })
     .await;
 }
@@ -287,15 +290,18 @@ async fn the_backup_of_a_node_that_has_since_left_is_continued_with_a_later_log(
     let [first, second, backup, restored] =
         ["1", "2", "backup", "restored"].map(|it| temp.path().join(it));
     let config = |n: usize, dir: &Path| hosts[n].config().data_dir(dir);
-    let leaving = Raft::lead_with(config(0, &first), Account::default())
+    let leaving = Raft::start_with(config(0, &first).lead(), Account::default())
         .await
         .unwrap();
     leaving.apply::<Account>(&Command::Add(1)).await.unwrap();
     leaving.take_snapshot().await.unwrap();
     offline::backup(&first, &backup).unwrap();
-    let raft = Raft::join_with(config(1, &second), [&hosts[0].address], Account::default())
-        .await
-        .unwrap();
+    let raft = Raft::start_with(
+        config(1, &second).join([&hosts[0].address]),
+        Account::default(),
+    )
+    .await
+    .unwrap();
     wait_until("node 1 to leave", async || leaving.leave().await.is_ok()).await;
     let _ = in_time(leaving.ended()).await;
     raft.apply::<Account>(&Command::Add(2)).await.unwrap();
@@ -307,9 +313,12 @@ async fn the_backup_of_a_node_that_has_since_left_is_continued_with_a_later_log(
     let raft = Raft::start_with(config(0, &restored), Account::default())
         .await
         .unwrap();
-    let joined = Raft::join_with(hosts[1].config(), [&hosts[0].address], Account::default())
-        .await
-        .unwrap();
+    let joined = Raft::start_with(
+        hosts[1].config().join([&hosts[0].address]),
+        Account::default(),
+    )
+    .await
+    .unwrap();
     assert_eq!(joined.apply::<Account>(&Command::Add(4)).await.unwrap(), 7);
     join_all([raft.shutdown(), joined.shutdown()]).await;
 }

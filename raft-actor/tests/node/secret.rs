@@ -101,7 +101,7 @@ async fn a_node_with_another_secret_can_neither_join_nor_vote() {
     cluster[1].commit("x").await;
 
     let joining = Host::new().config().cluster_secret(OTHER_SECRET);
-    let error = RaftActor::join(joining, [&cluster.host(1).address])
+    let error = RaftActor::start(joining.join([&cluster.host(1).address]))
         .await
         .unwrap_err();
     assert!(
@@ -180,7 +180,7 @@ async fn a_first_node_that_has_lost_its_folder_and_its_secret_creates_no_second_
     for config in [wiped(), wiped().cluster_secret(OTHER_SECRET)] {
         // A busy machine can delay the other node's attempts to connect.
         let config = config.election_timeout(FOUNDING_TIME, 2 * FOUNDING_TIME);
-        let error = in_time(RaftActor::lead(config)).await.unwrap_err();
+        let error = in_time(RaftActor::start(config.lead())).await.unwrap_err();
         assert!(error.to_string().contains("cluster secret"), "{error}");
     }
 }
@@ -320,7 +320,7 @@ async fn a_node_reports_the_secrets_of_all_members_and_keeps_its_own_if_the_file
 
     fs::remove_file(path(1)).unwrap();
     let warning = wait_for("the warning", async || {
-        cluster[1].ask(GetHealthWarnings).await.pop()
+        cluster[1].ask(GetHealth).await.warnings.pop()
     })
     .await;
     assert_eq!(warning.kind(), "UnusableFile");

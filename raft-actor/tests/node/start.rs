@@ -366,7 +366,12 @@ async fn a_wrong_address_in_the_list_does_not_lead_into_a_cluster_with_another_n
         let hosts = sorted_hosts::<3>();
         let other = finish(begin(listed(&hosts[0], &hosts[..1]).cluster_name(theirs))).await;
         other.commit("x").await;
-        let join = RaftActor::join(hosts[2].config().cluster_name(ours), [&hosts[0].address]);
+        let join = RaftActor::start(
+            hosts[2]
+                .config()
+                .cluster_name(ours)
+                .join([&hosts[0].address]),
+        );
         let start = [begin(listed(&hosts[1], &hosts).cluster_name(ours))];
         let mismatches = async || {
             assert!(!start[0].is_finished(), "the listed node has joined");
@@ -485,7 +490,7 @@ async fn an_empty_node_with_a_stored_state_neither_joins_nor_founds() {
     for config in [config.clone(), config.clone().lead(), alone] {
         let error = start(config, 2).await.map(drop).unwrap_err();
         assert_eq!(emptied.disk.open(None).unwrap().identity.node, None);
-        assert!(matches!(error, StartError::OwnDisk(_)), "{error}");
+        assert!(matches!(error, StartError::PersistedState(_)), "{error}");
         let advice = "delete the state machine's own database or files";
         assert!(error.to_string().contains(advice), "{error}");
     }

@@ -112,8 +112,8 @@ async fn no_async_start_calls_the_state_machine_on_the_callers_thread() {
             0 => RaftActor::start_with(config, machine).await,
             1 => RaftActor::start_with(config.cluster(addresses), machine).await,
             2 => RaftActor::start_with(config.current_thread(), machine).await,
-            3 => RaftActor::lead_with(config, machine).await,
-            _ => RaftActor::join_with(config, addresses, machine).await,
+            3 => RaftActor::start_with(config.lead(), machine).await,
+            _ => RaftActor::start_with(config.join(addresses), machine).await,
         };
 
         assert_eq!(recorder.restore_gate.calls(), 1);
@@ -129,7 +129,7 @@ async fn a_first_state_is_restored_on_the_thread_that_applies_commands() {
 
     let recorder = Recorder::default();
     let config = Host::without_socket().config().first_state(file.path());
-    let node = RaftActor::lead_with(config, recorder.clone())
+    let node = RaftActor::start_with(config.lead(), recorder.clone())
         .await
         .unwrap();
 

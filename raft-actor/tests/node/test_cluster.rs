@@ -152,7 +152,7 @@ async fn a_leader_without_a_majority_is_not_named() -> Result<()> {
 async fn a_disconnected_node_cannot_send_an_invitation() -> Result<()> {
     let mut cluster = test_cluster(1).start().await?;
     let address = cluster.address(NodeId(2));
-    let other = Raft::lead(Config::at(&address).memory(MemoryDisk::new())).await?;
+    let other = Raft::start(Config::at(&address).memory(MemoryDisk::new()).lead()).await?;
     cluster.disconnect(NodeId(1));
     let error = cluster.node(NodeId(1)).add(address).await.unwrap_err();
     assert!(error.to_string().contains("host unreachable"), "{error}");

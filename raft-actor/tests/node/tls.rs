@@ -153,8 +153,8 @@ async fn a_joining_node_needs_its_own_certificate() {
     let ca = TestCa::new();
     let other = TestCa::new();
     let (config, at) = config_with_cert_name(&ca, "node-1");
-    let first = RaftActor::lead(config).await.unwrap();
-    let join = async |config: Config| RaftActor::join(config, [&at]).await;
+    let first = RaftActor::start(config.lead()).await.unwrap();
+    let join = async |config: Config| RaftActor::start(config.join([&at])).await;
     let name_refused = async |config: Config| match refusal(join(config).await) {
         Refusal::TlsName { name } => name,
         other => panic!("{other}"),

@@ -1,7 +1,7 @@
 //! The number of failures that a cluster tolerates, and the report of a node without a leader. The tests use real
 //! actors and sockets, and disks in memory.
 
-use raft_actor::{GetMissingLeader, NodeId, UnhealthyReason};
+use raft_actor::{GetHealth, NodeId, UnhealthyReason};
 
 use crate::support::{Requests, three_nodes, wait_for};
 
@@ -42,7 +42,7 @@ async fn a_follower_whose_disk_hangs_is_unhealthy() {
 #[actix::test]
 async fn a_node_without_a_leader_names_missing_voters() {
     let (hosts, [first, second, third]) = three_nodes().await;
-    let missing_leader = async || first.ask(GetMissingLeader).await;
+    let missing_leader = async || first.ask(GetHealth).await.missing_leader;
     wait_for("a leader that the node has noted", async || {
         missing_leader().await.is_none().then_some(())
     })

@@ -4,9 +4,9 @@ use std::io;
 
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, CodecError, CommandError, EntryContext, Event, Fatal, FingerprintWriter, Members,
-    MemoryDisk, NodeId, NodeStatus, Position, ProposeError, Raft, SnapshotWriter, StateMachine,
-    UnknownCause, read_snapshot, write_snapshot,
+    ApplyError, CodecError, EntryContext, Fatal, FingerprintWriter, Members, MemoryDisk, NodeId,
+    NodeStatus, Position, ProposeError, Raft, SnapshotWriter, StateMachine, UnknownCause,
+    read_snapshot, write_snapshot,
 };
 
 use crate::support::{PatientConfig, patient};
@@ -47,10 +47,8 @@ async fn a_delivered_command_is_decoded_only_as_its_own_type() {
     let queue = raft.of::<QueueMachine>();
     assert_eq!(queue.apply(&"one".to_owned()).await.unwrap(), 1);
 
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
-    let Event::Delivered(delivered) = events.recv().await.unwrap() else {
-        panic!("nothing was delivered");
-    };
+    let (_, mut receiver) = raft.channels(Position::Start).await.unwrap();
+    let delivered = receiver.recv().await.unwrap();
     assert_eq!(delivered.command_as::<String>().unwrap(), "one");
     assert!(delivered.command_as::<u64>().is_err());
     raft.shutdown().await.unwrap();
@@ -92,10 +90,12 @@ fn command_errors_say_whether_the_command_may_have_been_applied() {
         id: None,
     };
     for (error, certain) in [
-        (CommandError::Codec(CodecError::Encode("no".into())), true),
-        (CommandError::Codec(CodecError::Decode("no".into())), false),
-        (CommandError::Propose(ProposeError::Busy), true),
-        (CommandError::Propose(unknown), false),
+        (
+            ProposeError::InvalidCommand(CodecError::Encode("no".into())),
+            true,
+        ),
+        (ProposeError::Busy, true),
+        (unknown, false),
     ] {
         assert_eq!(error.is_certainly_not_applied(), certain, "{error}");
     }

@@ -327,7 +327,7 @@ async fn many_subscribers_of_both_kinds_receive_a_timer_at_a_long_command_once()
     let journal = raft.of::<Journal>();
     let mut subscribers = Vec::new();
     for _ in 0..10 {
-        let events = raft.subscribe(Position::Now).await.unwrap();
+        let events = raft.updates(Position::Now).await.unwrap();
         subscribers.push((events, journal.updates(Position::Now).await.unwrap()));
     }
 

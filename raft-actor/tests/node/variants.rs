@@ -72,7 +72,12 @@ async fn a_node_that_is_rolled_back_waits_at_the_new_variant() {
     let start = async |id| Raft::start_with(config(id), new::<New>()).await.unwrap();
     let (one, two, three) = tokio::join!(start(1), start(2), start(3));
     one.apply::<Sum<New>>(&New::Set { n: 7 }).await.unwrap();
-    let delivered = one.subscribe(Position::Start).await.unwrap().recv().await;
+    let delivered = one
+        .updates(Position::Start)
+        .await
+        .unwrap()
+        .recv_applied()
+        .await;
     assert!(
         format!("{delivered:?}").contains(r"\x81\xa3Set"),
         "{delivered:?}"
@@ -82,7 +87,7 @@ async fn a_node_that_is_rolled_back_waits_at_the_new_variant() {
     let three = Raft::start_with(config(3), new::<Old>()).await.unwrap();
     wait_until("node 3 to wait", async || {
         matches!(
-            three.health_warnings().await.unwrap()[..],
+            three.health().await.unwrap().warnings[..],
             [HealthWarning::ProgramTooOld { .. }]
         )
     })
@@ -125,7 +130,7 @@ async fn the_largest_command_is_protected_too() {
 
     let raft = Raft::start_with(config(), new::<Old>()).await.unwrap();
     wait_until("the node to wait", async || {
-        !raft.health_warnings().await.unwrap().is_empty()
+        !raft.health().await.unwrap().warnings.is_empty()
     })
     .await;
     raft.shutdown().await.unwrap();

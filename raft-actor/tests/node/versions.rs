@@ -5,9 +5,9 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, CommandError, EntryContext, Fatal, FingerprintWriter, HealthWarning, NodeId,
-    NotReady, ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, VersionStatus,
-    read_snapshot, write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, HealthWarning, NodeId, NotReady,
+    ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, VersionStatus, read_snapshot,
+    write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -197,7 +197,7 @@ async fn an_old_program_waits_until_it_is_replaced() {
         assert!(health.live && !health.ready, "{health:?}");
 
         wait_for("the cause in the warnings and the reports", async || {
-            let warnings = nodes[2].health_warnings().await.unwrap();
+            let warnings = nodes[2].health().await.unwrap().warnings;
             let mut is_named = matches!(warnings[..], [HealthWarning::ProgramTooOld { .. }]);
             for node in &nodes {
                 let members = node.report().await.unwrap().members;
@@ -330,7 +330,7 @@ async fn a_command_of_another_state_machine_is_not_proposed() {
     raft.apply::<VersionedMachine>(&None).await.unwrap();
     let last = raft.status().await.unwrap().last;
     let error = raft.apply::<OtherMachine>(&None).await.unwrap_err();
-    assert!(matches!(error, CommandError::Codec(_)), "{error}");
+    assert!(matches!(error, ProposeError::InvalidCommand(_)), "{error}");
     let text = error.to_string();
     assert!(
         text.contains("Other") && text.contains("Versioned"),
@@ -377,7 +377,7 @@ impl StateMachine for PanickingMachine {
 async fn a_command_that_panics_has_an_unknown_outcome() {
     let raft = Cluster::new(1).handle_with(1, PanickingMachine).await;
     let error = raft.apply::<PanickingMachine>(&()).await.unwrap_err();
-    let CommandError::Propose(error @ ProposeError::Unknown { .. }) = error else {
+    let error @ ProposeError::Unknown { .. } = error else {
         panic!("{error}");
     };
     assert_eq!(

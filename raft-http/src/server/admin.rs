@@ -340,8 +340,10 @@ async fn take_snapshot(
     let (index, is_new) = match node.raft.take_snapshot().await {
         Ok(last) => (last.index.0, true),
         Err(SnapshotError::NothingNew) => (node.raft.status().await?.snapshot.0, false),
-        Err(error @ SnapshotError::UnderWay) => return Err(Problem::new(Code::Busy, error)),
-        Err(error @ SnapshotError::NodeEnded) => return Err(unknown_outcome(error)),
+        Err(error @ SnapshotError::InProgress) => return Err(Problem::new(Code::Busy, error)),
+        Err(error @ (SnapshotError::NodeEnded | SnapshotError::NotFormed)) => {
+            return Err(unknown_outcome(error));
+        }
         Err(error) => return Err(Problem::new(Code::Internal, error)),
     };
 
@@ -400,8 +402,10 @@ impl From<ShortenLogError> for Problem {
     fn from(error: ShortenLogError) -> Self {
         let code = match error {
             ShortenLogError::TimedOut => Code::NotReady,
-            ShortenLogError::Snapshot(SnapshotError::UnderWay) => Code::Busy,
-            ShortenLogError::Snapshot(SnapshotError::NodeEnded) => return unknown_outcome(error),
+            ShortenLogError::Snapshot(SnapshotError::InProgress) => Code::Busy,
+            ShortenLogError::Snapshot(SnapshotError::NodeEnded | SnapshotError::NotFormed) => {
+                return unknown_outcome(error);
+            }
             ShortenLogError::Snapshot(_) => Code::Internal,
             _ => Code::Conflict,
         };
@@ -462,7 +466,7 @@ impl From<MembershipError> for Problem {
             MembershipError::NoHealthyQuorum { .. } => Code::NoHealthyQuorum,
             MembershipError::LastVoter => Code::LastVoter,
             MembershipError::NoCandidate => Code::NoCandidate,
-            MembershipError::NoLeader { .. } => Code::NoLeader,
+            MembershipError::NoLeader { .. } | MembershipError::NotFormed => Code::NoLeader,
             MembershipError::Busy => Code::Busy,
             MembershipError::Change(ChangeError::NodeIdZero | ChangeError::BadAddress(_)) => {
                 Code::Invalid

@@ -150,7 +150,7 @@ impl Write for ChunkWriter {
 impl From<BackupError> for Problem {
     fn from(error: BackupError) -> Self {
         match error {
-            BackupError::Read(error @ ReadError::TimedOut { .. }) => {
+            BackupError::Read(error @ (ReadError::TimedOut { .. } | ReadError::Outvoted)) => {
                 let mut problem = Self::from(error);
                 problem.detail += ". To download only what this node has, add stale=true";
                 problem

@@ -32,7 +32,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The reason for a verdict describes at most this many members.
 const MAX_NAMED_MEMBERS: usize = 5;
 /// Why an outnumbered node does not serve.
-const OUTNUMBERED: &str = "most of its listed nodes belong to another cluster";
 const MAX_SUBSCRIBERS: usize = 32;
 
 pub(super) fn routes() -> Routes {
@@ -160,7 +159,11 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         role: role.to_owned(),
         not_ready: report.health.why.as_ref().map(ToString::to_string),
         leader: status.leader.map(|id| id.to_string()),
-        missing_leader: report.missing_leader.as_ref().map(ToString::to_string),
+        missing_leader: report
+            .health
+            .missing_leader
+            .as_ref()
+            .map(ToString::to_string),
         term: status.term.0,
         commit: status.commit.0,
         applied: status.applied.0,
@@ -262,11 +265,17 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         state: match member.unhealthy {
             None => MemberState::Healthy,
             Some(UnhealthyReason::Snapshot) => MemberState::Snapshot,
-            Some(UnhealthyReason::Behind(_)) => MemberState::CatchingUp,
+            Some(
+                UnhealthyReason::Behind(_)
+                | UnhealthyReason::NotReady
+                | UnhealthyReason::ProgramTooOld
+                | UnhealthyReason::Outvoted
+                | UnhealthyReason::Outnumbered,
+            ) => MemberState::CatchingUp,
             Some(_) => MemberState::Unreachable,
         },
         reason: member.unhealthy.as_ref().map(|reason| match reason {
-            UnhealthyReason::Behind(_) if member.is_outvoted => {
+            UnhealthyReason::Outvoted => {
                 let cause = if member.has_damaged_database {
                     "damaged"
                 } else {
@@ -274,7 +283,6 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
                 };
                 format!("{cause}: it serves again after a decision with `raftctl compare --trust`")
             }
-            UnhealthyReason::Behind(_) if member.is_outnumbered => OUTNUMBERED.to_owned(),
             reason => reason.to_string(),
         }),
         damaged: Some(member.is_damaged),
@@ -357,7 +365,10 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
             let verdict = format!("Node {} refuses requests.", status.id);
             return (
                 verdict,
-                format!("Cause: {OUTNUMBERED}. Its log says what to do."),
+                format!(
+                    "Cause: {}. Its log says what to do.",
+                    UnhealthyReason::Outnumbered
+                ),
             );
         }
         _ if reachable < needed => format!(

@@ -452,10 +452,6 @@ fn proposal_status(
     outcome: Result<Option<Committed>, ProposeError>,
 ) -> Result<Reply<ProposalStatus>, Problem> {
     let mut status = ProposalStatus::default();
-    let had_no_effect = outcome
-        .as_ref()
-        .is_err_and(ProposeError::is_certainly_not_applied);
-
     match outcome {
         Ok(None) => {}
         Ok(Some(committed)) => {
@@ -470,7 +466,7 @@ fn proposal_status(
             index,
             term,
             reason,
-        }) if had_no_effect => {
+        }) => {
             status.state = ProposalState::Refused;
             status.index = Some(index.0);
             status.term = Some(term.0);

@@ -46,9 +46,13 @@ async fn check_ready(node: &Node) -> Result<Health, Problem> {
 
     #[warn(clippy::wildcard_enum_match_arm)]
     let code = match why {
-        NotReady::Forming { .. } => Code::Starting,
+        NotReady::Forming { .. } | NotReady::Outnumbered => Code::Starting,
         NotReady::NoLeader => Code::NoLeader,
-        NotReady::Lagging { .. } => Code::NotReady,
+        NotReady::Lagging { .. }
+        | NotReady::Blocked
+        | NotReady::LeaderSilent
+        | NotReady::ProgramTooOld
+        | NotReady::Outvoted => Code::NotReady,
         NotReady::Leaving | NotReady::ShuttingDown => Code::ShuttingDown,
         NotReady::Failed(_) => Code::Failed,
         _ => Code::NotReady,
@@ -89,8 +93,8 @@ async fn readyz(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'stati
 
 /// Returns the warning that explains why the node does not serve.
 pub(super) async fn why_not_applying(node: &Node) -> Option<HealthWarning> {
-    let answer = tokio::time::timeout(HEALTH_TIMEOUT, node.raft.health_warnings()).await;
-    answer.ok()?.ok()?.into_iter().find(stops_applying)
+    let answer = tokio::time::timeout(HEALTH_TIMEOUT, node.raft.health()).await;
+    answer.ok()?.ok()?.warnings.into_iter().find(stops_applying)
 }
 
 fn stops_applying(warning: &HealthWarning) -> bool {

@@ -165,9 +165,13 @@ async fn interrupted(node: Node) -> Problem {
         loop {
             let health = node.raft.health().await.ok()?;
             let trouble = match health.why {
-                Some(NotReady::Lagging { .. }) => {
-                    Some((Code::NotReady, "has been behind or blocked"))
-                }
+                Some(
+                    NotReady::Lagging { .. }
+                    | NotReady::Blocked
+                    | NotReady::LeaderSilent
+                    | NotReady::ProgramTooOld
+                    | NotReady::Outvoted,
+                ) => Some((Code::NotReady, "has been behind or blocked")),
                 _ if health.leader.is_none() => Some((Code::NoLeader, "has had no leader")),
                 _ => None,
             };

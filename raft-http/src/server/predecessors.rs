@@ -160,6 +160,7 @@ async fn wait_until_settled(raft: &Raft, id: ProposalId) {
             Ok(Some(_))
                 | Err(ProposeError::Refused { .. }
                     | ProposeError::ResponseForgotten { .. }
+                    | ProposeError::ResponseNotEncoded { .. }
                     | ProposeError::Cancelled
                     | ProposeError::Done(_)
                     | ProposeError::SessionExpired(_))

@@ -97,7 +97,9 @@ impl From<ProposeError> for Problem {
         let code = match error {
             ProposeError::TooLarge { .. } => Code::TooLarge,
             ProposeError::Busy => Code::Busy,
-            ProposeError::NoLeader { .. } | ProposeError::Superseded => Code::NoLeader,
+            ProposeError::NoLeader { .. }
+            | ProposeError::Outnumbered
+            | ProposeError::Superseded => Code::NoLeader,
             ProposeError::ShuttingDown => Code::ShuttingDown,
             ProposeError::Failed(_) => Code::Failed,
             ProposeError::Refused { .. } => Code::Refused,
@@ -105,20 +107,22 @@ impl From<ProposeError> for Problem {
             ProposeError::SessionExpired(_) => Code::SessionExpired,
             ProposeError::BeyondWindow(_) => Code::BeyondWindow,
             ProposeError::Done(_) => Code::Done,
-            ProposeError::ResponseForgotten { .. } => Code::ResponseForgotten,
+            // To a client, these are the same: the outcome is final, and there is no response.
+            ProposeError::ResponseForgotten { .. }
+            | ProposeError::ResponseNotEncoded { .. }
+            | ProposeError::ResponseNotDecoded { .. } => Code::ResponseForgotten,
             ProposeError::TooManySessions => Code::TooManySessions,
-            ProposeError::SequenceZero => Code::Invalid,
+            ProposeError::SequenceZero | ProposeError::InvalidCommand(_) => Code::Invalid,
             ProposeError::Malformed => Code::Conflict,
             ProposeError::Unknown { .. } => Code::OutcomeUnknown,
             _ => Code::Internal,
         };
 
         let mut problem = Self::new(code, &error);
-        problem.effect = match &error {
-            error if error.is_certainly_not_applied() => Effect::None,
-            // Such a refusal means that the command was applied, but its response cannot be encoded.
-            ProposeError::Refused { .. } => Effect::Applied,
-            _ => Effect::Unknown,
+        problem.effect = if error.is_certainly_not_applied() {
+            Effect::None
+        } else {
+            Effect::Unknown
         };
 
         match error {
@@ -126,7 +130,9 @@ impl From<ProposeError> for Problem {
                 problem.index = Some(index.0);
                 problem.reason = Some(reason.reason().into());
             }
-            ProposeError::ResponseForgotten { index, .. } => {
+            ProposeError::ResponseForgotten { index, .. }
+            | ProposeError::ResponseNotEncoded { index, .. }
+            | ProposeError::ResponseNotDecoded { index, .. } => {
                 problem.index = Some(index.0);
                 problem.effect = Effect::Applied;
             }
@@ -143,8 +149,9 @@ impl From<ReadError> for Problem {
             ReadError::TimedOut {
                 why: ReadTimeoutReason::NoLeader,
                 ..
-            } => Code::NoLeader,
-            ReadError::TimedOut { .. } => Code::ReadTimeout,
+            }
+            | ReadError::Outnumbered => Code::NoLeader,
+            ReadError::TimedOut { .. } | ReadError::Outvoted => Code::ReadTimeout,
             ReadError::Busy => Code::Busy,
             ReadError::NoSuchMachine => Code::NoQueries,
             ReadError::Panicked(_) => Code::Internal,

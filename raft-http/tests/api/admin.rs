@@ -85,9 +85,8 @@ async fn add_spare(served: &Served, asked: u64, counts: Counts) -> Raft {
     let id = counts[0] + 1;
     let address = served.nodes.address(NodeId(id));
     let config = patient(Config::at(&address).memory(MemoryDisk::new()));
-    let joining = tokio::spawn(Raft::join_with(
-        config,
-        Vec::<String>::new(),
+    let joining = tokio::spawn(Raft::start_with(
+        config.join(Vec::<String>::new()),
         Counters::default(),
     ));
     let add = async |query: &str| {

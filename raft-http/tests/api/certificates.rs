@@ -124,7 +124,7 @@ async fn warnings(raft: &Raft) -> Vec<Warning> {
     };
     // A report makes the node collect its warnings at once.
     raft.local_report().await.unwrap();
-    let warnings = raft.health_warnings().await.unwrap();
+    let warnings = raft.health().await.unwrap().warnings;
     warnings.iter().filter_map(describe).collect()
 }
 
@@ -270,7 +270,7 @@ async fn a_running_node_notices_the_expiry_and_the_renewal() {
 /// Waits until the node's only warning is about a file that it cannot use for this `cause`.
 async fn wait_for_unusable_file(raft: &Raft, cause: &str) {
     wait_until(cause, async || {
-        let warnings = raft.health_warnings().await.unwrap();
+        let warnings = raft.health().await.unwrap().warnings;
         matches!(warnings[..], [HealthWarning::UnusableFile { error, .. }] if error.as_str().contains(cause))
     })
     .await;
@@ -278,7 +278,7 @@ async fn wait_for_unusable_file(raft: &Raft, cause: &str) {
 
 async fn wait_for_no_warning(raft: &Raft) {
     wait_until("no warning", async || {
-        raft.health_warnings().await.unwrap().is_empty()
+        raft.health().await.unwrap().warnings.is_empty()
     })
     .await;
 }
@@ -347,7 +347,7 @@ async fn https_loads_a_chain_with_an_expired_cross_certificate() {
 
     // The server cannot know whether its clients trust the CA itself, or only the old root.
     files.write("https", &[chain, files.ca.certificate(&old_root, -DAY)]);
-    let warning = eventually(async || raft.health_warnings().await.unwrap().pop()).await;
+    let warning = eventually(async || raft.health().await.unwrap().warnings.pop()).await;
     assert!(
         warning.to_string().contains("cross-certificate"),
         "{warning}"

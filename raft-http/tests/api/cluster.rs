@@ -126,7 +126,7 @@ async fn a_node_reports_its_disk_and_subscribers_and_limits_its_lists() {
     let mut subscribers = Vec::new();
     let named = Position::Cursor("<b>mailer".to_owned());
     for position in vec![Position::Start; 40].into_iter().chain([named]) {
-        subscribers.push(raft.subscribe(position).await.unwrap());
+        subscribers.push(raft.updates(position).await.unwrap());
     }
     let mut last = 0;
     for _ in 0..34 {

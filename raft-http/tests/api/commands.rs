@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_actor::testing::TestCluster;
-use raft_actor::{Event, NodeId, Position, Raft, RaftActor};
+use raft_actor::{NodeId, Position, Raft, RaftActor};
 use raft_http::axum::{Router, routing::get};
 use raft_http::{Access, Api, Right, Server};
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ async fn every_node_takes_commands_and_queries() {
 #[tokio::test]
 async fn without_a_state_machine_json_and_bytes_are_stored_as_they_are() {
     let cluster = Served::plain(1).await;
-    let mut events = cluster.raft(1).subscribe(Position::Start).await.unwrap();
+    let mut events = cluster.raft(1).updates(Position::Start).await.unwrap();
 
     for (content_type, sent, stored) in [
         (
@@ -100,13 +100,11 @@ async fn without_a_state_machine_json_and_bytes_are_stored_as_they_are() {
         let http = cluster.http(1).with("content-type", content_type);
         let applied = http.send("POST", "/v1/commands", sent).await.ok();
 
-        let Event::Delivered(event) = in_time(events.recv()).await.unwrap() else {
-            panic!()
-        };
-        assert_eq!(event.command, stored);
+        let (at, command) = in_time(events.recv_applied()).await.unwrap();
+        assert_eq!(command, stored);
         assert_eq!(
             applied,
-            json!({"index": event.index, "term": event.term, "response": null})
+            json!({"index": at.index, "term": at.term, "response": null})
         );
     }
 

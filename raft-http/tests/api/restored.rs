@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_actor::{CommandError, Config, OpenSession, ProposeError, Raft};
+use raft_actor::{Config, OpenSession, ProposeError, Raft};
 use raft_http::{Client, Server};
 use raft_storage::offline;
 use serde_json::json;
@@ -76,7 +76,7 @@ fn one() -> Add {
     }
 }
 
-async fn increment(raft: &Raft) -> Result<u64, CommandError> {
+async fn increment(raft: &Raft) -> Result<u64, ProposeError> {
     raft.apply::<Counters>(&one()).await
 }
 

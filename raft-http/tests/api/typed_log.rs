@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use raft_actor::{Event, Position, Propose};
+use raft_actor::{Position, Propose};
 use raft_http::Api;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -53,11 +53,9 @@ async fn only_commands_that_a_subscriber_can_decode_reach_the_log() {
         .unwrap();
 
     let log = http.get("/v1/log?after=start").await.ok().to_string();
-    let mut events = served.raft(1).subscribe(Position::Start).await.unwrap();
+    let (_, mut events) = served.raft(1).channels(Position::Start).await.unwrap();
     for expected in ["json", "bytes", "rust"].map(post) {
-        let Event::Delivered(event) = in_time(events.recv()).await.unwrap() else {
-            panic!("the log was compacted");
-        };
+        let event = in_time(events.recv()).await.unwrap();
         assert!(log.contains(&json!(expected).to_string()), "{log}");
         assert_eq!(event.command_as(), Ok(expected));
     }

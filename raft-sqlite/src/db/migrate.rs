@@ -101,7 +101,8 @@ impl<A: Application> Db<A> {
         let deadline = Instant::now() + MIGRATION_TIMEOUT;
         loop {
             match self.current().read(History::read).await {
-                Err(Error::Read(ReadError::TimedOut { .. })) if Instant::now() < deadline => {}
+                Err(Error::Read(ReadError::TimedOut { .. } | ReadError::Outvoted))
+                    if Instant::now() < deadline => {}
                 result => return result,
             }
         }

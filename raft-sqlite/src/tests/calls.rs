@@ -235,7 +235,7 @@ async fn commands_have_the_exact_math_functions_from_the_switch_on() {
         "3.0"
     );
     db.raft().compare().await.unwrap();
-    assert_eq!(db.raft().health_warnings().await.unwrap(), []);
+    assert_eq!(db.raft().health().await.unwrap().warnings, []);
     db.raft().shutdown().await.unwrap();
 }
 

@@ -192,7 +192,7 @@ async fn the_writer_waits_for_an_outside_lock() {
         .await
         .unwrap_err();
     wait_until("the warning", has_warning).await;
-    let warnings = locked.raft().health_warnings().await.unwrap();
+    let warnings = locked.raft().health().await.unwrap().warnings;
     assert!(
         warnings[0]
             .to_string()
@@ -200,7 +200,7 @@ async fn the_writer_waits_for_an_outside_lock() {
     );
     other.execute(INSERT, []).await.unwrap();
     assert_eq!(select(other, "SELECT count(*) FROM users").await, "2");
-    assert_eq!(other.raft().health_warnings().await.unwrap(), []);
+    assert_eq!(other.raft().health().await.unwrap().warnings, []);
 
     outside.execute_batch("ROLLBACK").unwrap();
     assert_ne!(count.await, "0");

@@ -80,7 +80,7 @@ async fn value<A: Application>(db: &Db<A>) -> i64 {
 
 async fn wait_until_too_old<A: Application>(db: &Db<A>) {
     wait_until("the warning", async || {
-        let warnings = db.raft().health_warnings().await.unwrap();
+        let warnings = db.raft().health().await.unwrap().warnings;
         matches!(warnings[..], [HealthWarning::ProgramTooOld { .. }])
     })
     .await;

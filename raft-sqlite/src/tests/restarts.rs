@@ -1,6 +1,6 @@
 //! What could make a restarted node differ: cached statements, samples in the statistics, and `setup`.
 
-use raft_actor::{DiskStateMachine as _, Event, NodeId, Position, sql};
+use raft_actor::{DiskStateMachine as _, NodeId, Position, Update, sql};
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start};
@@ -71,11 +71,13 @@ async fn the_comment_that_bypasses_the_cache_is_not_shown() {
         matches!(error, crate::Error::Refused { reason, .. } if reason == "SQLite error 1: the statement failed")
     );
 
-    let mut events = db.raft().subscribe(Position::Start).await.unwrap();
-    let Event::Delivered(delivered) = events.recv().await.unwrap() else {
-        panic!("the log has the command");
+    let mut events = db.raft().updates(Position::Start).await.unwrap();
+    let command = loop {
+        if let Update::Command { command, .. } = events.recv().await.unwrap() {
+            break command;
+        }
     };
-    let listed = sql::describe(&delivered.command).unwrap();
+    let listed = sql::describe(&command).unwrap();
     assert_eq!(listed, format!("CREATE TABLE t (a); {WRONG}"));
 }
 
@@ -152,7 +154,7 @@ fn a_plan_in_an_adopted_database_does_not_depend_on_when_it_was_compiled() {
 }
 
 async fn names_the_delete(db: &Db) -> bool {
-    let warnings = db.raft().health_warnings().await.unwrap();
+    let warnings = db.raft().health().await.unwrap().warnings;
     warnings.iter().any(|warning| {
         warning.kind() == "ReplicasMayDiffer"
             && warning.to_string().contains("\"DELETE FROM sqlite_stat4\"")

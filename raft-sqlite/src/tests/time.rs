@@ -257,7 +257,7 @@ fn strict_failure<const MISTAKE: u8>() -> Option<(Rule, String)> {
 }
 
 async fn timer_warning<A: Application>(db: &Db<A>) -> Option<String> {
-    let warnings = db.raft().health_warnings().await.unwrap();
+    let warnings = db.raft().health().await.unwrap().warnings;
     let found = warnings
         .iter()
         .find(|it| matches!(it, HealthWarning::TimerFails { .. }));

@@ -174,7 +174,7 @@ impl World {
                 return self.schedule_restart(at);
             }
             // The database contains an entry that the log has lost.
-            Err(StartError::OwnDisk(_)) if self.hosts[at].has_lost_entries => {
+            Err(StartError::PersistedState(_)) if self.hosts[at].has_lost_entries => {
                 self.counts.add(Event::LossNoticed);
                 return self.lose_disk(at);
             }

@@ -77,14 +77,14 @@ async fn check_replay<M: BytesStateMachine>(
     };
 
     let address = test_support::free_address();
-    let reopened = Raft::lead_with(config(&address, "node1"), new_machine());
+    let reopened = Raft::start_with(config(&address, "node1").lead(), new_machine());
     let reopened = reopened.await.unwrap();
     check_outcomes(folder, &reopened, "the reopened node").await;
     check_state(folder, &read_state(&reopened).await, "the reopened node");
     assert_ne!(reopened.status().await.unwrap().snapshot, LogIndex::ZERO);
 
     let joined = config(&test_support::free_address(), "node2").learner(true);
-    let joined = Raft::join_with(joined, [address], new_machine());
+    let joined = Raft::start_with(joined.join([address]), new_machine());
     let joined = joined.await.unwrap();
     check_outcomes(folder, &joined, "the new node").await;
     check_state(folder, &read_state(&joined).await, "the new node");

@@ -6,20 +6,24 @@
 //! - The node accepts the commands in the order of the queue. None is offered before the earlier ones are accepted.
 //! - [`MAX_QUEUED_COMMANDS`] and [`MAX_PROPOSED_COMMANDS`] limit the commands. When the queue is full, senders wait.
 
+use std::future::poll_fn;
+
 use actix::{Addr, Handler, Message, MessageResult};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Event, Events, RETRY_PAUSE, Raft};
+use super::batch_receiver::BatchReceiver;
+use super::{RETRY_PAUSE, Raft};
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::message::IdSource;
 use crate::message::OnBusy;
 use crate::message::Position;
 use crate::{
-    Committed, Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd,
+    CommandOutcome, Committed, Delivered, LogIndex, Propose, ProposeError, RaftActor,
+    SubscribeError, SubscriptionEnd, Update,
 };
 
 /// The maximum number of commands that wait to be proposed.
@@ -37,13 +41,32 @@ pub struct CommandSender {
 /// Receives all committed commands, in the same order on every node. [`Raft::channels`] returns it. It also receives
 /// commands that were not sent through a [`CommandSender`].
 #[derive(Debug)]
-pub struct CommandReceiver(Events);
+pub struct CommandReceiver(BatchReceiver);
+
+/// The error that [`CommandReceiver::recv`] returns.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecvCommandError {
+    /// The state machine has refused the next command, which therefore had no effect. The next call continues after it.
+    /// A node without a state machine never returns this error.
+    #[error("the state machine has refused the command of entry {index}")]
+    #[non_exhaustive]
+    Refused {
+        /// The index of the command's entry.
+        index: LogIndex,
+        /// The command as it was sent.
+        command: Bytes,
+    },
+    /// The subscription has ended. Each further call returns the same error.
+    #[error(transparent)]
+    Ended(#[from] SubscriptionEnd),
+}
 
 pub(super) async fn open_channels(
     raft: &Raft,
     from: Position,
 ) -> Result<(CommandSender, CommandReceiver), SubscribeError> {
-    let receiver = CommandReceiver(Events::subscribe(raft, from).await?);
+    let receiver = CommandReceiver(BatchReceiver::subscribe(raft, from).await?);
 
     let (commands, waiting) = mpsc::channel(MAX_QUEUED_COMMANDS);
     let proposing = propose_commands(
@@ -64,8 +87,10 @@ impl CommandSender {
     /// Queues a command, which the node then proposes until it is in the log. If 64 commands are already queued, this
     /// waits until there is room.
     ///
-    /// This returns before the command is committed. To see the outcome, wait until you receive the command, or use
-    /// [`Raft::propose`] instead. The commands of a sender and its clones keep their [order](Propose#order), also if
+    /// This returns before the command is committed. To see the outcome, wait until you receive the command or its
+    /// [refusal](RecvCommandError::Refused), or use [`Raft::propose`] instead.
+    ///
+    /// The commands of a sender and its clones keep their [order](Propose#order), also if
     /// the leader changes or is busy. Only a command that the node has to propose anew loses its place: after a day
     /// without an outcome, or after a change of the leader while the cluster has no room for the node's session.
     ///
@@ -103,19 +128,49 @@ impl CommandReceiver {
     /// Waits for the next command. If the returned future is dropped, no command is lost.
     ///
     /// # Errors
-    /// [`SubscriptionEnd::NodeEnded`], or [`SubscriptionEnd::Compacted`] if the next commands were removed from the
-    /// log. In this case, use [`Raft::subscribe`], which delivers a snapshot or an [`Event::Gap`] in their place and
-    /// then continues.
-    pub async fn recv(&mut self) -> Result<Delivered, SubscriptionEnd> {
-        let first = match self.0.recv().await? {
-            Event::Delivered(delivered) => return Ok(delivered),
-            Event::Snapshot(snapshot) => snapshot.last().index.next(),
-            Event::Gap { first, .. } => first,
-        };
+    /// [`RecvCommandError::Refused`] in place of a command that a state machine has refused. If the next commands were
+    /// removed from the log, the subscription ends with [`SubscriptionEnd::Compacted`]. In this case, use
+    /// [`Raft::updates`], which returns a snapshot or a gap in their place and then continues.
+    pub async fn recv(&mut self) -> Result<Delivered, RecvCommandError> {
+        loop {
+            match poll_fn(|cx| self.0.poll_recv(cx)).await? {
+                Update::Command {
+                    at,
+                    outcome: CommandOutcome::Refused,
+                    command,
+                    ..
+                } => {
+                    return Err(RecvCommandError::Refused {
+                        index: at.index,
+                        command,
+                    });
+                }
+                Update::Command {
+                    at,
+                    replay,
+                    command,
+                    ..
+                } => {
+                    return Ok(Delivered {
+                        index: at.index,
+                        term: at.term,
+                        replay,
+                        command,
+                    });
+                }
+                update @ (Update::Snapshot(_) | Update::Gap { .. }) => {
+                    let first = update.index().next();
+                    self.0.end_with(SubscriptionEnd::Compacted { first });
+                }
+                _ => {}
+            }
+        }
+    }
 
-        let end = SubscriptionEnd::Compacted { first };
-        self.0.end_with(end);
-        Err(end)
+    /// Ends the subscription, and saves its cursor after the last command that you have received; see
+    /// [`Updates::finish`](crate::Updates::finish). Call it only if you have handled that command.
+    pub async fn finish(self) {
+        self.0.finish().await;
     }
 }
 
@@ -169,8 +224,8 @@ async fn propose_commands(
         tokio::select! {
             biased;
             Some((mut propose, outcome)) = proposed.next() => match outcome {
-                // A command that the state machine refused also counts as committed, because receivers still get it.
-                Ok(_) | Err(ProposeError::Refused { .. } | ProposeError::ResponseForgotten { .. }) => {
+                // A command that the state machine refused also counts as committed, because receivers learn of it.
+                Ok(_) | Err(ProposeError::Refused { .. } | ProposeError::ResponseForgotten { .. } | ProposeError::ResponseNotEncoded { .. }) => {
                     unconfirmed.record_outcome(true)
                 }
                 Err(error) if prepare_retry(&mut propose, &error) => unaccepted.push(propose),
@@ -220,7 +275,10 @@ fn waiting_proposal(command: Bytes) -> Propose {
 /// Returns whether a proposal can be retried after this error. Changes the proposal's id if necessary.
 fn prepare_retry(propose: &mut Propose, error: &ProposeError) -> bool {
     match error {
-        ProposeError::Busy | ProposeError::NoLeader { .. } | ProposeError::Superseded => true,
+        ProposeError::Busy
+        | ProposeError::NoLeader { .. }
+        | ProposeError::Outnumbered
+        | ProposeError::Superseded => true,
         ProposeError::Unknown { id: Some(id), .. } => {
             propose.id_source = IdSource::Client {
                 id: *id,

@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use super::{CommandError, RETRY_PAUSE, Raft};
+use super::{RETRY_PAUSE, Raft};
 use crate::ledger::WINDOW;
-use crate::machine::codec;
 use crate::message::IdSource;
 use crate::message::OnBusy;
 use crate::{
@@ -328,10 +327,9 @@ impl Session {
     pub async fn apply<M: StateMachine>(
         &self,
         command: &M::Command,
-    ) -> Result<M::Response, CommandError> {
-        self.0.raft.machine_kind.check_accepts::<M>()?;
-        let committed = self.propose(codec::proposal(command)?).await?;
-        Ok(committed.response_as()?)
+    ) -> Result<M::Response, ProposeError> {
+        let proposal = self.0.raft.typed_proposal::<M>(command)?;
+        self.propose(proposal).await?.typed_response()
     }
 
     /// Proposes a command of the state machine `M` with a given sequence number, and returns the response; see
@@ -370,10 +368,9 @@ impl Session {
         &self,
         sequence: u64,
         command: &M::Command,
-    ) -> Result<M::Response, CommandError> {
-        self.0.raft.machine_kind.check_accepts::<M>()?;
-        let committed = self.propose_as(sequence, codec::proposal(command)?).await?;
-        Ok(committed.response_as()?)
+    ) -> Result<M::Response, ProposeError> {
+        let proposal = self.0.raft.typed_proposal::<M>(command)?;
+        self.propose_as(sequence, proposal).await?.typed_response()
     }
 
     /// Returns the outcome of a proposal, or `None` if it has not been applied yet; see [`Resolve`](crate::Resolve).
@@ -463,13 +460,17 @@ fn is_final_outcome(error: &ProposeError) -> bool {
         ProposeError::Refused { .. }
             | ProposeError::Cancelled
             | ProposeError::ResponseForgotten { .. }
+            | ProposeError::ResponseNotEncoded { .. }
     )
 }
 
 /// Whether a proposal that failed with `error` can succeed if it is sent again.
 fn is_retryable(error: &ProposeError) -> bool {
     match error {
-        ProposeError::Busy | ProposeError::NoLeader { .. } | ProposeError::Superseded => true,
+        ProposeError::Busy
+        | ProposeError::NoLeader { .. }
+        | ProposeError::Outnumbered
+        | ProposeError::Superseded => true,
         ProposeError::Unknown { cause, .. } => *cause != UnknownCause::NodeEnded,
         _ => false,
     }

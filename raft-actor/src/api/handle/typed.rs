@@ -3,10 +3,12 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use super::{CommandError, Raft, Updates};
+use super::{Raft, Updates};
 use crate::machine::codec;
 use crate::message::Position;
-use crate::{CodecError, Propose, ReadError, ReadValue, StateMachine, SubscribeError, Update};
+use crate::{
+    CodecError, Propose, ProposeError, ReadError, ReadValue, StateMachine, SubscribeError, Update,
+};
 
 /// A [`Raft`] handle whose methods use the types of the state machine `M`. [`Raft::of`] returns it.
 ///
@@ -58,7 +60,7 @@ impl<M: StateMachine> TypedRaft<M> {
     ///
     /// # Errors
     /// The same errors as [`Raft::apply`].
-    pub async fn apply(&self, command: &M::Command) -> Result<M::Response, CommandError> {
+    pub async fn apply(&self, command: &M::Command) -> Result<M::Response, ProposeError> {
         self.raft.apply::<M>(command).await
     }
 

@@ -12,12 +12,12 @@ use futures_util::Stream;
 use raft_core::LogIndex;
 
 use super::Raft;
-use super::events::BatchReceiver;
+use super::batch_receiver::BatchReceiver;
 use crate::machine::disk::prefix;
 use crate::message::Position;
 use crate::{
-    CatchUpError, CodecError, CommandOutcome, EntryContext, Subscribe, SubscribeError,
-    Subscription, SubscriptionEnd, Update,
+    CatchUpError, CodecError, CommandOutcome, EntryContext, SubscribeError, Subscription,
+    SubscriptionEnd, Update,
 };
 
 /// A subscription to everything that happens to the replicated state, in log order: commands with their outcomes,
@@ -25,8 +25,13 @@ use crate::{
 /// return it. `C` is the type of the commands.
 ///
 /// Receive updates with [`recv`](Self::recv), or use this value as a [`Stream`], which ends after its first error.
-/// Batches and cursors work as for [`Events`](crate::Events). Dropping this value ends the subscription. The node keeps
-/// running as long as this value exists.
+/// Dropping this value ends the subscription. The node keeps running as long as this value exists.
+///
+/// The node delivers updates in batches, and a batch counts as handled once you have received all of its updates and ask
+/// for another one. With [`Position::Cursor`], a batch has up to 512 entries or 256 KiB. Without a cursor, a batch has up
+/// to 16,384 entries or 4 MiB. Batches can be smaller if there are many subscriptions; see
+/// [`Subscribe`](crate::Subscribe). At most one batch is in memory, and a slow application does not delay the node or
+/// other subscribers.
 ///
 /// ```
 /// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, SimpleStateMachine};
@@ -62,7 +67,7 @@ use crate::{
 /// # }).unwrap();
 /// ```
 pub struct Updates<C = Bytes> {
-    receiver: BatchReceiver<Update>,
+    receiver: BatchReceiver,
     decode: fn(Update) -> Update<C>,
 }
 
@@ -90,9 +95,7 @@ impl<C> Updates<C> {
         from: Position,
         decode: fn(Update) -> Update<C>,
     ) -> Result<Self, SubscribeError> {
-        let receiver =
-            BatchReceiver::subscribe(raft, |relay| Subscribe::updates(from, relay.recipient()))
-                .await?;
+        let receiver = BatchReceiver::subscribe(raft, from).await?;
         Ok(Self { receiver, decode })
     }
 
@@ -201,8 +204,6 @@ impl<C> Stream for Updates<C> {
 
 impl<C> fmt::Debug for Updates<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Updates")
-            .field(&self.receiver.subscription)
-            .finish()
+        f.debug_tuple("Updates").field(&self.receiver).finish()
     }
 }

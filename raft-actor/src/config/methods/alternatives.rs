@@ -15,12 +15,18 @@ use crate::config::{Config, StartMode, Store};
 /// [`cluster`](Self::cluster) and [`data_dir`](Self::data_dir) instead.
 impl Config {
     /// Makes a node without data create a cluster in which it is the only member, as
-    /// [`RaftActor::lead`](crate::RaftActor::lead) and `--cluster-start lead` do.
+    /// `--cluster-start lead` does.
     ///
     /// Use it instead of [`cluster`](Self::cluster) if the other nodes [join](Self::join) later, or to import a
     /// [first state](Self::first_state). A program can also use it as a default that its settings override.
     ///
-    /// **Use it with an empty folder only once.** Each such start creates a new cluster, and clusters cannot be merged.
+    /// **With an empty data folder, use it only once for each cluster, and by hand.** Each such start creates a new
+    /// cluster, and an accidental second cluster splits your data. In scripts, use [`cluster`](Self::cluster) or
+    /// [`join`](Self::join), which also continue with an existing folder.
+    ///
+    /// The first node has the id 1. Before it creates the cluster, it listens for at least 1.5 s. If a node of an
+    /// existing cluster connects in this time, the start fails with [`JoinError::Expected`](crate::JoinError::Expected),
+    /// because this node probably belongs to that cluster and has lost its data folder.
     #[must_use]
     pub fn lead(mut self) -> Self {
         self.start_mode = StartMode::Lead;
@@ -33,7 +39,7 @@ impl Config {
     ///
     /// Only a node that starts with [`lead`](Self::lead) and an empty data folder reads the file. Nodes that join
     /// receive the state from the cluster. A node that is already a member ignores this setting. Any other start
-    /// with this setting fails with [`StartError::Restore`](crate::StartError::Restore).
+    /// with this setting fails with [`StartError::FirstState`](crate::StartError::FirstState).
     ///
     /// Rename the file after the first start, or a node that has lost its folder imports it again. The node warns
     /// at each start while the file exists.
@@ -44,10 +50,17 @@ impl Config {
     }
 
     /// Makes a node without data join the cluster of the members at `addresses` (`host:port`), as
-    /// [`RaftActor::join`](crate::RaftActor::join) and `--cluster-start join=…` do. Without any address, the node waits
-    /// for an [invitation](crate::Raft::add).
+    /// `--cluster-start join=…` does. One reachable member is enough, and a host name can resolve to several members.
+    /// Without any address, the node waits for an [invitation](crate::Raft::add).
     ///
     /// Use it instead of [`cluster`](Self::cluster) for a node that must never create a cluster.
+    ///
+    /// The leader assigns a new id to the node. The start returns when the membership is committed and recorded on the
+    /// node's disk, and you can repeat it if it is interrupted. The node then receives the log as a learner; see
+    /// [when it becomes a voter](crate::ChangeMembership::promote).
+    ///
+    /// Whenever the running node cannot reach a member, it asks at `addresses` every few seconds whether that member
+    /// has moved.
     #[must_use]
     pub fn join<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.start_mode = StartMode::Join(addresses.into_iter().map(Into::into).collect());

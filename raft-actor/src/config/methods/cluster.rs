@@ -239,7 +239,7 @@ impl Config {
 ///
 /// Use these methods to control how nodes join a running cluster, and when the cluster switches to a new version.
 impl Config {
-    /// Sets whether a node that [joins](crate::RaftActor::join) remains a learner, which receives the log and does
+    /// Sets whether a node that [joins](crate::Config::join) remains a learner, which receives the log and does
     /// not vote. Off by default. See [when a learner becomes a voter](crate::ChangeMembership::promote).
     ///
     /// If a member adds the node with [`Invite`](crate::Invite), the options of `Invite` apply instead of this
@@ -250,7 +250,7 @@ impl Config {
         self
     }
 
-    /// Makes a node that [joins](crate::RaftActor::join) replace the member `node`, which is removed in the same
+    /// Makes a node that [joins](crate::Config::join) replace the member `node`, which is removed in the same
     /// step. Use it if `node` has failed permanently. If `node` is still running, the join is refused
     /// ([`Refusal::Alive`](crate::Refusal::Alive)).
     ///
@@ -274,7 +274,7 @@ impl Config {
         self
     }
 
-    /// Sets how long [`join`](crate::RaftActor::join) tries before it returns
+    /// Sets how long [`join`](crate::Config::join) tries before it returns
     /// [`JoinError::TimedOut`](crate::JoinError::TimedOut). The default is 60 s, the range 1 s to 1 day.
     #[must_use]
     pub fn join_timeout(mut self, timeout: Duration) -> Self {

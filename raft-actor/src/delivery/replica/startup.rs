@@ -216,7 +216,7 @@ pub(crate) fn recover_replica(
         None => replica.recover(opened),
     };
     result.map_err(|error| match error {
-        RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
+        RecoverError::MachineStorage(why) => StartError::PersistedState(why),
         RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
     })?;
 
@@ -230,7 +230,7 @@ pub(crate) fn recover_replica(
         LogId::ZERO => "the data folder has no log".to_owned(),
         last => format!("the log, which ends at entry {last}, does not"),
     };
-    Err(StartError::OwnDisk(format!(
+    Err(StartError::PersistedState(format!(
         "it includes entry {applied}, but {log}. Check that this is the right data folder, and that its volume is \
          mounted. If so, delete the state machine's own database or files, and the node rebuilds them from the \
          cluster's data. Keep a copy unless another node has that data"

@@ -56,7 +56,7 @@ impl Subscription {
                         return Ok(());
                     }
                 }
-                return Err(SubscriptionEnd::NodeEnded.into());
+                return Err(SubscriptionEnd::Damaged { next: from }.into());
             }
         };
         let Some(reading) = reading else {

@@ -124,7 +124,7 @@ impl<P: Ports> Group<P> {
                 }
                 Effect::Halt(violation) => self.fail(violation.into()),
                 Effect::Appended { .. } | Effect::Rejected(_) => {
-                    self.fail(NodeFailure::NotAsked("the outcome of a request"));
+                    self.fail(NodeFailure::UnexpectedResponse("the outcome of a request"));
                 }
                 Effect::ReadReady(ready) => self.on_read_ready(ready),
                 Effect::ReadFailed { reads, reason } => {

@@ -22,7 +22,7 @@ impl<L: Link> GroupView<L> {
         let cannot_serve = if self.can_serve(id) {
             None
         } else {
-            Some(UnhealthyReason::Behind(self.unapplied_count(id)))
+            Some(UnhealthyReason::not_serving(self.unapplied_count(id)))
         };
         if id == self.id {
             return cannot_serve;
@@ -47,11 +47,11 @@ impl<L: Link> GroupView<L> {
                     PeerState::Probe if !peer.is_some_and(|peer| peer.connected) => {
                         Some(UnhealthyReason::NotConnected(trouble()))
                     }
-                    PeerState::Probe => Some(UnhealthyReason::Behind(behind)),
+                    PeerState::Probe => Some(UnhealthyReason::not_serving(behind)),
                     // A hanging disk delays acknowledgements of entries, but not the answers to heartbeats.
                     PeerState::Replicate => {
                         if behind > MAX_MISSING_ENTRIES || (behind > 0 && is_overdue()) {
-                            Some(UnhealthyReason::Behind(behind))
+                            Some(UnhealthyReason::not_serving(behind))
                         } else {
                             cannot_serve
                         }

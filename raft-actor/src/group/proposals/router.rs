@@ -335,7 +335,7 @@ impl ProposalRouter {
                 if proposal.on_busy != OnBusy::Fail {
                     queue.push_back(proposal);
                 } else {
-                    proposal.refuse(ProposeError::OUTNUMBERED, UnknownCause::OtherCopy, now);
+                    proposal.refuse(ProposeError::Outnumbered, UnknownCause::OtherCopy, now);
                 }
             }
         }

@@ -74,8 +74,11 @@ impl<P: Ports> Group<P> {
 
         let view = |member: MemberStatus| {
             let unhealthy = self.view.unhealthy_reason(member.id, &status);
-            let lag = match (&unhealthy, &member.progress) {
-                (Some(UnhealthyReason::Behind(entries)), _) => Some(*entries),
+            let missing = unhealthy
+                .as_ref()
+                .and_then(UnhealthyReason::missing_entries);
+            let lag = match (missing, &member.progress) {
+                (Some(entries), _) => Some(entries),
                 // A new leader does not know the log of a member that has not answered it.
                 (_, Some(it)) if !it.active && it.matched == LogIndex::ZERO => None,
                 (_, Some(it)) => Some(status.last.index.0.saturating_sub(it.matched.0)),
@@ -108,7 +111,7 @@ impl<P: Ports> Group<P> {
                 Some(summary) => summary.serves,
                 None => view.can_serve(id),
             };
-            (!serves).then(|| UnhealthyReason::Behind(view.unapplied_count(id)))
+            (!serves).then(|| UnhealthyReason::not_serving(view.unapplied_count(id)))
         }
     }
 
@@ -180,7 +183,6 @@ impl<P: Ports> Group<P> {
             time,
             cluster_name: (!name.is_empty()).then(|| name.clone()),
             health: self.observer.shared.health(),
-            missing_leader: self.observer.shared.missing_leader(),
             versions: self.version_status(),
             resources,
             commit,
@@ -251,7 +253,7 @@ impl<P: Ports> Group<P> {
         // An outnumbered node is the only member, so no other node reports on it.
         let is_outnumbered = id == status.id && self.is_outnumbered();
         if is_outnumbered {
-            view.unhealthy.get_or_insert(UnhealthyReason::Behind(0));
+            view.unhealthy.get_or_insert(UnhealthyReason::Outnumbered);
         }
 
         let versions = match peer {
@@ -266,13 +268,21 @@ impl<P: Ports> Group<P> {
             None => id == status.id && self.is_damaged(),
         };
 
+        // Between nodes, these reasons travel as `Behind`, which every release can decode.
+        let unhealthy = view.unhealthy.map(|reason| match reason {
+            reason if reason.missing_entries().is_none() => reason,
+            _ if self.is_outvoted(id) => UnhealthyReason::Outvoted,
+            _ if is_too_old => UnhealthyReason::ProgramTooOld,
+            reason => reason,
+        });
+
         MemberReport {
             id,
             address: member.address.clone(),
             labels: self.labels_of(id).unwrap_or_default(),
             role: view.role,
             priority: member.priority,
-            unhealthy: view.unhealthy,
+            unhealthy,
             is_damaged,
             has_damaged_database: self.has_damaged_database(id),
             is_outvoted: self.is_outvoted(id),
@@ -346,7 +356,10 @@ impl<P: Ports> Group<P> {
 
         // If this node waits at a switch, it has not applied the new versions. A member that is behind, and supports no
         // more than this node, waits there too.
-        let is_behind = matches!(view.unhealthy, Some(UnhealthyReason::Behind(_)));
+        let is_behind = matches!(
+            view.unhealthy,
+            Some(UnhealthyReason::Behind(_) | UnhealthyReason::NotReady)
+        );
         let is_as_old =
             progress.supported.supports(versions) && (id == sources.status.id || is_behind);
         if progress.is_waiting_for_upgrade && is_as_old {

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use raft_core::{LogId, LogIndex, NodeId, Raft, Role, Term};
 use serde::{Deserialize, Serialize};
 
+use crate::NotReady;
 use crate::config::TICK;
 use crate::group::event_loop::manage::STATUS_REPORT_TAG as REPORT_TAG;
 use crate::group::view::log_clock::LogTime;
@@ -398,20 +399,37 @@ impl<L> GroupView<L> {
 
     /// Whether node `id` can serve requests: see the [module](self).
     pub(crate) fn can_serve(&self, id: NodeId) -> bool {
-        let Some(raft) = self.raft() else {
-            return false;
-        };
-        if id != self.id {
-            return self.can_peer_serve(id);
+        if id == self.id {
+            self.why_not_serving().is_none()
+        } else {
+            self.raft().is_some() && self.can_peer_serve(id)
         }
+    }
+
+    /// Returns why this node cannot serve, or `None` if it can.
+    pub(crate) fn why_not_serving(&self) -> Option<NotReady> {
+        let Some(raft) = self.raft() else {
+            return Some(NotReady::NoLeader);
+        };
 
         let progress = &self.serving.progress;
-        let has_usable_state = !progress.is_waiting_for_upgrade && !self.serving.is_outvoted;
-
-        has_usable_state
-            && !self.is_applier_blocked()
-            && self.knows_what_is_due(raft)
-            && progress.index >= self.required_index()
+        let required = self.required_index();
+        if self.serving.is_outvoted {
+            Some(NotReady::Outvoted)
+        } else if progress.is_waiting_for_upgrade {
+            Some(NotReady::ProgramTooOld)
+        } else if self.is_applier_blocked() {
+            Some(NotReady::Blocked)
+        } else if progress.index < required {
+            let unapplied = self
+                .unapplied_count(self.id)
+                .max(required.0 - progress.index.0);
+            Some(NotReady::Lagging { unapplied })
+        } else if !self.knows_what_is_due(raft) {
+            Some(NotReady::LeaderSilent)
+        } else {
+            None
+        }
     }
 
     fn can_peer_serve(&self, id: NodeId) -> bool {

@@ -78,7 +78,7 @@ impl<P: Ports> Group<P> {
         let refusal = if !schedule.is_on_disk && !is_wanted {
             SnapshotError::NothingNew
         } else if self.view.life.running().is_none() {
-            SnapshotError::NodeEnded
+            super::not_running_error(&self.view.life)
         } else {
             schedule.checkpoints.wanted_index = schedule.checkpoints.wanted_index.max(Some(index));
             schedule.waiting_callers.extend(caller);

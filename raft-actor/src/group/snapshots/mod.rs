@@ -29,6 +29,7 @@ use crate::group::event_loop::ports::{Ports, Task, ToDelivery};
 use crate::group::snapshots::checkpoints::Checkpoints;
 use crate::group::snapshots::retention::Retention;
 use crate::group::snapshots::shorten::ShortenRequest;
+use crate::group::view::Lifecycle;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::snapshot_file::substitute_id;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot};
@@ -305,19 +306,27 @@ impl SnapshotSchedule {
     }
 }
 
+/// Returns why a node that does not run takes no snapshot.
+fn not_running_error(life: &Lifecycle) -> SnapshotError {
+    match life {
+        Lifecycle::Forming { .. } => SnapshotError::NotFormed,
+        _ => SnapshotError::NodeEnded,
+    }
+}
+
 impl<P: Ports> Group<P> {
     /// Takes a full snapshot at a caller's request, and sends the result to `answer`.
     pub(crate) fn take_snapshot(&mut self, answer: Reply<Result<LogId, SnapshotError>>) {
         let progress = self.ports.applied();
         let schedule = &mut self.snapshots;
         let error = if self.view.life.running().is_none() {
-            SnapshotError::NodeEnded
+            not_running_error(&self.view.life)
         } else if progress.is_waiting_for_upgrade || self.view.serving.is_outvoted {
             SnapshotError::Write(STALLED.into())
         } else if !matches!(schedule.stage, SnapshotStage::Idle)
             && schedule.kind == SnapshotKind::Full
         {
-            SnapshotError::UnderWay
+            SnapshotError::InProgress
         } else if schedule.is_on_disk {
             self.request_full_snapshot(progress.index, Some(answer));
             return;

@@ -62,7 +62,7 @@ impl<P: Ports> Group<P> {
         let through = request.through;
 
         if self.snapshots.shorten_request.is_some() {
-            reply.send(Err(SnapshotError::UnderWay.into()));
+            reply.send(Err(SnapshotError::InProgress.into()));
             return;
         }
         let checked = self.check_shortening(through);
@@ -87,7 +87,7 @@ impl<P: Ports> Group<P> {
     /// Checks that nothing needs the entries up to `through` any more.
     fn check_shortening(&self, through: LogIndex) -> Result<(), ShortenLogError> {
         let Some(raft) = self.view.life.running() else {
-            return Err(SnapshotError::NodeEnded.into());
+            return Err(super::not_running_error(&self.view.life).into());
         };
         if !self.view.has_machine {
             return Err(ShortenLogError::NoStateMachine);

@@ -6,6 +6,7 @@ use raft_net::{ForwardOutcome, NotApplied};
 
 use crate::UnknownCause;
 use crate::ledger::{EntryOutcome, Request};
+use crate::machine::encoding_failure;
 use crate::shared::proposal::ProposalOutcome;
 use crate::{ApplyError, Cancellation, Committed, ProposalId, ProposeError, SessionId};
 
@@ -38,10 +39,17 @@ pub(crate) fn to_committed(
                 term,
                 response,
             }),
-            Err(reason) => Err(ProposeError::Refused {
-                index,
-                term,
-                reason: ApplyError::new(&*reason),
+            Err(reason) => Err(match encoding_failure(&reason) {
+                Some(why) => ProposeError::ResponseNotEncoded {
+                    index,
+                    term,
+                    why: why.to_owned(),
+                },
+                None => ProposeError::Refused {
+                    index,
+                    term,
+                    reason: ApplyError::new(&*reason),
+                },
             }),
         },
         EntryOutcome::ResponseForgotten {
@@ -141,7 +149,10 @@ pub(crate) fn to_forward_outcome(outcome: ProposalOutcome) -> ForwardOutcome {
         Err(ProposeError::Busy) => ForwardOutcome::Busy,
         Err(ProposeError::Superseded) => ForwardOutcome::Superseded,
         Err(
-            ProposeError::NoLeader { .. } | ProposeError::ShuttingDown | ProposeError::Failed(_),
+            ProposeError::NoLeader { .. }
+            | ProposeError::Outnumbered
+            | ProposeError::ShuttingDown
+            | ProposeError::Failed(_),
         ) => ForwardOutcome::NotLeader { leader: None },
         Err(_) => ForwardOutcome::Unknown,
     }

@@ -42,7 +42,7 @@ fn a_proposal_that_the_library_would_repeat_waits_until_the_others_are_silent() 
             .node
             .handle_event(single.now, Event::OtherClusterFound(address.to_owned()));
     }
-    assert_eq!(single.wait_for(ordinary), Err(ProposeError::OUTNUMBERED));
+    assert_eq!(single.wait_for(ordinary), Err(ProposeError::Outnumbered));
 
     single.run_for(Duration::from_secs(5));
     assert!(waiting.try_recv().is_err());

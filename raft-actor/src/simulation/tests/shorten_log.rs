@@ -210,7 +210,10 @@ fn a_slow_snapshot_has_no_timeout_and_a_second_request_is_rejected_meanwhile() {
         let answer = single.ask_to_shorten(request);
         let snapshot = single.hold_snapshot();
         single.run_for(Duration::from_secs(30));
-        assert_eq!(single.shorten(request), Err(SnapshotError::UnderWay.into()));
+        assert_eq!(
+            single.shorten(request),
+            Err(SnapshotError::InProgress.into())
+        );
 
         single.release_snapshot(snapshot);
         assert_eq!(single.wait_for(answer), Ok(()));

@@ -111,7 +111,7 @@ async fn the_cursor_of_a_stopping_actor_can_be_used_or_deleted() {
 async fn a_stream_that_is_dropped_while_it_starts_releases_its_cursor() {
     let cluster = local_node();
     let raft = Raft::from_addr(cluster[1].clone()).await.unwrap();
-    let mut starting = Box::pin(raft.subscribe(Position::Cursor(CURSOR.to_owned())));
+    let mut starting = Box::pin(raft.updates(Position::Cursor(CURSOR.to_owned())));
     assert!((&mut starting).now_or_never().is_none());
     cluster[1].ask_ok(GetAppliedLog).await;
     drop(starting);

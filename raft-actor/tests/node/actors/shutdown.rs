@@ -36,7 +36,7 @@ async fn a_shutdown_does_not_wait_for_other_streams() {
     let (logs, _guard) = CapturedLogs::capture("warn");
     let cluster = local_node();
     let raft = Raft::from_addr(cluster[1].clone()).await.unwrap();
-    let mut events = raft.subscribe(Position::Start).await.unwrap();
+    let mut events = raft.updates(Position::Start).await.unwrap();
     commit(&cluster[1], 0..2).await;
     events.recv().await.unwrap();
     cluster.shut_down().await;

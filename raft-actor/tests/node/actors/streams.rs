@@ -48,30 +48,18 @@ async fn finish_moves_a_cursor_past_the_events_from_recv() {
         numbers
     });
     assert_eq!(with_updates.await, [[1, 2], [3, 4], [5, 6]]);
-
-    let with_events = run_three_times(async |raft| {
-        let mut events = raft.subscribe(cursor()).await.unwrap();
-        let mut numbers = Vec::new();
-        while numbers.len() < 2
-            && let Ok(Event::Delivered(event)) = events.recv().await
-        {
-            numbers.push(event.command_as().unwrap());
-        }
-        events.finish().await;
-        numbers
-    });
-    assert_eq!(with_events.await, [[1, 2], [3, 4], [5, 6]]);
 }
 
 #[actix::test]
 async fn finish_moves_a_cursor_past_the_events_of_a_stream() {
     let runs = run_three_times(async |raft| {
-        let mut events = raft.subscribe(cursor()).await.unwrap();
-        let numbers = (&mut events).take(2).map(|event| match event {
-            Ok(Event::Delivered(event)) => event.command_as::<u64>().unwrap(),
-            other => panic!("{other:?}"),
-        });
-        let numbers = numbers.collect().await;
+        let mut events = raft.updates(cursor()).await.unwrap();
+        let numbers =
+            (&mut events).filter_map(async |update| match update.unwrap().decode::<u64>() {
+                Update::Command { command, .. } => Some(command),
+                _ => None,
+            });
+        let numbers = numbers.take(2).collect().await;
         events.finish().await;
         numbers
     });

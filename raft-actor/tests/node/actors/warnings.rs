@@ -157,7 +157,7 @@ mod slow {
         cluster[1].ask_ok(with_cursor(&panicking())).await;
         sleep(Duration::from_secs(25)).await;
         let warning = wait_for("the warning", async || {
-            cluster[1].ask(GetHealthWarnings).await.pop()
+            cluster[1].ask(GetHealth).await.warnings.pop()
         })
         .await;
         assert!(began.elapsed() >= Duration::from_secs(30));
@@ -173,6 +173,6 @@ mod slow {
 
         cluster.restart(1).await;
         commit(&cluster[1], 20..21).await;
-        assert_eq!(cluster[1].ask(GetHealthWarnings).await, []);
+        assert_eq!(cluster[1].ask(GetHealth).await.warnings, []);
     }
 }

@@ -64,7 +64,7 @@ impl Host {
     }
 
     pub(crate) async fn lead(&self) -> Node {
-        Node::new(RaftActor::lead(self.config()).await.unwrap()).await
+        Node::new(RaftActor::start(self.config().lead()).await.unwrap()).await
     }
 
     pub(crate) async fn join(&self, at: &[&Host]) -> Node {
@@ -72,7 +72,7 @@ impl Host {
     }
 
     pub(crate) async fn try_join(&self, at: &[&Host]) -> Result<Addr<RaftActor>, StartError> {
-        RaftActor::join(self.config(), at.iter().map(|host| &host.address)).await
+        RaftActor::start(self.config().join(at.iter().map(|host| &host.address))).await
     }
 
     /// Starts the member whose data is on this host's disk.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_actor::{
     ApplyError, BytesStateMachine, Compare, ComparedMember, Comparison, EntryContext, Fatal,
-    FingerprintWriter, GetHealthWarnings, HealthWarning, NodeId, Propose, Read, SnapshotWriter,
+    FingerprintWriter, GetHealth, HealthWarning, NodeId, Propose, Read, SnapshotWriter,
     TakeSnapshot, Verdict,
 };
 use tempfile::TempDir;
@@ -109,7 +109,7 @@ pub(crate) async fn compare_until(node: &Node, wanted: Verdict) -> Comparison {
 pub(crate) async fn wait_for_difference(node: &Node) {
     let is_difference = |it: &_| matches!(it, HealthWarning::ReplicasDiffer { .. });
     wait_until("a difference", async || {
-        node.ask(GetHealthWarnings).await.iter().any(is_difference)
+        node.ask(GetHealth).await.warnings.iter().any(is_difference)
     })
     .await;
 }
@@ -126,7 +126,7 @@ pub(crate) async fn wait_until_outvoted(node: &Node) {
         )
     };
     wait_until("the node to be outvoted", async || {
-        node.ask(GetHealthWarnings).await.iter().any(is_outvoted)
+        node.ask(GetHealth).await.warnings.iter().any(is_outvoted)
     })
     .await;
 }
@@ -159,7 +159,7 @@ pub(crate) async fn wait_for_agreement(node: &Node) {
         )
     };
     wait_until("no warning", async || {
-        !node.ask(GetHealthWarnings).await.iter().any(is_difference)
+        !node.ask(GetHealth).await.warnings.iter().any(is_difference)
     })
     .await;
 }

@@ -106,7 +106,8 @@ impl Reader {
             let (updates, last) = match self.log.read_after(self.position, max_bytes).await {
                 Ok(read) => read,
                 Err(SubscriptionEnd::Compacted { first }) => return Err(compacted(first)),
-                Err(_) => return Err(NodeEnded::default().into()),
+                // With this code, clients continue on another node.
+                Err(end) => return Err(Problem::new(Code::ShuttingDown, end)),
             };
 
             let entries: Vec<_> = updates

@@ -297,8 +297,8 @@ pub(super) async fn start_node(
 ) -> Result<Addr<RaftActor>> {
     let config = build_config(arguments)?;
     Ok(match &arguments.join {
-        Some(members) => RaftActor::join_with(config, members.clone(), machine).await?,
-        None if arguments.lead => RaftActor::lead_with(config, machine).await?,
+        Some(members) => RaftActor::start_with(config.join(members.clone()), machine).await?,
+        None if arguments.lead => RaftActor::start_with(config.lead(), machine).await?,
         None => RaftActor::spawn_with(config, machine)?,
     })
 }

@@ -9,8 +9,8 @@ use crate::machine::codec;
 use crate::message::IdSource;
 use crate::shared::proposal::node_ended;
 use crate::{
-    CommandError, Committed, Consistency, ProposalId, Propose, ProposeBatch, ProposeError, Raft,
-    RaftActor, Read, ReadError, ReadValue, StateMachine, TypedRaft, UnknownCause,
+    Committed, Consistency, ProposalId, Propose, ProposeBatch, ProposeError, Raft, RaftActor, Read,
+    ReadError, ReadValue, StateMachine, TypedRaft, UnknownCause,
 };
 
 /// # Propose and read
@@ -53,15 +53,14 @@ impl Raft {
     /// ```
     ///
     /// # Errors
-    /// [`CommandError::Propose`] if the proposal fails. [`CommandError::Codec`] if the command or the response cannot
-    /// be converted, or the state machine of the node is not `M`.
+    /// Those of [`propose`](Self::propose). Also [`ProposeError::InvalidCommand`] if the command cannot be encoded or the
+    /// node's state machine is not `M`, and [`ProposeError::ResponseNotDecoded`].
     pub async fn apply<M: StateMachine>(
         &self,
         command: &M::Command,
-    ) -> Result<M::Response, CommandError> {
-        self.machine_kind.check_accepts::<M>()?;
-        let committed = self.propose(codec::proposal(command)?).await?;
-        Ok(committed.response_as()?)
+    ) -> Result<M::Response, ProposeError> {
+        let proposal = self.typed_proposal::<M>(command)?;
+        self.propose(proposal).await?.typed_response()
     }
 
     /// Proposes a command and waits until it is committed, and the leader or this node has applied it. You can call
@@ -157,6 +156,17 @@ impl Raft {
     #[must_use]
     pub fn max_command_bytes(&self) -> usize {
         self.shared.max_command_bytes
+    }
+
+    /// Encodes a command of `M`, unless this node is known to have another state machine.
+    pub(in crate::api::handle) fn typed_proposal<M: StateMachine>(
+        &self,
+        command: &M::Command,
+    ) -> Result<Propose, ProposeError> {
+        self.machine_kind
+            .check_accepts::<M>()
+            .and_then(|()| codec::proposal(command))
+            .map_err(ProposeError::InvalidCommand)
     }
 
     /// Sends a request that changes the log. If the node has already ended, the request certainly has no effect. If the

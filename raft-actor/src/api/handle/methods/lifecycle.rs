@@ -26,7 +26,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads. It is
-    /// [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be restored.
+    /// [`StartError::Restore`] or [`StartError::PersistedState`] if the state cannot be restored.
     pub async fn start_with(
         config: Config,
         machine: impl BytesStateMachine,

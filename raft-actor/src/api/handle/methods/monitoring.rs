@@ -4,8 +4,8 @@ use tokio::sync::watch;
 
 use crate::metrics::Registry;
 use crate::{
-    ClusterReport, GetHealth, GetHealthWarnings, GetMissingLeader, GetReport, GetStatus, Health,
-    HealthWarning, MissingLeader, NodeEnded, NodeStatus, NodeView, Raft, Watch,
+    ClusterReport, GetHealth, GetReport, GetStatus, Health, NodeEnded, NodeStatus, NodeView, Raft,
+    Watch,
 };
 
 /// # Monitoring
@@ -52,23 +52,13 @@ impl Raft {
             .unwrap_or(Err(NodeEnded))
     }
 
-    /// Returns whether this node can serve requests, and whether its process should be restarted; see [`GetHealth`].
+    /// Returns whether this node can serve requests, whether its process should be restarted, and which problems need
+    /// an operator; see [`GetHealth`].
     ///
     /// # Errors
     /// [`NodeEnded`] after a shutdown.
     pub async fn health(&self) -> Result<Health, NodeEnded> {
         self.addr().send(GetHealth).await.map_err(|_| NodeEnded)
-    }
-
-    /// Returns problems that do not stop the node but need an operator's attention; see [`GetHealthWarnings`].
-    ///
-    /// # Errors
-    /// [`NodeEnded`] after a shutdown.
-    pub async fn health_warnings(&self) -> Result<Vec<HealthWarning>, NodeEnded> {
-        self.addr()
-            .send(GetHealthWarnings)
-            .await
-            .map_err(|_| NodeEnded)
     }
 
     /// Returns the [metrics](crate::metrics) of this node in the [text format] of Prometheus.
@@ -122,19 +112,6 @@ impl Raft {
         self.addr().send(Watch).await.map_err(|_| NodeEnded)
     }
 
-    /// Returns why this node does not know a leader and what to do about it, or `None` if it knows one; see
-    /// [`GetMissingLeader`]. Show the text to the user together with errors such as
-    /// [`ProposeError::NoLeader`](crate::ProposeError::NoLeader).
-    ///
-    /// # Errors
-    /// [`NodeEnded`] after a shutdown.
-    pub async fn missing_leader(&self) -> Result<Option<MissingLeader>, NodeEnded> {
-        self.addr()
-            .send(GetMissingLeader)
-            .await
-            .map_err(|_| NodeEnded)
-    }
-
     /// Counts the content of `source` among this node's warnings, until its owner drops it.
     #[doc(hidden)]
     pub fn add_warning_source(&self, source: &crate::shared::memory::WarningSource) {
@@ -145,7 +122,7 @@ impl Raft {
     #[doc(hidden)]
     pub fn check_not_outnumbered(&self) -> Result<(), crate::ProposeError> {
         if self.shared.memory.is_outnumbered() {
-            return Err(crate::ProposeError::OUTNUMBERED);
+            return Err(crate::ProposeError::Outnumbered);
         }
         Ok(())
     }

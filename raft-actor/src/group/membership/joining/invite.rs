@@ -74,9 +74,7 @@ impl<P: Ports> Group<P> {
             return;
         }
         let Some(cluster) = self.view.cluster else {
-            reply.send(Err(MembershipError::NoLeader {
-                waited: Duration::ZERO,
-            }));
+            reply.send(Err(MembershipError::NotFormed));
             return;
         };
 

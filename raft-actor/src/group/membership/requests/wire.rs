@@ -90,13 +90,26 @@ numbered! {
     3 [PeerState::Snapshot]
 }
 
-numbered! {
-    encode_reason, decode_reason: UnhealthyReason => (text, entries): (String, u64);
-    1 [UnhealthyReason::NotConnected(text)]
-    2 [UnhealthyReason::Silent]
-    3 [UnhealthyReason::Refuses(text)]
-    4 [UnhealthyReason::Snapshot]
-    5 [UnhealthyReason::Behind(entries)]
+/// The reasons that have no number of their own are sent as being behind by 0 entries, which every release can decode.
+fn encode_reason(reason: UnhealthyReason) -> (u8, String, u64) {
+    match reason {
+        UnhealthyReason::NotConnected(text) => (1, text, 0),
+        UnhealthyReason::Silent => (2, String::new(), 0),
+        UnhealthyReason::Refuses(text) => (3, text, 0),
+        UnhealthyReason::Snapshot => (4, String::new(), 0),
+        other => (5, String::new(), other.missing_entries().unwrap_or(0)),
+    }
+}
+
+fn decode_reason(number: u8, text: String, entries: u64) -> Result<UnhealthyReason, Undecodable> {
+    match number {
+        1 => Ok(UnhealthyReason::NotConnected(text)),
+        2 => Ok(UnhealthyReason::Silent),
+        3 => Ok(UnhealthyReason::Refuses(text)),
+        4 => Ok(UnhealthyReason::Snapshot),
+        5 => Ok(UnhealthyReason::not_serving(entries)),
+        _ => Err(Undecodable),
+    }
 }
 
 /// The bytes cannot be decoded. They come from another version, or are damaged.
@@ -226,6 +239,7 @@ fn encode_error(error: &MembershipError) -> Option<WireError> {
         // No request from a peer can cause the other errors of a change.
         E::Change(_) => bare(9),
         E::NoLeader { .. }
+        | E::NotFormed
         | E::TimedOut { .. }
         | E::Unreachable { .. }
         | E::NodeEnded
@@ -375,7 +389,7 @@ impl WireMember {
 impl WireTolerance {
     fn encode(tolerance: &FailureTolerance) -> Self {
         let why = |(id, reason)| {
-            let (number, (text, entries)) = encode_reason(reason)?;
+            let (number, text, entries) = encode_reason(reason);
             Some((id, number, text, entries))
         };
         Self {
@@ -387,7 +401,7 @@ impl WireTolerance {
     }
 
     fn decode(self) -> Result<FailureTolerance, Undecodable> {
-        let why = |(id, number, text, entries)| Ok((id, decode_reason(number, (text, entries))?));
+        let why = |(id, number, text, entries)| Ok((id, decode_reason(number, text, entries)?));
         Ok(FailureTolerance {
             now: self.now,
             possible: self.possible,

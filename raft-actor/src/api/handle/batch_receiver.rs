@@ -1,4 +1,4 @@
-//! `Events`: a subscription as a stream. [`Updates`](crate::Updates) is built from the same parts.
+//! The application's end of a subscription that is read as a stream, through [`Updates`](crate::Updates).
 //!
 //! An actor receives the batches of the subscription and forwards them to the stream. A batch counts as handled when
 //! the application asks for the first event after that batch, so the application controls the rate of delivery.
@@ -10,14 +10,12 @@
 //!   not show that the earlier ones are handled: an adapter of the stream or of `recv` may read ahead.
 //! - The stream ends with a reason when the subscription or the system ends.
 
-use std::future::{Future, pending, poll_fn};
-use std::iter::{empty, once};
+use std::future::{Future, pending};
+use std::iter::empty;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context as Polling, Poll, ready};
 
 use actix::prelude::*;
-use futures_util::Stream;
 use raft_core::LogIndex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::DropGuard;
@@ -25,74 +23,14 @@ use tokio_util::sync::DropGuard;
 use super::Raft;
 use crate::message::Position;
 use crate::message::update::BatchIter;
-use crate::{
-    Compacted, Delivered, DeliveredBatch, SnapshotReader, Subscribe, SubscribeError, Subscription,
-    SubscriptionEnd, Update, UpdateBatch,
-};
+use crate::{Subscribe, SubscribeError, Subscription, SubscriptionEnd, Update, UpdateBatch};
 
-/// An event of a subscription, returned by [`Events::recv`].
-#[derive(Debug)]
-pub enum Event {
-    /// A committed command.
-    Delivered(Delivered),
-    /// A snapshot that replaces commands which were removed from the log. [`SnapshotReader::into_state`] returns the
-    /// state that they have produced. Delivery continues after the last entry that the snapshot covers.
-    Snapshot(SnapshotReader),
-    /// The next commands were removed from the log, so they are skipped. No snapshot can replace them, because the node
-    /// has no state machine.
-    Gap {
-        /// The index of the first missing entry.
-        from: LogIndex,
-        /// The index of the first entry that is still in the log. Delivery continues there.
-        first: LogIndex,
-    },
-}
-
-/// A subscription to committed commands, in log order. [`Raft::subscribe`] returns it. Most programs use
-/// [`Updates`](crate::Updates) instead.
-///
-/// Receive events with [`recv`](Self::recv), or use this value as a [`Stream`] of `Result<Event, SubscriptionEnd>`,
-/// which ends after its first error.
-///
-/// The node delivers events in batches, and a batch counts as handled once you have received all of its events and ask
-/// for another event. With [`Position::Cursor`], a batch has up to 512 events or 256 KiB. Without a cursor, a batch has
-/// up to 16,384 events or 4 MiB. Batches can be smaller if there are many subscriptions; see [`Subscribe`].
-///
-/// If you stop in the middle of a batch, the next subscription with the same cursor receives the whole batch again. So a
-/// worker that takes only a few events at a time must end with [`finish`](Self::finish), or it may never advance.
-///
-/// At most one batch is in memory, and a slow application does not delay the node or other subscribers. Dropping this
-/// value ends the subscription. The node keeps running as long as this value exists.
-pub struct Events(BatchReceiver<Event>);
-
-/// An item of a [`BatchReceiver`].
-pub(super) trait Indexed {
-    /// Returns the index of the item's entry, or of the last entry that the item replaces.
-    fn index(&self) -> LogIndex;
-}
-
-impl Indexed for Event {
-    fn index(&self) -> LogIndex {
-        match self {
-            Self::Delivered(delivered) => delivered.index,
-            Self::Snapshot(snapshot) => snapshot.last().index,
-            Self::Gap { first, .. } => first.prev(),
-        }
-    }
-}
-
-impl Indexed for Update {
-    fn index(&self) -> LogIndex {
-        Self::index(self)
-    }
-}
-
-/// The application's end of a subscription whose events have the type `T`.
-pub(super) struct BatchReceiver<T> {
+/// The application's end of a subscription. See the [module](self).
+pub(super) struct BatchReceiver {
     pub(super) subscription: Subscription,
     _cancel_on_drop: DropGuard,
-    batches: mpsc::Receiver<Batch<T>>,
-    current_batch: Option<Batch<T>>,
+    batches: mpsc::Receiver<Batch>,
+    current_batch: Option<Batch>,
     /// The entry of the last event that the application has received. The first event of a batch is returned at once, so
     /// this is in the current batch, if there is one.
     last_received: LogIndex,
@@ -110,71 +48,20 @@ pub(super) struct BatchReceiver<T> {
 }
 
 /// A batch of events that the application has not finished reading.
-struct Batch<T> {
-    events: BatchIter<T>,
+struct Batch {
+    events: BatchIter,
     /// Signalled when the application asks for the first event after this batch. If this sender is dropped instead, the
     /// events do not count as handled.
     handled: oneshot::Sender<()>,
 }
 
-impl Events {
+impl BatchReceiver {
+    /// Starts a relay, and subscribes it.
     pub(super) async fn subscribe(raft: &Raft, from: Position) -> Result<Self, SubscribeError> {
-        let subscribe = |relay: Addr<BatchRelay<Event>>| {
-            let to = relay.clone().recipient::<DeliveredBatch>();
-            Subscribe::starting_at(from, to).or_compacted(relay.recipient())
-        };
-        BatchReceiver::subscribe(raft, subscribe).await.map(Self)
-    }
-
-    /// Returns the log index at which the subscription starts. All commands from there on are delivered.
-    #[must_use]
-    pub fn first(&self) -> LogIndex {
-        self.0.subscription.next
-    }
-
-    /// Waits for the next event. If the returned future is dropped, no event is lost.
-    ///
-    /// # Errors
-    /// [`SubscriptionEnd`], the reason why the subscription has ended. Each further call returns the same error.
-    pub async fn recv(&mut self) -> Result<Event, SubscriptionEnd> {
-        poll_fn(|cx| self.0.poll_recv(cx)).await
-    }
-
-    /// Returns a handle with which other tasks can wait until this subscriber has
-    /// [caught up](Subscription::caught_up). An event counts as handled when you ask for the next one.
-    #[must_use]
-    pub fn subscription(&self) -> Subscription {
-        self.0.subscription.clone()
-    }
-
-    /// Ends the subscription and waits until its cursor is free for another subscription. The events of the current
-    /// batch arrive again, even those that you have received. If you have handled them, call [`finish`](Self::finish).
-    pub async fn close(self) {
-        self.0.close().await;
-    }
-
-    /// Like [`close`](Self::close), but the cursor moves past all events that you have received. Call it only if you
-    /// have handled them all, including those that an adapter has read ahead.
-    pub async fn finish(self) {
-        self.0.finish().await;
-    }
-
-    /// Ends the subscription. All further calls to `recv` return `end` as their error.
-    pub(super) fn end_with(&mut self, end: SubscriptionEnd) {
-        self.0.end_with(end);
-    }
-}
-
-impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
-    /// Starts a relay, and sends the message that `subscribe` creates for it.
-    pub(super) async fn subscribe(
-        raft: &Raft,
-        subscribe: impl FnOnce(Addr<BatchRelay<T>>) -> Subscribe,
-    ) -> Result<Self, SubscribeError> {
         let (sender, batches) = mpsc::channel(1);
         let relay = BatchRelay::start_in_arbiter(&raft.system.arbiter, |_| BatchRelay(sender));
 
-        let mut subscribe = subscribe(relay);
+        let mut subscribe = Subscribe::updates(from, relay.recipient());
         let has_cursor = matches!(subscribe.start, Position::Cursor(_));
         let (first_request, requested) = oneshot::channel();
         subscribe.first_poll_signal = Some(requested);
@@ -241,7 +128,7 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
     pub(super) fn poll_next(
         &mut self,
         cx: &mut Polling<'_>,
-    ) -> Poll<Option<Result<T, SubscriptionEnd>>> {
+    ) -> Poll<Option<Result<Update, SubscriptionEnd>>> {
         if self.has_returned_end {
             return Poll::Ready(None);
         }
@@ -257,7 +144,10 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
         Poll::Ready(Some(next))
     }
 
-    pub(super) fn poll_recv(&mut self, cx: &mut Polling<'_>) -> Poll<Result<T, SubscriptionEnd>> {
+    pub(super) fn poll_recv(
+        &mut self,
+        cx: &mut Polling<'_>,
+    ) -> Poll<Result<Update, SubscriptionEnd>> {
         if let Some(end) = self.end_reason {
             return Poll::Ready(Err(end));
         }
@@ -280,7 +170,7 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
     }
 
     /// Returns the next event of the current batch. If there is none, the application has handled that batch.
-    fn next_in_batch(&mut self) -> Option<T> {
+    fn next_in_batch(&mut self) -> Option<Update> {
         let batch = self.current_batch.as_mut()?;
         let Some(event) = batch.events.next() else {
             self.handled = self.last_received;
@@ -320,32 +210,24 @@ impl<T: Indexed + Send + Sync + 'static> BatchReceiver<T> {
     }
 }
 
-impl Stream for Events {
-    type Item = Result<Event, SubscriptionEnd>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Polling<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next(cx)
-    }
-}
-
-impl std::fmt::Debug for Events {
+impl std::fmt::Debug for BatchReceiver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Events")
-            .field("subscribed", &self.0.subscription)
-            .finish_non_exhaustive()
+        self.subscription.fmt(f)
     }
 }
 
 /// An actor that forwards batches to a [`BatchReceiver`].
-pub(super) struct BatchRelay<T>(mpsc::Sender<Batch<T>>);
+struct BatchRelay(mpsc::Sender<Batch>);
 
-impl<T: 'static> Actor for BatchRelay<T> {
+impl Actor for BatchRelay {
     type Context = Context<Self>;
 }
 
-impl<T: 'static> BatchRelay<T> {
+impl Handler<UpdateBatch> for BatchRelay {
+    type Result = ResponseActFuture<Self, ()>;
+
     /// Forwards a batch. The future completes when the batch is handled, and never completes if the batch is dropped.
-    fn forward(&self, events: BatchIter<T>) -> ResponseActFuture<Self, ()> {
+    fn handle(&mut self, UpdateBatch(events): UpdateBatch, _: &mut Self::Context) -> Self::Result {
         let (handled, wait) = oneshot::channel();
         let to = self.0.clone();
         let handing =
@@ -362,45 +244,5 @@ impl<T: 'static> BatchRelay<T> {
             };
             done.into_actor(relay)
         }))
-    }
-}
-
-impl Handler<UpdateBatch> for BatchRelay<Update> {
-    type Result = ResponseActFuture<Self, ()>;
-
-    fn handle(&mut self, batch: UpdateBatch, _: &mut Self::Context) -> Self::Result {
-        self.forward(batch.0)
-    }
-}
-
-impl Handler<DeliveredBatch> for BatchRelay<Event> {
-    type Result = ResponseActFuture<Self, ()>;
-
-    fn handle(
-        &mut self,
-        DeliveredBatch(events): DeliveredBatch,
-        _: &mut Self::Context,
-    ) -> Self::Result {
-        let events: BatchIter<Event> = match Arc::try_unwrap(events) {
-            Ok(events) => Box::new(events.into_iter().map(Event::Delivered)),
-            // Clone the events lazily from the shared batch: with short commands, a copy of the list for each
-            // subscriber would be larger than the commands.
-            Err(shared) => {
-                Box::new((0..shared.len()).map(move |at| Event::Delivered(shared[at].clone())))
-            }
-        };
-        self.forward(events)
-    }
-}
-
-impl Handler<Compacted> for BatchRelay<Event> {
-    type Result = ResponseActFuture<Self, ()>;
-
-    fn handle(&mut self, compacted: Compacted, _: &mut Self::Context) -> Self::Result {
-        let event = match compacted {
-            Compacted::Snapshot(snapshot) => Event::Snapshot(snapshot),
-            Compacted::Gap { from, first } => Event::Gap { from, first },
-        };
-        self.forward(Box::new(once(event)))
     }
 }
