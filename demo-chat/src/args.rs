@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Parser, Subcommand};
-use raft_actor::{Config, ConfigArgs, ConfigArgsError, NodeId};
+use raft_actor::settings::ConfigArgsError;
+use raft_actor::{Config, ConfigArgs, NodeId};
 use raft_http::{Client, ClientConfig, HttpArgs, HttpConfig};
 
 use crate::chat::{COMMAND_BYTES_MAX, NAME_LABEL, check_name};

@@ -15,7 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use actix::Addr;
-use raft_actor::{ChangeMembership, GetStatus, NodeId, RaftActor, Role, TransferLeadership};
+use raft_actor::members::{ChangeMembership, Role, TransferLeadership};
+use raft_actor::messages::GetStatus;
+use raft_actor::{NodeId, RaftActor};
 use raft_http::axum::{Router, extract::Path, response::IntoResponse, routing};
 use raft_http::wire::{Code, Problem};
 use serde_json::json;

@@ -1,6 +1,7 @@
 //! The members of the cluster, as one line of JSON for scripts and as text for people.
 
-use raft_actor::{FailureTolerance, MemberRole, MemberStatus, Members};
+use raft_actor::members::{MemberRole, MemberStatus, Members};
+use raft_actor::monitoring::FailureTolerance;
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -57,10 +58,11 @@ impl<'a> From<&'a MemberStatus> for Member<'a> {
 
 impl From<&FailureTolerance> for HowMany {
     fn from(tolerance: &FailureTolerance) -> Self {
-        let because = |(id, why): &(raft_actor::NodeId, raft_actor::UnhealthyReason)| Because {
-            id: id.0,
-            why: why.to_string(),
-        };
+        let because =
+            |(id, why): &(raft_actor::NodeId, raft_actor::monitoring::UnhealthyReason)| Because {
+                id: id.0,
+                why: why.to_string(),
+            };
         Self {
             now: tolerance.now,
             possible: tolerance.possible,
@@ -130,7 +132,8 @@ pub(crate) fn text(members: &Members) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use raft_actor::{LogIndex, NodeId, Term, UnhealthyReason};
+    use raft_actor::monitoring::UnhealthyReason;
+    use raft_actor::{LogIndex, NodeId, Term};
 
     use super::*;
 

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use actix::{Addr, MailboxError, Recipient};
 use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
+use raft_actor::messages::{GetReport, GetStatus};
+use raft_actor::monitoring::{NodeStatus, Phase};
 use raft_actor::{
-    ClusterReport, Committed, Compacted, Config, DeliveredBatch, GetReport, GetStatus, NodeFailure,
-    NodeId, NodeStatus, Phase, Propose, ProposeError, RaftActor, Shutdown, StartError, Subscribe,
-    WaitForEnd,
+    ClusterReport, Committed, Compacted, Config, DeliveredBatch, NodeFailure, NodeId, Propose,
+    ProposeError, RaftActor, Shutdown, StartError, Subscribe, WaitForEnd,
 };
 use raft_http::wire::Code;
 use raft_http::{Api, HttpConfig, Right, Server};
@@ -613,7 +614,7 @@ mod tests {
         let departed = no_start(&StartError::Departed { node: None });
         assert_eq!(departed.code, 3);
 
-        let late_address = StartError::Listen(raft_actor::ListenError::Bind {
+        let late_address = StartError::Listen(raft_actor::errors::ListenError::Bind {
             address: String::new(),
             source: std::io::ErrorKind::AddrNotAvailable.into(),
         });

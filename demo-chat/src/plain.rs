@@ -386,7 +386,8 @@ impl Talk {
 #[cfg(test)]
 mod tests {
     use actix::MailboxError;
-    use raft_actor::{Committed, LogIndex, Term, UnknownCause};
+    use raft_actor::errors::UnknownCause;
+    use raft_actor::{Committed, LogIndex, Term};
 
     use super::*;
 

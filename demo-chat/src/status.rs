@@ -1,6 +1,6 @@
 //! Formats the status of a node, as one line of JSON for scripts and as text for people.
 
-use raft_actor::{NodeStatus, Phase};
+use raft_actor::monitoring::{NodeStatus, Phase};
 use serde::Serialize;
 
 use crate::members::{HowMany, Member};
@@ -127,10 +127,10 @@ pub(crate) fn text(status: &NodeStatus) -> Vec<String> {
 /// A status to test with: node 1 of three.
 #[cfg(test)]
 pub(crate) fn example() -> NodeStatus {
-    use raft_actor::{
-        ClusterId, Configuration, Incarnation, LogId, LogIndex, MemberRole, MemberStatus, NodeId,
-        Role, Term,
+    use raft_actor::members::{
+        ClusterId, Configuration, Incarnation, MemberRole, MemberStatus, Role,
     };
+    use raft_actor::{LogId, LogIndex, NodeId, Term};
 
     let member = |id| {
         let mut member = MemberStatus::default();

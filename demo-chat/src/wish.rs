@@ -1,10 +1,11 @@
 //! Runs membership and leadership commands, and formats their results.
 
 use actix::Addr;
-use raft_actor::{
-    ChangeMembership, GetHealth, GetMembers, Invite, Leave, MembershipChanged, MembershipError,
-    NodeId, RaftActor, TransferLeadership,
+use raft_actor::members::{
+    ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,
 };
+use raft_actor::messages::GetHealth;
+use raft_actor::{MembershipError, NodeId, RaftActor};
 
 use crate::members;
 

@@ -1,7 +1,8 @@
 //! Runs one node of a three-node cluster. The command-line argument is the node's number: 1, 2 or 3. The node listens
 //! on that number plus 7000, or plus an optional second argument.
 
-use raft_actor::{Config, Phase, Position, Raft, Update};
+use raft_actor::monitoring::Phase;
+use raft_actor::{Config, Position, Raft, Update};
 
 fn main() {
     if let Err(error) = raft_actor::block_on(run_node()) {

@@ -110,60 +110,56 @@ mod tools;
 
 pub use api::actor::RaftActor;
 pub use api::blocking::block_on;
-pub use api::handle::{Raft, TypedRaft, Updates};
-pub use config::Config;
+pub use api::handle::{Raft, Session, TypedRaft, Updates, WatchLeadership};
 #[cfg(feature = "cli")]
 pub use config::args::ConfigArgs;
-#[doc(hidden)]
-pub use config::step::Step;
-pub use error::{ProposeError, ReadError, StartError};
-#[doc(hidden)]
-pub use machine::disk::prefix::split as split_prefix;
+pub use config::{Config, SnapshotPolicy};
+pub use error::{
+    MembershipError, NodeFailure, ProposeError, ReadError, StartError, SubscribeError,
+};
 pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record, damaged_database};
-#[doc(hidden)]
-pub use machine::fingerprint::Pacer;
-#[doc(hidden)]
-pub use machine::snapshot_file::{SnapshotRest, skip_to_state};
+pub use machine::fingerprint::{FingerprintWriter, fingerprint_in_background, fingerprint_of};
 pub use machine::{
     ApplyError, BytesStateMachine, EntryContext, OldFormat, SimpleStateMachine, SnapshotCheck,
     SnapshotWriter, StateMachine, read_snapshot, write_snapshot, write_snapshot_in_background,
 };
-#[doc(hidden)]
-pub use machine::{
-    codec::current_library_version,
-    disk::damage::{Damage, StateError},
-    query::QueryContext,
-};
-pub use message::Position;
 pub use message::report::ClusterReport;
-pub use message::update::Update;
-pub use message::{Committed, Delivered, Propose, ReadValue, Shutdown, Subscribe};
+pub use message::update::{CommandOutcome, Update, UpdateBatch};
+pub use message::{
+    Committed, Compacted, Consistency, Delivered, DeliveredBatch, ForgetCursor, OpenSession,
+    Position, Propose, Read, ReadValue, Shutdown, Subscribe, Subscription, SubscriptionEnd,
+    WaitForEnd,
+};
 pub use raft_core::{LogId, LogIndex, NodeId, Term};
-#[doc(hidden)]
-pub use raft_net::LogRateLimiter;
-#[doc(hidden)]
-pub use raft_storage::offline::SqliteLeftover;
-#[doc(hidden)]
-pub use raft_storage::platform::free_bytes;
+pub use raft_storage::MemoryDisk;
 /// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of `rocksdb` in a binary, so
 /// use this re-export if your application also stores data in RocksDB.
 ///
 /// Needs the feature `rocksdb`.
 #[cfg(feature = "rocksdb")]
 pub use raft_storage::rocksdb;
-#[doc(hidden)]
-pub use tools::log_times::LogTimes;
-#[doc(hidden)]
-pub use tools::printable::printable;
-#[doc(hidden)]
-pub use tools::sql;
+
+// For the other crates of this workspace.
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use tools::times;
-
-// The items of these modules can also be imported from the root, but are not listed there.
-#[doc(no_inline)]
+#[doc(hidden)]
 pub use {
+    config::step::Step,
+    machine::codec::current_library_version,
+    machine::disk::damage::{Damage, StateError},
+    machine::disk::prefix::split as split_prefix,
+    machine::fingerprint::Pacer,
+    machine::query::QueryContext,
+    machine::snapshot_file::{SnapshotRest, skip_to_state},
+    raft_net::LogRateLimiter,
+    raft_storage::offline::SqliteLeftover,
+    raft_storage::platform::free_bytes,
+    tools::{log_times::LogTimes, printable::printable, sql},
+};
+
+// Within this crate, every public item has the path `crate::Name`.
+use {
     backup::*, comparison::*, errors::*, members::*, messages::*, monitoring::*, sessions::*,
     settings::*, subscriptions::*,
 };
@@ -177,9 +173,7 @@ pub mod backup {
 
 /// Fingerprints of a state, and the results of [comparing](Raft::compare) the replicas.
 pub mod comparison {
-    pub use crate::machine::fingerprint::{
-        Fingerprint, FingerprintWriter, PartHash, fingerprint_in_background, fingerprint_of,
-    };
+    pub use crate::machine::fingerprint::{Fingerprint, PartHash};
     pub use crate::message::compare::{Compare, CompareError, ComparedMember, Comparison, Verdict};
 }
 
@@ -195,10 +189,7 @@ pub mod errors {
 
     pub use crate::error::NodeEnded;
     pub use crate::error::join::JoinError;
-    pub use crate::error::{
-        CodecError, MembershipError, NodeFailure, ReadTimeoutReason, SnapshotError, SubscribeError,
-        UnknownCause,
-    };
+    pub use crate::error::{CodecError, ReadTimeoutReason, SnapshotError, UnknownCause};
     pub use crate::message::shorten_log::ShortenLogError;
 }
 
@@ -224,7 +215,7 @@ pub mod members {
     pub use raft_core::{ClusterId, Incarnation, Role};
 
     pub use crate::api::dry_run::{BeginDryRun, DryRun};
-    pub use crate::api::handle::{Leadership, WatchLeadership};
+    pub use crate::api::handle::Leadership;
     pub use crate::api::upgrade::ReleaseUpgrade;
     pub use crate::group::formation::ClusterFormation;
     pub use crate::message::change::{
@@ -262,9 +253,7 @@ pub mod messages {
     pub use crate::message::report::{AdvertiseUrl, GetReport};
     pub use crate::message::shorten_log::ShortenLog;
     pub use crate::message::watch::{StatusChanged, Watch, WatchStatus};
-    pub use crate::message::{
-        Consistency, GetStatus, ProposeBatch, Read, ReadIndex, Shutdown, TakeSnapshot, WaitForEnd,
-    };
+    pub use crate::message::{GetStatus, ProposeBatch, ReadIndex, TakeSnapshot};
 }
 
 /// The parts of a [`ClusterReport`], and other views of a node's state.
@@ -287,16 +276,14 @@ pub mod monitoring {
 
 /// Sessions, in which a command is applied at most once even if its client crashes.
 pub mod sessions {
-    pub use crate::api::handle::Session;
     pub use crate::ledger::{ProposalId, SessionId};
-    pub use crate::message::{Cancel, Cancellation, CloseSession, OpenSession, Resolve};
+    pub use crate::message::{Cancel, Cancellation, CloseSession, Resolve};
 }
 
 /// The values and errors of a [`Config`].
 pub mod settings {
-    pub use raft_storage::{MemoryDisk, StoreKind};
+    pub use raft_storage::StoreKind;
 
-    pub use crate::config::SnapshotPolicy;
     #[cfg(feature = "cli")]
     pub use crate::config::args::{ConfigArgsError, PrefixedConfigArgs, SettingSource};
     pub use crate::config::check::{ConfigError, SettingValue};
@@ -309,11 +296,7 @@ pub mod subscriptions {
     };
     pub use crate::delivery::applied_log::{AppliedLog, GetAppliedLog};
     pub use crate::message::catch_up::CatchUpError;
-    pub use crate::message::update::{CommandOutcome, UpdateBatch};
-    pub use crate::message::{
-        Compacted, DeliveredBatch, ForgetCursor, SnapshotReader, Subscriber, Subscription,
-        SubscriptionEnd,
-    };
+    pub use crate::message::{SnapshotReader, Subscriber};
     pub use crate::tools::logged::LogEntryData;
 }
 

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use actix::Addr;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
+use raft_actor::messages::GetHealth;
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
-    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, GetHealth, HealthWarning,
-    MemoryDisk, NodeFailure, Propose, RaftActor, Shutdown, SnapshotWriter, StateMachine,
-    read_snapshot, write_snapshot,
+    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, MemoryDisk, NodeFailure, Propose,
+    RaftActor, Shutdown, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
 
 use crate::support::{CapturedLogs, Cluster, Requests, patient, wait_for, wait_until};

@@ -9,7 +9,7 @@ mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_actor::GetMetrics;
+use raft_actor::messages::GetMetrics;
 use raft_actor::metrics::ALL;
 
 use crate::support::{Cluster, Requests, TestCa, wait_for};

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use metrics_util::MetricKind;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
+use raft_actor::messages::TakeSnapshot;
 use raft_actor::metrics::{ALL, Kind};
-use raft_actor::{Propose, ProposeError, TakeSnapshot};
+use raft_actor::{Propose, ProposeError};
 
 use crate::support::{Cluster, Collector, LIMIT, Requests, wait_for};
 

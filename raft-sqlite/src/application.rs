@@ -113,7 +113,7 @@ pub trait Application: 'static {
     /// Registers SQL functions and collations. It is called for each new connection.
     ///
     /// It must not write, run `PRAGMA optimize` or create temporary objects, because a node would then differ from the
-    /// others after a restart. The node [warns](raft_actor::HealthWarning::ReplicasMayDiffer) of these mistakes.
+    /// others after a restart. The node [warns](raft_actor::monitoring::HealthWarning::ReplicasMayDiffer) of these mistakes.
     ///
     /// # Errors
     /// An error prevents the start of the node, or fails a read.

@@ -1,7 +1,7 @@
 //! The crate's own part of a command in the log. raft-actor stores it as a *prefix* before the typed command, if there
 //! is a typed command. The prefix is MessagePack with structs as arrays, and every later release must read it.
 
-use raft_actor::CodecError;
+use raft_actor::errors::CodecError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use raft_actor::errors::CodecError;
+use raft_actor::members::MemberRole;
 use raft_actor::{
-    CodecError, Committed, Config, Consistency, LogIndex, MemberRole, OnDisk, Propose,
-    ProposeError, Raft, ReadError, TypedRaft,
+    Committed, Config, Consistency, LogIndex, OnDisk, Propose, ProposeError, Raft, ReadError,
+    TypedRaft,
 };
 use rusqlite::{Connection, Row};
 use serde::de::DeserializeOwned;

@@ -5,7 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_actor::{CodecError, ProposeError, ReadError, StartError};
+use raft_actor::errors::CodecError;
+use raft_actor::{ProposeError, ReadError, StartError};
 use rusqlite::ffi;
 
 /// The start of a reason that names SQLite's extended result code.

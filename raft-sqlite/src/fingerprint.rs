@@ -10,7 +10,8 @@
 use std::sync::{Arc, mpsc};
 use std::{fs, io};
 
-use raft_actor::{Fatal, Fingerprint, FingerprintWriter, Pacer};
+use raft_actor::comparison::Fingerprint;
+use raft_actor::{Fatal, FingerprintWriter, Pacer};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 

@@ -15,9 +15,10 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
-    ApplyError, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, HealthWarning,
-    LogIndex, Record, SnapshotWriter, damaged_database,
+    ApplyError, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex, Record,
+    SnapshotWriter, damaged_database,
 };
 
 use crate::authorizer::Access;

@@ -3,7 +3,10 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use raft_actor::{ClusterFormation, LogEntryData, LogTimes, ProposalId, SessionId, VersionSwitch};
+use raft_actor::LogTimes;
+use raft_actor::members::{ClusterFormation, VersionSwitch};
+use raft_actor::sessions::{ProposalId, SessionId};
+use raft_actor::subscriptions::LogEntryData;
 use raft_actor::{sql, times};
 use raft_core::membership::Configuration;
 use raft_core::{Entry, EntryKind, LogIndex};

@@ -8,8 +8,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use raft_actor::monitoring::{HealthWarning, NodeResources};
 use raft_actor::testing::{Rng, TestCluster};
-use raft_actor::{Config, HealthWarning, NodeId, NodeResources, SnapshotPolicy};
+use raft_actor::{Config, NodeId, SnapshotPolicy};
 use raft_http::{Api, Server};
 use raft_sqlite::rusqlite::{self, OpenFlags};
 use raft_sqlite::{Connection, Db, Migration};

@@ -9,9 +9,10 @@ mod shorten_log;
 
 use crate::common::{patient, run, told};
 use processes::{Capture, Process, Signal};
+use raft_actor::members::Role;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, Role, SimpleStateMachine,
+    Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, SimpleStateMachine,
 };
 use raft_http::wire::{
     ClusterReport, Code, HistoryEvent, MemberReport, MemberState, NodeReport, Problem,

@@ -23,7 +23,8 @@ use anyhow::{Result, anyhow};
 use bench_common::{MeasurementWindow, Operation, Responses, Workload};
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
-use raft_actor::{RaftActor, ReadIndex};
+use raft_actor::RaftActor;
+use raft_actor::messages::ReadIndex;
 
 use crate::commands::Commands;
 pub(crate) use library::run_with_library;

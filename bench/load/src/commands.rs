@@ -5,7 +5,8 @@ use anyhow::Result;
 use bench_common::{Puts, Workload};
 use futures_util::future::try_join_all;
 use processes::CommandGenerator;
-use raft_actor::{CodecError, Propose, RaftActor};
+use raft_actor::errors::CodecError;
+use raft_actor::{Propose, RaftActor};
 
 use crate::protocol::Dataset;
 use crate::tpcb::Payment;

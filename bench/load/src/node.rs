@@ -13,10 +13,11 @@ use actix::prelude::*;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bench_common::{Measurement, MeasurementWindow, Responses, Workload};
 use futures_util::future::try_join_all;
-use raft_actor::{
-    Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, Phase, Raft,
-    RaftActor, Role, Shutdown, SnapshotError, TakeSnapshot, TransferLeadership,
-};
+use raft_actor::errors::SnapshotError;
+use raft_actor::members::{Role, TransferLeadership};
+use raft_actor::messages::{GetHealth, GetMetrics, GetStatus, TakeSnapshot};
+use raft_actor::monitoring::Phase;
+use raft_actor::{Config, ConfigArgs, MemoryDisk, NodeId, Raft, RaftActor, Shutdown};
 use raft_sqlite::Db;
 use raft_storage::StoreKind;
 use tokio::sync::mpsc;

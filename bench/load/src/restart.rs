@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
-use raft_actor::{Config, StoreKind, block_on};
+use raft_actor::settings::StoreKind;
+use raft_actor::{Config, block_on};
 use raft_sqlite::Db;
 
 const LOG_BYTES: usize = 1 << 30;

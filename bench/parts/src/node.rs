@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use anyhow::{Context as _, Result, ensure};
 use processes::CommandGenerator;
+use raft_actor::members::Role;
+use raft_actor::messages::{GetStatus, ProposeBatch};
 use raft_actor::{
-    Config, DeliveredBatch, GetStatus, MemoryDisk, NodeId, Propose, ProposeBatch, RaftActor, Role,
-    Shutdown, Subscribe,
+    Config, DeliveredBatch, MemoryDisk, NodeId, Propose, RaftActor, Shutdown, Subscribe,
 };
 use test_support::free_ports;
 

@@ -1,7 +1,8 @@
 //! The state of the user interface and its key handling. This module does not access the terminal.
 
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseEventKind};
-use raft_actor::{ClusterReport, MissingLeader, NodeId, NodeStatus, Phase, UnhealthyReason};
+use raft_actor::monitoring::{MissingLeader, NodeStatus, Phase, UnhealthyReason};
+use raft_actor::{ClusterReport, NodeId};
 
 use super::changes::ChangeTracker;
 use super::history::History;
@@ -21,7 +22,7 @@ use crate::wish::{Said, Wish};
 const WAITING_MAX: usize = 256;
 /// The maximum number of messages that are kept with a failed or unknown outcome. The oldest is dropped first.
 const TROUBLES_MAX: usize = 20;
-/// The beginning of the text of a [`raft_actor::MissingLeader`].
+/// The beginning of the text of a [`raft_actor::monitoring::MissingLeader`].
 const MISSING_LEADER: &str = "no leader has been known";
 const WHEEL_ROWS: usize = 3;
 

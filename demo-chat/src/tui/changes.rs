@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use raft_actor::{Configuration, LogIndex, NodeId, NodeStatus, Phase, Term};
+use raft_actor::members::Configuration;
+use raft_actor::monitoring::{NodeStatus, Phase};
+use raft_actor::{LogIndex, NodeId, Term};
 
 use super::names::Names;
 

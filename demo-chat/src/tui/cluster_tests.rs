@@ -1,6 +1,8 @@
 //! Tests what the screen says about the cluster while its nodes come and go.
 
-use raft_actor::{Configuration, LogIndex, NodeId, NodeStatus, Phase, Term};
+use raft_actor::members::Configuration;
+use raft_actor::monitoring::{NodeStatus, Phase};
+use raft_actor::{LogIndex, NodeId, Term};
 
 use super::app::App;
 use super::view_tests::{app, draw, say, send};

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use raft_actor::{NodeId, NodeStatus, Phase};
+use raft_actor::NodeId;
+use raft_actor::monitoring::{NodeStatus, Phase};
 
 use super::names::Names;
 

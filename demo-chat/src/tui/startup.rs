@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_actor::{NodeId, NodeStatus, Phase};
+use raft_actor::NodeId;
+use raft_actor::monitoring::{NodeStatus, Phase};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 

@@ -1,6 +1,7 @@
 //! Tests what the screen says until the chat starts, for each way to start a node.
 
-use raft_actor::{NodeId, Phase};
+use raft_actor::NodeId;
+use raft_actor::monitoring::Phase;
 
 use super::app::App;
 use super::cluster_tests::words;

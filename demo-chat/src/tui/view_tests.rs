@@ -1,6 +1,8 @@
 //! Tests the rendering of the screen at terminal sizes from zero upwards.
 
-use raft_actor::{MemberRole, NodeFailure, NodeId, NodeStatus, Phase, Term};
+use raft_actor::members::MemberRole;
+use raft_actor::monitoring::{NodeStatus, Phase};
+use raft_actor::{NodeFailure, NodeId, Term};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 

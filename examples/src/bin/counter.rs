@@ -18,9 +18,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use examples::Processes;
+use raft_actor::members::Role;
+use raft_actor::sessions::SessionId;
 use raft_actor::{
-    Config, EntryContext, NodeId, OpenSession, Propose, Raft, Role, Session, SessionId,
-    SimpleStateMachine,
+    Config, EntryContext, NodeId, OpenSession, Propose, Raft, Session, SimpleStateMachine,
 };
 use serde::{Deserialize, Serialize};
 

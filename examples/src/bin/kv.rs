@@ -4,7 +4,8 @@
 
 use std::{collections::BTreeMap, process::ExitCode, sync::Arc};
 
-use raft_actor::{EntryContext, LogIndex, MemberRole, NodeId, Propose, Raft, SimpleStateMachine};
+use raft_actor::members::MemberRole;
+use raft_actor::{EntryContext, LogIndex, NodeId, Propose, Raft, SimpleStateMachine};
 use raft_http::axum::extract::{DefaultBodyLimit, Path, Query, State};
 use raft_http::axum::response::{IntoResponse, Response};
 use raft_http::axum::routing::{get, post, put};

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
 use clap::Parser;
-use raft_actor::{ApplyError, ConfigArgs, EntryContext, Raft, SimpleStateMachine, Verdict};
+use raft_actor::comparison::Verdict;
+use raft_actor::{ApplyError, ConfigArgs, EntryContext, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::LevelFilter;
 

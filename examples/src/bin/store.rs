@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clap::Parser;
+use raft_actor::errors::{OpenError, StorageError};
 use raft_actor::store::{
     Batch, Entry, EntryKind, LogReader, LogStore, MetadataUpdate, OpenedStore, SnapshotFiles,
     Snapshots, StoreState,
 };
-use raft_actor::{Config, LogIndex, NodeId, OpenError, Raft, StorageError, Term, block_on};
+use raft_actor::{Config, LogIndex, NodeId, Raft, Term, block_on};
 
 /// Runs a node with a log store of its own, and restarts it twice.
 #[derive(Parser)]

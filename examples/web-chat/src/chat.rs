@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use actix::prelude::*;
-use raft_actor::{GetStatus, Position, Propose, RaftActor, Read, Subscribe, UpdateBatch};
+use raft_actor::messages::GetStatus;
+use raft_actor::{Position, Propose, RaftActor, Read, Subscribe, UpdateBatch};
 use raft_http::wire::Code;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};

@@ -3,7 +3,8 @@
 use actix::MailboxError;
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
-use raft_actor::{CodecError, ProposeError, ReadError};
+use raft_actor::errors::CodecError;
+use raft_actor::{ProposeError, ReadError};
 use raft_http::wire::{Code, Problem};
 
 /// An error that a handler can return with `?`.

@@ -35,7 +35,8 @@ pub struct BeginDryRun;
 /// The results include the promotions that the leader would then make by itself, if no node fails or recovers.
 ///
 /// ```
-/// # use raft_actor::{ChangeMembership, NodeId, Raft};
+/// # use raft_actor::members::ChangeMembership;
+/// # use raft_actor::{NodeId, Raft};
 /// # async fn example(raft: Raft) -> anyhow::Result<()> {
 /// let change = ChangeMembership::new().remove(NodeId(3));
 /// if raft.dry_run().await?.change(&change)?.tolerance().now > 0 {

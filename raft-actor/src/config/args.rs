@@ -96,7 +96,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 ///     verbose: bool,
 /// }
 ///
-/// # fn main() -> Result<(), raft_actor::ConfigArgsError> {
+/// # fn main() -> Result<(), raft_actor::settings::ConfigArgsError> {
 /// let args = Args::parse_from([
 ///     "program", "--at=127.0.0.1:7001", "--data=data/1",
 ///     "--cluster-start=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003",
@@ -136,7 +136,7 @@ pub struct ConfigArgs {
 ///
 /// ```
 /// use clap::Parser;
-/// use raft_actor::PrefixedConfigArgs;
+/// use raft_actor::settings::PrefixedConfigArgs;
 ///
 /// #[derive(Parser)]
 /// struct Args {
@@ -147,7 +147,7 @@ pub struct ConfigArgs {
 ///     listen: String,
 /// }
 ///
-/// # fn main() -> Result<(), raft_actor::ConfigArgsError> {
+/// # fn main() -> Result<(), raft_actor::settings::ConfigArgsError> {
 /// let args = Args::parse_from([
 ///     "program", "--listen=0.0.0.0:80",
 ///     "--raft-at=127.0.0.1:7001", "--raft-listen=127.0.0.1:7002", "--raft-data=data/1",

@@ -50,7 +50,8 @@ impl Subscription {
     ///
     /// ```
     /// use actix::prelude::*;
-    /// use raft_actor::{CatchUpError, Subscription};
+    /// use raft_actor::subscriptions::CatchUpError;
+    /// use raft_actor::Subscription;
     ///
     /// struct Sum {
     ///     subscription: Subscription,

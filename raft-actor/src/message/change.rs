@@ -21,7 +21,8 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// To add a node, start it with [`Config::join`](crate::Config::join), or send [`Invite`](crate::Invite).
 ///
 /// ```
-/// use raft_actor::{ChangeMembership, NodeId};
+/// use raft_actor::members::ChangeMembership;
+/// use raft_actor::NodeId;
 ///
 /// let change = ChangeMembership::new().remove(NodeId(3)).promote(NodeId(4));
 /// # let _ = change;
@@ -198,7 +199,8 @@ pub struct GetMembers;
 /// new node. You can repeat the request: if the node is already a member, the response is its id.
 ///
 /// ```
-/// # use raft_actor::{Invite, NodeId};
+/// # use raft_actor::members::Invite;
+/// # use raft_actor::NodeId;
 /// let invite = Invite::new("10.0.0.4:7001").replacing(NodeId(2));
 /// # let _ = invite;
 /// ```

@@ -39,7 +39,8 @@ pub struct NodeView {
 ///
 /// ```
 /// # use actix::prelude::*;
-/// # use raft_actor::{Config, MemoryDisk, RaftActor, Watch};
+/// # use raft_actor::messages::Watch;
+/// # use raft_actor::{Config, MemoryDisk, RaftActor};
 /// # #[actix::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let config = Config::at("memory/watch:1").cluster(["memory/watch:1"]).memory(MemoryDisk::new());

@@ -18,6 +18,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use actix::prelude::*;
+use raft_actor::errors::SnapshotError;
+use raft_actor::members::{ChangeMembership, GetVersions, Leave};
+use raft_actor::messages::{GetHealth, ProposeBatch, ReadIndex, StatusChanged, Watch, WatchStatus};
+use raft_actor::monitoring::{NodeStatus, NotReady, Phase};
+use raft_actor::subscriptions::{CommandSender, GetAppliedLog};
 use raft_actor::*;
 use tokio::time::sleep;
 

@@ -1,5 +1,6 @@
 //! Adding a state machine to a cluster that has run without one.
 
+use raft_actor::messages::GetHealth;
 use raft_actor::*;
 
 use crate::support::{Adder, Cluster, Requests, wait_until};

@@ -1,7 +1,9 @@
 //! Proposals that their own node has applied, while the leader's answer is lost or late.
 
 use futures_util::future::join_all;
-use raft_actor::{Committed, NodeId, OpenSession, ProposalId, TransferLeadership};
+use raft_actor::members::TransferLeadership;
+use raft_actor::sessions::ProposalId;
+use raft_actor::{Committed, NodeId, OpenSession};
 use serde_bytes::ByteBuf;
 
 use crate::support::{

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::future::join_all;
+use raft_actor::messages::ProposeBatch;
 use raft_actor::{
-    Config, Delivered, DeliveredBatch, LogIndex, Position, Propose, ProposeBatch, ProposeError,
-    Raft, Subscribe,
+    Config, Delivered, DeliveredBatch, LogIndex, Position, Propose, ProposeError, Raft, Subscribe,
 };
 
 use crate::support::{

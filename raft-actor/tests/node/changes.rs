@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_actor::{
-    ChangeError, ChangeMembership, Configuration, LogIndex, MemberRole, Members, MembershipError,
-    NodeId, NodeStatus, Role, Shutdown, Step, TransferLeadership, UnhealthyReason,
+use raft_actor::errors::ChangeError;
+use raft_actor::members::{
+    ChangeMembership, Configuration, MemberRole, Members, Role, TransferLeadership,
 };
+use raft_actor::monitoring::{NodeStatus, UnhealthyReason};
+use raft_actor::{LogIndex, MembershipError, NodeId, Shutdown, Step};
 
 use crate::support::{Cluster, LIMIT, NEVER, Requests, STEADY, wait_for, wait_until};
 

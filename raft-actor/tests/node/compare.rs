@@ -5,9 +5,11 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use raft_actor::comparison::{Compare, CompareError, Verdict};
+use raft_actor::messages::{GetHealth, TakeSnapshot};
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
-    Compare, CompareError, EntryContext, Fatal, FingerprintWriter, GetHealth, HealthWarning,
-    NodeFailure, Propose, SimpleStateMachine, TakeSnapshot, Verdict, WaitForEnd,
+    EntryContext, Fatal, FingerprintWriter, NodeFailure, Propose, SimpleStateMachine, WaitForEnd,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;

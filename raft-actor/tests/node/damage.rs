@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raft_actor::monitoring::HealthWarning;
+use raft_actor::settings::StoreKind;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    Config, HealthWarning, LogIndex, NodeId, OnDisk, Position, Propose, Raft, SnapshotPolicy,
-    StoreKind, SubscriptionEnd, Update,
+    Config, LogIndex, NodeId, OnDisk, Position, Propose, Raft, SnapshotPolicy, SubscriptionEnd,
+    Update,
 };
 
 use crate::support::database::Command::Add;

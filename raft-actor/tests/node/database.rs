@@ -5,11 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raft_actor::backup::{BackupError, OfflineError};
+use raft_actor::monitoring::HealthWarning;
+use raft_actor::settings::ConfigError;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    BackupError, CommandOutcome, Config, ConfigError, Consistency, HealthWarning, MemoryDisk,
-    NodeFailure, NodeId, OfflineError, OnDisk, OpenSession, Position, ProposeError, Raft,
-    SnapshotPolicy, StartError, Update, read_snapshot, write_snapshot,
+    CommandOutcome, Config, Consistency, MemoryDisk, NodeFailure, NodeId, OnDisk, OpenSession,
+    Position, ProposeError, Raft, SnapshotPolicy, StartError, Update, read_snapshot,
+    write_snapshot,
 };
 use raft_storage::offline;
 

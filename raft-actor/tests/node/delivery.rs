@@ -3,7 +3,8 @@
 use actix::prelude::*;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raft_actor::{Config, Delivered, DeliveredBatch, Propose, ProposeBatch, Subscribe};
+use raft_actor::messages::ProposeBatch;
+use raft_actor::{Config, Delivered, DeliveredBatch, Propose, Subscribe};
 
 use crate::support::{Cluster, Collector, Requests, StalledSubscriber, wait_until};
 

@@ -4,10 +4,11 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use raft_actor::{
-    LogIndex, NodeFailure, NodeId, NodeStatus, Phase, Propose, ProposeBatch, ProposeError, Refusal,
-    Role, Shutdown, WaitForEnd,
-};
+use raft_actor::errors::Refusal;
+use raft_actor::members::Role;
+use raft_actor::messages::ProposeBatch;
+use raft_actor::monitoring::{NodeStatus, Phase};
+use raft_actor::{LogIndex, NodeFailure, NodeId, Propose, ProposeError, Shutdown, WaitForEnd};
 
 use crate::support::{
     Cluster, Collector, NEVER, Node, Requests, STEADY, election_timeout, in_time, quick_elections,

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use raft_actor::{NodeId, NodeStatus, Propose, ProposeError, Role};
+use raft_actor::members::Role;
+use raft_actor::monitoring::NodeStatus;
+use raft_actor::{NodeId, Propose, ProposeError};
 use tokio::time::sleep;
 
 use crate::support::{Cluster, LIMIT, NEVER, Requests, wait_for, wait_until};

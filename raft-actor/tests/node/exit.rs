@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use futures_executor::block_on;
 use futures_util::FutureExt as _;
 use raft_actor::rocks::{Application, Rocks, Transaction};
-use raft_actor::{ApplyError, Config, EntryContext, NodeId, OnDisk, Raft, StoreKind};
+use raft_actor::settings::StoreKind;
+use raft_actor::{ApplyError, Config, EntryContext, NodeId, OnDisk, Raft};
 use raft_storage::ExitGuard;
 
 use crate::support::LIMIT;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raft_actor::comparison::Verdict;
+use raft_actor::errors::SnapshotError;
+use raft_actor::subscriptions::SnapshotReader;
 use raft_actor::testing::check;
-use raft_actor::{
-    Config, EntryContext, OldFormat, Position, Raft, SimpleStateMachine, SnapshotError,
-    SnapshotReader, Update, Verdict,
-};
+use raft_actor::{Config, EntryContext, OldFormat, Position, Raft, SimpleStateMachine, Update};
 use serde::{Deserialize, Serialize};
 
 use crate::support::{Cluster, MANUAL_SNAPSHOTS, wait_for, wait_until};

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use raft_actor::{
-    Config, ConfigError, NodeId, NodeStatus, Phase, Propose, ProposeError, RaftActor, StartError,
-    WaitForEnd,
-};
+use raft_actor::monitoring::{NodeStatus, Phase};
+use raft_actor::settings::ConfigError;
+use raft_actor::{Config, NodeId, Propose, ProposeError, RaftActor, StartError, WaitForEnd};
 
 use crate::support::{Cluster, Collector, Host, Node, Requests, free_address};
 

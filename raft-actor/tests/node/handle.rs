@@ -7,11 +7,14 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
+use raft_actor::errors::{NodeEnded, UnknownCause};
+use raft_actor::monitoring::{NodeView, Phase};
+use raft_actor::sessions::Cancellation;
 use raft_actor::{
-    ApplyError, Cancellation, Config, EntryContext, Fatal, FingerprintWriter, LogIndex, NodeEnded,
-    NodeFailure, NodeId, NodeView, OpenSession, Phase, Position, Propose, ProposeError, Raft,
-    ReadError, Session, SnapshotWriter, StartError, StateMachine, SubscribeError, SubscriptionEnd,
-    UnknownCause, Update, Updates, read_snapshot, write_snapshot,
+    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, LogIndex, NodeFailure, NodeId,
+    OpenSession, Position, Propose, ProposeError, Raft, ReadError, Session, SnapshotWriter,
+    StartError, StateMachine, SubscribeError, SubscriptionEnd, Update, Updates, read_snapshot,
+    write_snapshot,
 };
 
 use crate::support::{
@@ -454,7 +457,7 @@ async fn all_calls_return_when_the_actix_system_stops() {
         async move { raft.apply::<Sum>(&99).await }
     });
     cluster.host(1).wait_until_held().await;
-    let session = raft.resume_session(raft_actor::SessionId(1), 1);
+    let session = raft.resume_session(raft_actor::sessions::SessionId(1), 1);
     let behind = tokio::spawn(async move { session.propose("behind").await });
 
     cluster.disk(1).release();

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::testing::TestCluster;
-use raft_actor::{HealthWarning, NodeId, OnDisk, Raft, SnapshotPolicy, Term};
+use raft_actor::{NodeId, OnDisk, Raft, SnapshotPolicy, Term};
 use tokio::time::sleep;
 
 use crate::support::database::Command::Add;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::{Config, EntryContext, Propose, Read, SimpleStateMachine, TakeSnapshot};
+use raft_actor::messages::TakeSnapshot;
+use raft_actor::{Config, EntryContext, Propose, Read, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
 use crate::support::process::in_own_process;

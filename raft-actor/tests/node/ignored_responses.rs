@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use raft_actor::comparison::Verdict;
+use raft_actor::messages::{GetHealth, ReadIndex, TakeSnapshot};
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
-    ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, GetHealth,
-    HealthWarning, NodeFailure, Propose, RaftActor, Read, ReadIndex, Shutdown, SimpleStateMachine,
-    SnapshotWriter, TakeSnapshot, Verdict, WaitForEnd,
+    ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, NodeFailure,
+    Propose, RaftActor, Read, Shutdown, SimpleStateMachine, SnapshotWriter, WaitForEnd,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;

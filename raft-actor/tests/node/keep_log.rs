@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use raft_actor::{
-    Config, GetHealth, GetReport, HealthWarning, Propose, ProposeBatch, SnapshotPolicy,
-    TakeSnapshot,
-};
+use raft_actor::messages::{GetHealth, GetReport, ProposeBatch, TakeSnapshot};
+use raft_actor::monitoring::HealthWarning;
+use raft_actor::{Config, Propose, SnapshotPolicy};
 
 use crate::support::{Cluster, Node, Requests, patient, sums::Sum, wait_until};
 

@@ -1,8 +1,9 @@
 //! The labels that members publish.
 
 use raft_actor::members::{ClusterLabels, LabelError};
+use raft_actor::settings::ConfigError;
 use raft_actor::testing::TestCluster;
-use raft_actor::{Config, ConfigError, MemoryDisk, NodeId, Raft, StartError};
+use raft_actor::{Config, MemoryDisk, NodeId, Raft, StartError};
 
 use crate::support::{LIMIT, patient, test_cluster};
 

@@ -3,9 +3,12 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use raft_actor::members::{ChangeMembership, Leave, MemberRole};
+use raft_actor::messages::GetHealth;
+use raft_actor::monitoring::{NodeStatus, NotReady, Phase};
 use raft_actor::{
-    ChangeMembership, Config, GetHealth, Leave, MemberRole, MembershipError, NodeFailure, NodeId,
-    NodeStatus, NotReady, Phase, ProposeError, Raft, Shutdown, StartError, Step, WaitForEnd,
+    Config, MembershipError, NodeFailure, NodeId, ProposeError, Raft, Shutdown, StartError, Step,
+    WaitForEnd,
 };
 
 use crate::support::{

@@ -82,7 +82,7 @@ async fn a_lost_leader_its_return_and_a_later_switch_are_logged() {
     wait_for_line(": connected").await;
 
     for node in cluster.nodes() {
-        node.ask(raft_actor::AllowUpgrade).await;
+        node.ask(raft_actor::members::AllowUpgrade).await;
     }
     wait_for_line("switching the cluster to it").await;
     wait_for_line("the cluster has switched to").await;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use raft_actor::members::TransferLeadership;
+use raft_actor::messages::{ProposeBatch, TakeSnapshot};
 use raft_actor::{
-    Config, Consistency, LogIndex, NodeFailure, NodeId, Propose, ProposeBatch, ProposeError, Read,
-    SnapshotPolicy, StartError, Subscribe, SubscribeError, TakeSnapshot, TransferLeadership,
-    WaitForEnd,
+    Config, Consistency, LogIndex, NodeFailure, NodeId, Propose, ProposeError, Read,
+    SnapshotPolicy, StartError, Subscribe, SubscribeError, WaitForEnd,
 };
 
 use crate::support::{
@@ -84,7 +85,7 @@ async fn a_restart_uses_the_snapshot_and_later_entries() {
     }
     let last = cluster[1].ask_ok(TakeSnapshot).await;
     let again = cluster[1].ask(TakeSnapshot).await;
-    assert_eq!(again, Err(raft_actor::SnapshotError::NothingNew));
+    assert_eq!(again, Err(raft_actor::errors::SnapshotError::NothingNew));
     for n in 21..=30 {
         cluster[1].add(n).await;
     }

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::future::join_all;
-use raft_actor::{
-    ChangeMembership, Config, ConfigError, Invite, JoinError, MemoryDisk, NodeId, NodeStatus,
-    Phase, RaftActor, Refusal, Role, StartError, Step, TransferLeadership,
-};
+use raft_actor::errors::{JoinError, Refusal};
+use raft_actor::members::{ChangeMembership, Invite, Role, TransferLeadership};
+use raft_actor::monitoring::{NodeStatus, Phase};
+use raft_actor::settings::ConfigError;
+use raft_actor::{Config, MemoryDisk, NodeId, RaftActor, StartError, Step};
 
 use crate::support::{
     Cluster, Host, LIMIT, NEVER, Node, Requests, STEADY, election_timeout, free_address,

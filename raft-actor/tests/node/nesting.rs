@@ -3,10 +3,10 @@
 use std::io;
 use std::time::Duration;
 
+use raft_actor::errors::CodecError;
 use raft_actor::{
-    ApplyError, CodecError, Config, EntryContext, Fatal, FingerprintWriter, LogIndex, OpenSession,
-    Propose, ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, read_snapshot,
-    write_snapshot,
+    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, LogIndex, OpenSession, Propose,
+    ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
-use raft_actor::{
-    GetHealth, LogIndex, NodeFailure, NodeId, NodeView, NotReady, PeerState, Phase, Propose,
-    RaftActor, Role, Shutdown, StatusChanged, Watch, WatchStatus,
-};
+use raft_actor::members::Role;
+use raft_actor::messages::{GetHealth, StatusChanged, Watch, WatchStatus};
+use raft_actor::monitoring::{NodeView, NotReady, PeerState, Phase};
+use raft_actor::{LogIndex, NodeFailure, NodeId, Propose, RaftActor, Shutdown};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 

@@ -4,9 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raft_actor::{
-    ChangeMembership, Config, NodeFailure, Propose, RaftActor, Role, Shutdown, WaitForEnd,
-};
+use raft_actor::members::{ChangeMembership, Role};
+use raft_actor::{Config, NodeFailure, Propose, RaftActor, Shutdown, WaitForEnd};
 
 use crate::support::{Host, LIMIT, Node, Proxy, Requests, copy_folder, free_address, in_time};
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use actix::prelude::*;
-use raft_actor::{
-    ClusterId, Config, GetReport, JoinError, MemberReport, NodeId, NodeStatus, Phase, RaftActor,
-    StartError, UnhealthyReason,
-};
+use raft_actor::errors::JoinError;
+use raft_actor::members::ClusterId;
+use raft_actor::messages::GetReport;
+use raft_actor::monitoring::{MemberReport, NodeStatus, Phase, UnhealthyReason};
+use raft_actor::{Config, NodeId, RaftActor, StartError};
 use raft_core::Incarnation;
 use raft_net::{
     Abilities, ChunkSink, DiskState, Inbound, Inquiry, KnownMember, Limits, Listener, LocalNode,

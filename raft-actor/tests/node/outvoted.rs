@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use raft_actor::comparison::{Compare, CompareError, Verdict};
+use raft_actor::messages::{GetHealth, ReadIndex, TakeSnapshot};
+use raft_actor::monitoring::HealthWarning;
+use raft_actor::sessions::ProposalId;
+use raft_actor::subscriptions::GetAppliedLog;
 use raft_actor::{
-    Compare, CompareError, Consistency, GetAppliedLog, GetHealth, HealthWarning, LogIndex,
-    NodeFailure, NodeId, OpenSession, Position, ProposalId, Propose, Raft, Read, ReadError,
-    ReadIndex, Shutdown, TakeSnapshot, Verdict, WaitForEnd,
+    Consistency, LogIndex, NodeFailure, NodeId, OpenSession, Position, Propose, Raft, Read,
+    ReadError, Shutdown, WaitForEnd,
 };
 use tempfile::TempDir;
 
@@ -39,7 +43,7 @@ async fn diverge(cluster: &mut Cluster) -> ProposalId {
 
     // The node may have stopped before it has connected to the other follower.
     crate::support::wait_until("a peer to know why the node has stopped", async || {
-        let local = raft_actor::GetReport::local;
+        let local = raft_actor::messages::GetReport::local;
         let reports = [
             cluster[1].ask_ok(local()).await,
             cluster[2].ask_ok(local()).await,

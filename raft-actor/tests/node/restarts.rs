@@ -1,9 +1,8 @@
 //! Nodes that shut down and start again.
 
 use futures_util::future::join_all;
-use raft_actor::{
-    Config, NodeId, NodeStatus, Propose, ProposeError, Shutdown, StartError, WaitForEnd,
-};
+use raft_actor::monitoring::NodeStatus;
+use raft_actor::{Config, NodeId, Propose, ProposeError, Shutdown, StartError, WaitForEnd};
 
 use crate::support::{Cluster, Collector, NEVER, Requests, free_address, patient};
 

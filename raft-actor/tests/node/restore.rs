@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raft_actor::messages::{GetHealth, TakeSnapshot};
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
-    ApplyError, Config, DiskStateMachine, EntryContext, Fatal, GetHealth, HealthWarning, LogIndex,
-    NodeFailure, NodeId, OnDisk, Raft, RaftActor, Record, SnapshotPolicy, SnapshotWriter,
-    TakeSnapshot, Term,
+    ApplyError, Config, DiskStateMachine, EntryContext, Fatal, LogIndex, NodeFailure, NodeId,
+    OnDisk, Raft, RaftActor, Record, SnapshotPolicy, SnapshotWriter, Term,
 };
 use raft_storage::offline;
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, mpsc as blocking};
 use std::time::Duration;
 
 use actix::prelude::*;
+use raft_actor::comparison::Verdict;
 use raft_actor::*;
 use tokio::sync::mpsc;
 

@@ -1,6 +1,8 @@
 //! The length of the log of a node without a state machine, and what subscribers receive of it.
 
-use raft_actor::{NodeStatus, Propose, ProposeBatch};
+use raft_actor::Propose;
+use raft_actor::messages::ProposeBatch;
+use raft_actor::monitoring::NodeStatus;
 
 use crate::support::{Cluster, Collector, NEVER, Requests, wait_for};
 

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raft_actor::messages::{GetHealth, GetReport};
 use raft_actor::*;
 use tokio::time::timeout;
 

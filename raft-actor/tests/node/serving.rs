@@ -6,10 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use raft_actor::members::ChangeMembership;
+use raft_actor::messages::{GetHealth, ReadIndex, TakeSnapshot};
+use raft_actor::monitoring::{NodeStatus, NotReady, Phase};
 use raft_actor::{
-    ApplyError, ChangeMembership, EntryContext, Fatal, FingerprintWriter, GetHealth, NodeId,
-    NodeStatus, NotReady, Phase, Propose, ProposeError, Read, ReadError, ReadIndex, SnapshotWriter,
-    StateMachine, TakeSnapshot, read_snapshot, write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, NodeId, Propose, ProposeError, Read,
+    ReadError, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;

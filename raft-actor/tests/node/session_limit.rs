@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use raft_actor::{CloseSession, OpenSession, ProposeError};
+use raft_actor::sessions::CloseSession;
+use raft_actor::{OpenSession, ProposeError};
 
 use crate::support::{Cluster, Requests, add_command};
 

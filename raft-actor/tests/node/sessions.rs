@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::prelude::*;
-use raft_actor::{
-    Cancel, Cancellation, CloseSession, Committed, OpenSession, ProposalId, Propose, ProposeBatch,
-    ProposeError, RaftActor, Read, Resolve, Role, SessionId, SnapshotPolicy, TakeSnapshot,
-};
+use raft_actor::members::Role;
+use raft_actor::messages::{ProposeBatch, TakeSnapshot};
+use raft_actor::sessions::{Cancel, Cancellation, CloseSession, ProposalId, Resolve, SessionId};
+use raft_actor::{Committed, OpenSession, Propose, ProposeError, RaftActor, Read, SnapshotPolicy};
 
 use crate::support::{
     Adder, Cluster, Collector, MANUAL_SNAPSHOTS, NEVER, Requests, add_command, in_time,

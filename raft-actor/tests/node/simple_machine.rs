@@ -2,8 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use raft_actor::errors::SnapshotError;
 use raft_actor::testing::TestCluster;
-use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine, SnapshotError};
+use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
 use crate::support::PatientConfig;

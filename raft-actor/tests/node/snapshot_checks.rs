@@ -5,9 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_actor::errors::SnapshotError;
 use raft_actor::{
     ApplyError, BytesStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex, Propose, Raft,
-    SnapshotCheck, SnapshotError, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    SnapshotCheck, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
     write_snapshot_in_background,
 };
 use serde::{Deserialize, Serialize};

@@ -4,10 +4,12 @@ use std::sync::{Arc, RwLock};
 use std::thread;
 use std::time::Duration;
 
+use raft_actor::comparison::{Fingerprint, Verdict};
+use raft_actor::errors::SnapshotError;
 use raft_actor::testing::{TestCluster, check, check_by_fingerprint};
 use raft_actor::{
-    EntryContext, Fingerprint, FingerprintWriter, LogIndex, NodeId, Raft, SimpleStateMachine,
-    SnapshotError, StateMachine, Term, Verdict, fingerprint_of,
+    EntryContext, FingerprintWriter, LogIndex, NodeId, Raft, SimpleStateMachine, StateMachine,
+    Term, fingerprint_of,
 };
 use serde::{Deserialize, Serialize, Serializer};
 

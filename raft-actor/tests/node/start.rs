@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_actor::{
-    ChangeMembership, ClusterId, Config, ConfigError, GetMetrics, Invite, NodeId, Raft, RaftActor,
-    StartError,
-};
+use raft_actor::members::{ChangeMembership, ClusterId, Invite};
+use raft_actor::messages::GetMetrics;
+use raft_actor::settings::ConfigError;
+use raft_actor::{Config, NodeId, Raft, RaftActor, StartError};
 use tokio::task::JoinHandle;
 
 use crate::support::{

@@ -1,10 +1,9 @@
 //! Tests how a node chooses its log store: from the setting, from the existing data folder, or from the application's
 //! custom store.
 
-use raft_actor::{
-    Config, LogIndex, MemoryDisk, NodeId, OpenError, Raft, RaftActor, StartError, StoreKind,
-    block_on,
-};
+use raft_actor::errors::OpenError;
+use raft_actor::settings::StoreKind;
+use raft_actor::{Config, LogIndex, MemoryDisk, NodeId, Raft, RaftActor, StartError, block_on};
 use raft_storage::offline::store_kind;
 
 use crate::support::{CapturedLogs, Cluster, Requests};

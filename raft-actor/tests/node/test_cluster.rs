@@ -4,10 +4,11 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use anyhow::Result;
+use raft_actor::members::Role;
+use raft_actor::messages::GetStatus;
+use raft_actor::monitoring::NodeView;
 use raft_actor::testing::{TestCluster, TestClusterError};
-use raft_actor::{
-    Config, GetStatus, MemoryDisk, NodeId, NodeView, Propose, Raft, Role, SnapshotPolicy, block_on,
-};
+use raft_actor::{Config, MemoryDisk, NodeId, Propose, Raft, SnapshotPolicy, block_on};
 
 use crate::support::{
     Adder, Command, LIMIT, NEVER, STEADY, add_command, election_timeout, patient, test_cluster,

@@ -149,13 +149,20 @@ async fn a_cluster_that_fires_no_timers_has_a_warning_until_it_is_upgraded() {
     let cluster = Cluster::plain(1).start();
     cluster[1].commit(raft_actor::Propose::new("a")).await;
     let warning = wait_for("a warning", async || {
-        cluster[1].ask(raft_actor::GetHealth).await.warnings.pop()
+        cluster[1]
+            .ask(raft_actor::messages::GetHealth)
+            .await
+            .warnings
+            .pop()
     });
     let text = warning.await.to_string();
     assert!(text.contains("no timers") && text.contains("`raftctl upgrade`"));
-    cluster[1].ask(raft_actor::AllowUpgrade).await;
+    cluster[1].ask(raft_actor::members::AllowUpgrade).await;
     wait_until("the warning to end", async || {
-        let warnings = cluster[1].ask(raft_actor::GetHealth).await.warnings;
+        let warnings = cluster[1]
+            .ask(raft_actor::messages::GetHealth)
+            .await
+            .warnings;
         warnings.is_empty()
     })
     .await;

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use crate::membership::refusal;
 use futures_util::future::join_all;
-use raft_actor::{
-    Config, JoinError, MemoryDisk, NodeId, NodeStatus, Phase, Raft, RaftActor, Refusal, StartError,
-    TlsFile, TlsFileProblem,
-};
+use raft_actor::errors::{JoinError, Refusal, TlsFile, TlsFileProblem};
+use raft_actor::monitoring::{NodeStatus, Phase};
+use raft_actor::{Config, MemoryDisk, NodeId, Raft, RaftActor, StartError};
 use tempfile::TempDir;
 use tokio::time::sleep;
 

@@ -1,7 +1,9 @@
 //! The number of failures that a cluster tolerates, and the report of a node without a leader. The tests use real
 //! actors and sockets, and disks in memory.
 
-use raft_actor::{GetHealth, NodeId, UnhealthyReason};
+use raft_actor::NodeId;
+use raft_actor::messages::GetHealth;
+use raft_actor::monitoring::UnhealthyReason;
 
 use crate::support::{Requests, three_nodes, wait_for};
 

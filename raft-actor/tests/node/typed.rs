@@ -2,11 +2,13 @@
 
 use std::io;
 
+use raft_actor::errors::{CodecError, UnknownCause};
+use raft_actor::members::Members;
+use raft_actor::monitoring::NodeStatus;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, CodecError, EntryContext, Fatal, FingerprintWriter, Members, MemoryDisk, NodeId,
-    NodeStatus, Position, ProposeError, Raft, SnapshotWriter, StateMachine, UnknownCause,
-    read_snapshot, write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, MemoryDisk, NodeId, Position, ProposeError,
+    Raft, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
 
 use crate::support::{PatientConfig, patient};

@@ -6,11 +6,12 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures_util::StreamExt;
 use raft_actor::CommandOutcome::{Applied, Refused, Unknown};
+use raft_actor::subscriptions::{CatchUpError, RecvAppliedError};
 use raft_actor::{
-    ApplyError, CatchUpError, CommandOutcome, Config, EntryContext, Fatal, FingerprintWriter,
-    LogIndex, OpenSession, Position, Propose, Raft, ReadError, RecvAppliedError, SnapshotPolicy,
-    SnapshotWriter, StateMachine, Subscribe, Subscription, SubscriptionEnd, Update, UpdateBatch,
-    fingerprint_of, read_snapshot, write_snapshot,
+    ApplyError, CommandOutcome, Config, EntryContext, Fatal, FingerprintWriter, LogIndex,
+    OpenSession, Position, Propose, Raft, ReadError, SnapshotPolicy, SnapshotWriter, StateMachine,
+    Subscribe, Subscription, SubscriptionEnd, Update, UpdateBatch, fingerprint_of, read_snapshot,
+    write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,8 @@
 //! A new variant of the command, with a state in memory. raft-actor-sqlite tests the same with a database.
 
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::testing::{Rule, TestCluster, check};
-use raft_actor::{
-    ApplyError, EntryContext, HealthWarning, NodeId, Position, Raft, SimpleStateMachine,
-};
+use raft_actor::{ApplyError, EntryContext, NodeId, Position, Raft, SimpleStateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -183,11 +182,12 @@ async fn a_command_that_was_refused_before_the_switch_does_not_prevent_a_rollbac
 
     // The session exists already, so this command reaches the new leader while that node still replays its log.
     let raft = Raft::start_with(config(), Versioned).await.unwrap();
-    let early =
-        raft_actor::Propose::new(&b"\x81\xa3Set\x91\x07"[..]).with_id(raft_actor::ProposalId {
+    let early = raft_actor::Propose::new(&b"\x81\xa3Set\x91\x07"[..]).with_id(
+        raft_actor::sessions::ProposalId {
             session,
             sequence: 1,
-        });
+        },
+    );
     let refusal = raft.propose(early).await.unwrap_err();
     assert!(
         matches!(refusal, raft_actor::ProposeError::Refused { .. }),

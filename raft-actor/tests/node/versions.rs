@@ -4,10 +4,11 @@ use std::io;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use raft_actor::members::VersionStatus;
+use raft_actor::monitoring::{HealthWarning, NotReady};
 use raft_actor::{
-    ApplyError, EntryContext, Fatal, FingerprintWriter, HealthWarning, NodeId, NotReady,
-    ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, VersionStatus, read_snapshot,
-    write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, NodeId, ProposeError, Raft, SnapshotCheck,
+    SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;

@@ -8,11 +8,10 @@
 use std::collections::BTreeSet;
 
 use raft_actor::errors::ShortenLogError;
+use raft_actor::errors::{ChangeError, SnapshotError};
+use raft_actor::members::{ChangeMembership, Configuration, DryRun, Invite};
 use raft_actor::messages;
-use raft_actor::{
-    ChangeError, ChangeMembership, Configuration, DryRun, Invite, LogIndex, MembershipError,
-    NodeFailure, NodeId, SnapshotError,
-};
+use raft_actor::{LogIndex, MembershipError, NodeFailure, NodeId};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use utoipa_axum::routes;
@@ -88,7 +87,7 @@ async fn begin_dry_run(
             "the leader does not answer, another change is in progress, or this node is behind: try again, or use \
              another node",
         ),
-        MembershipError::NodeEnded => raft_actor::NodeEnded::default().into(),
+        MembershipError::NodeEnded => raft_actor::errors::NodeEnded::default().into(),
         MembershipError::Failed(failure) => failure.into(),
         error => error.into(),
     })?;

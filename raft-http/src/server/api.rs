@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use bytes::Bytes;
-use raft_actor::{CodecError, Committed, Delivered, Fatal, Propose, StateMachine, TypedRaft};
+use raft_actor::errors::CodecError;
+use raft_actor::{Committed, Delivered, Fatal, Propose, StateMachine, TypedRaft};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -13,7 +13,10 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE};
-use raft_actor::{BackupError, Consistency, NodeEnded, ReadError, ReadIndex};
+use raft_actor::backup::BackupError;
+use raft_actor::errors::NodeEnded;
+use raft_actor::messages::ReadIndex;
+use raft_actor::{Consistency, ReadError};
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -158,7 +161,7 @@ impl From<BackupError> for Problem {
             BackupError::Read(error) => error.into(),
             BackupError::NoDataFolder => Self::new(Code::Conflict, error),
             BackupError::Folder(ref why)
-                if matches!(**why, raft_actor::OfflineError::Outvoted { .. }) =>
+                if matches!(**why, raft_actor::backup::OfflineError::Outvoted { .. }) =>
             {
                 Self::new(Code::Conflict, error)
             }

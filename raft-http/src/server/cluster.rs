@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{Stream, stream};
 use http::HeaderMap;
-use raft_actor::{
-    ClusterReport, HealthWarning, HistoryEvent, MemberReport, MemberRole, NodeId, Phase, Role,
-    UnhealthyReason, Verdict,
-};
+use raft_actor::comparison::Verdict;
+use raft_actor::members::{MemberRole, Role};
+use raft_actor::monitoring::{HealthWarning, HistoryEvent, MemberReport, Phase, UnhealthyReason};
+use raft_actor::{ClusterReport, NodeId};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use utoipa_axum::routes;
 

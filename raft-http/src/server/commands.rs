@@ -8,7 +8,8 @@ use axum::extract::Request;
 use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
 use http::header::CONNECTION;
-use raft_actor::{Cancellation, Committed, OpenSession, ProposalId, Propose, ProposeError, Raft};
+use raft_actor::sessions::{Cancellation, ProposalId};
+use raft_actor::{Committed, OpenSession, Propose, ProposeError, Raft};
 use serde::Deserialize;
 use utoipa_axum::routes;
 

@@ -1,6 +1,6 @@
 //! The route that compares the replicas, and the description of a comparison.
 
-use raft_actor::{CompareError, ComparedMember, Comparison, PartHash, Verdict};
+use raft_actor::comparison::{CompareError, ComparedMember, Comparison, PartHash, Verdict};
 use serde::de::IgnoredAny;
 use utoipa_axum::routes;
 

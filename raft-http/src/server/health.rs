@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
-use raft_actor::{Health, HealthWarning, NotReady};
+use raft_actor::monitoring::{Health, HealthWarning, NotReady};
 use utoipa_axum::routes;
 
 use super::node::{Node, Shared};

@@ -7,11 +7,11 @@ use actix::Addr;
 use axum::Router;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
+use raft_actor::errors::NodeEnded;
 use raft_actor::metrics::HttpMetrics;
-use raft_actor::{
-    HealthWarning, LogIndex, NodeEnded, NodeId, ProposalId, Raft, RaftActor, SessionId,
-    StateMachine, TypedRaft,
-};
+use raft_actor::monitoring::HealthWarning;
+use raft_actor::sessions::{ProposalId, SessionId};
+use raft_actor::{LogIndex, NodeId, Raft, RaftActor, StateMachine, TypedRaft};
 use tokio::sync::{Semaphore, watch};
 
 use super::budget::MAX_BUFFERED_BYTES;

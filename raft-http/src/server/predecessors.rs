@@ -13,7 +13,8 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use raft_actor::{ProposalId, ProposeError, Raft, SessionId};
+use raft_actor::sessions::{ProposalId, SessionId};
+use raft_actor::{ProposeError, Raft};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

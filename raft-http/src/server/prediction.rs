@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use raft_actor::{Configuration, DryRun, NodeId};
+use raft_actor::NodeId;
+use raft_actor::members::{Configuration, DryRun};
 
 use crate::wire::{ChangedMember, LeaderChanged, MembersChanged, VoterCounts};
 

@@ -5,7 +5,9 @@
 use axum::response::{IntoResponse, Response};
 use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
-use raft_actor::{NodeEnded, NodeFailure, ProposalId, ProposeError, ReadError, ReadTimeoutReason};
+use raft_actor::errors::{NodeEnded, ReadTimeoutReason};
+use raft_actor::sessions::ProposalId;
+use raft_actor::{NodeFailure, ProposeError, ReadError};
 use serde::Serialize;
 
 use crate::wire::{Code, Effect, Problem};

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use raft_actor::HealthWarning;
+use raft_actor::monitoring::HealthWarning;
 use raft_net::absolute_if_exists;
 use raft_net::pem::redact_path;
 use rustls::pki_types::CertificateDer;

@@ -13,7 +13,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use http::header::CONTENT_TYPE;
-use raft_actor::HealthWarning;
+use raft_actor::monitoring::HealthWarning;
 use subtle::ConstantTimeEq as _;
 use tokio::time::timeout;
 

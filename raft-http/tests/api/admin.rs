@@ -1,8 +1,8 @@
 //! The routes that change the members and the leader, and take snapshots.
 
+use raft_actor::members::{ChangeMembership, Invite};
 use raft_actor::{
-    ChangeMembership, Config, Invite, MembershipError, MemoryDisk, NodeFailure, NodeId, Raft,
-    RaftActor, testing::TestCluster,
+    Config, MembershipError, MemoryDisk, NodeFailure, NodeId, Raft, RaftActor, testing::TestCluster,
 };
 use raft_http::Api;
 use serde_json::{Value, json};

@@ -4,8 +4,9 @@ use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use http_body_util::BodyExt as _;
+use raft_actor::settings::StoreKind;
 use raft_actor::testing::TestCluster;
-use raft_actor::{Config, MemoryDisk, NodeId, Raft, StoreKind};
+use raft_actor::{Config, MemoryDisk, NodeId, Raft};
 use raft_http::Api;
 use raft_storage::offline::{self, OfflineError, Recovery};
 use serde_json::json;

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use raft_actor::monitoring::CertificateKind::{self, Ca, Https, Intermediate, Node};
-use raft_actor::{Config, HealthWarning, MemoryDisk, NodeId, Raft};
+use raft_actor::monitoring::HealthWarning;
+use raft_actor::{Config, MemoryDisk, NodeId, Raft};
 use raft_http::{Access, Api, HttpConfig, Server};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::{NamedTempFile, TempDir};

@@ -180,7 +180,7 @@ async fn the_writer_waits_for_an_outside_lock() {
         let warnings = report.resources.unwrap_or_default().warnings;
         matches!(
             warnings[..],
-            [raft_actor::HealthWarning::DatabaseLocked { .. }]
+            [raft_actor::monitoring::HealthWarning::DatabaseLocked { .. }]
         )
     };
 

@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 use std::io::{Seek as _, SeekFrom, Write as _};
 
-use raft_actor::{Damage, DiskStateMachine as _, Fingerprint};
+use raft_actor::comparison::Fingerprint;
+use raft_actor::{Damage, DiskStateMachine as _};
 
 use super::replica::{Command, Machine, Replica};
 use crate::{Connection, Options};

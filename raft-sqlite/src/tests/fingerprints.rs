@@ -1,7 +1,8 @@
 //! Tests what changes the fingerprint of a database. The scenarios test that correct replicas have the same
 //! fingerprint.
 
-use raft_actor::{DiskStateMachine, Fingerprint};
+use raft_actor::DiskStateMachine;
+use raft_actor::comparison::Fingerprint;
 
 use super::replica::{Command, Machine, Replica};
 use crate::Connection;

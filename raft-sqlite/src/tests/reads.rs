@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_actor::members::Role;
 use raft_actor::testing::TestCluster;
-use raft_actor::{Consistency, NodeId, Role};
+use raft_actor::{Consistency, NodeId};
 use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 

@@ -2,8 +2,9 @@
 
 mod lifetime;
 
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::testing::TestCluster;
-use raft_actor::{Config, HealthWarning, NodeId, Propose, ProposeError};
+use raft_actor::{Config, NodeId, Propose, ProposeError};
 use serde::{Deserialize, Serialize};
 use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;

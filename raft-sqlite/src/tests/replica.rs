@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::{DiskStateMachine, EntryContext, Fingerprint, LogIndex, PartHash, Record, Term};
+use raft_actor::comparison::{Fingerprint, PartHash};
+use raft_actor::{DiskStateMachine, EntryContext, LogIndex, Record, Term};
 use tempfile::TempDir;
 
 use super::{Script, rows};

@@ -9,8 +9,10 @@
 
 use std::time::Duration;
 
+use raft_actor::members::ChangeMembership;
+use raft_actor::monitoring::NotReady;
 use raft_actor::simulation::{Node, spend};
-use raft_actor::{ChangeMembership, LogIndex, NodeId, NotReady, ProposeError, Read};
+use raft_actor::{LogIndex, NodeId, ProposeError, Read};
 
 use crate::events::Event;
 use crate::machine::CountingMachine;

@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
+use raft_actor::errors::UnknownCause;
+use raft_actor::messages::ProposeBatch;
 use raft_actor::simulation::Node;
-use raft_actor::{Committed, Propose, ProposeBatch, ProposeError, Read, ReadValue, UnknownCause};
+use raft_actor::{Committed, Propose, ProposeError, Read, ReadValue};
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
 

@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use processes::Random;
+use raft_actor::comparison::{Compare, Verdict};
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::simulation::{Node, Work};
-use raft_actor::{Compare, HealthWarning, LogIndex, NodeId, Verdict};
+use raft_actor::{LogIndex, NodeId};
 
 use crate::database::SharedDatabase;
 use crate::events::Event;

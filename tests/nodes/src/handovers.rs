@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use raft_actor::ChangeMembership;
+use raft_actor::members::ChangeMembership;
 use raft_actor::simulation::Node;
 
 use crate::events::Event;

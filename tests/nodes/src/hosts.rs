@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_actor::members::{Incarnation, Role};
 use raft_actor::simulation::joining::StartingNode;
 use raft_actor::simulation::{Node, Output, Work};
-use raft_actor::{
-    Config, Incarnation, MemoryDisk, NodeFailure, NodeId, Role, SnapshotPolicy, StartError,
-};
+use raft_actor::{Config, MemoryDisk, NodeFailure, NodeId, SnapshotPolicy, StartError};
 
 use crate::callers::PendingRequest;
 use crate::comparisons::{Edit, WatchedState};

@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_actor::NodeId;
+use raft_actor::members::{ChangeMembership, Configuration, Leave, MembershipChanged};
 use raft_actor::simulation::Node;
 use raft_actor::simulation::joining::{Admission, Reach, join_answered, join_request};
-use raft_actor::{ChangeMembership, Configuration, Leave, MembershipChanged, NodeId};
 
 use crate::events::Event;
 use crate::simulation::{TIMEOUT, World, find_host, trace};

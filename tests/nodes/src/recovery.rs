@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use raft_actor::ChangeMembership;
+use raft_actor::members::ChangeMembership;
 
 use crate::events::Event;
 use crate::simulation::{TIMEOUT, World, trace};

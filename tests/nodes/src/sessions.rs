@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use raft_actor::sessions::{Cancel, Cancellation, ProposalId, Resolve};
 use raft_actor::simulation::Node;
-use raft_actor::{Cancel, Cancellation, OpenSession, ProposalId, Propose, ProposeError, Resolve};
+use raft_actor::{OpenSession, Propose, ProposeError};
 
 use crate::events::Event;
 use crate::history::CommandId;

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use processes::Random;
+use raft_actor::members::{ClusterId, Configuration};
 use raft_actor::simulation::{Bug, Work, joining};
-use raft_actor::{ClusterId, Configuration, LogIndex, NodeId};
+use raft_actor::{LogIndex, NodeId};
 use raft_net::Frame;
 
 use crate::comparisons::Comparisons;

@@ -14,8 +14,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_actor::members::ChangeMembership;
 use raft_actor::simulation::Node;
-use raft_actor::{ChangeMembership, NodeId, ProposeError};
+use raft_actor::{NodeId, ProposeError};
 
 use crate::events::Event;
 use crate::machine::Command;

@@ -13,10 +13,10 @@ use std::path::Path;
 use std::{fs, io};
 
 use raft_actor::comparison::Verdict;
+use raft_actor::sessions::{ProposalId, SessionId};
 use raft_actor::{
-    ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, LogIndex,
-    ProposalId, Raft, SessionId, SnapshotWriter, StateMachine, fingerprint_of, read_snapshot,
-    write_snapshot,
+    ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, LogIndex, Raft,
+    SnapshotWriter, StateMachine, fingerprint_of, read_snapshot, write_snapshot,
 };
 use raft_sqlite::{Db, Options};
 

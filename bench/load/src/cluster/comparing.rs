@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use actix::Addr;
 use anyhow::{Result, bail, ensure};
 use bench_common::{ClientLocation, Row, Workload, read_proc_field};
-use raft_actor::{Compare, RaftActor, Verdict};
+use raft_actor::RaftActor;
+use raft_actor::comparison::{Compare, Verdict};
 
 use super::Cluster;
 use crate::protocol::{Request, Response};

@@ -1,6 +1,7 @@
 //! The first two rows of the screen: the state of this node, and the members.
 
-use raft_actor::{MemberRole, MemberStatus, NodeStatus, Phase, Role};
+use raft_actor::members::{MemberRole, MemberStatus, Role};
+use raft_actor::monitoring::{NodeStatus, Phase};
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 

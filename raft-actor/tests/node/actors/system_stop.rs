@@ -1,6 +1,6 @@
 //! `System::stop`, which actix-web calls after a signal, shuts a node down cleanly.
 
-use raft_actor::{ProposalId, SessionId};
+use raft_actor::sessions::{ProposalId, SessionId};
 
 use super::*;
 use crate::support::{Host, election_timeout, patient};

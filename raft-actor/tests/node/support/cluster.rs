@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use actix::Addr;
 use futures_util::future::join_all;
+use raft_actor::members::{GetMembers, Role, TransferLeadership};
+use raft_actor::messages::GetStatus;
+use raft_actor::monitoring::Phase;
 use raft_actor::{
-    BytesStateMachine, Config, GetMembers, GetStatus, MemoryDisk, NodeId, OpenSession, Phase, Raft,
-    RaftActor, Role, Shutdown, StartError, TransferLeadership, WaitForEnd,
+    BytesStateMachine, Config, MemoryDisk, NodeId, OpenSession, Raft, RaftActor, Shutdown,
+    StartError, WaitForEnd,
 };
 
 use super::{

@@ -4,10 +4,10 @@ use std::fmt::Debug;
 use std::ops::Deref;
 
 use actix::prelude::*;
-use raft_actor::{
-    Committed, GetMembers, GetStatus, Members, NodeId, NodeStatus, Propose, RaftActor, Read,
-    Shutdown,
-};
+use raft_actor::members::{GetMembers, Members};
+use raft_actor::messages::GetStatus;
+use raft_actor::monitoring::NodeStatus;
+use raft_actor::{Committed, NodeId, Propose, RaftActor, Read, Shutdown};
 use tokio::task::JoinHandle;
 
 use super::{Adder, LIMIT, add_command, wait_for};

@@ -4,10 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_actor::comparison::{Compare, ComparedMember, Comparison, Verdict};
+use raft_actor::messages::{GetHealth, TakeSnapshot};
+use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
-    ApplyError, BytesStateMachine, Compare, ComparedMember, Comparison, EntryContext, Fatal,
-    FingerprintWriter, GetHealth, HealthWarning, NodeId, Propose, Read, SnapshotWriter,
-    TakeSnapshot, Verdict,
+    ApplyError, BytesStateMachine, EntryContext, Fatal, FingerprintWriter, NodeId, Propose, Read,
+    SnapshotWriter,
 };
 use tempfile::TempDir;
 

@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
-use raft_actor::{AppliedLog, CommandOutcome, LogIndex, NodeEnded, SubscriptionEnd, Update, sql};
+use raft_actor::errors::NodeEnded;
+use raft_actor::subscriptions::AppliedLog;
+use raft_actor::{CommandOutcome, LogIndex, SubscriptionEnd, Update, sql};
 use tokio::time::{Instant, timeout_at};
 
 use super::memory::{Chunk, Memory};

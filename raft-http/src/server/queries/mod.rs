@@ -105,7 +105,7 @@ async fn answer_single(
 
     let (read, _counted) = outcome
         .await
-        .map_err(|_| raft_actor::NodeEnded::default())??;
+        .map_err(|_| raft_actor::errors::NodeEnded::default())??;
     Ok(to_answer(cluster, read))
 }
 

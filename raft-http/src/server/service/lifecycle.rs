@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use raft_actor::monitoring::NotReady;
 use raft_actor::service::Signals;
-use raft_actor::{Config, Fatal, NotReady, Raft};
+use raft_actor::{Config, Fatal, Raft};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 

@@ -9,11 +9,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use raft_actor::messages::GetHealth;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, Delivered, EntryContext, Fatal, GetHealth, NodeId, Position, Propose, Raft,
-    RaftActor, Read, Shutdown, SimpleStateMachine, Subscribe, SubscriptionEnd, WaitForEnd,
-    block_on,
+    ApplyError, Delivered, EntryContext, Fatal, NodeId, Position, Propose, Raft, RaftActor, Read,
+    Shutdown, SimpleStateMachine, Subscribe, SubscriptionEnd, WaitForEnd, block_on,
 };
 use raft_http::{ActorProgram, Api, Service};
 

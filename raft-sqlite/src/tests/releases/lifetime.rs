@@ -1,6 +1,6 @@
 //! One cluster goes through the releases of a service. After each release, a new node applies the whole log.
 
-use raft_actor::Verdict;
+use raft_actor::comparison::Verdict;
 
 use super::*;
 

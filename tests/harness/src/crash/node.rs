@@ -9,7 +9,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
-use raft_actor::{Config, LogEntryData, NodeId, Propose, RaftActor, WaitForEnd};
+use raft_actor::subscriptions::LogEntryData;
+use raft_actor::{Config, NodeId, Propose, RaftActor, WaitForEnd};
 use raft_core::{EntryKind, LogIndex};
 use raft_storage::StorageError;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Checks that `docs/alerts.md` has an entry for every health warning and every alert, that no urgent warning lacks
 //! an alert, and that the severity of each alert matches its urgency.
 
-use raft_actor::{HealthWarning, WarningUrgency};
+use raft_actor::monitoring::{HealthWarning, WarningUrgency};
 
 const PAGE: &str = include_str!("../../../../docs/alerts.md");
 const RULES: &str = include_str!("../../../../deploy/alerts.yaml");

@@ -16,12 +16,18 @@ use std::time::Duration;
 use actix::prelude::*;
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::lock;
+use raft_actor::comparison::Compare;
+use raft_actor::members::{
+    AllowUpgrade, ChangeMembership, GetMembers, GetVersions, Leave, MemberRole, MemberStatus, Role,
+    TransferLeadership,
+};
+use raft_actor::messages::{GetMetrics, GetStatus, TakeSnapshot};
+use raft_actor::monitoring::Phase;
+use raft_actor::sessions::{ProposalId, SessionId};
 use raft_actor::{
-    AllowUpgrade, BytesStateMachine, ChangeMembership, Compare, Config, Consistency,
-    DeliveredBatch, GetMembers, GetMetrics, GetStatus, GetVersions, Leave, MemberRole,
-    MemberStatus, NodeFailure, NodeId, OpenSession, Phase, ProposalId, Propose, ProposeError,
-    RaftActor, Read, ReadError, Role, SessionId, Shutdown, SnapshotPolicy, StartError, Step,
-    Subscribe, TakeSnapshot, TransferLeadership, WaitForEnd,
+    BytesStateMachine, Config, Consistency, DeliveredBatch, NodeFailure, NodeId, OpenSession,
+    Propose, ProposeError, RaftActor, Read, ReadError, Shutdown, SnapshotPolicy, StartError, Step,
+    Subscribe, WaitForEnd,
 };
 use raft_storage::StoreKind;
 use rustix::process::{Signal, getpid, kill_process};

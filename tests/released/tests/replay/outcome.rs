@@ -1,6 +1,7 @@
 //! The text for the outcome of a proposal, which the recorder stores and the tests compare.
 
-use raft_actor::{ProposalId, ProposeError, Raft};
+use raft_actor::sessions::ProposalId;
+use raft_actor::{ProposeError, Raft};
 
 /// Asks a node for the outcome of a proposal. A response is not decoded, because nodes compare its bytes.
 pub(crate) async fn outcome(raft: &Raft, id: ProposalId) -> String {

@@ -73,7 +73,8 @@ impl Raft {
     /// Makes one or more membership changes in a single step; see [`ChangeMembership`].
     ///
     /// ```
-    /// # use raft_actor::{ChangeMembership, Config, MemberRole, MemoryDisk, MembershipError, NodeId, Raft};
+    /// # use raft_actor::members::{ChangeMembership, MemberRole};
+    /// # use raft_actor::{Config, MemoryDisk, MembershipError, NodeId, Raft};
     /// # futures_executor::block_on(async {
     /// # let config = Config::at("memory/change:1").cluster(["memory/change:1"]).memory(MemoryDisk::new());
     /// let raft = Raft::start(config).await?;
