@@ -39,7 +39,7 @@
 //! |---|---|
 //! | start a node | [`Raft::start_with`], or [`Raft::start`] for a plain log; [`settings`] |
 //! | change the state | [`Raft::of`] and [`TypedRaft::apply`], or [`Raft::propose`] for bytes |
-//! | read the state | [`TypedRaft::read`] |
+//! | read the state, or wait for a change | [`TypedRaft::read`], [`TypedRaft::wait_for`] |
 //! | follow the log | [`TypedRaft::updates`]; [`subscriptions`] |
 //! | retry after a crash of the client | [`Raft::open_session`]; [`sessions`] |
 //! | run a task on the leader, or find its address | [`Raft::while_leader`], [`Raft::watch_labels`] |
@@ -215,7 +215,7 @@ pub mod members {
     pub use raft_core::{ClusterId, Incarnation, Role};
 
     pub use crate::api::dry_run::{BeginDryRun, DryRun};
-    pub use crate::api::handle::Leadership;
+    pub use crate::api::handle::{Leadership, TaskResult};
     pub use crate::api::upgrade::ReleaseUpgrade;
     pub use crate::group::formation::ClusterFormation;
     pub use crate::message::change::{

@@ -234,12 +234,12 @@ impl TestCluster {
             return Err("not running".to_owned());
         };
 
-        let state = *leadership.0.borrow();
+        let state = *leadership.state.borrow();
         if let LeaderState::Leading(_) = state {
             // A leader that has lost its majority or was replaced may not know that yet.
             let read = ReadIndex::new().timeout(MIN_ELECTION_TIMEOUT * 4);
             let is_confirmed = matches!(raft.addr().send(read).await, Ok(Ok(_)));
-            if is_confirmed && *leadership.0.borrow() == state {
+            if is_confirmed && *leadership.state.borrow() == state {
                 return Ok(());
             }
         }

@@ -20,7 +20,7 @@ pub(crate) async fn start_subscribers(
             delivered_count: Arc::clone(&delivered),
         };
         let counter = CountingSubscriber::start_in_arbiter(arbiter, |_| counter);
-        raft.send(Subscribe::from_start(counter.recipient::<DeliveredBatch>()))
+        raft.send(Subscribe::from_start(counter.recipient::<DeliveredBatch>()).until_compacted())
             .await
             .context("the node did not respond")?
             .context("subscribe")?;

@@ -16,6 +16,7 @@ use actix::prelude::*;
 use crate::api::handle::HandleSystem;
 use crate::api::proposals::FailureLog;
 use crate::api::stop::NodeEnd;
+use crate::api::subscriptions::SubscribeLog;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::api::watchers::StatusWatchers;
 use crate::delivery::{Delivery, SystemWatch};
@@ -24,11 +25,10 @@ use crate::group::observer::PublishedState;
 use crate::group::proposals::queue::ProposalQueue;
 use crate::group::reads::ReadLimiter;
 use crate::message::reply::DeferredReply;
-use crate::metrics::Registry;
+use crate::metrics::{Counter, Registry};
 use crate::node::parts::Components;
 use crate::node::{Node, QueueRead};
 use crate::shared::reads::ReadJob;
-use crate::shared::warnings::LimitedWarning;
 use crate::{
     AdvertiseUrl, AllowUpgrade, ChangeMembership, Compare, CompareError, GetHealth, GetMembers,
     GetReport, GetStatus, GetVersions, Invite, LabelError, MembershipError, NodeEnded, NodeFailure,
@@ -82,7 +82,8 @@ pub struct RaftActor {
     pub(crate) read_limiter: ReadLimiter,
     pub(crate) unconfirmed: UnconfirmedCommands,
     pub(crate) failure_log: Rc<FailureLog>,
-    pub(crate) subscribe_warning: Rc<LimitedWarning>,
+    pub(crate) subscribe_log: Rc<SubscribeLog>,
+    pub(crate) leader_task_failures: Counter,
     pub(crate) status_watchers: StatusWatchers,
     pub(crate) handle_system: HandleSystem,
     pub(crate) components: Components,
@@ -96,6 +97,9 @@ pub struct RaftActor {
     pub(crate) has_own_thread: bool,
     pub(crate) has_own_system: bool,
     pub(crate) has_database: bool,
+    pub(crate) has_typed_commands: bool,
+    /// Whether the node has a state machine or a limit for the length of its log.
+    pub(crate) can_compact: bool,
     pub(crate) memory: std::sync::Arc<crate::shared::memory::SharedMemory>,
     pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use channels::{CommandReceiver, CommandSender, RecvCommandError};
-pub use leader_task::{Leadership, WatchLeadership};
+pub use leader_task::{Leadership, TaskResult, WatchLeadership};
 pub use session::Session;
 pub(crate) use system::HandleSystem;
 use system::{NodeSystem, SharedState};

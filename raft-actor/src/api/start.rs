@@ -6,13 +6,13 @@ use raft_core::NodeId;
 use super::unconfirmed::UnconfirmedCommands;
 use crate::api::handle::HandleSystem;
 use crate::api::proposals::FailureLog;
+use crate::api::subscriptions::SubscribeLog;
 use crate::api::watchers::StatusWatchers;
 use crate::group::reads::ReadLimiter;
 use crate::machine::Machine;
 use crate::node::attempt::StartAttempt;
 use crate::node::spawn::{PreparedNode, prepare_as_configured, prepare_blocking};
 use crate::shared::message::RecoveredState;
-use crate::shared::warnings::LimitedWarning;
 use crate::{BytesStateMachine, Config, RaftActor, StartError};
 
 /// # Start a node
@@ -143,7 +143,11 @@ impl RaftActor {
                 started.handles.memory.stop_failures.clone(),
             ),
             failure_log: FailureLog::new(id).into(),
-            subscribe_warning: LimitedWarning::new(id).into(),
+            subscribe_log: SubscribeLog::new(id).into(),
+            leader_task_failures: started
+                .handles
+                .metrics
+                .counter("raft_leader_task_failures_total", &[]),
             status_watchers: StatusWatchers::default(),
             handle_system: HandleSystem::default(),
             components: started.components,
@@ -155,6 +159,8 @@ impl RaftActor {
             has_own_thread: !config.current_thread,
             has_own_system: config.has_own_system,
             has_database: started.has_database,
+            has_typed_commands: started.has_typed_commands,
+            can_compact: started.has_machine || config.retention.is_some(),
             memory: started.handles.memory,
             sql_hook: started
                 .sql_hook

@@ -13,7 +13,7 @@ use raft_storage::{ReadEntries, StorageError};
 use tokio::sync::watch;
 
 use super::Delivery;
-use super::records::{record_updates, to_delivered, to_update_batch};
+use super::records::{record_updates, to_command, to_update_batch};
 use super::subscription::{MAX_BATCH_EVENTS, SubscriptionLog};
 use crate::error::storage::is_unreadable;
 use crate::ledger::ApplyProgress;
@@ -161,7 +161,7 @@ async fn read_after(
     let mut records = Vec::new();
     let mut commands = Vec::new();
     for entry in &entries {
-        let command = to_delivered(&replica, entry, true);
+        let command = to_command(&replica, entry, true);
         record_updates(&mut records, &replica, entry, command.is_some(), true);
         commands.extend(command);
     }

@@ -108,7 +108,7 @@ impl<P: ApplierPorts> Drop for Applier<P> {
 pub(crate) struct Applier<P: ApplierPorts> {
     pub(super) ports: P,
     pub(super) replica: Rc<RefCell<Replica>>,
-    memory: Arc<SharedMemory>,
+    pub(super) memory: Arc<SharedMemory>,
     pub(super) snapshots: Arc<dyn Snapshots>,
     pub(super) peer_links: BTreeMap<NodeId, P::Link>,
     pub(super) voters: BTreeSet<NodeId>,

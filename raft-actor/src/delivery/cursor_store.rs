@@ -90,6 +90,11 @@ impl CursorStore {
         self.storage.clone().send(update)
     }
 
+    /// Returns a request that the storage answers after it has handled all earlier saves.
+    pub(super) fn wait_for_earlier_writes(&self) -> Request<LogStorage, MetadataUpdate> {
+        self.storage.send(MetadataUpdate::default())
+    }
+
     fn publish_positions(&self) {
         let positions = self
             .saved

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use raft_core::{LogIndex, NodeId};
 use tokio_util::sync::CancellationToken;
 
-use super::records::{record_updates, to_delivered};
+use super::records::{record_updates, to_command, to_delivered};
 use super::subscription::SubscriptionLog;
 
 /// How long an event can wait for a new subscriber before the node warns.
@@ -20,7 +20,7 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 pub(super) struct LostSubscriber {
     /// The application can still cancel the subscription, for example after it has seen the end.
     cancellation: CancellationToken,
-    /// Whether timers and version switches count as events.
+    /// Whether refused commands, timers and version switches count as events.
     wants_updates: bool,
     state: State,
 }
@@ -100,11 +100,14 @@ impl LostSubscriber {
                 return;
             }
 
-            let mut updates = Vec::new();
-            if self.wants_updates {
-                record_updates(&mut updates, &replica, entry, false, false);
-            }
-            has_found_event = !updates.is_empty() || to_delivered(&replica, entry, false).is_some();
+            has_found_event = if self.wants_updates {
+                let mut updates = Vec::new();
+                let has_command = to_command(&replica, entry, false).is_some();
+                record_updates(&mut updates, &replica, entry, has_command, false);
+                !updates.is_empty()
+            } else {
+                to_delivered(&replica, entry, false).is_some()
+            };
             if !has_found_event {
                 next = entry.id.index.next();
             }

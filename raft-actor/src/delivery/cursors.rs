@@ -20,10 +20,10 @@ use raft_net::lock;
 use raft_storage::LogStorage;
 use tokio::sync::watch;
 
-use super::SystemWatch;
 use super::cursor_store::{CursorId, CursorStore};
 use super::cursor_watch::LostSubscriber;
 use super::subscription::SubscriptionLog;
+use super::{Delivery, SystemWatch};
 use crate::shared::memory::SharedMemory;
 use crate::{HealthWarning, SubscribeError};
 
@@ -280,5 +280,29 @@ impl Cursors {
 
         self.saved_at = now;
         self.save();
+    }
+}
+
+/// Saves the cursors that have moved. The response comes when they are on disk, or if they must not be saved.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct SaveCursors;
+
+impl Handler<SaveCursors> for Delivery {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: SaveCursors, _: &mut Self::Context) -> Self::Result {
+        if !self.applier.has_ended {
+            self.cursors.save();
+        }
+
+        let running_saves = self.cursors.running_saves.clone();
+        let store = Arc::clone(&self.cursors.store);
+        Box::pin(async move {
+            running_saves.closed().await;
+            let written = lock(&store).wait_for_earlier_writes();
+            // The storage reports a failed write to the node itself.
+            let _ = written.await;
+        })
     }
 }

@@ -59,7 +59,8 @@ impl Handler<StopApplying> for Delivery {
         self.cursors.save();
 
         let last = self.applier.published_progress.deliverable();
-        MessageResult((last, self.subscriptions.of_actors()))
+        let knows_history_end = self.applier.memory.history_end.get().is_some();
+        MessageResult((last, self.subscriptions.of_actors(knows_history_end)))
     }
 }
 

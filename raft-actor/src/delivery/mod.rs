@@ -22,6 +22,7 @@ pub(crate) mod subscription;
 mod system_watch;
 mod task_thread;
 mod timer_watch;
+mod waiters;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -51,12 +52,15 @@ use crate::shared::scan::ScanLimiter;
 use crate::shared::message::{ComponentFailed, FromDelivery, StopDelivery, ToDelivery};
 pub(crate) use applier::{Applier, ApplierPorts};
 use cursors::Cursors;
+pub(crate) use cursors::SaveCursors;
 use registry::Subscriptions;
 pub(crate) use replica::startup::recover_replica;
 pub(crate) use replica::{RecoverError, Replica};
 pub(crate) use system_watch::SystemWatch;
 pub(crate) use task_thread::TaskThread;
 pub(crate) use timer_watch::TimerProblem;
+pub(crate) use waiters::WaitFor;
+use waiters::Waiters;
 
 /// The maximum total size of the applied entries that are kept in memory for subscribers, in bytes.
 const MAX_RECENT_BYTES: usize = 8 << 20;
@@ -112,6 +116,7 @@ pub(crate) struct Delivery {
     cursors: Cursors,
     cursor_warnings: WarningSource,
     subscriptions: Subscriptions,
+    waiters: Waiters,
     scan_limiter: ScanLimiter,
     thread: Thread,
     /// When this actor first noticed that the node's actor had disappeared without stopping it.
@@ -192,7 +197,7 @@ impl Delivery {
             last_index_at_start: parts.last_index,
             subscription_count: Cell::new(0),
             is_snapshot_wanted: Cell::new(false),
-            shared_batch: RefCell::new(None),
+            shared_batches: RefCell::default(),
             batch_memory: RefCell::default(),
             log_read_permits: Semaphore::new(MAX_LOG_READS),
         };
@@ -223,14 +228,17 @@ impl Delivery {
                 actors,
             ),
             subscriptions: Subscriptions::new(parts.id),
+            waiters: Waiters::new(),
             scan_limiter: ScanLimiter::default(),
             thread,
             node_gone_since: None,
         }
     }
 
-    /// Carries out the actions that the applier has requested in [`DeferredActions`].
+    /// Carries out the actions that the applier has requested in [`DeferredActions`], and serves the waiters.
     fn run_deferred(&mut self, ctx: &mut Context<Self>) {
+        self.check_waiters(ctx);
+
         let next = std::mem::take(&mut self.applier.ports.deferred_actions);
         if let Some(read) = next.log_read {
             let sent = self.log().log_reader.send(read).into_actor(self);
@@ -267,7 +275,11 @@ impl Delivery {
         self.run_deferred(ctx);
 
         let now = Instant::now();
-        if self.scan_limiter.allow(self.subscriptions.len(), now) {
+        if self
+            .scan_limiter
+            .allow(self.subscriptions.len() + self.waiters.len(), now)
+        {
+            self.waiters.remove_abandoned();
             self.subscriptions.remove_abandoned();
             self.update_metrics();
         }

@@ -26,9 +26,10 @@ enum UpdateKind {
     VersionSwitch(VersionSwitch),
 }
 
-/// Returns the command of the applied entry `entry`, unless it has none or the ledger has suppressed it.
+/// Returns the command of the applied entry `entry`, unless it has none or the ledger has suppressed it. The
+/// state machine may have refused the command.
 #[inline]
-pub(super) fn to_delivered(replica: &Replica, entry: &Entry, replay: bool) -> Option<Delivered> {
+pub(super) fn to_command(replica: &Replica, entry: &Entry, replay: bool) -> Option<Delivered> {
     let index = entry.id.index;
     if entry.kind != EntryKind::Command || replica.ledger.is_suppressed(index) {
         return None;
@@ -49,6 +50,15 @@ pub(super) fn to_delivered(replica: &Replica, entry: &Entry, replay: bool) -> Op
             entry.data.slice_ref(command)
         },
     })
+}
+
+/// Like [`to_command`], but leaves out a command that the state machine is known to have refused.
+#[inline]
+pub(super) fn to_delivered(replica: &Replica, entry: &Entry, replay: bool) -> Option<Delivered> {
+    if replica.ledger.is_refused(entry.id.index) == Some(true) {
+        return None;
+    }
+    to_command(replica, entry, replay)
 }
 
 /// Appends the records of the applied entry `entry`. `has_command` says whether the batch contains its command.

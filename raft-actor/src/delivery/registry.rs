@@ -39,6 +39,8 @@ struct Task {
     cursor_name: Option<String>,
     /// The reference is weak, because an address keeps its actor running.
     subscriber: Weak<SubscriberState>,
+    /// Whether the subscription began before the [end of the history](crate::shared::history_end) was known.
+    awaits_history_end: bool,
     failure_warning: Rc<LimitedWarning>,
 }
 
@@ -104,9 +106,10 @@ impl Subscriptions {
     }
 
     /// Returns the subscriptions that a clean shutdown waits for.
-    pub(super) fn of_actors(&self) -> Vec<SubscriptionControl> {
+    pub(super) fn of_actors(&self, knows_history_end: bool) -> Vec<SubscriptionControl> {
         self.tasks
             .iter()
+            .filter(|task| knows_history_end || !task.awaits_history_end)
             .filter_map(|task| task.subscriber.upgrade())
             .filter(|subscriber| {
                 subscriber.control.has_actor() && abandonment(subscriber).is_none()
@@ -154,9 +157,6 @@ fn warn_of_end(
         SubscriptionEnd::SubscriberGone => {
             "a handler did not finish, because of a panic or because its actor was stopped or restarted".to_owned()
         }
-        SubscriptionEnd::Compacted { .. } => format!(
-            "{end}. To receive a snapshot or a gap in place of removed entries, add `or_compacted` to `Subscribe`"
-        ),
         end => end.to_string(),
     };
 
@@ -223,11 +223,21 @@ impl Delivery {
             return Err(SubscribeError::NodeEnded);
         }
 
+        let history_end = &self.applier.memory.history_end;
+        let known_history_end = history_end.get();
+        let awaits_history_end = message.start == Position::Now && known_history_end.is_none();
+
         let (next, cursor, cursor_name) = match message.start {
             Position::Start => (LogIndex(1), None, None),
             Position::Index(LogIndex::ZERO) => return Err(SubscribeError::IndexZero),
             Position::Index(index) => (index, None, None),
-            Position::Now => (self.applier.applied_index().next(), None, None),
+            Position::Now => {
+                let last = self
+                    .applier
+                    .applied_index()
+                    .max(known_history_end.unwrap_or_default());
+                (last.next(), None, None)
+            }
             Position::Cursor(name) => {
                 let cursor = self.cursors.reserve(&name, message.system)?;
                 (cursor.position.get().next(), Some(cursor), Some(name))
@@ -245,6 +255,7 @@ impl Delivery {
         let progress = self.applier.ports.progress.subscribe();
         let mut subscription = Subscription::new(self.log(), progress, &state, message.compacted);
         subscription.first_request_signal = message.first_poll_signal;
+        subscription.history_end = awaits_history_end.then(|| history_end.watch());
 
         let subscriber = Rc::downgrade(&state);
         let name = cursor_name.clone();
@@ -265,6 +276,7 @@ impl Delivery {
             handle,
             cursor_name,
             subscriber,
+            awaits_history_end,
             failure_warning: Rc::clone(&self.subscriptions.failure_warning),
         });
         Ok(crate::Subscription {

@@ -373,6 +373,12 @@ impl Replica {
         self.machine.as_mut()?.disk_hook()?.sql_hook()
     }
 
+    pub(crate) fn has_typed_commands(&self) -> bool {
+        self.machine
+            .as_ref()
+            .is_some_and(|machine| machine.machine_type().is_some())
+    }
+
     /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
     /// restored or is outvoted. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {

@@ -185,9 +185,9 @@ impl SubscriberState {
     /// subscription's task must not continue afterwards. Only the first `reason` is kept.
     pub(super) fn end(&self, reason: SubscriptionEnd) {
         let _ = tokio::task::unconstrained(self.wait_until_handled()).now_or_never();
-        let closed_at = self.control.closed_at();
-        if closed_at > self.position() {
-            self.set_position(closed_at);
+        let confirmed = self.control.confirmed();
+        if confirmed > self.position() {
+            self.set_position(confirmed);
         }
 
         if reason == SubscriptionEnd::SubscriberGone && self.has_cursor() && self.has_unfinished() {

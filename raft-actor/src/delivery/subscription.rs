@@ -10,7 +10,7 @@
 //!
 //! Invariants:
 //! - Subscribers receive each applied command once, in log order. The ledger records for each entry in the log whether
-//!   its command was suppressed.
+//!   its command was suppressed or refused. Only subscribers of updates receive refused commands.
 //! - If the log no longer contains the next entry, the subscriber is notified before it receives later entries.
 //!   Entries that were committed since the subscription began can also come from memory, so a subscriber that keeps
 //!   up misses nothing, however short the log is.
@@ -33,7 +33,9 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
 use crate::delivery::recent::RecentEntries;
-use crate::delivery::records::{UpdateRecord, record_updates, to_delivered, track_version};
+use crate::delivery::records::{
+    UpdateRecord, record_updates, to_command, to_delivered, track_version,
+};
 use crate::delivery::subscriber::SubscriberState;
 use crate::error::storage::{READ_RETRY_DELAY, is_damage, is_unreadable};
 use crate::ledger::ApplyProgress;
@@ -74,9 +76,7 @@ pub(crate) struct SubscriptionLog {
     pub(crate) subscription_count: Cell<usize>,
     /// Set while a subscriber waits for a full snapshot. The applier tells the node, and resets it.
     pub(crate) is_snapshot_wanted: Cell<bool>,
-    /// The most recently built batch, which other subscribers at the same position reuse. It never contains events that
-    /// are marked as replays.
-    pub(crate) shared_batch: RefCell<Option<Batch>>,
+    pub(crate) shared_batches: RefCell<SharedBatches>,
     pub(crate) batch_memory: RefCell<BatchMemory>,
     pub(crate) log_read_permits: Semaphore,
 }
@@ -115,9 +115,17 @@ impl SubscriptionLog {
     }
 }
 
-/// The events for the log entries from `first_index` to `last_index`. Only applied commands become events.
+/// The most recently built batch of each kind, which other subscribers at the same position reuse. It never contains
+/// events that are marked as replays.
+#[derive(Default)]
+pub(crate) struct SharedBatches {
+    of_commands: Option<Batch>,
+    of_updates: Option<Batch>,
+}
+
+/// The events for the log entries from `first_index` to `last_index`.
 #[derive(Clone)]
-pub(crate) struct Batch {
+struct Batch {
     first_index: LogIndex,
     last_index: LogIndex,
     events: Arc<Vec<Delivered>>,
@@ -143,6 +151,8 @@ pub(crate) struct Subscription {
     /// Signals that the subscriber has asked for its first event; see
     /// [`Subscribe::first_request_signal`](crate::Subscribe::first_request_signal).
     pub(crate) first_request_signal: Option<oneshot::Receiver<()>>,
+    /// Set if the subscription must skip the [history](crate::shared::history_end), whose end is not known yet.
+    pub(crate) history_end: Option<watch::Receiver<Option<LogIndex>>>,
 }
 
 /// Dropping the task ends the subscription.
@@ -151,7 +161,7 @@ impl Drop for Subscription {
         let subscriptions = &self.log.subscription_count;
         subscriptions.set(subscriptions.get() - 1);
         if subscriptions.get() < 2 {
-            self.log.shared_batch.take();
+            self.log.shared_batches.take();
         }
 
         self.subscriber.end(SubscriptionEnd::NodeEnded);
@@ -200,6 +210,7 @@ impl Subscription {
             memory_permit: None,
             has_handled_batch: false,
             first_request_signal: None,
+            history_end: None,
         }
     }
 
@@ -228,6 +239,10 @@ impl Subscription {
     }
 
     async fn deliver_until_stopped(&mut self) -> StopReason {
+        if let Err(end) = self.skip_history().await {
+            return end.into();
+        }
+
         // One timer serves all batches, because creating a timer each time would wake the timer thread.
         let mut idle_check = pin!(sleep(IDLE_CHECK_INTERVAL));
         loop {
@@ -235,6 +250,25 @@ impl Subscription {
                 return stop;
             }
         }
+    }
+
+    async fn skip_history(&mut self) -> Result<(), SubscriptionEnd> {
+        let Some(mut end) = self.history_end.take() else {
+            return Ok(());
+        };
+
+        let end = *end
+            .wait_for(Option::is_some)
+            .await
+            .map_err(|_| SubscriptionEnd::NodeEnded)?;
+        if let Some(end) = end
+            && end >= self.next_index
+        {
+            self.next_index = end.next();
+            self.machine_version = None;
+            self.subscriber.set_position(end);
+        }
+        Ok(())
     }
 
     async fn deliver_next_batch(
@@ -393,11 +427,15 @@ impl Subscription {
             && self.next_index > self.replays_through
             && self.log.subscription_count.get() > 1;
 
-        let mut shared = self.log.shared_batch.borrow_mut();
+        let mut batches = self.log.shared_batches.borrow_mut();
+        let shared = if self.wants_updates() {
+            &mut batches.of_updates
+        } else {
+            &mut batches.of_commands
+        };
         if shares
             && let Some(ready) = shared.as_ref()
             && ready.first_index == self.next_index
-            && (ready.records.is_some() || !self.wants_updates())
         {
             // The shared batch starts at the same index and was built earlier, so it cannot end after `through`.
             debug_assert!(ready.last_index <= through);
@@ -436,10 +474,14 @@ impl Subscription {
             last_index = Some(entry.id.index);
 
             let replay = entry.id.index <= self.replays_through;
-            let event = to_delivered(&replica, entry, replay);
-            if let Some(records) = &mut records {
-                record_updates(records, &replica, entry, event.is_some(), replay);
-            }
+            let event = match &mut records {
+                Some(records) => {
+                    let command = to_command(&replica, entry, replay);
+                    record_updates(records, &replica, entry, command.is_some(), replay);
+                    command
+                }
+                None => to_delivered(&replica, entry, replay),
+            };
             if let Some(event) = event {
                 events.push(event);
             }

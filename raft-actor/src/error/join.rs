@@ -64,7 +64,7 @@ pub enum JoinError {
         what: String,
     },
     /// The list in [`Config::cluster`](crate::Config::cluster) is empty or too long.
-    #[error("the list of the cluster's nodes has {len} addresses, but must have 1 to {max}")]
+    #[error("the list of the cluster's nodes must have 1 to {max} addresses, but has {len}")]
     #[non_exhaustive]
     ListLength {
         /// The number of addresses in the list.

@@ -360,7 +360,7 @@ pub enum ReadError {
          health warnings"
     )]
     Outvoted,
-    /// 10,000 reads are waiting on this node, which is the limit. Try again later.
+    /// 10,000 reads, or 10,000 calls of [`wait_for`](crate::Raft::wait_for), are waiting on this node. Try again later.
     #[error("too many reads are waiting: try again later")]
     Busy,
     /// The node has no state machine of the type that the read expects.
@@ -454,6 +454,13 @@ pub enum SubscribeError {
     /// The index is 0. Indexes start at 1.
     #[error("index 0 is not valid: the log starts at 1")]
     IndexZero,
+    /// This node can compact its log, and the subscription would then end. See
+    /// [`Subscribe::or_compacted`](crate::Subscribe::or_compacted).
+    #[error(
+        "this node compacts its log, so a slow or new subscriber can miss commands: add `or_compacted` to `Subscribe` to \
+         receive a snapshot or a gap in their place, or `until_compacted` if the subscription may end then"
+    )]
+    CompactionNotHandled,
     /// The first requested commands were removed from the log, and the subscriber has not requested
     /// [`Compacted`](crate::Compacted) messages.
     #[error(

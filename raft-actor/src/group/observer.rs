@@ -78,7 +78,9 @@ impl PublishedState {
         if health.live {
             health.warnings = self.warnings.borrow().clone();
         }
-        health.missing_leader = self.missing_leader.borrow().clone();
+        if health.leader.is_none() {
+            health.missing_leader = self.missing_leader.borrow().clone();
+        }
         health
     }
 

@@ -328,8 +328,17 @@ impl<P: Ports> Group<P> {
         }
     }
 
+    /// Asks for a read index until the node has [its first one](crate::shared::history_end). Called on every tick.
+    pub(crate) fn request_first_read_index(&mut self) {
+        if self.view.leader().is_some() && self.memory.history_end.get().is_none() {
+            let read = self.pending_reads.begin_confirming(Vec::new());
+            self.step(Input::ReadIndex(read));
+        }
+    }
+
     /// Passes reads that Raft has confirmed to the actor that applies commands.
     pub(crate) fn on_read_ready(&mut self, ready: ReadReady) {
+        let index = self.memory.history_end.record_read_index(ready.index);
         let mut jobs = self.pending_reads.take_confirmed(ready.reads);
         let until = ready
             .lease_until_ticks
@@ -337,13 +346,13 @@ impl<P: Ports> Group<P> {
 
         // The clock was read after these reads had arrived, so this check covers a pause of the process.
         if until.is_none_or(|until| self.view.now.since_boot < until) {
-            jobs = self.deliver_direct_reads(ready.index, jobs);
+            jobs = self.deliver_direct_reads(index, jobs);
         } else {
             let direct = jobs.extract_if(.., |job| job.is_direct);
             self.pending_reads.awaiting_retry.extend(direct);
         }
 
-        self.deliver_reads(ready.index, until, jobs);
+        self.deliver_reads(index, until, jobs);
     }
 
     /// Lets the direct reads among `jobs` wait for `index`, and returns the others.

@@ -23,8 +23,8 @@ pub(crate) struct SubscriptionControl {
     /// Notified when a caller begins to wait for `handled`.
     pub(crate) new_waiter: Arc<Notify>,
     has_actor: Arc<AtomicBool>,
-    /// The last entry that the reader of a stream had handled when it closed the stream, or 0.
-    closed_at: Arc<AtomicU64>,
+    /// The last entry that the reader of a stream has confirmed, or 0. It counts when the subscription ends.
+    confirmed: Arc<AtomicU64>,
 }
 
 impl SubscriptionControl {
@@ -35,7 +35,7 @@ impl SubscriptionControl {
             handled: watch::Sender::new(LogIndex::ZERO),
             new_waiter: Arc::default(),
             has_actor: Arc::new(AtomicBool::new(true)),
-            closed_at: Arc::default(),
+            confirmed: Arc::default(),
         }
     }
 
@@ -76,14 +76,13 @@ impl SubscriptionControl {
         self.cancellation.cancel();
     }
 
-    /// Cancels the subscription of a stream whose reader has handled the entries up to `handled`.
-    pub(crate) fn close_at(&self, handled: LogIndex) {
-        self.closed_at.store(handled.0, Ordering::Release);
-        self.cancel();
+    /// Records that the reader of a stream has handled the entries up to `handled`, which may be in the middle of a batch.
+    pub(crate) fn confirm(&self, handled: LogIndex) {
+        self.confirmed.store(handled.0, Ordering::Release);
     }
 
-    pub(crate) fn closed_at(&self) -> LogIndex {
-        LogIndex(self.closed_at.load(Ordering::Acquire))
+    pub(crate) fn confirmed(&self) -> LogIndex {
+        LogIndex(self.confirmed.load(Ordering::Acquire))
     }
 
     pub(crate) async fn wait_for_end(&self) -> SubscriptionEnd {

@@ -18,9 +18,11 @@ use crate::message::catch_up::CatchUp;
 use crate::message::ending::SubscriptionControl;
 use crate::{CodecError, SubscribeError, UpdateBatch};
 
-/// A committed command, as a subscriber receives it. Each subscription receives each command once and in log order,
-/// which is the same on every node. This includes commands that the state machine has refused. To tell them apart,
-/// subscribe to [`Update`](crate::Update)s instead.
+/// An applied command, as a subscriber receives it. Each subscription receives each command once and in log order,
+/// which is the same on every node. Without a state machine, every committed command counts as applied.
+///
+/// Commands that the state machine has refused are left out, unless the node [no longer knows](crate::CommandOutcome::Unknown)
+/// their outcome. To see them, subscribe to [`Update`](crate::Update)s instead.
 ///
 /// The indexes increase but are not consecutive, because the log also contains the library's internal entries, and
 /// duplicates of commands that were already applied.
@@ -145,19 +147,21 @@ impl std::fmt::Debug for SnapshotReader {
 ///
 /// The subscription ends when the subscriber stops, when the node stops, or when it is
 /// [cancelled](Subscription::cancel). It also ends if a future that the node waits for panics, or is dropped by a
-/// supervisor's restart. The node then logs a warning, as it does when it refuses a `Subscribe`.
+/// supervisor's restart. The node then logs a warning.
 ///
-/// If the next commands were removed from the log, a subscriber that has called [`or_compacted`](Self::or_compacted)
-/// receives [`Compacted`] in their place. Otherwise the subscription does not start ([`SubscribeError::Compacted`]), or
-/// ends ([`SubscriptionEnd::Compacted`]).
+/// **On a node that can compact its log, add [`or_compacted`](Self::or_compacted)**, or the response is
+/// [`SubscribeError::CompactionNotHandled`]. That is every node with a state machine or with
+/// [`Config::retention`](crate::Config::retention). The subscriber then receives [`Compacted`] in place of commands that
+/// were removed from the log. A subscriber that may end in this case calls [`until_compacted`](Self::until_compacted).
+///
+/// The node logs every `Subscribe` that fails: as a warning, or as an error if no caller awaits the response.
 ///
 /// With `ResponseFuture`, `ResponseActFuture` or several threads of a `SyncArbiter`, events can finish in any order. A
 /// subscription keeps its actor running. The metric `raft_subscriber_lag_entries` shows a handler that is stuck.
 ///
 /// # Clients that connect and return
 /// For a new client, send [`ReadIndex`](crate::ReadIndex), and subscribe [from](Self::from_index) the `next()` of that index.
-/// [`from_now`](Self::from_now) can deliver old commands, because a restarted node applies its log again, and then the
-/// commands that it has missed.
+/// [`from_now`](Self::from_now) needs no request, but a node that lags then also delivers the commands that it has missed.
 ///
 /// For a client that returns, subscribe from the index after its last event. The node accepts an index beyond the end of its
 /// log, and waits for it. So let the client also remember [`NodeStatus::cluster`](crate::NodeStatus::cluster), and start over
@@ -218,6 +222,7 @@ pub struct Subscribe {
     pub(crate) start: Position,
     pub(crate) subscriber: Destination,
     pub(crate) compacted: Option<Recipient<Compacted>>,
+    may_end_at_compaction: bool,
     /// Signals that the application has asked for the first event, by dropping the sender. Set only if the subscriber
     /// is a stream.
     pub(crate) first_poll_signal: Option<oneshot::Receiver<()>>,
@@ -287,6 +292,7 @@ impl Subscribe {
             start,
             subscriber: to.into(),
             compacted: None,
+            may_end_at_compaction: false,
             first_poll_signal: None,
             control: SubscriptionControl::new(),
             system: actix::System::try_current(),
@@ -313,10 +319,11 @@ impl Subscribe {
         Self::starting_at(Position::Index(index), to)
     }
 
-    /// Delivers only commands that this node has not applied yet.
+    /// Delivers only new commands. That includes every command that you propose on this node afterwards, and every
+    /// change after a later linearizable read. The response comes at once, also without a majority.
     ///
-    /// On a node that has just started, this can include old commands: the node applies them only when a leader has
-    /// confirmed that they are committed.
+    /// Delivery begins after the last command that this node has applied. A node that has just started skips the history
+    /// too: it asks the leader what is committed, and later proposals wait for the answer within their timeouts.
     #[must_use]
     pub fn from_now(to: impl Into<Subscriber>) -> Self {
         Self::starting_at(Position::Now, to)
@@ -361,13 +368,31 @@ impl Subscribe {
         self.compacted = Some(to);
         self
     }
+
+    /// Lets the subscription end with [`SubscriptionEnd::Compacted`] if the next commands were removed from the log, or
+    /// fail with [`SubscribeError::Compacted`] if that has already happened. Use it instead of
+    /// [`or_compacted`](Self::or_compacted) for a subscriber that comes and goes, such as a client's connection, and
+    /// await [`Subscription::ended`] to close that connection.
+    #[must_use]
+    pub fn until_compacted(mut self) -> Self {
+        self.may_end_at_compaction = true;
+        self
+    }
+
+    /// Whether the subscriber has said what happens at a compaction.
+    pub(crate) fn handles_compaction(&self) -> bool {
+        self.compacted.is_some()
+            || self.may_end_at_compaction
+            || matches!(self.subscriber, Destination::Updates(_))
+    }
 }
 
 /// The response to [`Subscribe`]: the subscription has started. It continues if this value is dropped. Clones refer to
 /// the same subscription.
 #[derive(Clone, Debug)]
 pub struct Subscription {
-    /// The index at which the subscription starts. The first command can have a higher index.
+    /// No command before this index is delivered. The first command can have a higher index. With
+    /// [`from_now`](Subscribe::from_now) on a node that has just started, the subscription itself can begin later.
     pub next: LogIndex,
     pub(crate) ending: SubscriptionControl,
     /// Set when the response passes through [`RaftActor`](crate::RaftActor).
@@ -399,7 +424,8 @@ pub enum SubscriptionEnd {
     Cancelled,
     /// The next commands were removed from the log, and the subscriber has not requested [`Compacted`].
     #[error(
-        "the log was compacted before the subscriber had received all of it: it now starts at entry {first}"
+        "the log was compacted before the subscriber had received all of it: it now starts at entry {first}. A \
+         subscriber with `or_compacted`, `recv` or `for_each_applied` receives a snapshot or a gap instead"
     )]
     Compacted {
         /// The index of the first entry that is still in the log.
@@ -452,8 +478,7 @@ pub enum Position {
     Start,
     /// Starts at the given log index; see [`Subscribe::from_index`].
     Index(LogIndex),
-    /// Starts at the next command that this node applies. Just after the node has started, this may be an old command;
-    /// see [`Subscribe::from_now`].
+    /// Starts at the next new command, also on a node that has just started; see [`Subscribe::from_now`].
     Now,
     /// Starts where the last subscription with this name stopped on this node, or at the first command if the name is
     /// new; see [`Subscribe::from_cursor`]. Do not use it for a state that is kept in memory: after a restart, the

@@ -115,6 +115,15 @@ impl<C> Update<C> {
         }
     }
 
+    pub(crate) fn is_refused(&self) -> bool {
+        match self {
+            Self::Command { outcome, .. } | Self::Unreadable { outcome, .. } => {
+                *outcome == CommandOutcome::Refused
+            }
+            _ => false,
+        }
+    }
+
     /// Returns a number that increases with every update. A command, a timer or a switch has the same number on every
     /// node and in every replay.
     ///

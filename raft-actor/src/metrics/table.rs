@@ -222,6 +222,8 @@ metrics! {
          refused; NaN without a data folder";
     "raft_health_warning": Gauge, Count, ["kind", "urgency"],
         "1 while the node has this health warning, else 0; the urgency is now, today or wait";
+    "raft_leader_task_failures_total": Counter, Count, [],
+        "how often a task of while_leader has returned an error";
 }
 
 #[cfg(test)]

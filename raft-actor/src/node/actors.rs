@@ -32,7 +32,9 @@ pub(crate) struct StartedNode {
     pub(crate) status: NodeStatus,
     pub(crate) components: Components,
     pub(crate) handles: GroupHandles,
+    pub(crate) has_machine: bool,
     pub(crate) has_database: bool,
+    pub(crate) has_typed_commands: bool,
     pub(crate) sql_hook: Option<AnySqlHook>,
 }
 
@@ -54,6 +56,7 @@ pub(super) fn create_actors(
 
     let has_machine = replica.has_machine();
     let has_database = replica.journal.is_some();
+    let has_typed_commands = replica.has_typed_commands();
     let sql_hook = replica.sql_hook();
     if has_machine {
         // Measure the entries that were applied before this start. They are not applied again, but they can be among the
@@ -169,7 +172,9 @@ pub(super) fn create_actors(
         node: node_ctx.run(Node { group, timer: None }),
         components,
         handles: shared,
+        has_machine,
         has_database,
+        has_typed_commands,
         sql_hook,
     }
 }

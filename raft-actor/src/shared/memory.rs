@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use raft_core::{Commit, Entry, LogIndex};
 
 use super::direct_reads::DirectReads;
+use super::history_end::HistoryEnd;
 use super::stop_failures::StopFailures;
 use super::waiting::SharedProposals;
 use crate::HealthWarning;
@@ -24,6 +25,7 @@ pub(crate) struct SharedMemory {
     pub(crate) proposals: SharedProposals,
     pub(crate) watches: Watches,
     pub(crate) direct_reads: DirectReads,
+    pub(crate) history_end: HistoryEnd,
     /// The size of the committed entries in memory that wait to be applied.
     unapplied_bytes: AtomicUsize,
     /// Committed entries up to this index were not kept in memory, and must be read from the log.

@@ -3,6 +3,7 @@
 //! The node and the applier can run on different threads, and neither imports the other. Start with [`message`].
 
 pub(crate) mod direct_reads;
+pub(crate) mod history_end;
 pub(crate) mod link;
 pub(crate) mod log_sizes;
 pub(crate) mod memory;

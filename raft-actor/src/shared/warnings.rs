@@ -27,4 +27,12 @@ impl LimitedWarning {
             tracing::warn!(node = %self.node, suppressed, "{text}");
         }
     }
+
+    /// Like [`log`](Self::log), but at the level of errors.
+    pub(crate) fn log_error(&self, now: Instant, text: fmt::Arguments<'_>) {
+        let allowed = lock(&self.limiter).allow(now);
+        if let Some(suppressed) = allowed {
+            tracing::error!(node = %self.node, suppressed, "{text}");
+        }
+    }
 }

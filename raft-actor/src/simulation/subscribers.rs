@@ -76,7 +76,7 @@ impl Subscribers {
             last_index_at_start: start.last_index,
             subscription_count: Cell::new(0),
             is_snapshot_wanted: Cell::new(false),
-            shared_batch: RefCell::default(),
+            shared_batches: RefCell::default(),
             batch_memory: RefCell::default(),
             log_read_permits: Semaphore::new(1),
         };

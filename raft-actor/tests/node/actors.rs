@@ -1,8 +1,12 @@
 //! Proposing and subscribing from actors: asynchronous handlers, `do_send`, supervisors, and actors that stop.
 
+mod compaction;
 mod cursors;
+mod for_each;
+mod from_now;
 mod lifetimes;
 mod random;
+mod refused;
 mod requests;
 #[cfg(target_os = "linux")]
 mod resources;
@@ -20,14 +24,21 @@ use std::time::Duration;
 use actix::prelude::*;
 use raft_actor::errors::SnapshotError;
 use raft_actor::members::{ChangeMembership, GetVersions, Leave};
-use raft_actor::messages::{GetHealth, ProposeBatch, ReadIndex, StatusChanged, Watch, WatchStatus};
+use raft_actor::messages::{
+    GetHealth, ProposeBatch, ReadIndex, StatusChanged, TakeSnapshot, Watch, WatchStatus,
+};
 use raft_actor::monitoring::{NodeStatus, NotReady, Phase};
 use raft_actor::subscriptions::{CommandSender, GetAppliedLog};
 use raft_actor::*;
 use tokio::time::sleep;
 
-use crate::support::{CapturedLogs, Cluster, NEVER, Requests, in_time, wait_for, wait_until};
+use crate::support::{
+    CapturedLogs, Cluster, LIMIT, NEVER, Requests, in_time, wait_for, wait_until,
+};
 use worker::{CURSOR, Fault, Kind, Record, Stop, StreamWorker, Worker};
+
+/// The number that [`Delay`] refuses.
+const REFUSED: u64 = u64::MAX;
 
 /// A state machine for numbered commands. It takes this many milliseconds for each.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -36,6 +47,13 @@ struct Delay(u64);
 impl SimpleStateMachine for Delay {
     type Command = u64;
     type Response = ();
+
+    fn check(&self, _: EntryContext, number: &u64) -> Result<(), ApplyError> {
+        if *number == REFUSED {
+            return Err(ApplyError::new("not this number"));
+        }
+        Ok(())
+    }
 
     fn apply(&mut self, _: EntryContext, _: u64) {
         std::thread::sleep(Duration::from_millis(self.0));
@@ -59,12 +77,21 @@ async fn commit(node: &Addr<RaftActor>, numbers: Range<u64>) -> Vec<LogIndex> {
         .collect()
 }
 
+/// Commits `count` commands that the state machine refuses, and returns the index of the last one.
+async fn refuse(node: &Addr<RaftActor>, count: usize) -> LogIndex {
+    let batch = ProposeBatch(vec![Propose::of(&REFUSED).unwrap(); count]);
+    match node.ask(batch).await.pop() {
+        Some(Err(ProposeError::Refused { index, .. })) => index,
+        other => panic!("{other:?}"),
+    }
+}
+
 fn with_cursor(worker: &Addr<Worker>) -> Subscribe {
-    Subscribe::from_cursor(CURSOR, worker.clone().recipient::<Delivered>())
+    Subscribe::from_cursor(CURSOR, worker.clone().recipient::<Delivered>()).until_compacted()
 }
 
 fn from_start(worker: &Addr<Worker>) -> Subscribe {
-    Subscribe::from_start(worker.clone().recipient::<Delivered>())
+    Subscribe::from_start(worker.clone().recipient::<Delivered>()).until_compacted()
 }
 
 /// Returns the index at which a new actor continues with the cursor.

@@ -152,10 +152,7 @@ async fn a_subscriber_gets_a_snapshot_instead_of_a_damaged_entry() {
     push_out_of_memory(&raft).await;
     damage_entry(&cluster.data_dir(NODE_1));
     let mut events = raft.updates(Position::Start).await.unwrap();
-    assert!(matches!(
-        in_time(events.recv()).await,
-        Ok(Update::Command { .. })
-    ));
+    in_time(events.recv_applied()).await.unwrap();
     assert!(matches!(
         in_time(events.recv()).await,
         Ok(Update::Snapshot(_))
@@ -372,9 +369,10 @@ async fn a_log_without_a_state_machine_is_kept_and_another_node_leads() {
         let warnings = nodes[0].health().await.unwrap().warnings;
         matches!(warnings[..], [HealthWarning::Damaged { can_heal: false, can_be_replaced, .. }] if can_be_replaced == safe)
     };
-    assert_eq!(
-        first_event(&nodes[0]).await.unwrap_err(),
-        SubscriptionEnd::NodeEnded
+    let end = first_event(&nodes[0]).await.unwrap_err();
+    assert!(
+        matches!(end, SubscriptionEnd::Damaged { next, .. } if next == index),
+        "{end}"
     );
     wait_until("a warning", async || is_safe(false).await).await;
 

@@ -276,9 +276,9 @@ async fn compacted_commands_are_reported_as_a_gap_without_a_state_machine() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_stream_reports_why_it_ended() {
     let (_cluster, raft) = one_node().await;
-    raft.propose("one").await.unwrap();
+    let from = Position::Index(raft.propose("one").await.unwrap().index);
 
-    let events = raft.updates(Position::Start).await.unwrap();
+    let events = raft.updates(from.clone()).await.unwrap();
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let events = events.inspect(move |_| {
         let _ = sender.send(());
@@ -287,7 +287,7 @@ async fn an_event_stream_reports_why_it_ended() {
     // The stream ends when the node stops, even if more events are pending. So wait for the first event.
     in_time(receiver.recv()).await.unwrap();
 
-    let mut failing = raft.updates(Position::Start).await.unwrap();
+    let mut failing = raft.updates(from).await.unwrap();
     assert!(matches!(
         failing.try_next().await,
         Ok(Some(Update::Command { .. }))
@@ -717,7 +717,7 @@ fn a_handle_needs_no_async_runtime() {
         );
 
         for _ in 0..4 {
-            assert!(matches!(events.recv().await, Ok(Update::Command { .. })));
+            events.recv_applied().await.unwrap();
         }
         assert_eq!(raft.read(|sum: &Sum| sum.sum).await.unwrap().value, 4);
         raft.take_snapshot().await.unwrap();

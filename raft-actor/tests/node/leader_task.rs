@@ -2,15 +2,16 @@
 
 use std::future::pending;
 use std::pin::pin;
+use std::time::{Duration, Instant};
 
 use actix::prelude::*;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use futures_util::FutureExt as _;
-use raft_actor::{NodeFailure, NodeId, Raft, RaftActor, Term, WatchLeadership, block_on};
+use raft_actor::{Config, NodeFailure, NodeId, Raft, RaftActor, Term, WatchLeadership, block_on};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
-use crate::support::{Adder, Command, LIMIT, add_command, test_cluster};
+use crate::support::{Adder, CapturedLogs, Cluster, Command, LIMIT, add_command, test_cluster};
 
 const ONE: NodeId = NodeId(1);
 
@@ -154,7 +155,7 @@ fn the_task_needs_no_runtime_and_ends_with_a_shutdown() -> Result<()> {
     let raft = cluster.node(ONE);
     block_on(raft.while_leader(async |_| {
         let _ = raft.shutdown().await;
-        pending().await
+        pending::<()>().await
     }))?;
     Ok(block_on(raft.while_leader(|_| async { panic!() }))?)
 }
@@ -198,4 +199,84 @@ async fn an_actor_runs_a_task_and_cancels_it() -> Result<()> {
     worker.send(CancelTask).await?;
     assert_eq!(next(&mut steps).await?, Step::Dropped(term));
     Ok(())
+}
+
+#[actix::test]
+async fn a_task_that_fails_runs_again_until_it_succeeds() -> Result<()> {
+    let (logs, _guard) = CapturedLogs::capture("error");
+    let cluster = Cluster::without_sockets(1)
+        .configure(Config::current_thread)
+        .start();
+    let raft = Raft::from_addr(cluster[1].actor.clone()).await?;
+
+    let (sender, mut starts) = unbounded_channel();
+    let mut attempts = 0;
+    let task = |_| {
+        sender.send(Instant::now()).unwrap();
+        attempts += 1;
+        let result = if attempts < 4 {
+            Err(anyhow!("no route").context("cannot mail"))
+        } else {
+            Ok(())
+        };
+        std::future::ready(result)
+    };
+    let checks = async {
+        let mut previous = starts.recv().await.unwrap();
+        for delay_ms in [100, 200, 400] {
+            let start = starts.recv().await.unwrap();
+            assert!(start - previous >= Duration::from_millis(delay_ms));
+            previous = start;
+        }
+        assert!(
+            timeout(Duration::from_secs(1), starts.recv())
+                .await
+                .is_err()
+        );
+    };
+    tokio::select! {
+        ended = raft.while_leader(task) => panic!("{ended:?}"),
+        checked = timeout(LIMIT, checks) => checked?,
+    }
+
+    let lines = logs.lines();
+    assert!(
+        lines.len() == 3 && lines[0].contains("cannot mail: no route"),
+        "{lines:?}"
+    );
+    assert!(
+        raft.metrics()
+            .contains("raft_leader_task_failures_total{node=\"1\"} 3\n")
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_task_that_fails_does_not_run_again_after_the_leadership_has_moved() -> Result<()> {
+    let cluster = test_cluster(3).start().await?;
+    let leader = cluster.leader().await?;
+    let raft = cluster.node(leader);
+
+    let (sender, mut starts) = unbounded_channel();
+    let task = move |term| {
+        sender.send(term).unwrap();
+        std::future::ready(Err("on purpose"))
+    };
+    let node = raft.clone();
+    let running = tokio::spawn(async move { node.while_leader(task).await });
+    for _ in 0..2 {
+        timeout(LIMIT, starts.recv()).await?;
+    }
+
+    raft.transfer_leadership(None).await?;
+    assert_ne!(cluster.leader().await?, leader);
+    while starts.try_recv().is_ok() {}
+    assert!(
+        timeout(Duration::from_secs(2), starts.recv())
+            .await
+            .is_err()
+    );
+
+    raft.shutdown().await?;
+    Ok(timeout(LIMIT, running).await???)
 }

@@ -94,7 +94,7 @@ async fn a_restart_uses_the_snapshot_and_later_entries() {
 
     // The log begins after the snapshot.
     let refused = cluster[1]
-        .ask(Subscribe::from_start(Collector::default().recipient()))
+        .ask(Subscribe::from_start(Collector::default().recipient()).until_compacted())
         .await;
     let first = last.index.next();
     assert_eq!(refused.unwrap_err(), SubscribeError::Compacted { first });
@@ -184,7 +184,10 @@ async fn the_retention_removes_entries_and_leaves_a_gap() {
     }
     let first = wait_for("a compaction", async || {
         let to = Collector::default().recipient();
-        match cluster[1].ask(Subscribe::from_start(to)).await {
+        match cluster[1]
+            .ask(Subscribe::from_start(to).until_compacted())
+            .await
+        {
             Err(SubscribeError::Compacted { first }) => Some(first.0),
             _ => None,
         }
@@ -211,10 +214,10 @@ async fn a_cursor_keeps_its_position_across_restarts() {
     for round in 0..3 {
         let log = Collector::default();
         let subscription = cluster[1]
-            .ask_ok(Subscribe::from_cursor("mine", log.recipient()))
+            .ask_ok(Subscribe::from_cursor("mine", log.recipient()).until_compacted())
             .await;
         let other = Collector::default().recipient();
-        let again = cluster[1].send(Subscribe::from_cursor("mine", other));
+        let again = cluster[1].send(Subscribe::from_cursor("mine", other).until_compacted());
         let in_use = SubscribeError::CursorInUse("mine".to_owned());
         assert_eq!(again.await.unwrap().unwrap_err(), in_use);
         for _ in 0..10 {

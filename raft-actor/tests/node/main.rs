@@ -20,6 +20,7 @@ mod delivery;
 mod disks;
 mod elections;
 mod entry_context;
+mod errors;
 #[cfg(all(feature = "rocksdb", target_os = "linux", target_env = "gnu"))]
 mod exit;
 mod first;
@@ -75,3 +76,4 @@ mod typed;
 mod updates;
 mod variants;
 mod versions;
+mod wait_for;

@@ -325,7 +325,7 @@ async fn invalid_starts_return_errors() {
             .unwrap_err();
         assert!(matches!(
             error,
-            StartError::Join(JoinError::Malformed { .. })
+            StartError::Join(JoinError::InvalidAddress { .. })
         ));
         assert!(error.to_string().contains(expected), "{error}");
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use raft_actor::comparison::{Compare, CompareError, Verdict};
 use raft_actor::messages::{GetHealth, ReadIndex, TakeSnapshot};
 use raft_actor::monitoring::HealthWarning;
+use raft_actor::monitoring::{NotReady, UnhealthyReason};
 use raft_actor::sessions::ProposalId;
 use raft_actor::subscriptions::GetAppliedLog;
 use raft_actor::{
@@ -70,7 +71,7 @@ async fn an_outvoted_node_votes_but_serves_nothing_and_keeps_its_state_until_tru
     for consistency in [Consistency::Stale, Consistency::Linearizable] {
         let read = Read::new(|sum: &Sum| sum.value).consistency(consistency);
         let read = cluster[3].ask(read.timeout(WHILE)).await;
-        assert!(matches!(read, Err(ReadError::TimedOut { .. })), "{read:?}");
+        assert_eq!(read, Err(ReadError::Outvoted));
     }
     let read_index = cluster[3].ask(ReadIndex::new().timeout(4 * WHILE)).await;
     let text = read_index.unwrap_err().to_string();
@@ -84,7 +85,12 @@ async fn an_outvoted_node_votes_but_serves_nothing_and_keeps_its_state_until_tru
     let raft = Raft::from_addr(cluster[3].actor.clone()).await.unwrap();
     let mut events = raft.updates(Position::Start).await.unwrap();
     assert!(tokio::time::timeout(WHILE, events.recv()).await.is_err());
-    assert!(!cluster[3].ask(GetHealth).await.ready);
+    assert_eq!(
+        cluster[3].ask(GetHealth).await.why,
+        Some(NotReady::Outvoted)
+    );
+    let report = raft.local_report().await.unwrap();
+    assert_eq!(report.members[2].unhealthy, Some(UnhealthyReason::Outvoted));
     cluster[3].ask(TakeSnapshot).await.unwrap_err();
 
     cluster[2].stop().await;

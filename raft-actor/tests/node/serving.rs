@@ -112,7 +112,13 @@ async fn why_not_ready(node: &Node) -> Option<NotReady> {
 
 async fn assert_lagging(node: &Node) {
     let why = why_not_ready(node).await;
-    assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
+    assert!(
+        matches!(
+            why,
+            Some(NotReady::Lagging { unapplied: 1.. } | NotReady::Blocked)
+        ),
+        "{why:?}"
+    );
 }
 
 /// Takes snapshots until two nodes have removed entries that the third node lacks. The leader keeps these entries while

@@ -79,7 +79,8 @@ async fn nodes_can_share_a_delivery_thread() {
         let seen = CommandThreads::default();
         let subscriber = Subscriber(Arc::clone(&seen));
         let subscriber = Subscriber::start_in_arbiter(&arbiter, |_| subscriber);
-        let subscribe = Subscribe::from_start(subscriber.recipient::<DeliveredBatch>());
+        let subscribe =
+            Subscribe::from_start(subscriber.recipient::<DeliveredBatch>()).until_compacted();
         node.ask_ok(subscribe).await;
         nodes.push(node);
         all.push(seen);

@@ -152,6 +152,11 @@ async fn a_command_whose_response_cannot_be_encoded_counts_as_applied() {
         for counts in [true, false] {
             let error = counter.apply(&counts).await.unwrap_err();
             assert_eq!(error.is_certainly_not_applied(), !counts, "{error}");
+            assert_eq!(
+                matches!(error, ProposeError::ResponseNotEncoded { .. }),
+                counts,
+                "{error}"
+            );
             assert_eq!(counter.read(|state| state.0).await.unwrap().value, count);
         }
     }

@@ -8,10 +8,10 @@ use futures_util::StreamExt;
 use raft_actor::CommandOutcome::{Applied, Refused, Unknown};
 use raft_actor::subscriptions::{CatchUpError, RecvAppliedError};
 use raft_actor::{
-    ApplyError, CommandOutcome, Config, EntryContext, Fatal, FingerprintWriter, LogIndex,
-    OpenSession, Position, Propose, Raft, ReadError, SnapshotPolicy, SnapshotWriter, StateMachine,
-    Subscribe, Subscription, SubscriptionEnd, Update, UpdateBatch, fingerprint_of, read_snapshot,
-    write_snapshot,
+    ApplyError, CommandOutcome, Config, DeliveredBatch, EntryContext, Fatal, FingerprintWriter,
+    LogIndex, OpenSession, Position, Propose, Raft, ReadError, SnapshotPolicy, SnapshotWriter,
+    StateMachine, Subscribe, Subscription, SubscriptionEnd, Update, UpdateBatch, fingerprint_of,
+    read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 
@@ -321,14 +321,18 @@ async fn without_a_state_machine_commands_are_applied_and_gaps_are_reported() {
 }
 
 /// With many subscriptions, batches are shared, and a long command is moved to the next batch.
-#[tokio::test]
+#[actix::test]
 async fn many_subscribers_of_both_kinds_receive_a_timer_at_a_long_command_once() {
     let raft = start(&config(1000)).await;
     propose(&raft, &[note("first")]).await;
     let journal = raft.of::<Journal>();
     let mut subscribers = Vec::new();
     for _ in 0..10 {
-        let events = raft.updates(Position::Now).await.unwrap();
+        let events = Collector::default();
+        let to = events.clone().start().recipient::<DeliveredBatch>();
+        raft.addr()
+            .ask_ok(Subscribe::from_now(to).until_compacted())
+            .await;
         subscribers.push((events, journal.updates(Position::Now).await.unwrap()));
     }
 
@@ -343,17 +347,15 @@ async fn many_subscribers_of_both_kinds_receive_a_timer_at_a_long_command_once()
     .await;
 
     let expected = calls(&raft).await.split_off(1);
-    for (mut events, mut updates) in subscribers {
-        events.recv().await.unwrap();
+    for (events, mut updates) in subscribers {
         let mut seen = Vec::new();
         updates
             .catch_up(|update| seen.extend(to_call(update)))
             .await
             .unwrap();
         assert!(seen == expected, "{} updates", seen.len());
-        for _ in 0..2 {
-            events.recv().await.unwrap();
-        }
+        // The third command was refused.
+        assert_eq!(events.wait_for(2).await.len(), 2);
     }
     raft.shutdown().await.unwrap();
 }
@@ -421,7 +423,7 @@ async fn a_follower_catches_up_with_an_internal_entry_without_writing() {
     let follower = &cluster[2];
     let log = Collector::default();
     let subscription = follower
-        .ask_ok(Subscribe::from_start(log.recipient()))
+        .ask_ok(Subscribe::from_start(log.recipient()).until_compacted())
         .await;
 
     for count in 1..=10 {

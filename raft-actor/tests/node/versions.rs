@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use raft_actor::members::VersionStatus;
-use raft_actor::monitoring::{HealthWarning, NotReady};
+use raft_actor::monitoring::{HealthWarning, NotReady, UnhealthyReason};
 use raft_actor::{
     ApplyError, EntryContext, Fatal, FingerprintWriter, NodeId, ProposeError, Raft, SnapshotCheck,
     SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
@@ -206,14 +206,12 @@ async fn an_old_program_waits_until_it_is_replaced() {
                     .iter()
                     .map(|it| it.is_too_old)
                     .eq([false, false, true]);
+                is_named &= members[2].unhealthy == Some(UnhealthyReason::ProgramTooOld);
             }
             is_named.then_some(())
         })
         .await;
-        assert!(
-            matches!(health.why, Some(NotReady::Lagging { .. })),
-            "{health:?}"
-        );
+        assert_eq!(health.why, Some(NotReady::ProgramTooOld));
 
         let error = nodes[2].take_snapshot().await.unwrap_err().to_string();
         assert!(error.contains("does not support the version"), "{error}");

@@ -176,7 +176,7 @@ impl World {
                     None if *applied < required => world.fail(format!(
                         "not-ready: n{at} calls itself ready, but has applied {applied} instead of {required}"
                     )),
-                    Some(NotReady::Lagging { .. }) if *applied >= sufficient && !has_restarted => {
+                    Some(NotReady::Lagging { .. } | NotReady::Blocked | NotReady::LeaderSilent) if *applied >= sufficient && !has_restarted => {
                         world.fail(format!(
                             "stays-ready: n{at} is not ready, but has applied {applied}, and the best voter {best}"
                         ));

@@ -1,5 +1,6 @@
 //! Subscribers, which must receive every applied command once and in order, or a snapshot that covers it.
-//! Subscribers of updates must also receive each timer, and the log times and outcomes that the state machines saw.
+//! Subscribers of updates must also receive each refused command and timer, and the log times and outcomes that the
+//! state machines saw.
 
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
@@ -42,13 +43,22 @@ impl Subscriber {
         let through = self.last_index;
         match received {
             Received::Command(event) => {
-                let expected = history
-                    .first_after(through)
-                    .map(|next| (next.context.index, next.command));
+                // Only a refusal that the node no longer knows may arrive, and no other command may be left out.
+                let mut next = history.first_after(through);
+                while let Some(skipped) =
+                    next.filter(|it| it.is_refused && it.context.index < event.index)
+                {
+                    next = history.first_after(skipped.context.index);
+                }
+
                 let command = Command::decode(&event.command).unwrap_or_default().id;
-                if expected != Some((event.index, command)) {
+                let is_expected = next.is_some_and(|next| {
+                    (next.context.index, next.command) == (event.index, command)
+                        && (!next.is_refused || history.may_be_unknown(event.index))
+                });
+                if !is_expected {
                     return Err(format!(
-                        "{event:?} follows entry {through}, instead of {expected:?}"
+                        "{event:?} follows entry {through}, instead of {next:?}"
                     ));
                 }
                 self.last_index = event.index;
@@ -113,9 +123,7 @@ impl Subscriber {
                     && match outcome {
                         CommandOutcome::Applied => !next.is_refused,
                         CommandOutcome::Refused => next.is_refused,
-                        _ => history
-                            .library_switched_by
-                            .is_none_or(|index| at.index < index),
+                        _ => history.may_be_unknown(at.index),
                     }
                 {
                     self.skip_to(at.index);
@@ -145,7 +153,21 @@ impl Subscriber {
                 .timers
                 .first_call_after(self.timers_through)
                 .is_some();
-        awaits_timer || history.first_after(self.last_index).is_some()
+
+        let mut next = history.first_after(self.last_index);
+        while let Some(skipped) =
+            next.filter(|it| it.is_refused && self.kind != SubscriberKind::Updates)
+        {
+            next = history.first_after(skipped.context.index);
+        }
+        awaits_timer || next.is_some()
+    }
+}
+
+impl History {
+    /// Whether a node may have forgotten the outcome of the command at `index`.
+    fn may_be_unknown(&self, index: LogIndex) -> bool {
+        self.library_switched_by.is_none_or(|switch| index < switch)
     }
 }
 

@@ -5,13 +5,13 @@
 //!
 //! Invariants:
 //! - At most one batch is in transit between the subscription and the application.
-//! - A batch that is dropped before the application asks for more does not count as handled. Only `finish` can move a
-//!   cursor into a batch, and never between the events of one entry. `close` cannot, because asking for an event does
-//!   not show that the earlier ones are handled: an adapter of the stream or of `recv` may read ahead.
+//! - A batch that is dropped before the application asks for more does not count as handled. Only `confirm_received`
+//!   can move a cursor into a batch, and never between the events of one entry. `close` cannot, because asking for an
+//!   event does not show that the earlier ones are handled: an adapter of the stream may read ahead.
 //! - The stream ends with a reason when the subscription or the system ends.
 
 use std::future::{Future, pending};
-use std::iter::empty;
+use std::iter::{Peekable, empty};
 use std::pin::Pin;
 use std::task::{Context as Polling, Poll, ready};
 
@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::DropGuard;
 
 use super::Raft;
+use crate::delivery::SaveCursors;
 use crate::message::Position;
 use crate::message::update::BatchIter;
 use crate::{Subscribe, SubscribeError, Subscription, SubscriptionEnd, Update, UpdateBatch};
@@ -34,7 +35,7 @@ pub(super) struct BatchReceiver {
     /// The entry of the last event that the application has received. The first event of a batch is returned at once, so
     /// this is in the current batch, if there is one.
     last_received: LogIndex,
-    /// The entry of the last event in the batches that count as handled. The node learns of it only a moment later.
+    /// The entry of the last event that counts as handled. The node learns of it only a moment later.
     handled: LogIndex,
     has_cursor: bool,
     /// This sender is dropped to signal that the application has asked for the first event. A node with many
@@ -44,12 +45,12 @@ pub(super) struct BatchReceiver {
     end_reason: Option<SubscriptionEnd>,
     /// Whether the stream has already returned the error that ends it.
     has_returned_end: bool,
-    _raft: Raft,
+    raft: Raft,
 }
 
 /// A batch of events that the application has not finished reading.
 struct Batch {
-    events: BatchIter,
+    events: Peekable<BatchIter>,
     /// Signalled when the application asks for the first event after this batch. If this sender is dropped instead, the
     /// events do not count as handled.
     handled: oneshot::Sender<()>,
@@ -89,33 +90,40 @@ impl BatchReceiver {
             end_reason_future: None,
             end_reason: None,
             has_returned_end: false,
-            _raft: raft.clone(),
+            raft: raft.clone(),
         })
     }
 
-    pub(super) async fn close(self) {
-        if self.has_cursor && self.current_batch.is_some() {
-            tracing::info!(
-                "a stream was closed before its batch was handled, so its cursor repeats that batch: if you have handled \
-                 the events that you have received, call `finish` instead of `close`"
-            );
-        }
-
-        self.subscription.ending.close_at(self.handled);
-        self.subscription.ended().await;
+    /// Whether the application has received events that a cursor would repeat.
+    pub(super) fn has_unconfirmed_events(&self) -> bool {
+        self.has_cursor && self.current_batch.is_some()
     }
 
-    pub(super) async fn finish(mut self) {
-        let mut handled = self.handled;
+    /// Records that the application has handled all events that it has received.
+    pub(super) fn confirm_received(&mut self) {
         if let Some(batch) = &mut self.current_batch {
             // A timer and a command can share an entry, which counts only if both were received.
             let last = self.last_received;
-            let is_incomplete = batch.events.next().is_some_and(|next| next.index() == last);
-            handled = if is_incomplete { last.prev() } else { last };
+            let is_incomplete = batch.events.peek().is_some_and(|next| next.index() == last);
+            self.handled = if is_incomplete { last.prev() } else { last };
         }
+        self.subscription.ending.confirm(self.handled);
+    }
 
-        self.subscription.ending.close_at(handled);
+    /// Ends the subscription, and waits until its cursor is free and saved.
+    pub(super) async fn close(self) {
+        self.subscription.ending.confirm(self.handled);
+        self.subscription.cancel();
         self.subscription.ended().await;
+
+        if self.has_cursor {
+            let _ = self.raft.addr().send(SaveCursors).await;
+        }
+    }
+
+    pub(super) async fn finish(mut self) {
+        self.confirm_received();
+        self.close().await;
     }
 
     pub(super) fn end_with(&mut self, end: SubscriptionEnd) {
@@ -181,7 +189,7 @@ impl BatchReceiver {
 
         // Free the batch's memory now, because the application may not ask for another event for a long time.
         if batch.events.len() == 0 {
-            batch.events = Box::new(empty());
+            batch.events = (Box::new(empty()) as BatchIter).peekable();
         }
         Some(event)
     }
@@ -228,6 +236,7 @@ impl Handler<UpdateBatch> for BatchRelay {
 
     /// Forwards a batch. The future completes when the batch is handled, and never completes if the batch is dropped.
     fn handle(&mut self, UpdateBatch(events): UpdateBatch, _: &mut Self::Context) -> Self::Result {
+        let events = events.peekable();
         let (handled, wait) = oneshot::channel();
         let to = self.0.clone();
         let handing =

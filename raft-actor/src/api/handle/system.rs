@@ -37,6 +37,7 @@ pub(crate) struct SharedState {
     pub(super) tls_ca: Option<std::path::PathBuf>,
     pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,
     pub(crate) has_database: bool,
+    pub(super) has_typed_commands: bool,
     pub(crate) memory: Arc<crate::shared::memory::SharedMemory>,
     pub(super) handle_system: HandleSystem,
 }
@@ -79,6 +80,7 @@ impl Handler<GetSharedState> for RaftActor {
             tls_ca: self.tls_ca.clone(),
             sql_hook: self.sql_hook,
             has_database: self.has_database,
+            has_typed_commands: self.has_typed_commands,
             memory: self.memory.clone(),
             handle_system: self.handle_system.clone(),
         })

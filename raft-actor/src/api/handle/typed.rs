@@ -99,6 +99,32 @@ impl<M: StateMachine> TypedRaft<M> {
         self.raft.read_with_time(read).await
     }
 
+    /// Waits until `condition` returns `Some` for the state machine, and returns that value; see [`Raft::wait_for`].
+    ///
+    /// ```no_run
+    /// # use raft_actor::{EntryContext, SimpleStateMachine, TypedRaft};
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Jobs { results: std::collections::BTreeMap<u64, String> }
+    /// # impl SimpleStateMachine for Jobs {
+    /// #     type Command = ();
+    /// #     type Response = ();
+    /// #     fn apply(&mut self, _: EntryContext, (): ()) {}
+    /// # }
+    /// # async fn example(jobs: TypedRaft<Jobs>, id: u64) -> anyhow::Result<()> {
+    /// let result = jobs.wait_for(move |jobs| jobs.results.get(&id).cloned()).await?.value;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The same errors as [`Raft::wait_for`].
+    pub async fn wait_for<R: Send + 'static>(
+        &self,
+        condition: impl FnMut(&M) -> Option<R> + Send + 'static,
+    ) -> Result<ReadValue<R>, ReadError> {
+        self.raft.wait_for(condition).await
+    }
+
     /// Subscribes to [`Updates`] and decodes their commands; see [`Raft::updates`].
     ///
     /// # Errors

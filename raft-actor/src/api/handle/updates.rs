@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
@@ -24,7 +25,8 @@ use crate::{
 /// timers, version switches and snapshots. [`Raft::updates`] and [`TypedRaft::updates`](crate::TypedRaft::updates)
 /// return it. `C` is the type of the commands.
 ///
-/// Receive updates with [`recv`](Self::recv), or use this value as a [`Stream`], which ends after its first error.
+/// A worker with a cursor calls [`for_each_applied`](Self::for_each_applied). Otherwise, receive updates with
+/// [`recv`](Self::recv), or use this value as a [`Stream`], which ends after its first error.
 /// Dropping this value ends the subscription. The node keeps running as long as this value exists.
 ///
 /// The node delivers updates in batches, and a batch counts as handled once you have received all of its updates and ask
@@ -115,8 +117,8 @@ impl<C> Updates<C> {
     ///
     /// # Errors
     /// [`RecvAppliedError`]. If the next commands were removed from the log, the subscription ends with
-    /// [`SubscriptionEnd::Compacted`], and a cursor stays before them. To continue, subscribe again and call
-    /// [`recv`](Self::recv), which returns a snapshot or a gap in their place.
+    /// [`SubscriptionEnd::Compacted`], and a cursor stays before them. That can happen at once on a node with a new
+    /// disk. [`for_each_applied`](Self::for_each_applied) and [`recv`](Self::recv) continue with a snapshot or a gap instead.
     pub async fn recv_applied(&mut self) -> Result<(EntryContext, C), RecvAppliedError> {
         loop {
             match self.recv().await? {
@@ -147,6 +149,59 @@ impl<C> Updates<C> {
                 _ => {}
             }
         }
+    }
+
+    /// Passes each update to `handle`, except for commands that the state machine has refused. Use it for a worker with
+    /// a [cursor](Position::Cursor), which then moves past an update exactly when `handle` has returned `Ok` for it.
+    ///
+    /// The call ends when `handle` returns [`ControlFlow::Break`] or an error. The cursor is then on disk, so the program
+    /// can exit. After an error, or if you drop the future, the next subscription begins with the unfinished update. A
+    /// crash can also repeat the updates before it.
+    ///
+    /// A node with a new disk can begin with [`Update::Snapshot`], so handle that too.
+    ///
+    /// ```no_run
+    /// use std::ops::ControlFlow;
+    /// use raft_actor::{Position, Raft, Update};
+    ///
+    /// # async fn send_mail(_: &[u8]) -> anyhow::Result<()> { Ok(()) }
+    /// async fn work(raft: Raft) -> anyhow::Result<()> {
+    ///     let updates = raft.updates(Position::Cursor("mail".into())).await?;
+    ///     updates.for_each_applied(async |update| {
+    ///         match update {
+    ///             Update::Command { command, .. } => send_mail(&command).await?,
+    ///             Update::Snapshot(_) | Update::Gap { .. } => eprintln!("some mails are no longer in the log"),
+    ///             _ => {}
+    ///         }
+    ///         Ok(ControlFlow::Continue(()))
+    ///     }).await
+    /// }
+    /// # fn spawn(raft: Raft) { tokio::spawn(work(raft)); }
+    /// ```
+    ///
+    /// # Errors
+    /// The error of `handle`, or the reason why the subscription has ended.
+    pub async fn for_each_applied<E: From<SubscriptionEnd>>(
+        mut self,
+        mut handle: impl AsyncFnMut(Update<C>) -> Result<ControlFlow<()>, E>,
+    ) -> Result<(), E> {
+        let result = loop {
+            let next = match self.recv().await {
+                Ok(update) if update.is_refused() => Ok(ControlFlow::Continue(())),
+                Ok(update) => handle(update).await,
+                Err(end) => Err(end.into()),
+            };
+
+            if next.is_ok() {
+                self.receiver.confirm_received();
+            }
+            if !matches!(next, Ok(ControlFlow::Continue(()))) {
+                break next.map(drop);
+            }
+        };
+
+        self.receiver.close().await;
+        result
     }
 
     /// Passes updates to `handle` until it has received all commands that were acknowledged, on any node, before this
@@ -180,15 +235,26 @@ impl<C> Updates<C> {
         self.receiver.subscription.clone()
     }
 
-    /// Ends the subscription and waits until its cursor is free for another subscription. The updates of the current
-    /// batch arrive again, even those that you have received. If you have handled them, call [`finish`](Self::finish).
+    /// Ends the subscription, and waits until its cursor is saved and free for another subscription. The updates of the
+    /// current batch arrive again, even those that you have received. If you have handled them, call
+    /// [`finish`](Self::finish).
     pub async fn close(self) {
+        if self.receiver.has_unconfirmed_events() {
+            tracing::info!(
+                "a stream was closed before its batch was handled, so its cursor repeats that batch: if you have handled \
+                 the events that you have received, call `finish` instead of `close`"
+            );
+        }
         self.receiver.close().await;
     }
 
-    /// Like [`close`](Self::close), but the cursor moves past all updates that you have received. Call it only if you
-    /// have handled them all, including those that an adapter has read ahead. A timer still arrives again
-    /// if you have not received the command of the same entry.
+    /// Like [`close`](Self::close), but the cursor moves past all updates that you have received. **Call it only if you
+    /// have handled them all**, including those that an adapter has read ahead. If handling can fail, use
+    /// [`for_each_applied`](Self::for_each_applied) instead. A timer still arrives again if you have not received the
+    /// command of the same entry.
+    ///
+    /// The cursor is not saved after `System::stop`, or if a request has failed while the node stops; see
+    /// [`Subscribe::from_cursor`](crate::Subscribe::from_cursor).
     pub async fn finish(self) {
         self.receiver.finish().await;
     }

@@ -55,6 +55,9 @@ impl Config {
     /// Older entries are removed when the log exceeds this length by 10 % or 100 entries, whichever is more. New
     /// subscribers and nodes that were offline can no longer receive them. A leader also keeps the entries that a
     /// connected follower still needs, [up to a limit](SnapshotPolicy::margin_entries).
+    ///
+    /// With this setting, every `Subscribe` needs [`or_compacted`](crate::Subscribe::or_compacted) or
+    /// [`until_compacted`](crate::Subscribe::until_compacted).
     #[must_use]
     pub fn retention(mut self, entries: impl Into<Option<u64>>) -> Self {
         self.retention = entries.into();

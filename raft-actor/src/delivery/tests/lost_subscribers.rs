@@ -122,3 +122,31 @@ async fn an_actor_that_has_stopped_causes_a_warning_only_when_an_event_waits() {
     delivery.do_send(apply_message([commit_of_range(1, 2, 5)]));
     assert_eq!(warning_after(&delivery, 30).await, Some(2));
 }
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct RefusesAll;
+
+impl crate::SimpleStateMachine for RefusesAll {
+    type Command = ();
+    type Response = ();
+
+    fn check(&self, _: EntryContext, (): &()) -> Result<(), ApplyError> {
+        Err(ApplyError::new("no"))
+    }
+
+    fn apply(&mut self, _: EntryContext, (): ()) {}
+}
+
+#[actix::test]
+async fn refused_commands_do_not_wait_for_an_actor_that_has_stopped() {
+    let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
+    let replica = Replica::new(Some(Box::new(RefusesAll)));
+    let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
+    let actor = PanicsAt(0).start();
+    let subscription = subscribe(&delivery, &actor).await;
+    actor.do_send(StopNodeActors);
+    subscription.ended().await;
+
+    delivery.do_send(apply_message([commit_of_range(1, 1, 5)]));
+    assert_eq!(warning_after(&delivery, 30).await, None);
+}

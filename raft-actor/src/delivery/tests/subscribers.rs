@@ -357,6 +357,53 @@ async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() 
     .await;
 }
 
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Count(u64);
+
+impl crate::SimpleStateMachine for Count {
+    type Command = u8;
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, _: u8) {
+        self.0 += 1;
+    }
+}
+
+#[actix::test]
+async fn a_waiter_sees_neither_an_earlier_nor_an_outvoted_state() {
+    let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
+    let replica = Replica::new(Some(Box::new(Count::default())));
+    let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
+    let set_outvoted = |outvoted_at| {
+        delivery.send(ToDelivery::Notes(Notes {
+            outvoted_at,
+            ..Notes::default()
+        }))
+    };
+    let wait = |read_index| WaitFor::new(LogIndex(read_index), |count: &Count| Some(count.0));
+
+    let (waiter, answer) = wait(3);
+    delivery.do_send(waiter);
+    for index in 1..=3 {
+        delivery
+            .send(apply_message([commit_of_range(1, index, index)]))
+            .await
+            .unwrap();
+    }
+    assert_eq!(answer.await.unwrap().unwrap().value, 3);
+
+    set_outvoted(Some(LogIndex(3))).await.unwrap();
+    let (waiter, mut answer) = wait(3);
+    delivery.send(waiter).await.unwrap();
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), &mut answer)
+            .await
+            .is_err()
+    );
+    set_outvoted(None).await.unwrap();
+    assert_eq!(answer.await.unwrap().unwrap().value, 3);
+}
+
 #[actix::test]
 async fn a_stopping_node_keeps_the_subscription_of_an_actor_that_subscribes_again() {
     let delivery = start_delivery();

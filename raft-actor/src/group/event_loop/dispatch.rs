@@ -125,6 +125,7 @@ impl<P: Ports> Group<P> {
         self.check_components();
         self.expire_proposals();
         self.expire_and_retry_reads();
+        self.request_first_read_index();
         self.watch_damage();
         self.take_due_snapshot();
         self.maintain_members();

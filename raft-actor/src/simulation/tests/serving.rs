@@ -12,7 +12,10 @@ use crate::config::TICK;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn is_lagging(node: &Node) -> bool {
-    matches!(node.health().why, Some(NotReady::Lagging { .. }))
+    matches!(
+        node.health().why,
+        Some(NotReady::Lagging { .. } | NotReady::Blocked)
+    )
 }
 
 #[test]
@@ -43,6 +46,7 @@ fn a_command_that_is_slow_on_all_nodes_causes_no_election() {
     let answer = cluster.propose(1, command(0));
     cluster.run_until("the leader to lag", |cluster| is_lagging(&cluster[1]));
     cluster.run_for(3 * SECOND);
+    assert_eq!(cluster[1].health().why, Some(NotReady::Blocked));
 
     // The followers finish the command before the leader does.
     cluster.blocked_appliers = [1].into();

@@ -63,7 +63,8 @@ async fn a_subscription_takes_effect_before_a_later_proposal() {
     let cluster = Cluster::without_sockets(1).machine(|_| Delay(0)).start();
     let client = async |_| {
         for number in 0..5 {
-            let subscribed = cluster[1].send(Subscribe::from_now(Collector::default().recipient()));
+            let subscribed = cluster[1]
+                .send(Subscribe::from_now(Collector::default().recipient()).until_compacted());
             let committed = cluster[1].commit(Propose::of(&number).unwrap()).await;
             let subscription = subscribed.await.unwrap().unwrap();
             assert!(subscription.next <= committed.index);

@@ -63,7 +63,8 @@ async fn an_actor_keeps_its_other_subscriptions_and_its_cursor() {
     let cluster = local_node();
     let record = Record::default();
     let [worker, other] = [(); 2].map(|()| record.worker(Kind::Sync).start());
-    let second_cursor = Subscribe::from_cursor("second", worker.clone().recipient::<Delivered>());
+    let second_cursor =
+        Subscribe::from_cursor("second", worker.clone().recipient::<Delivered>()).until_compacted();
     for subscribe in [
         from_start(&worker),
         from_start(&worker),

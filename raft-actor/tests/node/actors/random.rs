@@ -1,10 +1,12 @@
-//! Random actors, faults and stops of the node. `SEED` repeats the choices of one run, and `SEEDS` sets the number of
-//! runs.
+//! Random actors, faults, refused commands and stops of the node. `SEED` repeats the choices of one run, and `SEEDS` sets
+//! the number of runs.
 
 use std::panic::AssertUnwindSafe;
 
 use fastrand::Rng;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+
+use raft_actor::subscriptions::CatchUpError;
 
 use super::worker::NewSubscribe;
 use super::*;
@@ -13,8 +15,11 @@ use super::*;
 const SUBSCRIPTIONS: [NewSubscribe; 5] = [
     from_start,
     with_cursor,
-    |to| Subscribe::from_cursor("single", to.clone().recipient::<Delivered>()),
-    |to| Subscribe::from_cursor("batches", to.clone().recipient::<DeliveredBatch>()),
+    |to| Subscribe::from_cursor("single", to.clone().recipient::<Delivered>()).until_compacted(),
+    |to| {
+        Subscribe::from_cursor("batches", to.clone().recipient::<DeliveredBatch>())
+            .until_compacted()
+    },
     |to| Subscribe::updates(Position::Cursor("updates".into()), to.clone().recipient()),
 ];
 
@@ -82,12 +87,29 @@ impl Handler<Panic> for Worker {
     }
 }
 
+/// Mixes single refusals into the batch, and appends a run of them that can fill a subscriber's whole batch.
+async fn commit_among_refusals(node: &Addr<RaftActor>, numbers: Range<u64>, rng: &mut Rng) {
+    let mut batch = Vec::new();
+    for number in numbers {
+        if rng.u8(..4) == 0 {
+            batch.push(Propose::of(&REFUSED).unwrap());
+        }
+        batch.push(Propose::of(&number).unwrap());
+    }
+
+    node.ask(ProposeBatch(batch)).await;
+    refuse(node, rng.choice([1, 1, 70, 600]).unwrap()).await;
+}
+
 async fn run(seed: u64, arbiters: &[ArbiterHandle]) {
     let mut rng = Rng::with_seed(seed);
-    let mut cluster = match rng.u8(..3) {
-        0 => local_node(),
-        1 => Cluster::without_sockets(1).start(),
-        _ => Cluster::without_sockets(1).machine(|_| Delay(0)).start(),
+    let has_machine = rng.bool();
+    let mut cluster = if has_machine {
+        Cluster::without_sockets(1).machine(|_| Delay(0)).start()
+    } else if rng.bool() {
+        local_node()
+    } else {
+        Cluster::without_sockets(1).start()
     };
     let mut clients: Vec<_> = (0..)
         .zip(SUBSCRIPTIONS)
@@ -113,7 +135,11 @@ async fn run(seed: u64, arbiters: &[ArbiterHandle]) {
             client.record.get().faults.extend([fault]);
         }
 
-        commit(&cluster[1], numbers).await;
+        if has_machine {
+            commit_among_refusals(&cluster[1], numbers, &mut rng).await;
+        } else {
+            commit(&cluster[1], numbers).await;
+        }
         sleep(Duration::from_millis(rng.u64(..20))).await;
 
         let client = rng.choice(&clients).unwrap();
@@ -147,6 +173,15 @@ async fn run(seed: u64, arbiters: &[ArbiterHandle]) {
             }
         })
         .await;
+
+        // A fault can still end the subscription, but it must not stall at the refusals that end the log.
+        let subscription = client.record.get().subscription.clone().unwrap();
+        let caught_up = subscription.caught_up().await;
+        assert!(
+            matches!(caught_up, Ok(_) | Err(CatchUpError::Ended(_))),
+            "{caught_up:?}"
+        );
+
         client.retire().await;
         assert_eq!(client.record.get().violations, [""; 0]);
     }
@@ -175,6 +210,7 @@ async fn random_actors_receive_events_in_order_and_skip_none() {
             run(seed, &arbiters).await;
             stops::stop_at_random(seed).await;
             streams::end_at_random(seed).await;
+            from_now::start_nodes_at_random(seed).await;
         };
         let result = AssertUnwindSafe(scenarios).catch_unwind().await;
         assert!(result.is_ok(), "failed with SEED={seed}");

@@ -75,7 +75,8 @@ impl Requester {
         };
 
         let recipient = requester.start().recipient();
-        node.ask_ok(Subscribe::from_cursor(CURSOR, recipient)).await;
+        node.ask_ok(Subscribe::from_cursor(CURSOR, recipient).until_compacted())
+            .await;
         events
     }
 

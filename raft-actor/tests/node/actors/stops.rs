@@ -226,7 +226,7 @@ async fn run_and_stop(case: Case, cluster: &Cluster) -> Option<LogIndex> {
         Forwarder::start_in_arbiter(&Arbiter::new().handle(), |_| forwarder)
     };
     raft.addr()
-        .ask_ok(Subscribe::from_cursor(CURSOR, forwarder.recipient()))
+        .ask_ok(Subscribe::from_cursor(CURSOR, forwarder.recipient()).until_compacted())
         .await;
     wait_until("successes", async || {
         succeeded.lock().unwrap().len() >= case.successes_before_stop

@@ -239,7 +239,11 @@ impl Handler<UpdateBatch> for Worker {
 
     fn handle(&mut self, batch: UpdateBatch, ctx: &mut Context<Self>) -> Work {
         let number = |update: Update| match update.decode() {
-            Update::Command { command, .. } => Some(command),
+            Update::Command {
+                command,
+                outcome: CommandOutcome::Applied,
+                ..
+            } => Some(command),
             _ => None,
         };
         self.work(batch.filter_map(number).collect(), ctx)

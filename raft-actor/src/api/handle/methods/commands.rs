@@ -5,6 +5,7 @@ use std::time::Duration;
 use actix::Addr;
 
 use crate::api::proposals::QueueBatch;
+use crate::delivery::WaitFor;
 use crate::machine::codec;
 use crate::message::IdSource;
 use crate::shared::proposal::node_ended;
@@ -144,6 +145,38 @@ impl Raft {
         read: impl FnOnce(&S, u64) -> R + Send + 'static,
     ) -> Result<ReadValue<R>, ReadError> {
         self.send_read(Read::with_time(read)).await
+    }
+
+    /// Waits until `condition` returns `Some` for this node's state machine, whose type is `S`, and returns that value.
+    /// It works on any node.
+    ///
+    /// The first state that `condition` sees is that of a [linearizable read](Self::read). It is called again whenever the
+    /// state has changed, but changes that follow each other quickly can share a call. So wait for something that
+    /// lasts, such as "the job is done", and use [`updates`](Self::updates) to see every step. Keep `condition` short,
+    /// because the node applies no commands meanwhile.
+    ///
+    /// There is no timeout: the call also waits while there is no leader, or this node is
+    /// [outvoted](crate::HealthWarning::Outvoted). To stop waiting, drop the future.
+    ///
+    /// # Errors
+    /// [`ReadError`], for example if the node ends. It is [`ReadError::Busy`] if 10,000 calls are already waiting.
+    pub async fn wait_for<S: 'static, R: Send + 'static>(
+        &self,
+        condition: impl FnMut(&S) -> Option<R> + Send + 'static,
+    ) -> Result<ReadValue<R>, ReadError> {
+        let read_index = loop {
+            match self.read_index().await {
+                Err(ReadError::TimedOut { .. } | ReadError::Outvoted) => {}
+                result => break result?,
+            }
+        };
+
+        let (waiter, answer) = WaitFor::new(read_index, condition);
+        self.addr().do_send(waiter);
+        answer
+            .await
+            .unwrap_or(Err(ReadError::NodeEnded))
+            .inspect_err(|_| self.shared.memory.stop_failures.record())
     }
 
     /// Returns the node's [`Config::propose_timeout`](crate::Config::propose_timeout).

@@ -107,6 +107,13 @@ impl Raft {
         })
     }
 
+    /// For raft-http: whether the node has a [`StateMachine`](crate::StateMachine), whose commands are MessagePack.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_typed_commands(&self) -> bool {
+        self.shared.has_typed_commands
+    }
+
     /// For raft-http: returns the CA file of [`Config::tls`].
     #[doc(hidden)]
     #[must_use]

@@ -8,7 +8,7 @@ use crate::node::LeaveWithChannel;
 use crate::{
     AdvertiseUrl, BeginDryRun, ChangeMembership, ClusterLabels, DryRun, GetMembers, LabelError,
     Members, MembershipChanged, MembershipError, NodeEnded, NodeFailure, Raft, SetLabel,
-    TransferLeadership, WatchLabels, WatchLeadership,
+    TaskResult, TransferLeadership, WatchLabels, WatchLeadership,
 };
 
 /// # Members and the leader
@@ -122,7 +122,9 @@ impl Raft {
     ///   It starts again in the next term that the node leads.
     /// - It is also dropped while most listed nodes belong to [another cluster](crate::HealthWarning::OtherCluster),
     ///   and then starts again in the same term.
-    /// - If it returns, it does not run again in that term. So a task that must go on has to handle its own errors.
+    /// - If it returns an error, the node logs that error, and counts it in `raft_leader_task_failures_total`. The task
+    ///   then starts again while the node leads, after a delay that doubles from 100 ms to 5 s.
+    /// - If it returns `()` or `Ok(())`, it does not run again in that term.
     ///
     /// **The tasks of two nodes can overlap.** A leader that is cut off steps down only after an election timeout or
     /// two, and a paused process only when it continues. By then, another node may lead. So the task receives the term
@@ -151,7 +153,7 @@ impl Raft {
     /// The reason, if the node failed; see [`ended`](Self::ended).
     ///
     /// [`EntryContext::term`]: crate::EntryContext::term
-    pub async fn while_leader<F: Future<Output = ()>>(
+    pub async fn while_leader<F: Future<Output: TaskResult>>(
         &self,
         task: impl FnMut(Term) -> F,
     ) -> Result<(), NodeFailure> {

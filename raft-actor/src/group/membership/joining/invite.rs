@@ -65,7 +65,7 @@ impl Invitation {
 impl<P: Ports> Group<P> {
     /// Invites the node that is waiting at the given address to join the cluster.
     pub(crate) fn invite(&mut self, invite: Invite, reply: Reply<Result<NodeId, MembershipError>>) {
-        if self.view.raft().is_none() {
+        if self.view.life.has_ended() {
             reply.send(Err(MembershipError::NodeEnded));
             return;
         }
@@ -73,7 +73,7 @@ impl<P: Ports> Group<P> {
             reply.send(Err(MembershipError::Busy));
             return;
         }
-        let Some(cluster) = self.view.cluster else {
+        let Some(cluster) = self.view.raft().and(self.view.cluster) else {
             reply.send(Err(MembershipError::NotFormed));
             return;
         };

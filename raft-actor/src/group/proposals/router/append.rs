@@ -47,8 +47,10 @@ impl<P: Ports> Group<P> {
             }
         }
 
-        // The switch decides whether commands are marked. Forwarded proposals stay queued too, and each tick tries again.
-        if self.view.variants.is_some() && self.may_have_unapplied_switch() {
+        // The switch decides whether commands are marked, and a new subscription must begin before the commands.
+        // Forwarded proposals stay queued too, and each tick tries again.
+        let awaits_switch = self.view.variants.is_some() && self.may_have_unapplied_switch();
+        if awaits_switch || self.memory.history_end.holds_proposals() {
             for proposal in gathered {
                 self.router.wait_for_leader(proposal);
             }

@@ -209,3 +209,13 @@ fn the_largest_member_list_fits_the_size_limit() {
     few.tolerance = None;
     assert_round_trip(&LeaderAnswer::Success(Response::Members(few)));
 }
+
+#[test]
+fn reasons_without_a_number_are_sent_in_a_released_form() {
+    use UnhealthyReason::{NotReady, Outnumbered, Outvoted, ProgramTooOld};
+
+    for reason in [NotReady, ProgramTooOld, Outvoted, Outnumbered] {
+        assert_eq!(encode_reason(reason), (5, String::new(), 0));
+    }
+    assert_eq!(decode_reason(5, String::new(), 0), Ok(NotReady));
+}

@@ -1,0 +1,152 @@
+//! A worker with a cursor neither skips a command that has failed, nor stays where it is.
+
+use std::future::pending;
+use std::ops::ControlFlow;
+
+use anyhow::{Result, ensure};
+
+use super::*;
+use crate::support::MANUAL_SNAPSHOTS;
+
+fn cursor() -> Position {
+    Position::Cursor(CURSOR.into())
+}
+
+/// Commits the numbers 1 to 6 among refused commands, and runs `worker` three times. After each run, the node loses its
+/// power. Returns what each run has returned.
+async fn run_three_times(
+    mut worker: impl AsyncFnMut(TypedRaft<Delay>) -> Vec<u64>,
+) -> Vec<Vec<u64>> {
+    let mut cluster = Cluster::without_sockets(1).machine(|_| Delay(0)).start();
+    for number in 1..=6 {
+        commit(&cluster[1], number..number + 1).await;
+        refuse(&cluster[1], 1).await;
+    }
+
+    let mut runs = Vec::new();
+    for _ in 0..3 {
+        let raft = Raft::from_addr(cluster[1].actor.clone()).await.unwrap();
+        raft.read_index().await.unwrap();
+        runs.push(worker(raft.of()).await);
+        cluster.crash(1).await;
+        cluster.spawn(1);
+    }
+    runs
+}
+
+/// Passes each applied number to `handle`. Returns the numbers that `handle` has received.
+async fn for_each_number(
+    raft: TypedRaft<Delay>,
+    mut handle: impl FnMut(u64) -> Result<ControlFlow<()>>,
+) -> Vec<u64> {
+    let mut numbers = Vec::new();
+    let updates = raft.updates(cursor()).await.unwrap();
+    let work = updates.for_each_applied(async |update| match update {
+        Update::Command { command, .. } => {
+            numbers.push(command);
+            handle(command)
+        }
+        _ => Ok(ControlFlow::Continue(())),
+    });
+
+    if let Err(error) = in_time(work).await {
+        assert_eq!(error.to_string(), "on purpose");
+    }
+    numbers
+}
+
+fn break_if(is_done: bool) -> ControlFlow<()> {
+    if is_done {
+        ControlFlow::Break(())
+    } else {
+        ControlFlow::Continue(())
+    }
+}
+
+#[actix::test]
+async fn a_worker_that_stops_after_two_commands_continues_with_the_next_two() {
+    let runs = run_three_times(async |raft| {
+        for_each_number(raft, |number| Ok(break_if(number % 2 == 0))).await
+    });
+    assert_eq!(runs.await, [[1, 2], [3, 4], [5, 6]]);
+}
+
+#[actix::test]
+async fn a_worker_continues_with_the_command_that_has_failed() {
+    let mut failures = 0..2;
+    let mut handle = |number| {
+        ensure!(number != 3 || failures.next().is_none(), "on purpose");
+        Ok(break_if(number == 6))
+    };
+    let runs = run_three_times(async |raft| for_each_number(raft, &mut handle).await);
+    assert_eq!(runs.await, [&[1, 2, 3][..], &[3], &[3, 4, 5, 6]]);
+}
+
+#[actix::test]
+async fn finish_saves_the_cursor_before_it_returns() {
+    let with_updates = run_three_times(async |raft| {
+        let mut updates = raft.updates(cursor()).await.unwrap();
+        let first = updates.recv_applied().await.unwrap().1;
+        let second = updates.recv_applied().await.unwrap().1;
+        updates.finish().await;
+        vec![first, second]
+    });
+    assert_eq!(with_updates.await, [[1, 2], [3, 4], [5, 6]]);
+
+    let with_channels = run_three_times(async |raft| {
+        let (_, mut receiver) = raft.raft().channels(cursor()).await.unwrap();
+        let mut numbers = Vec::new();
+        while numbers.len() < 2 {
+            if let Ok(event) = in_time(receiver.recv()).await {
+                numbers.push(event.command_as().unwrap());
+            }
+        }
+        receiver.finish().await;
+        numbers
+    });
+    assert_eq!(with_channels.await, [[1, 2], [3, 4], [5, 6]]);
+}
+
+#[actix::test]
+async fn a_worker_that_is_dropped_continues_with_its_unfinished_command() {
+    let mut cluster = Cluster::without_sockets(1).start();
+    let indexes = commit(&cluster[1], 0..6).await;
+    let raft = Raft::from_addr(cluster[1].actor.clone()).await.unwrap();
+
+    let is_stuck = tokio::sync::Notify::new();
+    let updates = raft.updates(cursor()).await.unwrap();
+    let work = updates.for_each_applied(async |update| {
+        if update.index() == indexes[3] {
+            is_stuck.notify_one();
+            pending::<()>().await;
+        }
+        anyhow::Ok(ControlFlow::Continue(()))
+    });
+    tokio::select! {
+        result = work => panic!("{result:?}"),
+        () = is_stuck.notified() => {}
+    }
+
+    cluster.restart(1).await;
+    assert_eq!(cursor_start(&cluster[1]).await, indexes[3]);
+}
+
+#[actix::test]
+async fn a_worker_begins_with_a_snapshot_if_the_log_was_compacted() {
+    let mut cluster = Cluster::without_sockets(1)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO))
+        .machine(|_| Delay(0))
+        .start();
+    commit(&cluster[1], 0..3).await;
+    let last = cluster[1].ask_ok(TakeSnapshot).await;
+    cluster.restart(1).await;
+
+    let raft = Raft::from_addr(cluster[1].actor.clone()).await.unwrap();
+    let updates = raft.updates(cursor()).await.unwrap();
+    let work = updates.for_each_applied(async |update| {
+        ensure!(matches!(update, Update::Snapshot(_)), "{update:?}");
+        Ok(ControlFlow::Break(()))
+    });
+    in_time(work).await.unwrap();
+    assert_eq!(cursor_start(&cluster[1]).await, last.index.next());
+}
