@@ -132,26 +132,28 @@ class Client:
         answer = self._call("POST", "/v1/queries", _encode(query))
         return Answer(answer["value"], answer["position"])
 
-    def follow(self, after: str = "start") -> Iterator[Entry]:
-        """Yields each command after a position once, in order. It waits for new commands and for unavailable nodes.
+    def follow(self, after: str = "start", *, refused: bool = False) -> Iterator[Entry]:
+        """Yields each applied command after a position once, in order. It waits for new ones and for unavailable nodes.
 
-        It raises `CompactedError` instead of skipping a command.
+        With `refused`, it also yields refused commands. It raises `CompactedError` instead of skipping a command.
         """
         if after == "now":  # Fix the position before the caller proposes, and before a retry.
             after = self._call("GET", "/v1/log?after=now")["next"]
-        return self._follow(after)
+        return self._follow(after, refused)
 
-    def _follow(self, after: str) -> Iterator[Entry]:
+    def _follow(self, after: str, refused: bool) -> Iterator[Entry]:
         wait = min(int(self._attempt_timeout / 2), 60)
+        headers = {"Raft-Refused": "true"} if refused else {}
         while True:
             try:
-                page = self._call("GET", f"/v1/log?after={quote(after)}&wait={wait}")
+                page = self._call("GET", f"/v1/log?after={quote(after)}&wait={wait}", headers=headers)
             except RaftError as error:
                 if error.code == "unavailable":
                     continue
                 raise
             for entry in page["entries"]:
-                yield Entry(entry["index"], entry.get("command"), bool(entry["refused"]), entry["position"])
+                if refused or not entry["refused"]:  # An older server sends refused commands to every client.
+                    yield Entry(entry["index"], entry.get("command"), bool(entry["refused"]), entry["position"])
             after = page["next"]
             if wait == 0 and page["up_to_date"]:
                 time.sleep(0.1)
@@ -197,8 +199,10 @@ class Client:
         may_be_applied = sent_before or expired_late or code in ("internal", "proxy")
         raise RaftError(code, body["detail"], "unknown" if may_be_applied else "none")
 
-    def _call(self, method: str, path: str, data: bytes | None = None) -> dict[str, Any]:
-        body, code, _ = self._request(method, path, data, {})
+    def _call(
+        self, method: str, path: str, data: bytes | None = None, headers: dict[str, str] | None = None
+    ) -> dict[str, Any]:
+        body, code, _ = self._request(method, path, data, headers or {})
         if code is not None:
             raise (CompactedError if code == "compacted" else RaftError)(code, body["detail"])
         return body

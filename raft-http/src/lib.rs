@@ -12,6 +12,9 @@
 //! # }
 //! ```
 //!
+//! On a node without a state machine, clients can then send commands and follow the log. With a state machine, offer
+//! its commands with [`Api::of`].
+//!
 //! ```sh
 //! curl --json '{"text": "hello"}' 127.0.0.1:8001/v1/commands
 //! curl -N -H 'Accept: text/event-stream' '127.0.0.1:8001/v1/log?after=start'
@@ -25,7 +28,7 @@
 //! | serve a running node | [`serve`] |
 //! | answer `/livez` while the node starts | [`Server::bind`], [`Server::attach`] |
 //! | add the routes to an axum application | [`router`] |
-//! | use the types of your commands, answer queries | [`Api`] |
+//! | offer your commands, answer queries, close routes | [`Api`] |
 //! | extend or turn off the dashboard at `/` | [`Api::dashboard_panel`], [`Api::without_dashboard`] |
 //! | listen on other addresses than loopback | [`HttpConfig`], [`Access`] |
 //! | use a cluster from a program that is not a node | [`Client`] |

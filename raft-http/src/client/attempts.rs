@@ -35,6 +35,8 @@ pub(super) struct Request {
     pub(super) accept: &'static str,
     content_type: &'static str,
     pub(super) body: Option<Bytes>,
+    /// Whether to send the header that asks for the log's refused commands.
+    pub(super) wants_refused: bool,
 }
 
 impl Request {
@@ -45,6 +47,7 @@ impl Request {
             accept: "*/*",
             content_type: "application/json",
             body: None,
+            wants_refused: false,
         }
     }
 
@@ -252,6 +255,9 @@ impl Attempts {
             .header(ACCEPT, request.accept);
         if let Some(authorization) = &self.client.shared.authorization {
             builder = builder.header(AUTHORIZATION, authorization);
+        }
+        if request.wants_refused {
+            builder = builder.header(crate::wire::REFUSED_HEADER, "true");
         }
         if request.body.is_some() {
             builder = builder.header(CONTENT_TYPE, request.content_type);

@@ -24,7 +24,7 @@ const ESCAPED_IN_POSITION: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 const MAX_SILENCE: Duration = Duration::from_secs(15);
 
 impl Client {
-    /// Returns the commands of the log after a position, or after `start` or `now`.
+    /// Returns the applied commands of the log after a position, or after `start` or `now`.
     ///
     /// The stream connects when it is first polled. If its node fails, it continues on another one without a gap or a
     /// repeat, however long that takes. It ends with an error only if another attempt cannot help: for example if the
@@ -32,7 +32,26 @@ impl Client {
     /// refused.
     #[must_use]
     pub fn events(&self, after: &str) -> BoxStream<'static, Result<LogEvent, ClientError>> {
+        self.follow(after, false)
+    }
+
+    /// Like [`events`](Self::events), but also returns the commands that the state machine has
+    /// [refused](LogEntry::refused).
+    #[must_use]
+    pub fn events_with_refused(
+        &self,
+        after: &str,
+    ) -> BoxStream<'static, Result<LogEvent, ClientError>> {
+        self.follow(after, true)
+    }
+
+    fn follow(
+        &self,
+        after: &str,
+        wants_refused: bool,
+    ) -> BoxStream<'static, Result<LogEvent, ClientError>> {
         let reader = LogReader {
+            wants_refused,
             attempts: Attempts::new(self),
             after: after.to_owned(),
             stream: None,
@@ -249,6 +268,7 @@ struct LogReader {
     /// The attempts to connect since the last event.
     attempts: Attempts,
     after: String,
+    wants_refused: bool,
     stream: Option<EventStream>,
     /// How often a node did not have the entries after `after`.
     compacted: usize,
@@ -284,11 +304,11 @@ impl LogReader {
             None => {
                 sleep(self.attempts.pause()).await;
                 let after = utf8_percent_encode(&self.after, ESCAPED_IN_POSITION);
+                let mut request = events_request(&format!("/v1/log?after={after}"));
+                request.wants_refused = self.wants_refused;
+
                 self.attempts.renew(MAX_SILENCE);
-                let (_, response) = self
-                    .attempts
-                    .open(&events_request(&format!("/v1/log?after={after}")), false)
-                    .await?;
+                let (_, response) = self.attempts.open(&request, false).await?;
                 self.stream
                     .insert(EventStream::new(self.attempts.clone(), response)?)
             }
@@ -298,7 +318,10 @@ impl LogReader {
             let ServerEvent { name, data } = stream.read().await?;
             if name == "command" {
                 let entry: LogEntry = stream.parse(data.as_str().as_bytes())?;
-                break (entry.position.clone(), LogEvent::Command(entry));
+                // An older server sends refused commands to every client.
+                if self.wants_refused || entry.refused != Some(true) {
+                    break (entry.position.clone(), LogEvent::Command(entry));
+                }
             } else if name == "progress" {
                 let progress: Progress = stream.parse(data.as_str().as_bytes())?;
                 break (progress.position.clone(), LogEvent::Progress(progress));

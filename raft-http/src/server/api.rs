@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::Router;
 use bytes::Bytes;
 use raft_actor::errors::CodecError;
-use raft_actor::{Committed, Delivered, Fatal, Propose, StateMachine, TypedRaft};
+use raft_actor::{Committed, Delivered, Fatal, Propose, Raft, StateMachine, TypedRaft};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,7 +30,8 @@ pub trait Codec: Send + Sync + 'static {
     /// Why the JSON is not a command. The client receives this text with the status 400.
     fn encode(&self, command: &Json) -> Result<Propose, String>;
 
-    /// Like [`encode`](Self::encode), but for an API that is [strict](Api::strict). The default calls `encode`.
+    /// Like [`encode`](Self::encode), but for an API that is [strict](Api::strict), as it is by default. Unless you
+    /// implement this method, it calls `encode`.
     ///
     /// # Errors
     /// Why the JSON is not a command, for example because it has an unknown field.
@@ -64,6 +65,19 @@ impl Codec for TextCodec {
 
     fn decode_response(&self, response: &Bytes) -> Option<Json> {
         self.decode_command(response)
+    }
+}
+
+/// For commands whose type the server does not know.
+struct NoCodec;
+
+impl Codec for NoCodec {
+    fn encode(&self, _: &Json) -> Result<Propose, String> {
+        Err("the server does not know the type of the commands".to_owned())
+    }
+
+    fn decode_command(&self, _: &Bytes) -> Option<Json> {
+        None
     }
 }
 
@@ -141,6 +155,11 @@ pub struct Api {
     codec: Box<dyn Codec>,
     /// Checks a command that a client has sent as bytes.
     check_bytes: fn(&Bytes) -> Result<(), CodecError>,
+    /// Whether the program has named its command type or its codec.
+    knows_commands: bool,
+    pub(super) has_commands: bool,
+    /// The permission that reading the log needs, or `None` if that route is closed.
+    pub(super) log_right: Option<Right>,
     pub(super) is_strict: bool,
     pub(super) has_sql: bool,
     pub(super) queries: Option<Arc<dyn RunQueries>>,
@@ -151,13 +170,22 @@ pub struct Api {
 impl Api {
     /// Stores JSON commands as their text, with spaces instead of line breaks. Use this if your subscribers or your
     /// `BytesStateMachine` read the bytes of commands.
+    ///
+    /// On a node with typed commands, this API accepts no commands, and shows the log only to administrators, as bytes.
+    /// So clients get only the queries and routes that you add. To offer them your commands, use [`of`](Self::of).
     #[must_use]
     pub fn new() -> Self {
-        Self::with_codec(TextCodec)
+        Self {
+            knows_commands: false,
+            ..Self::with_codec(TextCodec)
+        }
     }
 
     /// Converts JSON to the commands of the state machine `M`, and its responses to JSON. JSON that is not a command is
-    /// rejected before it reaches the log. Unknown fields are ignored, unless you call [`strict`](Self::strict).
+    /// rejected before it reaches the log, and so is an [unknown field](Self::strict).
+    ///
+    /// Every client with the permission `write` can send every command of `M`, and every client with `read` sees all
+    /// commands in the log. [`without_commands`](Self::without_commands) and [`without_log`](Self::without_log) prevent that.
     #[must_use]
     pub fn of<M: StateMachine>() -> Self {
         Self::with_codec(TypedCodec::<M>(PhantomData))
@@ -165,7 +193,7 @@ impl Api {
 
     /// Converts JSON to commands of the type `C`, for a node without a state machine. [`Delivered::command_as`] decodes
     /// them, like the commands of [`Propose::of`]. JSON or bytes that are not such a command are rejected before they
-    /// reach the log. Unknown fields are ignored, unless you call [`strict`](Self::strict).
+    /// reach the log, and so is an [unknown field](Self::strict).
     #[must_use]
     pub fn of_commands<C: Serialize + DeserializeOwned + 'static>() -> Self {
         Self {
@@ -180,7 +208,10 @@ impl Api {
         Self {
             codec: Box::new(codec),
             check_bytes: |_| Ok(()),
-            is_strict: false,
+            knows_commands: true,
+            has_commands: true,
+            log_right: Some(Right::Read),
+            is_strict: true,
             has_sql: true,
             queries: None,
             routes: Vec::new(),
@@ -188,14 +219,22 @@ impl Api {
         }
     }
 
-    /// Rejects a command or a query that has an unknown field, such as a misspelt condition. The response has the
-    /// status 400, and names the field. Commands in the log can still have the fields of a newer version.
+    /// Rejects a command or a query that has an unknown field, such as a misspelt condition. This is the default. The
+    /// response has the status 400, and names the field. Commands in the log can still have the fields of a newer version.
     ///
     /// A query type with `#[serde(tag)]`, `#[serde(untagged)]` or `#[serde(flatten)]` also needs
     /// `#[serde(deny_unknown_fields)]`. Do not put that attribute on commands.
     #[must_use]
     pub fn strict(mut self) -> Self {
         self.is_strict = true;
+        self
+    }
+
+    /// Ignores unknown fields in commands and queries, unlike [`strict`](Self::strict). A misspelt optional field then
+    /// has no effect, and its client does not notice.
+    #[must_use]
+    pub fn ignore_unknown_fields(mut self) -> Self {
+        self.is_strict = false;
         self
     }
 
@@ -288,11 +327,35 @@ impl Api {
         self
     }
 
+    /// Closes `/v1/commands` and the routes for batches, sessions and proposals, which then answer with the status 404.
+    /// Use it if clients may change the state only through your own [routes](Self::routes).
+    #[must_use]
+    pub fn without_commands(mut self) -> Self {
+        self.has_commands = false;
+        self
+    }
+
+    /// Closes `/v1/log`, which then answers with the status 404. Use it if clients must not see each other's commands.
+    #[must_use]
+    pub fn without_log(mut self) -> Self {
+        self.log_right = None;
+        self
+    }
+
     /// Turns off the routes of `raftctl sql`, with which an administrator reads and changes a SQLite database.
     #[must_use]
     pub fn without_sql(mut self) -> Self {
         self.has_sql = false;
         self
+    }
+
+    /// Withdraws what the program has not asked for. A node with typed commands would read JSON text as MessagePack.
+    pub(super) fn restrict_to(&mut self, raft: &Raft) {
+        if raft.has_typed_commands() && !self.knows_commands {
+            self.codec = Box::new(NoCodec);
+            self.has_commands = false;
+            self.log_right = self.log_right.and(Some(Right::Admin));
+        }
     }
 
     pub(super) fn encode(&self, command: &Json) -> Result<Propose, Problem> {

@@ -4,7 +4,7 @@
 //! stalled client. A named cursor would exist on only one node, and advance before the client has handled the events.
 //!
 //! Invariants:
-//! - A position that a client receives never lies beyond a command that the client has not received.
+//! - A position that a client receives never lies beyond a command that the client wants and has not received.
 //! - A position that is ahead of this node stays as it is, and the request waits for the node.
 //! - A request ends when the node stops, or has had no leader or has lagged for [`NOT_READY_TIMEOUT`].
 
@@ -34,7 +34,7 @@ use super::node::Node;
 use super::request::{Query, header, wants_events};
 use super::response::JSON;
 use super::routes::Routes;
-use crate::wire::{Code, LogEntry, LogPage, Problem, Progress};
+use crate::wire::{Code, LogEntry, LogPage, Problem, Progress, REFUSED_HEADER};
 use memory::{Chunk, Memory, Output};
 use reader::Reader;
 
@@ -77,6 +77,9 @@ struct LogOptions {
     /// Return every command as `command_base64`.
     #[serde(default)]
     bytes: bool,
+    /// Also return the commands that the state machine has refused, with the field `refused`.
+    #[serde(default)]
+    refused: bool,
     /// Like the header `Last-Event-ID`, for libraries that cannot send it.
     #[serde(rename = "lastEventId")]
     #[param(nullable = false)]
@@ -89,6 +92,8 @@ struct LogOptions {
 }
 
 /// Read the log
+///
+/// Refused commands are left out, unless you ask for them.
 ///
 /// Returns a page, or with `Accept: text/event-stream` a stream. Its events are `command` (a `LogEntry`), `progress` (a
 /// `Progress`, at once and every 10 s) and finally `end` (a `Problem`). Their ids are positions, which are valid on
@@ -107,6 +112,7 @@ struct LogOptions {
     params(
         LogOptions,
         ("Last-Event-ID" = Option<String>, Header, nullable = false, description = "A position. It overrides `after`."),
+        ("Raft-Refused" = Option<bool>, Header, nullable = false, description = "Like `refused`, but older servers ignore it."),
     ),
     responses((
         status = 200,
@@ -117,7 +123,7 @@ struct LogOptions {
 async fn read_log(
     node: Result<Node, Problem>,
     Extension(memory): Extension<Arc<Memory>>,
-    Query(options): Query<LogOptions>,
+    Query(mut options): Query<LogOptions>,
     headers: HeaderMap,
 ) -> Response {
     let is_stream = wants_events(&headers);
@@ -130,6 +136,11 @@ async fn read_log(
             return Err(Problem::new(Code::Invalid, detail));
         }
 
+        if let Some(text) = header(&headers, REFUSED_HEADER)? {
+            let invalid = |_| Problem::new(Code::Invalid, "`Raft-Refused` must be true or false");
+            options.refused |= text.parse::<bool>().map_err(invalid)?;
+        }
+
         let last_event = header(&headers, "last-event-id")?
             .into_iter()
             .chain(options.last_event_id.as_deref())
@@ -138,7 +149,7 @@ async fn read_log(
 
         let node = node?;
         let read = async {
-            let reader = Reader::open(node.clone(), memory, after, options.bytes).await?;
+            let reader = Reader::open(node.clone(), memory, after, &options).await?;
             if is_stream {
                 Ok(stream(reader))
             } else {

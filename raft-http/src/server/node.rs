@@ -178,6 +178,7 @@ impl Node {
         }
         raft.add_warning_source(&shared.certificate_warnings);
 
+        api.restrict_to(&raft);
         let router = routes::router(shared, Some(&mut api));
         let node = Self(Arc::new(NodeState {
             id: raft.status().await.map_err(|e| failed(&e))?.id,

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
+use axum::routing::{any, get};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use hyper::body::Body as _;
@@ -28,6 +28,11 @@ use super::{
     sql,
 };
 use crate::wire::{Code, Problem};
+
+const NO_COMMANDS: &str = "this server accepts no commands: use the program's own routes. To accept commands, a program \
+                           with a state machine needs `Api::of`, and must not call `without_commands`";
+const NO_LOG: &str =
+    "this server does not show its log, because the program has called `Api::without_log`";
 
 /// Some routes with their descriptions.
 pub(super) type Routes = OpenApiRouter<Arc<Shared>>;
@@ -70,10 +75,29 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
 
     let mut all =
         Routes::with_openapi(Description::openapi()).merge(describe(health::routes(), &[]));
+    // Until a node is attached, these routes answer that it is starting.
+    let has_commands = api.as_ref().is_none_or(|api| api.has_commands);
+    let log_right = api.as_ref().map_or(Some(Right::Read), |api| api.log_right);
+    let mut closed = Router::new();
+    for (right, routes, why_closed) in [
+        (
+            has_commands.then_some(Right::Write),
+            commands::routes(),
+            NO_COMMANDS,
+        ),
+        (log_right, log::routes(), NO_LOG),
+    ] {
+        match right {
+            Some(right) => {
+                all =
+                    all.merge(describe(routes, &[right]).route_layer(guard(right, Group::Clients)))
+            }
+            None => closed = closed.merge(closed_routes(&routes, why_closed)),
+        }
+    }
+
     for (right, group, routes) in [
-        (Right::Write, Group::Clients, commands::routes()),
         (Right::Read, Group::Clients, queries::routes()),
-        (Right::Read, Group::Clients, log::routes()),
         (Right::Read, Group::Operators, cluster::routes()),
         (Right::Read, Group::Metrics, health::metrics_routes()),
         (Right::Admin, Group::Operators, cluster::admin_routes()),
@@ -111,7 +135,8 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
             get(async move || ([(CONTENT_TYPE, JSON)], description)),
         )
         .method_not_allowed_fallback(wrong_method)
-        .with_state(Arc::clone(shared));
+        .with_state(Arc::clone(shared))
+        .merge(closed);
 
     let Some(api) = api else {
         return router.fallback(async || starting());
@@ -129,6 +154,15 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
         Some(_) => router.fallback_service(sql.with_state(Arc::clone(shared))),
         None => router,
     }
+}
+
+/// Returns routes with the paths of `routes`, which only say `why` they are closed.
+fn closed_routes(routes: &Routes, why: &'static str) -> Router {
+    let refuse = async move || Problem::new(Code::NotFound, why);
+    let paths = routes.get_openapi().paths.paths.keys();
+    paths.fold(Router::new(), |router, path| {
+        router.route(path, any(refuse))
+    })
 }
 
 async fn guard(

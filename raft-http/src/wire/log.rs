@@ -8,6 +8,11 @@
 
 use super::{Base64, Json};
 
+/// Has the same effect as the parameter `refused`. The clients send this header, because an older server ignores it, and
+/// always sends refused commands. It would reject the parameter.
+#[cfg(any(feature = "client", feature = "server"))]
+pub(crate) const REFUSED_HEADER: &str = "raft-refused";
+
 wire_types! {
     /// A committed command. It has either `command` or `command_base64`.
     pub struct LogEntry {
@@ -33,8 +38,9 @@ wire_types! {
         /// With raft-actor-sqlite, the statements or migrations in `command_base64`, as text for people.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub sql: Option<String>,
-        /// Whether the state machine refused the command, which then had no effect. It is `null` if the node no longer
-        /// knows, which can happen only to commands from before library version 2.
+        /// Whether the state machine refused the command, which then had no effect. Only a request with
+        /// `refused=true` gets such commands. The field is `null` if the node no longer knows, which can happen only to
+        /// commands from before library version 2.
         #[cfg_attr(feature = "server", schema(required))]
         pub refused: Option<bool>,
     }

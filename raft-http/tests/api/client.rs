@@ -40,6 +40,33 @@ async fn next_command(
 }
 
 #[tokio::test]
+async fn the_log_has_refused_commands_only_on_request() {
+    let cluster = Served::counters(1).await;
+    let client = connect([cluster.http(1).address]);
+    client.propose_batch([add(0), add(2)]).await;
+
+    let first = next_command(&mut client.events_with_refused("start")).await;
+    assert_eq!(first.unwrap().refused, Some(true));
+    let first = next_command(&mut client.events("start")).await;
+    assert_eq!(first.unwrap().refused, Some(false));
+
+    // This server sends refused commands to every client, as older ones do.
+    let page = cluster.http(1).get("/v1/log?refused=true").await.ok();
+    let entries = page["entries"].as_array().unwrap().iter();
+    let events: String = entries
+        .map(|entry| format!("event: command\ndata: {entry}\n\n"))
+        .collect();
+    let older =
+        Router::new().fallback(async move || ([("content-type", "text/event-stream")], events));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = connect([listener.local_addr().unwrap().to_string()]);
+    tokio::spawn(async { axum::serve(listener, older).await });
+
+    let first = next_command(&mut client.events("start")).await;
+    assert_eq!(first.unwrap().refused, Some(false));
+}
+
+#[tokio::test]
 async fn each_outcome_says_what_happened() {
     let cluster = Served::counters(1).await;
     let client = connect([cluster.http(1).address]);

@@ -77,12 +77,12 @@ async fn a_command_whose_response_cannot_be_encoded_is_reported_as_applied() {
         .with("raft-proposal", &id)
         .post("/v1/commands", json!(1))
         .await;
-    answer.problem(422, "refused", "applied");
+    answer.problem(410, "response_forgotten", "applied");
 
     // The state `refused` would say that the command has changed nothing.
     for method in ["GET", "DELETE"] {
         let answer = http.send(method, &format!("/v1/proposals/{id}"), "").await;
-        answer.problem(422, "refused", "applied");
+        answer.problem(410, "response_forgotten", "applied");
     }
 }
 

@@ -141,7 +141,46 @@ async fn propose(raft: &Raft, commands: impl IntoIterator<Item = impl ToString>)
 }
 
 #[tokio::test]
-async fn pages_continue_on_any_node_and_mark_refused_commands() {
+async fn pages_and_streams_leave_out_refused_commands_and_move_past_them() {
+    let served = Served::counters(1).await;
+    let http = served.http(1);
+    let mut stream = Events::open(&http, "after=start").await;
+    let add = async |by: u64| {
+        http.post("/v1/commands", json!({"key": "a", "by": by}))
+            .await
+            .json
+    };
+    let mut last = Value::Null;
+    for by in [0, 5, 0, 0, 7, 0, 0] {
+        last = add(by).await["index"].clone();
+    }
+
+    let first = page(&http, "limit=2").await;
+    assert_eq!(
+        field(&first, "command"),
+        json!([{"key": "a", "by": 5}, {"key": "a", "by": 7}])
+    );
+    let rest = page(&http, &after(&first["next"])).await;
+    assert_eq!(
+        (&rest["entries"], &rest["up_to_date"]),
+        (&json!([]), &json!(true))
+    );
+    assert!(
+        rest["next"]
+            .as_str()
+            .unwrap()
+            .ends_with(&format!("-{last}")),
+        "{rest}"
+    );
+
+    add(9).await;
+    for by in [5, 7, 9] {
+        assert_eq!(stream.expect("command").await["command"]["by"], by);
+    }
+}
+
+#[tokio::test]
+async fn pages_continue_on_any_node_and_mark_refused_commands_on_request() {
     let served = Served::counters(3).await;
     let session = served.http(1).send("POST", "/v1/sessions", "").await.ok();
     // The second request repeats the first, and must not appear.
@@ -153,7 +192,7 @@ async fn pages_continue_on_any_node_and_mark_refused_commands() {
             .await;
         assert_eq!(answer.status, if by == 0 { 422 } else { 200 });
     }
-    let first = page(&served.http(2), "limit=2").await;
+    let first = page(&served.http(2), "limit=2&refused=true").await;
     assert_eq!(
         field(&first, "command"),
         json!([{"key": "a", "by": 5}, {"key": "a", "by": 0}])

@@ -14,6 +14,7 @@ mod effects;
 mod exit_code;
 mod limits;
 mod log;
+mod offered;
 mod operation;
 mod permissions;
 mod pipelining;

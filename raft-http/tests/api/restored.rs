@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_actor::{Config, OpenSession, ProposeError, Raft};
+use raft_actor::monitoring::{NotReady, UnhealthyReason};
+use raft_actor::{Config, OpenSession, ProposeError, Raft, ReadError};
 use raft_http::{Client, Server};
 use raft_storage::offline;
 use serde_json::json;
@@ -98,9 +98,16 @@ async fn it_refuses_writes_and_linearizable_reads_until_the_others_join_it() {
 
     // These requests arrive before the node leads.
     let (written, read) = tokio::join!(restored.propose("early"), restored.read_index());
-    let waited = Duration::ZERO;
-    assert_eq!(written, Err(ProposeError::NoLeader { waited }));
-    assert!(read.unwrap_err().to_string().contains("another cluster"));
+    assert_eq!(written, Err(ProposeError::Outnumbered));
+    assert_eq!(read, Err(ReadError::Outnumbered));
+    let is_outnumbered =
+        async || restored.health().await.unwrap().why == Some(NotReady::Outnumbered);
+    test_support::asynchronous::wait_until("the reason", is_outnumbered).await;
+    let report = restored.local_report().await.unwrap();
+    assert_eq!(
+        report.members[0].unhealthy,
+        Some(UnhealthyReason::Outnumbered)
+    );
 
     let server = serve(&restored).await;
     let http = Http::new(server.addresses()[0]);

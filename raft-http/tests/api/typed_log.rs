@@ -24,7 +24,7 @@ enum Command {
 #[tokio::test]
 async fn only_commands_that_a_subscriber_can_decode_reach_the_log() {
     let nodes = single_node().start().await.unwrap();
-    let api = || Api::of_commands::<Command>().strict();
+    let api = || Api::of_commands::<Command>();
     let served = Served::serve(nodes, 1, api, |config| config).await;
     let http = served.http(1);
     let raw = http.with("content-type", "application/octet-stream");

@@ -1,7 +1,7 @@
 //! The position of one request in the log.
 //!
 //! Invariants:
-//! - The position moves past a command only when a read returns that command, so a read can be dropped at any time.
+//! - The position moves past a wanted command only when a read returns that command, so a read can be dropped at any time.
 //! - A reader that waits, for entries or for memory, holds no entries.
 
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use raft_actor::subscriptions::AppliedLog;
 use raft_actor::{CommandOutcome, LogIndex, SubscriptionEnd, Update, sql};
 use tokio::time::{Instant, timeout_at};
 
+use super::LogOptions;
 use super::memory::{Chunk, Memory};
 use crate::server::node::{Cluster, Node};
 use crate::wire::{Code, LogEntry, Problem, Progress};
@@ -23,6 +24,7 @@ pub(super) struct Reader {
     log: AppliedLog,
     memory: Arc<Memory>,
     wants_bytes: bool,
+    wants_refused: bool,
     /// Whether the last read reached the end of the log.
     is_live: bool,
 }
@@ -33,7 +35,7 @@ impl Reader {
         node: Node,
         memory: Arc<Memory>,
         after: &str,
-        wants_bytes: bool,
+        options: &LogOptions,
     ) -> Result<Self, Problem> {
         let cluster = node.cluster().await?.clone();
         let log_start = node.raft.status().await?.log_start;
@@ -66,7 +68,8 @@ impl Reader {
             cluster,
             log,
             memory,
-            wants_bytes,
+            wants_bytes: options.bytes,
+            wants_refused: options.refused,
         })
     }
 
@@ -147,6 +150,9 @@ impl Reader {
         else {
             return None;
         };
+        if outcome == CommandOutcome::Refused && !self.wants_refused {
+            return None;
+        }
 
         let (sql, command) = match self.node.raft.sql_hook() {
             Some(_) => (sql::describe(&command), sql::without_secret(command)),

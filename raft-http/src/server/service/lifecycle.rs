@@ -86,7 +86,7 @@ impl Hooks {
         );
         let api = {
             let _context = runtime.enter();
-            api(raft).strict()
+            api(raft)
         };
         server.attach(raft, api).await.map_err(Failure::of)?;
 

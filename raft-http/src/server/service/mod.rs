@@ -63,7 +63,7 @@ struct NoFlags;
 /// Needs the feature `cli`.
 ///
 /// It reads the settings from flags, variables and the file that `--config` names, and logs to the standard error.
-/// SIGHUP reloads the tokens. SIGTERM and ctrl-c stop the node after a handover. The API is [strict](Api::strict).
+/// SIGHUP reloads the tokens. SIGTERM and ctrl-c stop the node after a handover.
 /// With `--extract`, the program only [writes an earlier state](Extraction) to a file.
 ///
 /// [`run`](Self::run) takes a state machine, and [`run_actors`](Self::run_actors) a program with actors.
@@ -243,13 +243,20 @@ impl Service {
     /// #     type Result = ();
     /// #     fn handle(&mut self, _: Delivered, _: &mut Context<Self>) {}
     /// # }
-    /// use raft_actor::{Delivered, Subscribe};
+    /// # impl Handler<Compacted> for Printer {
+    /// #     type Result = ();
+    /// #     fn handle(&mut self, _: Compacted, _: &mut Context<Self>) {}
+    /// # }
+    /// use raft_actor::{Compacted, Delivered, Subscribe};
     /// use raft_http::{Api, Service};
     ///
     /// fn main() -> std::process::ExitCode {
     ///     Service::from_args().run_actors(async |program| {
     ///         let raft = program.start(|_| Api::of_commands::<String>()).await;
-    ///         raft.send(Subscribe::from_start(Printer.start().recipient::<Delivered>())).await??;
+    ///         let printer = Printer.start();
+    ///         let subscribe = Subscribe::from_start(printer.clone().recipient::<Delivered>());
+    ///         // An operator can limit the log with `--retention-entries`, so every service must handle a compaction.
+    ///         raft.send(subscribe.or_compacted(printer.recipient::<Compacted>())).await??;
     ///         Ok(())
     ///     })
     /// }

@@ -56,7 +56,8 @@ class Proxy(BaseHTTPRequestHandler):
     lose_answer: Callable[[], object] | None
 
     def forward(self) -> None:
-        headers = {}
+        # Like an older server, the proxy sends refused commands to every client.
+        headers = {"Raft-Refused": "true"}
         if proposal := self.headers["Raft-Proposal"]:
             session, sequence = proposal.split(".")
             Proxy.sessions.append(session)
@@ -205,6 +206,13 @@ class Checks(unittest.TestCase):
         with patch.object(Proxy, "do_POST", lambda proxy: proxy.send_error(413)):
             self.assert_fails(lambda: self.client.query("x" * (5 << 20)), "proxy", "none")
         self.assert_log("first")
+
+    def test_refused_commands_are_followed_only_on_request(self) -> None:
+        self.assertEqual(send("POST", "/v1/commands", b"none", {"Content-Type": "application/octet-stream"})[0], 422)
+        self.client.propose(put("applied"))
+        for client in self.direct, self.client:
+            self.assertEqual(next(client.follow(self.start)).command, put("applied"))
+            self.assertTrue(next(client.follow(self.start, refused=True)).refused)
 
     def test_the_example_of_the_manual_runs(self) -> None:
         manual = (Path(__file__).parents[4] / "docs/http.md").read_text(encoding="utf-8")
