@@ -158,12 +158,6 @@ pub use {
     tools::{log_times::LogTimes, printable::printable, sql},
 };
 
-// Within this crate, every public item has the path `crate::Name`.
-use {
-    backup::*, comparison::*, errors::*, members::*, messages::*, monitoring::*, sessions::*,
-    settings::*, subscriptions::*,
-};
-
 /// Backups of a running node.
 pub mod backup {
     pub use raft_storage::offline::{BackupStream, OfflineError};

@@ -120,7 +120,9 @@ mod tests {
     use serde::Serialize;
     use serde::de::DeserializeOwned;
 
-    use crate::{Committed, Health, NodeFailure, NotReady, ProposalId, SessionId};
+    use crate::monitoring::{Health, NotReady};
+    use crate::sessions::{ProposalId, SessionId};
+    use crate::{Committed, NodeFailure};
 
     fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
         let json = serde_json::to_string(value).unwrap();

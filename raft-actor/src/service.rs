@@ -49,11 +49,12 @@ pub use crate::config::args::secrets::exit_without_secrets;
 use crate::platform::ReloadSignal;
 #[doc(hidden)]
 pub use crate::platform::shutdown_signal;
+use crate::settings::ConfigArgsError;
 pub use crate::tools::extraction::{ExtractError, Extracted, Extraction};
 #[doc(hidden)]
 pub use crate::tools::interrupt::with_cleanup;
 pub use crate::tools::times::Before;
-use crate::{ConfigArgsError, NodeFailure, StartError};
+use crate::{NodeFailure, StartError};
 
 /// The signals with which an operator or a supervisor stops a program, or makes it reload its files.
 ///

@@ -21,10 +21,11 @@ use tokio::sync::oneshot;
 
 use crate::group::event_loop::ports::StopMode;
 use crate::group::serving::LeaderState;
+use crate::messages::ReadIndex;
 use crate::node::Node;
 use crate::{
-    BytesStateMachine, Config, NodeFailure, NodeId, Raft, RaftActor, ReadIndex, StartError,
-    WatchLeadership, block_on,
+    BytesStateMachine, Config, NodeFailure, NodeId, Raft, RaftActor, StartError, WatchLeadership,
+    block_on,
 };
 pub use check::{Check, CheckFailure, Rule, check, check_by_fingerprint};
 /// The source of random numbers for the commands of a [`check`].

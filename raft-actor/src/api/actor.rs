@@ -19,22 +19,28 @@ use crate::api::stop::NodeEnd;
 use crate::api::subscriptions::SubscribeLog;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::api::watchers::StatusWatchers;
+use crate::comparison::{Compare, CompareError};
 use crate::delivery::{Delivery, SystemWatch};
+use crate::errors::{NodeEnded, SnapshotError};
 use crate::group::event_loop::ports::StopMode;
 use crate::group::observer::PublishedState;
 use crate::group::proposals::queue::ProposalQueue;
 use crate::group::reads::ReadLimiter;
+use crate::members::{
+    AllowUpgrade, ChangeMembership, GetMembers, GetVersions, Invite, LabelError, SetLabel,
+    TransferLeadership, VersionStatus, WatchLabels,
+};
 use crate::message::reply::DeferredReply;
+use crate::messages::{
+    AdvertiseUrl, GetHealth, GetReport, GetStatus, ReadIndex, ShortenLog, TakeSnapshot, Watch,
+};
 use crate::metrics::{Counter, Registry};
+use crate::monitoring::{NodeStatus, Phase};
 use crate::node::parts::Components;
 use crate::node::{Node, QueueRead};
+use crate::sessions::Resolve;
 use crate::shared::reads::ReadJob;
-use crate::{
-    AdvertiseUrl, AllowUpgrade, ChangeMembership, Compare, CompareError, GetHealth, GetMembers,
-    GetReport, GetStatus, GetVersions, Invite, LabelError, MembershipError, NodeEnded, NodeFailure,
-    NodeStatus, Phase, Read, ReadIndex, Resolve, SetLabel, ShortenLog, SnapshotError, TakeSnapshot,
-    TransferLeadership, VersionStatus, Watch, WatchLabels,
-};
+use crate::{MembershipError, NodeFailure, Read};
 
 /// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, and the watchers are still alive.
 pub(super) const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -67,7 +73,7 @@ pub(super) const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// | receive the committed commands as [`Delivered`](crate::Delivered) | [`Subscribe`](crate::Subscribe) |
 /// | read the state machine | [`Read`] |
 /// | run a task on the leader | [`WatchLeadership`](crate::WatchLeadership) |
-/// | change the members | [`ChangeMembership`], [`Leave`](crate::Leave) |
+/// | change the members | [`ChangeMembership`], [`Leave`](crate::members::Leave) |
 /// | monitor the cluster | [`GetReport`], [`GetHealth`] |
 /// | stop the node | [`Shutdown`](crate::Shutdown) |
 ///
@@ -321,12 +327,12 @@ mod tests {
             .peers([(NodeId(1), test_support::free_address())])
             .memory(crate::MemoryDisk::new());
         let raft = RaftActor::spawn(config).unwrap();
-        let mut views = raft.send(crate::Watch).await.unwrap();
+        let mut views = raft.send(crate::messages::Watch).await.unwrap();
         let is_ready = async || raft.send(GetHealth).await.unwrap().ready;
         test_support::asynchronous::wait_until("readiness", is_ready).await;
 
         raft.do_send(PanicRequest);
-        let failed = |view: &crate::NodeView| matches!(view.phase, Phase::Failed(_));
+        let failed = |view: &crate::monitoring::NodeView| matches!(view.phase, Phase::Failed(_));
         tokio::time::timeout(test_support::TIMEOUT, views.wait_for(failed))
             .await
             .expect("the failure was not shown")

@@ -9,10 +9,12 @@ use actix::{AsyncContext as _, Handler, Message, ResponseFuture};
 use raft_storage::offline::{BackupStream, OfflineError};
 use tokio::sync::oneshot;
 
+use crate::errors::SnapshotError;
 use crate::group::event_loop::event::Event;
 use crate::message::reply::Reply;
+use crate::messages::ReadIndex;
 use crate::node::Node;
-use crate::{Consistency, LogIndex, RaftActor, ReadError, ReadIndex, SnapshotError};
+use crate::{Consistency, LogIndex, RaftActor, ReadError};
 
 /// If the state machine is blocked for this long, a stale backup does not wait for a new snapshot.
 const BLOCKED_MACHINE_TIMEOUT: Duration = Duration::from_secs(2);

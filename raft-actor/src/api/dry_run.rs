@@ -14,11 +14,11 @@ use raft_core::membership::{Change, ChangeError, Configuration, Member, MemberCh
 
 use crate::group::membership::changes::begin::{healthy_majority_error, validate_steps};
 use crate::group::membership::tolerance::compute_tolerance;
+use crate::members::{ChangeMembership, GetMembers, Invite, MemberStatus};
 use crate::message::change::DEFAULT_TIMEOUT;
-use crate::{
-    ChangeMembership, FailureTolerance, GetMembers, GetStatus, Invite, MemberStatus,
-    MembershipError, RaftActor, UnhealthyReason,
-};
+use crate::messages::GetStatus;
+use crate::monitoring::{FailureTolerance, UnhealthyReason};
+use crate::{MembershipError, RaftActor};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -14,10 +14,10 @@ use tokio::sync::oneshot;
 use crate::group::proposals::queue::{ProposalsQueued, QueuedReply};
 use crate::message::OnBusy;
 use crate::message::reply::{Caller, DeferredReply, Observer};
+use crate::messages::ProposeBatch;
+use crate::sessions::{Cancel, CloseSession};
 use crate::shared::warnings::LimitedWarning;
-use crate::{
-    Cancel, CloseSession, Committed, OpenSession, Propose, ProposeBatch, ProposeError, RaftActor,
-};
+use crate::{Committed, OpenSession, Propose, ProposeError, RaftActor};
 
 type Outcome = Result<Committed, ProposeError>;
 

@@ -25,7 +25,7 @@ impl RaftActor {
     /// With [`Config::cluster`], this returns when the node is a member. It waits without a timeout, and logs for which
     /// nodes. To interrupt it, drop the future. You can repeat it at once with the same configuration.
     ///
-    /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::Leave), until `System::stop`
+    /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::members::Leave), until `System::stop`
     /// is called, or until it fails. Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd)
     /// waits until it has stopped, and returns the reason.
     ///
@@ -74,7 +74,7 @@ impl RaftActor {
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder or the address. This function
     /// cannot wait for other nodes, so a new node with [`Config::cluster`] needs [`start`](Self::start)
-    /// ([`ConfigError::NoCluster`](crate::ConfigError::NoCluster)).
+    /// ([`ConfigError::NoCluster`](crate::settings::ConfigError::NoCluster)).
     pub fn spawn(config: Config) -> Result<Addr<Self>, StartError> {
         Self::start_blocking(config, None)
     }

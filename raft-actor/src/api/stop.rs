@@ -12,11 +12,14 @@ use futures_util::future::{LocalBoxFuture, Shared};
 use super::actor::LIVENESS_CHECK_INTERVAL;
 use crate::group::StopResult;
 use crate::group::event_loop::ports::StopMode;
+use crate::members::Leave;
 use crate::message::StopNodeActors;
 use crate::message::reply::CancellableWait;
+use crate::messages::GetStatus;
+use crate::monitoring::Phase;
 use crate::node::parts::actor_died_error;
 use crate::node::{LeaveWithChannel, Node};
-use crate::{GetStatus, Leave, MembershipError, Phase, RaftActor, Shutdown, WaitForEnd};
+use crate::{MembershipError, RaftActor, Shutdown, WaitForEnd};
 
 /// The result with which the node ends. It stays available after the node's actor has stopped.
 pub(crate) type NodeEnd = Shared<LocalBoxFuture<'static, StopResult>>;

@@ -14,12 +14,15 @@ use raft_core::{LogIndex, NodeId};
 
 use super::actor::forward;
 use crate::delivery::{SaveCursors, WaitFor};
+use crate::errors::NodeEnded;
 use crate::message::catch_up::CatchUp;
 use crate::message::reply::CancellableWait;
+use crate::messages::ReadIndex;
 use crate::shared::warnings::LimitedWarning;
+use crate::subscriptions::{CatchUpError, GetAppliedLog};
 use crate::{
-    CatchUpError, ForgetCursor, GetAppliedLog, NodeEnded, Position, RaftActor, ReadError,
-    ReadIndex, Subscribe, SubscribeError, Subscription, SubscriptionEnd,
+    ForgetCursor, Position, RaftActor, ReadError, Subscribe, SubscribeError, Subscription,
+    SubscriptionEnd,
 };
 
 forward! {

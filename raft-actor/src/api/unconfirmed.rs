@@ -1,4 +1,4 @@
-//! The commands that [`CommandSender`](crate::CommandSender)s have accepted. No caller waits for their outcomes.
+//! The commands that [`CommandSender`](crate::subscriptions::CommandSender)s have accepted. No caller waits for their outcomes.
 //!
 //! Invariant: every accepted command is committed before the node stops, or else the node reports a failure.
 

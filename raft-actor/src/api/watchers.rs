@@ -10,8 +10,10 @@ use actix::prelude::*;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::RaftActor;
+use crate::messages::{StatusChanged, WatchStatus};
+use crate::monitoring::NodeView;
 use crate::shared::scan::ScanLimiter;
-use crate::{NodeView, RaftActor, StatusChanged, WatchStatus};
 
 /// See the [module](self).
 #[derive(Default)]

@@ -24,7 +24,8 @@ use self::file::FileValues;
 use super::settings::SETTINGS;
 use super::wording::SettingSyntax;
 use super::{Config, StartMode, Store};
-use crate::{ConfigError, NodeId};
+use crate::NodeId;
+use crate::settings::ConfigError;
 
 /// A setting that can come from a flag, an environment variable or a file.
 pub(super) struct Setting {

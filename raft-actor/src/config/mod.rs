@@ -14,8 +14,9 @@ use raft_core::NodeId;
 use raft_net::{ClusterSecret, TlsFiles, TlsName};
 use raft_storage::{MemoryDisk, OpenError, OpenedStore};
 
+use crate::Step;
 use crate::config::step::StepHook;
-use crate::{ConfigError, Step};
+use crate::settings::ConfigError;
 
 #[cfg(feature = "cli")]
 pub(crate) mod args;
@@ -56,7 +57,7 @@ pub struct SnapshotPolicy {
     /// Take a snapshot when this many bytes of entries have been applied since the last one. 0 turns this threshold
     /// off. The default is 256 MiB.
     ///
-    /// If both thresholds are off, the node takes snapshots only on request ([`TakeSnapshot`](crate::TakeSnapshot)),
+    /// If both thresholds are off, the node takes snapshots only on request ([`TakeSnapshot`](crate::messages::TakeSnapshot)),
     /// and the log grows until then.
     pub every_bytes: u64,
     /// How many of the entries that the latest snapshot covers stay in the log. A node that was offline for a short

@@ -111,7 +111,7 @@ settings! {
     /// ```
     ///
     /// Everything else has a default. The settings are checked when the node starts. A value outside its range is
-    /// reported as [`ConfigError::OutOfRange`](crate::ConfigError::OutOfRange), which contains the range.
+    /// reported as [`ConfigError::OutOfRange`](crate::settings::ConfigError::OutOfRange), which contains the range.
     ///
     /// The methods are in these groups:
     ///

@@ -13,7 +13,7 @@ static USES_FLAGS: AtomicBool = AtomicBool::new(false);
 /// Whether this application's flags begin with [`FLAG_PREFIX`].
 static USES_FLAG_PREFIX: AtomicBool = AtomicBool::new(false);
 
-/// The prefix of the flags of [`PrefixedConfigArgs`](crate::PrefixedConfigArgs).
+/// The prefix of the flags of [`PrefixedConfigArgs`](crate::settings::PrefixedConfigArgs).
 pub(crate) const FLAG_PREFIX: &str = "raft-";
 
 /// Whether error messages refer to a setting by its `Config` method or by its command-line flag.

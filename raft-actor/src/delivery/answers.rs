@@ -6,12 +6,13 @@ use std::time::Instant;
 use raft_core::NodeId;
 use raft_net::{Answer, ForwardOutcome};
 
+use crate::ProposeError;
+use crate::errors::UnknownCause;
 use crate::ledger::EntryOutcome;
 use crate::shared::message::Returned;
 use crate::shared::proposal::{
     BatchClock, DUPLICATE_BIT, Proposal, ProposalOutcome, ReplyTo, Settled,
 };
-use crate::{ProposeError, UnknownCause};
 
 /// Answers local callers directly, and collects the answers to send to peers and the proposals to return to the node.
 ///

@@ -16,8 +16,9 @@ use super::Delivery;
 use super::records::{record_updates, to_command, to_update_batch};
 use super::subscription::{MAX_BATCH_EVENTS, SubscriptionLog};
 use crate::error::storage::is_unreadable;
+use crate::errors::NodeEnded;
 use crate::ledger::ApplyProgress;
-use crate::{NodeEnded, SubscriptionEnd, UpdateBatch};
+use crate::{SubscriptionEnd, UpdateBatch};
 
 /// Reads the entries that a node has applied, from any position. [`Raft::applied_log`](crate::Raft::applied_log) and [`GetAppliedLog`] return it.
 ///

@@ -33,8 +33,10 @@ use super::reads::WaitingReads;
 use super::replica::Replica;
 use super::subscription::SubscriptionLog;
 use super::timer_watch::TimerWatch;
+use crate::NodeFailure;
 use crate::delivery::compare::digests::Digests;
 use crate::delivery::compare::set_aside::{self, SavedState};
+use crate::errors::UnknownCause;
 use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::metrics::{DeliveryMetrics, Registry};
@@ -44,7 +46,6 @@ use crate::shared::message::SetAside;
 use crate::shared::message::{Apply, FromDelivery, ToDelivery};
 use crate::shared::proposal::Settled;
 use crate::shared::proposal::peer_answers::AnswerSender;
-use crate::{NodeFailure, UnknownCause};
 
 /// How long the applier applies entries before it yields to other messages.
 pub(super) const MAX_TIME_SLICE: Duration = Duration::from_millis(5);

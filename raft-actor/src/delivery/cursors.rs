@@ -24,8 +24,9 @@ use super::cursor_store::{CursorId, CursorStore};
 use super::cursor_watch::LostSubscriber;
 use super::subscription::SubscriptionLog;
 use super::{Delivery, SystemWatch};
+use crate::SubscribeError;
+use crate::monitoring::HealthWarning;
 use crate::shared::memory::SharedMemory;
-use crate::{HealthWarning, SubscribeError};
 
 /// How often cursors are saved. Each save needs a disk sync.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);

@@ -64,9 +64,10 @@ mod tests {
 
     use super::*;
     use crate::MemoryDisk;
+    use crate::errors::ReadTimeoutReason;
     use crate::ledger::Versions;
     use crate::shared::proposal::Budget;
-    use crate::{Consistency, LogIndex, ReadTimeoutReason};
+    use crate::{Consistency, LogIndex};
 
     #[test]
     fn reads_do_not_run_if_the_snapshot_version_is_unsupported() {

@@ -9,7 +9,8 @@ use raft_core::{Entry, EntryKind};
 use super::Replica;
 use crate::ledger::Request;
 use crate::machine::variants::without_mark;
-use crate::{CommandOutcome, Delivered, EntryContext, Update, UpdateBatch, VersionSwitch};
+use crate::members::VersionSwitch;
+use crate::{CommandOutcome, Delivered, EntryContext, Update, UpdateBatch};
 
 /// An [`Update`] without its command.
 #[derive(Clone, Copy)]

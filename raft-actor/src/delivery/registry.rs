@@ -18,11 +18,9 @@ use super::subscriber::SubscriberState;
 use super::subscription::Subscription;
 use crate::message::Destination;
 use crate::message::ending::SubscriptionControl;
+use crate::monitoring::SubscriberReport;
 use crate::shared::warnings::LimitedWarning;
-use crate::{
-    ForgetCursor, NodeFailure, Position, Subscribe, SubscribeError, SubscriberReport,
-    SubscriptionEnd,
-};
+use crate::{ForgetCursor, NodeFailure, Position, Subscribe, SubscribeError, SubscriptionEnd};
 
 /// How long a request waits for a cursor that is in use. An actor that was told to stop, or that sends the request from
 /// `stopped`, closes its mailbox only a moment later.

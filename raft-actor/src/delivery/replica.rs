@@ -338,7 +338,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn database_warning(&mut self) -> Option<crate::HealthWarning> {
+    pub(crate) fn database_warning(&mut self) -> Option<crate::monitoring::HealthWarning> {
         self.machine.as_mut()?.disk_hook()?.warning()
     }
 

@@ -9,6 +9,7 @@ use raft_storage::MemoryDisk;
 use test_support::asynchronous::wait_until;
 
 use super::*;
+use crate::errors::UnknownCause;
 use crate::ledger::{EntryOutcome, Request as LedgerRequest};
 use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::shared::message::{AppendedProposals, Apply, Returned};
@@ -16,7 +17,7 @@ use crate::shared::proposal::{Budget, Proposal, ReplyTo, Settled, Waiter};
 use crate::shared::reads::{ConfirmedReads, ReadJob};
 use crate::{
     ApplyError, Committed, EntryContext, Fatal, FingerprintWriter, ProposeError, SnapshotWriter,
-    StateMachine, UnknownCause, write_snapshot,
+    StateMachine, write_snapshot,
 };
 
 mod cursors;

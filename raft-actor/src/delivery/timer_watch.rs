@@ -4,9 +4,10 @@
 
 use std::time::{Duration, Instant};
 
+use crate::ApplyError;
 use crate::message::warning::ErrorText;
 use crate::metrics::{Gauge, Registry};
-use crate::{ApplyError, HealthWarning};
+use crate::monitoring::HealthWarning;
 
 /// A problem is reported when it has lasted this long.
 const WARNING_DELAY: Duration = Duration::from_secs(30);

@@ -29,7 +29,7 @@ const PAUSE_FACTOR: u32 = 3;
 
 type Answer<R> = Result<ReadValue<R>, ReadError>;
 
-/// A caller that waits for a condition. If it is dropped, the caller learns that the node has ended.
+/// A caller that waits for a condition. If it is dropped, the caller waits for the end of the node.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct WaitFor {

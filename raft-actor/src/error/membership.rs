@@ -9,7 +9,7 @@ use crate::NodeFailure;
 use crate::config::check::format_ids;
 
 /// Why a membership or leadership request failed. These requests are idempotent, so you can always retry them. The
-/// only exception is [`TransferLeadership`](crate::TransferLeadership) without a target node, which can transfer the
+/// only exception is [`TransferLeadership`](crate::members::TransferLeadership) without a target node, which can transfer the
 /// leadership a second time. Some requests [may take effect](Self::may_take_effect) although they have failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -23,7 +23,7 @@ pub enum MembershipError {
     IdUsed(NodeId),
     /// After the change, the healthy voters would not be a majority, so the cluster could commit nothing. Repair or
     /// replace the unhealthy voters first, or force the change with
-    /// [`ChangeMembership::forced`](crate::ChangeMembership::forced).
+    /// [`ChangeMembership::forced`](crate::members::ChangeMembership::forced).
     #[error(
         "the change would leave no majority of healthy voters (voters: {}; healthy: {}): repair or replace the others first, \
          or force the change",
@@ -35,7 +35,7 @@ pub enum MembershipError {
         /// The healthy nodes among `voters`.
         healthy: Vec<NodeId>,
     },
-    /// The cluster would have no voter left. [Promote](crate::ChangeMembership::promote) another node first. To end a
+    /// The cluster would have no voter left. [Promote](crate::members::ChangeMembership::promote) another node first. To end a
     /// cluster, shut down its last node.
     #[error(
         "no voter would be left: promote another node first. To end the cluster, shut down its last node"
@@ -47,7 +47,7 @@ pub enum MembershipError {
     )]
     NoCandidate,
     /// The chosen node did not take over the leadership within an election timeout, or is not
-    /// [ready](crate::Health::ready) because it is behind. The old leader continues. A node that has only paused may
+    /// [ready](crate::monitoring::Health::ready) because it is behind. The old leader continues. A node that has only paused may
     /// still take over when it resumes.
     #[error("node {to} did not take over the leadership in time, but may still do so")]
     NotTransferred {
@@ -55,7 +55,7 @@ pub enum MembershipError {
         to: NodeId,
     },
     /// No leader was found before the timeout. Nothing was changed.
-    /// [`Health::missing_leader`](crate::Health::missing_leader) says which voters are missing and what to do.
+    /// [`Health::missing_leader`](crate::monitoring::Health::missing_leader) says which voters are missing and what to do.
     #[error(
         "no leader was found within {} ms: a majority of the voters must run and reach each other, and the node's log \
          names those that are missing",

@@ -14,9 +14,12 @@ use raft_storage::{OpenError, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::ApplyError;
 use crate::config::check::format_ids;
 use crate::config::wording::SettingSyntax;
-use crate::{ApplyError, ConfigError, JoinError, ProposalId, SessionId};
+use crate::errors::JoinError;
+use crate::sessions::{ProposalId, SessionId};
+use crate::settings::ConfigError;
 
 pub use membership::MembershipError;
 
@@ -174,7 +177,7 @@ pub enum ProposeError {
     #[error("too many proposals are pending: try again later")]
     Busy,
     /// No leader was found before the timeout. The command was not proposed.
-    /// [`Health::missing_leader`](crate::Health::missing_leader) says which voters are missing.
+    /// [`Health::missing_leader`](crate::monitoring::Health::missing_leader) says which voters are missing.
     #[error(
         "no leader was found within {} ms: a majority of the voters must run and reach each other, and the node's log \
          names those that are missing",
@@ -185,7 +188,7 @@ pub enum ProposeError {
         waited: Duration,
     },
     /// This node is the only member, and most of the listed nodes belong to
-    /// [another cluster](crate::HealthWarning::OtherCluster). The command was not proposed. Use another node.
+    /// [another cluster](crate::monitoring::HealthWarning::OtherCluster). The command was not proposed. Use another node.
     #[error("{OUTNUMBERED_TEXT}")]
     Outnumbered,
     /// A new leader has overwritten the log entry of the command before it was committed. The command was not applied
@@ -210,7 +213,7 @@ pub enum ProposeError {
         /// The error of the state machine.
         reason: ApplyError,
     },
-    /// The proposal was [cancelled](crate::Cancel) before it was applied. This outcome is final.
+    /// The proposal was [cancelled](crate::sessions::Cancel) before it was applied. This outcome is final.
     #[error("the command was cancelled before it was applied")]
     Cancelled,
     /// The session has expired, was closed or never existed, so the command was not applied now. If it was proposed
@@ -280,8 +283,8 @@ pub enum ProposeError {
         /// Why the outcome is unknown.
         cause: UnknownCause,
         /// The id of the proposal, or `None` if it has none, or if the node stopped before it could return the id.
-        /// Until the session expires, you can use the id to look up the outcome ([`Resolve`](crate::Resolve)), to make
-        /// sure that the command is not applied later ([`Cancel`](crate::Cancel)), or to safely propose the command
+        /// Until the session expires, you can use the id to look up the outcome ([`Resolve`](crate::sessions::Resolve)), to make
+        /// sure that the command is not applied later ([`Cancel`](crate::sessions::Cancel)), or to safely propose the command
         /// again ([`Propose::with_id`](crate::Propose::with_id)).
         id: Option<ProposalId>,
     },
@@ -296,7 +299,7 @@ impl ProposeError {
     ///
     /// The answer covers only the call that returned this error. If you repeat a proposal [with the same
     /// id](crate::Propose::with_id), an earlier attempt may have been applied even if this returns `true`. Likewise, if
-    /// a [`Resolve`](crate::Resolve) or [`Cancel`](crate::Cancel) request itself fails, for example with
+    /// a [`Resolve`](crate::sessions::Resolve) or [`Cancel`](crate::sessions::Cancel) request itself fails, for example with
     /// [`Busy`](Self::Busy), the proposal may still have been applied. For an answer that covers earlier attempts,
     /// propose through a [`Session`](crate::Session).
     #[must_use]
@@ -350,10 +353,10 @@ pub enum ReadError {
         why: ReadTimeoutReason,
     },
     /// This node is the only member, and most of the listed nodes belong to
-    /// [another cluster](crate::HealthWarning::OtherCluster). Use another node.
+    /// [another cluster](crate::monitoring::HealthWarning::OtherCluster). Use another node.
     #[error("{OUTNUMBERED_TEXT}")]
     Outnumbered,
-    /// This node's state was still [outvoted](crate::HealthWarning::Outvoted) or damaged when the read timed out. Use
+    /// This node's state was still [outvoted](crate::monitoring::HealthWarning::Outvoted) or damaged when the read timed out. Use
     /// another node.
     #[error(
         "this node answers no reads, because its state is outvoted or damaged: use another node, and see this node's \
@@ -501,7 +504,7 @@ pub enum NodeFailure {
     /// failure.
     #[error("storage: {0}")]
     Storage(String),
-    /// The node has stopped, and commands that a [`CommandSender`](crate::CommandSender) has accepted may be missing from
+    /// The node has stopped, and commands that a [`CommandSender`](crate::subscriptions::CommandSender) has accepted may be missing from
     /// the log.
     #[error(
         "{count} of the commands that were sent through channels may be missing from the log: no majority committed \
@@ -624,7 +627,7 @@ pub enum NodeFailure {
     },
     /// The state of this node differs from that of a majority. Either its state machine depends on something other than
     /// the log, or its memory or disk is faulty, or the nodes run different programs. The majority can be
-    /// wrong. After a restart, the node keeps its state, and is [outvoted](crate::HealthWarning::Outvoted).
+    /// wrong. After a restart, the node keeps its state, and is [outvoted](crate::monitoring::HealthWarning::Outvoted).
     ///
     /// A node with a state machine also differs from one without. So to add a state machine to a cluster, stop all nodes
     /// first.

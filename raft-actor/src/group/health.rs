@@ -9,11 +9,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use raft_core::WriteId;
 use raft_net::CertificateKind;
 
-use crate::HealthWarning;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::leaderless::LeaderlessMonitor;
 use crate::group::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
+use crate::monitoring::HealthWarning;
 
 /// A disk write or the beginning of a transaction causes a warning if it is still pending after this many checks (one
 /// second). Checks are counted instead of time, so that a pause of the process causes no warning.

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Labels are not in the log or on disk, and no decision of a node depends on them.
-//! - [`ClusterLabels`] changes before the [`NodeView`](crate::NodeView) does.
+//! - [`ClusterLabels`] changes before the [`NodeView`](crate::monitoring::NodeView) does.
 
 use std::collections::BTreeMap;
 

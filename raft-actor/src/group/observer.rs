@@ -12,14 +12,15 @@ use raft_core::{ClusterId, LogIndex, NodeId, Persist, Raft, Role, Status, Term, 
 use tokio::sync::watch;
 use tracing::Span;
 
+use crate::NodeFailure;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::serving::LeaderState;
 use crate::group::view::Lifecycle;
 use crate::message::missing_leader::MissingLeader;
 use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
+use crate::monitoring::{Health, HealthWarning, NodeStatus, NodeView, NotReady, Phase};
 use crate::shared::link::Link;
-use crate::{Health, HealthWarning, NodeFailure, NodeStatus, NodeView, NotReady, Phase};
 
 /// How often the health is checked, and gauges are updated.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,7 +29,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct PublishedState {
     view: watch::Sender<NodeView>,
     pub(crate) leader_state: watch::Sender<LeaderState>,
-    pub(crate) labels: watch::Sender<crate::ClusterLabels>,
+    pub(crate) labels: watch::Sender<crate::members::ClusterLabels>,
     /// Why the node cannot [serve](super::serving), if that is so.
     cannot_serve: RefCell<Option<NotReady>>,
     pub(super) missing_leader: RefCell<Option<MissingLeader>>,
@@ -223,10 +224,12 @@ impl<P: Ports> Group<P> {
         self.view.serving.progress = self.ports.applied();
 
         let view = &self.view;
-        self.observer
-            .shared
-            .cannot_serve
-            .replace(view.why_not_serving());
+        // On a node that is ready, a subscription from now covers every later command of any node.
+        let awaits_history_end = self.memory.history_end.get().is_none();
+        let cannot_serve = view
+            .why_not_serving()
+            .or(awaits_history_end.then_some(NotReady::LeaderSilent));
+        self.observer.shared.cannot_serve.replace(cannot_serve);
 
         let raft = view.raft();
         let view_key = ViewFingerprint {

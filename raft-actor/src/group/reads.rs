@@ -17,6 +17,7 @@ use raft_net::{Answer as PeerAnswer, ForwardOutcome, NotApplied};
 
 use crate::config::TICK;
 use crate::error::ReadTimeoutReason;
+use crate::errors::UnknownCause;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, WakeReason};
 use crate::group::proposals::queue::MAX_TIMEOUT;
@@ -30,7 +31,7 @@ use crate::shared::proposal::{Budget, Settled, node_ended, to_committed};
 use crate::shared::reads::ReadState;
 use crate::shared::reads::{ConfirmedReads, ReadJob, ReadTimeoutHandle};
 use crate::shared::stop_failures::StopFailures;
-use crate::{Committed, ProposeError, ReadError, UnknownCause};
+use crate::{Committed, ProposeError, ReadError};
 
 /// The maximum number of pending reads on one node.
 const MAX_READS: usize = 10_000;

@@ -14,10 +14,11 @@ use raft_core::LogIndex;
 use raft_net::lock;
 use raft_storage::FolderSpace;
 
+use crate::Config;
 use crate::group::snapshots::margin;
 use crate::machine::disk::space::{SnapshotSpaceFn, Space};
+use crate::monitoring::HealthWarning;
 use crate::shared::message::RecoveredState;
-use crate::{Config, HealthWarning};
 
 /// If the log fills the disk at the start, no new reserve is created for this many measurements (30 s). The reserve was
 /// probably just deleted, and the store needs that space to shorten the log.

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::{Input, Term};
 
-use crate::HealthWarning;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::ledger::Versions;
 use crate::ledger::time_of_day::{ClockReading, MAX_DRIFT_MS, TIME_OF_DAY_VERSION};
+use crate::monitoring::HealthWarning;
 use crate::shared::proposal::Proposed;
 
 /// A node warns if its clock is this far from the clocks of most peers. The rest of 5 s allows for a report's delay.

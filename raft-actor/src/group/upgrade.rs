@@ -14,13 +14,13 @@
 use raft_core::{NodeId, Term};
 use raft_net::Abilities;
 
-use crate::HealthWarning;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::view::GroupView;
 use crate::ledger::{ApplyProgress, RECORDS_VERSION, Versions};
 use crate::machine::codec::NESTED_OPTIONS_VERSION;
 use crate::message::versions::VersionStatus;
+use crate::monitoring::HealthWarning;
 use crate::shared::proposal::Proposed;
 
 /// The state that a node needs to switch the cluster to newer versions of the state machine and the library.

@@ -29,7 +29,8 @@ use self::ignored::FieldSearch;
 pub(crate) use self::ignored::{IgnoredField, find_ignored_fields};
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
-use crate::{CodecError, Propose};
+use crate::Propose;
+use crate::errors::CodecError;
 
 mod compare;
 mod decode;

@@ -94,7 +94,7 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     /// the files in the database's folder. Count what the snapshot writes, and any temporary copy. The default is twice
     /// `database_bytes`.
     ///
-    /// With less free space, the node takes no snapshot. It [warns](crate::HealthWarning::LowDiskSpace) beforehand.
+    /// With less free space, the node takes no snapshot. It [warns](crate::monitoring::HealthWarning::LowDiskSpace) beforehand.
     #[must_use]
     fn snapshot_space(database_bytes: u64) -> u64 {
         database_bytes.saturating_mul(2)
@@ -194,7 +194,7 @@ pub trait DiskStateMachine: Sized + Send + 'static {
 
     /// Returns a warning that the node reports among its own. It is called often, so it must be cheap.
     #[doc(hidden)]
-    fn warning(&self) -> Option<crate::HealthWarning> {
+    fn warning(&self) -> Option<crate::monitoring::HealthWarning> {
         None
     }
 

@@ -12,8 +12,9 @@ use serde_bytes::ByteBuf;
 use super::codec::{self, NESTED_OPTIONS_VERSION};
 use super::disk::prefix::split;
 use super::stack::with_large_stack;
+use crate::Propose;
+use crate::errors::CodecError;
 use crate::ledger::LIBRARY_VERSION;
-use crate::{CodecError, Propose};
 
 /// A recursive command with each kind of variant and container.
 #[derive(Debug, Serialize, Deserialize)]

@@ -18,7 +18,8 @@ use raft_core::LogIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{CodecError, Fatal, FingerprintWriter};
+use crate::errors::CodecError;
+use crate::{Fatal, FingerprintWriter};
 
 mod call;
 mod check;
@@ -178,7 +179,7 @@ pub trait StateMachine: Send + 'static {
     /// The result may depend only on the state, which snapshots must therefore include. The node asks after every
     /// command, so this method should be fast: keep many deadlines in a sorted collection, and return the first.
     ///
-    /// Timers need [library version](crate::VersionStatus::library) 2, with which new clusters start. Adding a deadline
+    /// Timers need [library version](crate::members::VersionStatus::library) 2, with which new clusters start. Adding a deadline
     /// to a state machine that is in use requires a new [version](Self::supported_version).
     fn next_deadline(&self) -> Option<u64> {
         None
@@ -193,7 +194,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// If the next deadline is later than the previous one and also due, the node calls this again at once. If it is
     /// not later, the next call follows after one second, so a deadline that stays in the past cannot flood the log.
-    /// After 30 seconds of that, the node [warns](crate::HealthWarning::TimerFails).
+    /// After 30 seconds of that, the node [warns](crate::monitoring::HealthWarning::TimerFails).
     fn on_deadline(&mut self, at: EntryContext) {
         let _ = at;
     }
@@ -203,7 +204,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// When every member supports a newer version than the current one, the leader switches the cluster to it, unless
     /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off. Propose commands of a new version only
-    /// when [`GetVersions`](crate::GetVersions) returns it as the current one.
+    /// when [`GetVersions`](crate::members::GetVersions) returns it as the current one.
     ///
     #[doc = include_str!("versions.md")]
     fn supported_version(&self) -> u32 {
@@ -218,7 +219,7 @@ pub trait StateMachine: Send + 'static {
     ///   the state already has this version. If the format of your snapshots depends on the version, store it.
     ///
     /// If the state machine does not support the current version, the node does not call this. The node applies no
-    /// further commands, logs the problem, reports that it is not [ready](crate::Health::ready), and has to be
+    /// further commands, logs the problem, reports that it is not [ready](crate::monitoring::Health::ready), and has to be
     /// restarted with a newer version of the application.
     fn version_changed(&mut self, from: u32, to: u32) {
         let _ = (from, to);
@@ -426,9 +427,9 @@ fn apply_encoded<C: DeserializeOwned, R: Serialize>(
     // compare.
     let command = codec::decode(command).map_err(|error| {
         let error = match command.first() {
-            Some(&variants::INVALID) => {
-                crate::CodecError::Decode("some member's program lacked its variant".to_owned())
-            }
+            Some(&variants::INVALID) => crate::errors::CodecError::Decode(
+                "some member's program lacked its variant".to_owned(),
+            ),
             _ => error,
         };
         undecodable::log_undecodable_command(at, type_name::<C>(), &error);

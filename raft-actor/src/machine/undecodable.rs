@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use super::EntryContext;
-use crate::CodecError;
+use crate::errors::CodecError;
 
 /// The minimum time between two log lines. An application that proposes one undecodable command usually proposes many.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use crate::{ReadError, Subscription, SubscriptionEnd};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CatchUpError {
-    /// The node could not get a [read index](crate::ReadIndex), for example because there is no leader. The error is
+    /// The node could not get a [read index](crate::messages::ReadIndex), for example because there is no leader. The error is
     /// [`ReadError::Busy`] also if 10,000 calls are waiting for this subscriber.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -41,7 +41,7 @@ pub enum CatchUpError {
 impl Subscription {
     /// Waits until the subscriber has handled all commands that were acknowledged, on any node, before this future was
     /// first polled. A read of the subscriber's own state is then linearizable. This adds no entry to the log, and
-    /// works on every node. Returns the [read index](crate::ReadIndex), up to which the subscriber has handled the log.
+    /// works on every node. Returns the [read index](crate::messages::ReadIndex), up to which the subscriber has handled the log.
     ///
     /// The subscriber must continue to handle events meanwhile. So the subscribing actor returns or spawns the future,
     /// and does not pass it to `ctx.wait`. A task that receives from a stream calls

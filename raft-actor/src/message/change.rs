@@ -6,7 +6,8 @@ use actix::Message;
 use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{LogIndex, NodeId};
 
-use crate::{Members, MembershipError};
+use crate::MembershipError;
+use crate::members::Members;
 
 /// The default time to wait for the leader's answer.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,7 +19,7 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// up to date. If two changes conflict, the later one wins. The request is idempotent, so you can send it again after
 /// any error.
 ///
-/// To add a node, start it with [`Config::join`](crate::Config::join), or send [`Invite`](crate::Invite).
+/// To add a node, start it with [`Config::join`](crate::Config::join), or send [`Invite`](crate::members::Invite).
 ///
 /// ```
 /// use raft_actor::members::ChangeMembership;
@@ -78,7 +79,7 @@ impl ChangeMembership {
     }
 
     /// Sets the leadership priority of a node. The default is 0. A leader transfers its leadership to a voter with a
-    /// higher priority when that voter is at most 2,048 entries behind and [ready](crate::Health::ready). After an
+    /// higher priority when that voter is at most 2,048 entries behind and [ready](crate::monitoring::Health::ready). After an
     /// interruption, the voter must first be ready for six seconds with the default timeouts, and for up to 192 s if it
     /// has failed as the leader several times. The successor of a leader with a slow disk waits as long.
     ///
@@ -129,7 +130,7 @@ pub struct MembershipChanged {
 /// Proposals and reads wait during the transfer, which usually takes one or two round trips. If the other node does not
 /// take over within an election timeout, the old leader continues, and the response is
 /// [`MembershipError::NotTransferred`]. A voter with a higher [priority](ChangeMembership::priority) takes the leadership
-/// back; [`DryRun::preferred_over`](crate::DryRun::preferred_over) names it.
+/// back; [`DryRun::preferred_over`](crate::members::DryRun::preferred_over) names it.
 ///
 /// A leader transfers the leadership by itself in these cases:
 ///
@@ -234,7 +235,7 @@ impl Invite {
     }
 
     /// Removes the member `node` in the same step in which the new node is added. If `node` is still running, the
-    /// leader refuses this, and `join` returns [`Refusal::Alive`](crate::Refusal::Alive) on the new node.
+    /// leader refuses this, and `join` returns [`Refusal::Alive`](crate::errors::Refusal::Alive) on the new node.
     #[must_use]
     pub fn replacing(mut self, node: NodeId) -> Self {
         self.replaced_member = Some(node);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_core::{LogIndex, NodeId};
 
-use crate::PartHash;
+use crate::comparison::PartHash;
 
 /// Compares the replicas now; see [`Raft::compare`](crate::Raft::compare). Create it with `default`.
 #[derive(Clone, Copy, Debug, Default, actix::Message)]

@@ -85,6 +85,10 @@ impl SubscriptionControl {
         LogIndex(self.confirmed.load(Ordering::Acquire))
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.end_reason.borrow().is_some()
+    }
+
     pub(crate) async fn wait_for_end(&self) -> SubscriptionEnd {
         let mut receiver = self.end_reason.subscribe();
         match receiver.wait_for(Option::is_some).await.as_deref() {

@@ -4,8 +4,9 @@ use actix::prelude::*;
 use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
+use crate::NodeFailure;
 use crate::config::check::format_ids;
-use crate::{HealthWarning, MissingLeader, NodeFailure, NodeView, Phase};
+use crate::monitoring::{HealthWarning, MissingLeader, NodeView, Phase};
 
 /// Asks whether this node can serve requests, and whether its process should be restarted. The response is [`Health`].
 ///
@@ -97,7 +98,7 @@ pub enum NotReady {
     /// This node's state is [outvoted](HealthWarning::Outvoted) or damaged.
     #[error("this node does not serve its state")]
     Outvoted,
-    /// The node has received [`Leave`](crate::Leave), and is leaving the cluster.
+    /// The node has received [`Leave`](crate::members::Leave), and is leaving the cluster.
     #[error("the node is leaving the cluster")]
     Leaving,
     /// The node is shutting down.

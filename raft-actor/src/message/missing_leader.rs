@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::quorum::majority;
 
-/// Why a node does not know a leader, in its [`Health`](crate::Health). The text ([`Display`](fmt::Display)) tells an
+/// Why a node does not know a leader, in its [`Health`](crate::monitoring::Health). The text ([`Display`](fmt::Display)) tells an
 /// operator which voters are missing and what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -22,7 +22,9 @@ pub(crate) mod watch;
 use actix::Message;
 use raft_core::LogId;
 
-use crate::{NodeFailure, NodeStatus, SnapshotError};
+use crate::NodeFailure;
+use crate::errors::SnapshotError;
+use crate::monitoring::NodeStatus;
 
 pub use propose::{
     Cancel, Cancellation, CloseSession, Committed, OpenSession, Propose, ProposeBatch, Resolve,
@@ -74,14 +76,14 @@ pub struct TakeSnapshot;
 ///
 /// `System::stop` also begins a shutdown, but ends the actors on the application's other arbiters at once. A handler
 /// may need those actors, so the cursors keep their earlier positions then, too. A later `Shutdown` waits for the end,
-/// and returns the result, whereas [`caught_up`](crate::Subscription::caught_up) and [`Leave`](crate::Leave) no longer
+/// and returns the result, whereas [`caught_up`](crate::Subscription::caught_up) and [`Leave`](crate::members::Leave) no longer
 /// work. A node with [`current_thread`](crate::Config::current_thread) or
 /// [`delivery_arbiter`](crate::Config::delivery_arbiter) fails if its system stops first.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Result<(), NodeFailure>")]
 pub struct Shutdown;
 
-/// Waits until the node has stopped. The response is `Ok` after [`Shutdown`] or [`Leave`](crate::Leave). If the node has
+/// Waits until the node has stopped. The response is `Ok` after [`Shutdown`] or [`Leave`](crate::members::Leave). If the node has
 /// failed, or could not stop cleanly, the response is a [`NodeFailure`] with the reason. An application that cannot work
 /// without its node should exit in this case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]

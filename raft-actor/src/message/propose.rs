@@ -10,8 +10,10 @@ use raft_core::{LogIndex, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::ProposeError;
+use crate::errors::CodecError;
 use crate::machine::codec::{self, Encoded};
-use crate::{CodecError, ProposalId, ProposeError, SessionId};
+use crate::sessions::{ProposalId, SessionId};
 
 /// Proposes a command. Any node accepts it. A follower forwards it to the leader.
 ///

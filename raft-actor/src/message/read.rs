@@ -26,7 +26,7 @@ pub enum Consistency {
 /// Calls a closure with the state machine of this node, on the thread that applies commands. The response is a
 /// [`ReadValue`].
 ///
-/// Up to 10,000 reads can wait on a node, including [`ReadIndex`] and [`Resolve`](crate::Resolve) requests. Above that,
+/// Up to 10,000 reads can wait on a node, including [`ReadIndex`] and [`Resolve`](crate::sessions::Resolve) requests. Above that,
 /// the response is [`ReadError::Busy`].
 ///
 /// ```no_run
@@ -51,7 +51,7 @@ type ReadFn<S, R> = Box<dyn FnOnce(&S, u64) -> R + Send>;
 impl<S: 'static, R: Send + 'static> Read<S, R> {
     /// Creates a linearizable read that calls `read` with the state machine. `S` is the type of the state machine; if
     /// the node has none of this type, the response is [`ReadError::NoSuchMachine`]. No commands are applied during the
-    /// call, so it should be fast: if it takes seconds, the node is not [ready](crate::Health::ready) meanwhile, and
+    /// call, so it should be fast: if it takes seconds, the node is not [ready](crate::monitoring::Health::ready) meanwhile, and
     /// can lose the leadership.
     #[must_use]
     pub fn new(read: impl FnOnce(&S) -> R + Send + 'static) -> Self {

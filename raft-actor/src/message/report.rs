@@ -5,10 +5,9 @@ use std::time::{Duration, SystemTime};
 use actix::Message;
 use raft_core::{LogIndex, NodeId, Term};
 
-use crate::{
-    FailureTolerance, Health, HealthWarning, MemberRole, NodeEnded, NodeStatus, UnhealthyReason,
-    VersionStatus,
-};
+use crate::errors::NodeEnded;
+use crate::members::{MemberRole, VersionStatus};
+use crate::monitoring::{FailureTolerance, Health, HealthWarning, NodeStatus, UnhealthyReason};
 
 /// Asks for a [`ClusterReport`]; see [`Raft::report`](crate::Raft::report).
 #[derive(Clone, Copy, Debug, Message)]
@@ -64,7 +63,7 @@ pub struct ClusterReport {
     /// The members, including this node, in the order of their ids.
     pub members: Vec<MemberReport>,
     /// The last [comparison](crate::Raft::compare) of the replicas that this node knows of.
-    pub comparison: Option<crate::Comparison>,
+    pub comparison: Option<crate::comparison::Comparison>,
     /// The time since that comparison.
     pub comparison_age: Option<Duration>,
     /// The newest 32 events of each kind, in the order of their sequence numbers. It is kept in memory only.
@@ -84,7 +83,7 @@ pub struct MemberReport {
     pub labels: std::collections::BTreeMap<String, String>,
     /// Whether the member votes, and whether it is joining or leaving.
     pub role: MemberRole,
-    /// The [leadership priority](crate::ChangeMembership::priority) of the member.
+    /// The [leadership priority](crate::members::ChangeMembership::priority) of the member.
     pub priority: u32,
     /// Why the member is not healthy, or `None` if it is.
     pub unhealthy: Option<UnhealthyReason>,
@@ -100,12 +99,12 @@ pub struct MemberReport {
     /// Whether the member has a database and the leader's program, but waits at a command that this program no longer
     /// has. [`Raft::trust`](crate::Raft::trust) rebuilds such a member.
     pub waits_at_removed_variant: bool,
-    /// Whether the member is [outvoted](crate::HealthWarning::Outvoted), so that it does not serve.
+    /// Whether the member is [outvoted](crate::monitoring::HealthWarning::Outvoted), so that it does not serve.
     pub is_outvoted: bool,
     /// Whether a comparison has found that a majority of the voters has another state than the member.
     pub is_in_minority: bool,
     /// Whether the member refuses requests, because most of its listed nodes belong to
-    /// [another cluster](crate::HealthWarning::OtherCluster).
+    /// [another cluster](crate::monitoring::HealthWarning::OtherCluster).
     pub is_outnumbered: bool,
     /// How long the member has been unreachable. The time before the start of the observing node does not count.
     pub unreachable_for: Option<Duration>,
@@ -228,9 +227,9 @@ pub enum HistoryKind {
     ConnectionRegained = 7,
     /// The node was added or removed, or its role or priority has changed.
     MemberChanged = 8,
-    /// The node has appended the entry that switches the cluster to newer [versions](crate::VersionStatus).
+    /// The node has appended the entry that switches the cluster to newer [versions](crate::members::VersionStatus).
     VersionSwitched = 9,
-    /// The state of the node was [found wrong](crate::HealthWarning::Outvoted).
+    /// The state of the node was [found wrong](crate::monitoring::HealthWarning::Outvoted).
     Outvoted = 10,
     /// The node has written a checkpoint: a snapshot without the state, which is in a database.
     CheckpointTaken = 11,

@@ -3,7 +3,7 @@
 use actix::Message;
 use raft_core::LogIndex;
 
-use crate::SnapshotError;
+use crate::errors::SnapshotError;
 
 /// Removes the entries up to an index from this node's log, whatever [`keep_log`](crate::Config::keep_log) and the
 /// [margin](crate::SnapshotPolicy::margin_entries) say. The node takes a snapshot for that. The response comes when the

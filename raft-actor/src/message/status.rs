@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeFailure;
 
-/// The response to [`GetStatus`](crate::GetStatus): what a node knows about itself and its cluster.
+/// The response to [`GetStatus`](crate::messages::GetStatus): what a node knows about itself and its cluster.
 ///
 /// As long as the node waits for a new cluster to start, and after it has failed, the role is follower, the
 /// configuration is empty, and the term and all indexes except [`applied`](NodeStatus::applied) are 0.
@@ -96,7 +96,7 @@ pub enum Phase {
     },
     /// The node is running normally as a member of the cluster.
     Running,
-    /// The node still takes part in the cluster, but refuses new proposals: [`Leave`](crate::Leave) was requested, and
+    /// The node still takes part in the cluster, but refuses new proposals: [`Leave`](crate::members::Leave) was requested, and
     /// the removal is not committed yet.
     Leaving,
     /// The node has received [`Shutdown`](crate::Shutdown) or has left the cluster, and refuses new proposals.
@@ -131,11 +131,11 @@ pub struct MemberStatus {
     /// The role of the member, or `None` if it does not belong to the cluster as far as this node knows.
     pub role: Option<MemberRole>,
     /// The leadership priority of the member. The default is 0; see
-    /// [`ChangeMembership::priority`](crate::ChangeMembership::priority).
+    /// [`ChangeMembership::priority`](crate::members::ChangeMembership::priority).
     pub priority: u32,
     /// The random id of the member's data folder, if it is known.
     pub incarnation: Option<Incarnation>,
-    /// Whether the leader considers the member healthy; [`UnhealthyReason`](crate::UnhealthyReason) lists what it
+    /// Whether the leader considers the member healthy; [`UnhealthyReason`](crate::monitoring::UnhealthyReason) lists what it
     /// checks. It is `None` if this node is not the leader.
     pub healthy: Option<bool>,
     /// The replication progress of the member. It is `None` for the leader itself, and if this node is not the leader.
@@ -150,7 +150,7 @@ pub enum MemberRole {
     /// The member votes, and counts towards a majority.
     Voter,
     /// The member receives the log but does not vote. See
-    /// [when it becomes a voter](crate::ChangeMembership::promote).
+    /// [when it becomes a voter](crate::members::ChangeMembership::promote).
     Learner,
     /// The member is a learner that is still receiving the log, or is about to become a voter. Only the leader reports
     /// this role; other nodes report [`Learner`](Self::Learner).
@@ -163,7 +163,7 @@ pub enum MemberRole {
     Leaving,
 }
 
-/// The response to [`GetMembers`](crate::GetMembers): the members of the cluster as the leader sees them.
+/// The response to [`GetMembers`](crate::members::GetMembers): the members of the cluster as the leader sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Members {
@@ -180,7 +180,7 @@ pub struct Members {
     /// decision then needs a majority of the old voters and a majority of the new ones.
     pub joint: bool,
     /// The members, in the order of their ids. Their [`queue`](MemberStatus::queue) is `None` here; the leader's own
-    /// [status](crate::GetStatus) has it.
+    /// [status](crate::messages::GetStatus) has it.
     pub members: Vec<MemberStatus>,
     /// How many voters can fail. It can be `None` for two election timeouts after an election.
     pub tolerance: Option<FailureTolerance>,
@@ -252,23 +252,23 @@ pub enum UnhealthyReason {
     /// - It has not acknowledged them: the number exceeds 10,000, the same entry has been unacknowledged for two election
     ///   timeouts (for example because its disk hangs), or the leader has not yet found the last entry that both logs
     ///   have in common.
-    /// - It has not applied them, and is therefore not [ready](crate::Health::ready). The leader can also be behind in
+    /// - It has not applied them, and is therefore not [ready](crate::monitoring::Health::ready). The leader can also be behind in
     ///   this way.
     #[error("{0} entries not acknowledged or not applied")]
     Behind(u64),
-    /// The member lacks no entries, but is not [ready](crate::Health::ready), for example because a read blocks its state
-    /// machine. Its own [`Health`](crate::Health) has the reason.
+    /// The member lacks no entries, but is not [ready](crate::monitoring::Health::ready), for example because a read blocks its state
+    /// machine. Its own [`Health`](crate::monitoring::Health) has the reason.
     #[error("not ready, although it has applied all committed entries")]
     NotReady,
     /// The member's program lacks a version or a command that the cluster uses. Only a [report](crate::ClusterReport)
     /// tells this reason and the following ones from the two above.
     #[error("applies nothing until its program is upgraded")]
     ProgramTooOld,
-    /// The member's state is [outvoted](crate::HealthWarning::Outvoted) or damaged.
+    /// The member's state is [outvoted](crate::monitoring::HealthWarning::Outvoted) or damaged.
     #[error("its state is outvoted or damaged")]
     Outvoted,
     /// The member is the only one, and most of its listed nodes belong to
-    /// [another cluster](crate::HealthWarning::OtherCluster).
+    /// [another cluster](crate::monitoring::HealthWarning::OtherCluster).
     #[error("most of its listed nodes belong to another cluster")]
     Outnumbered,
 }

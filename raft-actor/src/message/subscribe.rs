@@ -9,6 +9,7 @@ use raft_core::{LogId, LogIndex, Term};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
+use crate::errors::CodecError;
 use crate::ledger::Versions;
 use crate::machine::codec;
 use crate::machine::disk::prefix;
@@ -16,7 +17,7 @@ use crate::machine::snapshot_file::SnapshotContentReader;
 use crate::machine::{BytesStateMachine, TaskSpawner, with_versions, without_task_budget};
 use crate::message::catch_up::CatchUp;
 use crate::message::ending::SubscriptionControl;
-use crate::{CodecError, SubscribeError, UpdateBatch};
+use crate::{SubscribeError, UpdateBatch};
 
 /// An applied command, as a subscriber receives it. Each subscription receives each command once and in log order,
 /// which is the same on every node. Without a state machine, every committed command counts as applied.
@@ -160,11 +161,11 @@ impl std::fmt::Debug for SnapshotReader {
 /// subscription keeps its actor running. The metric `raft_subscriber_lag_entries` shows a handler that is stuck.
 ///
 /// # Clients that connect and return
-/// For a new client, send [`ReadIndex`](crate::ReadIndex), and subscribe [from](Self::from_index) the `next()` of that index.
+/// For a new client, send [`ReadIndex`](crate::messages::ReadIndex), and subscribe [from](Self::from_index) the `next()` of that index.
 /// [`from_now`](Self::from_now) needs no request, but a node that lags then also delivers the commands that it has missed.
 ///
 /// For a client that returns, subscribe from the index after its last event. The node accepts an index beyond the end of its
-/// log, and waits for it. So let the client also remember [`NodeStatus::cluster`](crate::NodeStatus::cluster), and start over
+/// log, and waits for it. So let the client also remember [`NodeStatus::cluster`](crate::monitoring::NodeStatus::cluster), and start over
 /// if that id has changed, as it does after a reset of the cluster.
 ///
 /// A node without a majority keeps its subscriptions, so its clients just receive nothing. To notice that, send `ReadIndex`
@@ -323,7 +324,8 @@ impl Subscribe {
     /// change after a later linearizable read. The response comes at once, also without a majority.
     ///
     /// Delivery begins after the last command that this node has applied. A node that has just started skips the history
-    /// too: it asks the leader what is committed, and later proposals wait for the answer within their timeouts.
+    /// too: it asks the leader what is committed, and later proposals wait for the answer within their timeouts. Until it
+    /// is [ready](crate::monitoring::Health::ready), the history can also include what other nodes have just proposed.
     #[must_use]
     pub fn from_now(to: impl Into<Subscriber>) -> Self {
         Self::starting_at(Position::Now, to)
@@ -339,13 +341,13 @@ impl Subscribe {
     /// A handler that returns has handled its event, so retry a failure inside the handler. In two cases, a handler
     /// cannot succeed, and the node keeps the earlier position on its disk:
     ///
-    /// - The node has rejected a request, because it [shuts down](crate::Shutdown) or [leaves](crate::Leave). But if a
+    /// - The node has rejected a request, because it [shuts down](crate::Shutdown) or [leaves](crate::members::Leave). But if a
     ///   `Leave` fails and the cluster commits again, the cursors move on.
     /// - `System::stop` was called on the node's actix system, or during the subscription on the system in which this
     ///   message was created. So create the message in the subscriber's system.
     ///
     /// If the actor stops or panics, and no other one takes its place, the node
-    /// [warns](crate::HealthWarning::SubscriberGone). To stop on purpose, [cancel](Subscription::cancel) the subscription.
+    /// [warns](crate::monitoring::HealthWarning::SubscriberGone). To stop on purpose, [cancel](Subscription::cancel) the subscription.
     ///
     /// Do not use a cursor for a state that is kept in memory: after a restart, the state is empty, but the cursor
     /// skips the commands that had built it. Use [`from_start`](Self::from_start) instead.
@@ -431,7 +433,7 @@ pub enum SubscriptionEnd {
         /// The index of the first entry that is still in the log.
         first: LogIndex,
     },
-    /// The next entries are [damaged](crate::HealthWarning::Damaged), and the node cannot replace them with a snapshot.
+    /// The next entries are [damaged](crate::monitoring::HealthWarning::Damaged), and the node cannot replace them with a snapshot.
     /// Continue on another node.
     #[error("this node cannot read its log from entry {next} on: continue on another node")]
     #[non_exhaustive]

@@ -10,9 +10,12 @@ use bytes::Bytes;
 use raft_core::LogIndex;
 use serde::de::DeserializeOwned;
 
+use crate::errors::CodecError;
 use crate::machine::codec;
 use crate::machine::disk::prefix;
-use crate::{CodecError, Compacted, EntryContext, SnapshotReader, VersionSwitch};
+use crate::members::VersionSwitch;
+use crate::subscriptions::SnapshotReader;
+use crate::{Compacted, EntryContext};
 
 /// Something that has happened to the replicated state. [`Updates`](crate::Updates) and [`UpdateBatch`] return these
 /// events in log order. `C` is the type of the commands.
@@ -94,7 +97,7 @@ pub enum CommandOutcome {
     /// The state machine returned an error, so the command had no effect.
     Refused,
     /// The outcome is no longer known. This can happen only to commands from before
-    /// [library version](crate::VersionStatus::library) 2: after the switch to that version, or after a restart from a
+    /// [library version](crate::members::VersionStatus::library) 2: after the switch to that version, or after a restart from a
     /// snapshot that covers them. Their log time can then be slightly too low. New clusters start with version 2.
     Unknown,
 }

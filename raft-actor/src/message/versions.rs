@@ -49,7 +49,7 @@ pub struct VersionStatus {
 pub struct AllowUpgrade;
 
 /// The content of a log entry that switches the cluster to newer versions, for tools that read a log.
-/// For commands and the requests of sessions, use [`LogEntryData`](crate::LogEntryData).
+/// For commands and the requests of sessions, use [`LogEntryData`](crate::subscriptions::LogEntryData).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct VersionSwitch {

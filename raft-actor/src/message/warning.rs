@@ -39,7 +39,7 @@ impl WarningUrgency {
 macro_rules! warnings {
     ($($(#[$($attribute:tt)*])* $name:ident: $urgency:ident $({ $($fields:tt)* })?,)*) => {
         /// A problem that does not stop the node but needs an operator's attention. As a rule, the node stays
-        /// [ready](crate::Health::ready): usually, all nodes have the same problem, and a load balancer that avoided them all
+        /// [ready](crate::monitoring::Health::ready): usually, all nodes have the same problem, and a load balancer that avoided them all
         /// would cause an outage.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
         #[non_exhaustive]
@@ -177,7 +177,7 @@ warnings! {
          its database: end that program's transaction"
     )]
     DatabaseLocked: Now,
-    /// This node's program does not support the [version](crate::VersionStatus) that the cluster uses, or lacks the
+    /// This node's program does not support the [version](crate::members::VersionStatus) that the cluster uses, or lacks the
     /// variant of a command. The node keeps voting and storing entries, but applies none, and is not ready. If the
     /// variant was removed on purpose, [`Raft::trust`](crate::Raft::trust) rebuilds a node that has a database.
     #[error(

@@ -10,10 +10,10 @@ use raft_core::membership::Configuration;
 use raft_core::{NodeId, Role, Term};
 use tokio::sync::watch::Receiver;
 
-use crate::Phase;
+use crate::monitoring::Phase;
 
 /// The part of a node's status that rarely changes: the phase, the leader, the members and the connections.
-/// [`NodeStatus`](crate::NodeStatus) contains everything.
+/// [`NodeStatus`](crate::monitoring::NodeStatus) contains everything.
 ///
 /// The default is the view of a node that has not started yet. A test can change its fields, and send it as [`StatusChanged`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //!
 //! There are two ways to export them. Do not serve both on one page, because each series would appear twice.
 //!
-//! - [`Raft::metrics`](crate::Raft::metrics) and [`GetMetrics`](crate::GetMetrics) return them as Prometheus text.
+//! - [`Raft::metrics`](crate::Raft::metrics) and [`GetMetrics`](crate::messages::GetMetrics) return them as Prometheus text.
 //! - A recorder for the crate [`metrics`](https://docs.rs/metrics) 0.24 or 0.25 receives them, for example that of
 //!   `metrics-exporter-prometheus`. Install it **before you start a node**. Version 0.25 needs the feature
 //!   `metrics-0-25`, which is on by default.

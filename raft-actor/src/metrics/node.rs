@@ -12,7 +12,7 @@ use raft_net::{PeerStats, TlsStats};
 use super::registry::{Counter, Gauge, Histogram, Registry};
 use super::table::{NodeSeries, PeerSeries};
 use crate::machine::disk::space::Space;
-use crate::{FailureTolerance, HealthWarning};
+use crate::monitoring::{FailureTolerance, HealthWarning};
 
 /// The events that `raft_snapshots_total` counts.
 #[derive(Clone, Copy)]

@@ -10,11 +10,13 @@ use raft_net::{
 use raft_storage::{LogReads, LogStorage};
 use tokio::sync::watch;
 
+use crate::Config;
 use crate::config::Store;
 use crate::delivery::{Delivery, DeliveryArgs, Replica, Thread};
 use crate::group::event_loop::start::{GroupHandles, RecoveredNode};
 use crate::group::view::Now;
 use crate::machine::disk::hook::AnySqlHook;
+use crate::monitoring::NodeStatus;
 use crate::node::Node;
 use crate::node::counting_receiver::CountingReceiver;
 use crate::node::machine_thread::MachineThread;
@@ -24,7 +26,6 @@ use crate::node::threads::Threads;
 use crate::node::watched_store::WatchedStore;
 use crate::node::write_report::WriteReport;
 use crate::shared::log_sizes::LogSizes;
-use crate::{Config, NodeStatus};
 
 /// The parts of a running node that the application's requests go to.
 pub(crate) struct StartedNode {

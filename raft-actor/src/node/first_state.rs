@@ -19,7 +19,8 @@ use crate::machine::TaskSpawner;
 use crate::machine::snapshot_file::FIRST_ENTRY;
 use crate::machine::snapshot_file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
-use crate::{ClusterFormation, NodeFailure, SnapshotCheck, SnapshotWriter, StartError};
+use crate::members::ClusterFormation;
+use crate::{NodeFailure, SnapshotCheck, SnapshotWriter, StartError};
 
 const RENAME_ADVICE: &str =
     "rename the first state, or a start without the data folder imports its old data again";

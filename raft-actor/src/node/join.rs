@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use self::request::{JoinAttempt, JoinListener, answer_inquiry};
 use crate::config::step::Step;
 use crate::error::join::ANSWER_ABOUT_TO_LEAD;
+use crate::errors::JoinError;
 use crate::group::membership::joining::message::{
     InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
 };
@@ -28,7 +29,8 @@ use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::Machine;
 use crate::node::attempt::ResourceGuard;
 use crate::node::spawn::PreparedNode;
-use crate::{Config, ConfigError, JoinError, StartError};
+use crate::settings::ConfigError;
+use crate::{Config, StartError};
 
 /// How long a node waits for a DNS lookup. A restarted member waits equally long for another node to report the
 /// members' addresses.

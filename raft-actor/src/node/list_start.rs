@@ -17,6 +17,7 @@ use super::attempt::ResourceGuard;
 use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, answer_inquiry};
 use super::join::{check_separators, prepare_node, record_admission};
 use super::spawn::PreparedNode;
+use crate::errors::JoinError;
 use crate::group::membership::joining::list_start::{
     ListStart, StartDecision, WAIT_FOR_FIRST_NODE, WAIT_FOR_RECORD,
 };
@@ -25,7 +26,7 @@ use crate::group::membership::joining::message::{
 };
 use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::Machine;
-use crate::{Config, JoinError, StartError};
+use crate::{Config, StartError};
 
 /// How often a node repeats in its log for which nodes it waits.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);

@@ -30,7 +30,9 @@ use actix::prelude::*;
 use raft_core::{LogId, NodeId};
 use raft_net::{Inbound, Inquiry, PeerEvent, SnapshotArrived, SnapshotSent};
 
+use crate::comparison::{Compare, CompareError, Comparison};
 use crate::config::TICK;
+use crate::errors::{NodeEnded, ShortenLogError, SnapshotError};
 use crate::group::event_loop::event::Event;
 use crate::group::membership::leader_request::LeaderRequest;
 use crate::group::membership::leaving::LeaveResult;
@@ -38,19 +40,17 @@ use crate::group::proposals::queue::ProposalsQueued;
 use crate::group::report::exchange::ReportCaller;
 use crate::group::view::Now;
 use crate::group::{Group, StopResult};
+use crate::members::{AllowUpgrade, GetVersions, Invite, Leave};
 use crate::message::StopNodeActors;
 use crate::message::labels::{LabelError, SetLabel};
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
+use crate::messages::{AdvertiseUrl, GetReport, GetStatus, ShortenLog, TakeSnapshot};
 use crate::node::parts::actor_died_error;
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::StorageProgress;
 use crate::shared::message::{ComponentFailed, FromDelivery};
 use crate::shared::reads::ReadJob;
-use crate::{
-    AdvertiseUrl, AllowUpgrade, ClusterReport, Compare, CompareError, Comparison, GetReport,
-    GetStatus, GetVersions, Invite, Leave, MembershipError, NodeEnded, ShortenLog, ShortenLogError,
-    Shutdown, SnapshotError, TakeSnapshot, WaitForEnd,
-};
+use crate::{ClusterReport, MembershipError, Shutdown, WaitForEnd};
 
 /// The actor that runs a [`Group`]. See the [module documentation](self).
 pub(crate) struct Node {

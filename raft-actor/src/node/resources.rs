@@ -14,9 +14,9 @@ use crate::delivery::compare::set_aside;
 use crate::group::event_loop::event::Event;
 use crate::group::space::SpaceMonitor;
 use crate::ledger::timestamp_ms;
+use crate::monitoring::{HealthWarning, NodeResources};
 use crate::shared::memory::SharedMemory;
 use crate::shared::message::GetSubscribers;
-use crate::{HealthWarning, NodeResources};
 
 /// The maximum length of [`NodeResources::subscribers`].
 const MAX_LISTED_SUBSCRIBERS: usize = 32;

@@ -146,8 +146,11 @@ impl Ports for Shell {
                 let node = self.node.clone();
                 let running = self.fingerprints.subscribe();
                 actix_rt::task::spawn_blocking(move || {
-                    let parts =
-                        crate::Fingerprint::compute(writer, bytes_per_second, Some(requester));
+                    let parts = crate::comparison::Fingerprint::compute(
+                        writer,
+                        bytes_per_second,
+                        Some(requester),
+                    );
                     drop(running);
                     node.do_send(Event::Fingerprint(index, parts));
                 });

@@ -21,8 +21,9 @@ use crate::node::join::{join_cluster, prepare_first_node};
 use crate::node::list_start::prepare_from_list;
 use crate::node::machine_thread::MachineThread;
 use crate::node::threads::Threads;
+use crate::settings::ConfigError;
 use crate::shared::message::RecoveredState;
-use crate::{Config, ConfigError, NodeFailure, StartError};
+use crate::{Config, NodeFailure, StartError};
 
 pub(crate) async fn prepare_as_configured(
     config: Config,

@@ -5,7 +5,7 @@
 //! after this index, and waits for it if necessary.
 //!
 //! Invariants:
-//! - The index is set once.
+//! - The index is set once, and the node is not ready before.
 //! - While a subscription waits for the index, the node sends no proposal. So the subscription covers all later ones.
 //! - Every linearizable read reflects the index. So the subscription covers every change after a later read.
 

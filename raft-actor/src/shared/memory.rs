@@ -12,7 +12,7 @@ use super::direct_reads::DirectReads;
 use super::history_end::HistoryEnd;
 use super::stop_failures::StopFailures;
 use super::waiting::SharedProposals;
-use crate::HealthWarning;
+use crate::monitoring::HealthWarning;
 use crate::shared::log_sizes::{LogSizes, MIB};
 use crate::shared::proposal::local_outcome::Watches;
 

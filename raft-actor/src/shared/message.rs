@@ -8,13 +8,13 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::FingerprintWriter;
 use crate::NodeFailure;
-use crate::SubscriberReport;
 use crate::ledger::ApplyProgress;
 use crate::machine::disk::damage::Damage;
 use crate::machine::disk::space::SnapshotSpaceFn;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
 use crate::message::ending::SubscriptionControl;
+use crate::monitoring::SubscriberReport;
 use crate::shared::notes::Notes;
 use crate::shared::proposal::{Proposal, Settled};
 use crate::shared::reads::{ConfirmedReads, ReadJob};

@@ -44,7 +44,7 @@ pub(crate) struct ReadJob {
     pub(crate) consistency: Consistency,
     /// Whether this is a [direct read](super::direct_reads).
     pub(crate) is_direct: bool,
-    /// See [`ReadIndex::for_backup`](crate::ReadIndex::for_backup).
+    /// See [`ReadIndex::for_backup`](crate::messages::ReadIndex::for_backup).
     pub(crate) is_for_backup: bool,
     pub(crate) requested_at: Instant,
     pub(crate) deadline: Instant,

@@ -28,6 +28,10 @@ impl StopFailures {
         lock(&self.0).is_ending = true;
     }
 
+    pub(crate) fn is_ending(&self) -> bool {
+        lock(&self.0).is_ending
+    }
+
     pub(crate) fn begin_leaving(&self) {
         lock(&self.0).is_leaving = true;
     }

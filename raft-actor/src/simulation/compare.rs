@@ -5,8 +5,10 @@ use std::time::Duration;
 use tokio::sync::oneshot::Receiver;
 
 use super::Node;
+use crate::LogIndex;
+use crate::comparison::{Compare, CompareError, Comparison};
 use crate::group::event_loop::event::Event;
-use crate::{Compare, CompareError, Comparison, HealthWarning, LogIndex};
+use crate::monitoring::HealthWarning;
 
 impl Node {
     /// Compares the replicas.

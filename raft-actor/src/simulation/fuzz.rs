@@ -10,6 +10,8 @@ use tokio::sync::oneshot::Receiver;
 
 use super::cluster::Cluster;
 use super::{Node, Output, START_UNIX_TIME_MS, node_ended};
+use crate::comparison::Compare;
+use crate::errors::NodeEnded;
 use crate::group::compare::fuzz::check_comparison_message;
 use crate::group::event_loop::event::Event;
 use crate::group::membership::leader_request::LeaderRequest as _;
@@ -17,9 +19,10 @@ use crate::group::membership::requests::{LeaderAnswer, Op};
 use crate::group::report::exchange::ReportCaller;
 use crate::group::report::fuzz::check_summary;
 use crate::group::serving::{REPORT_INTERVAL, StatusReport};
-use crate::{
-    ClusterReport, Compare, GetMembers, GetReport, NodeEnded, NodeFailure, NodeId, NodeResources,
-};
+use crate::members::GetMembers;
+use crate::messages::GetReport;
+use crate::monitoring::NodeResources;
+use crate::{ClusterReport, NodeFailure, NodeId};
 
 /// Separates the frames of an input. No MessagePack value begins with this byte.
 const SEPARATOR: u8 = 0xc1;

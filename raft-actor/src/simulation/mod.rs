@@ -40,6 +40,7 @@ use raft_storage::{LogReader, MemoryDisk, Snapshots};
 use tokio::sync::oneshot::{self, Receiver};
 
 use crate::delivery::Applier;
+use crate::errors::SnapshotError;
 use crate::group::Group;
 use crate::group::event_loop::event::Event;
 use crate::group::event_loop::start::RecoveredGroup;
@@ -52,13 +53,17 @@ use crate::group::view::Lifecycle;
 use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
 use crate::machine::snapshot_file::{self, SnapshotKind};
+use crate::members::{
+    ChangeMembership, Leave, MembershipChanged, Role, TransferLeadership, VersionStatus,
+};
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
+use crate::messages::ProposeBatch;
+use crate::monitoring::{Health, NodeStatus};
+use crate::sessions::{Cancel, Cancellation, Resolve, SessionId};
 use crate::shared::reads::ReadJob;
 use crate::{
-    BytesStateMachine, Cancel, Cancellation, ChangeMembership, Committed, Config, Health, Leave,
-    MembershipChanged, MembershipError, NodeFailure, NodeStatus, OpenSession, Propose,
-    ProposeBatch, ProposeError, Read, ReadError, ReadValue, Resolve, Role, SessionId,
-    SnapshotError, StartError, Term, TransferLeadership, VersionStatus,
+    BytesStateMachine, Committed, Config, MembershipError, NodeFailure, OpenSession, Propose,
+    ProposeError, Read, ReadError, ReadValue, StartError, Term,
 };
 
 pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
@@ -644,7 +649,7 @@ impl Node {
 
     /// Whether the session of a proposal has expired in the node's ledger, which has then forgotten the outcome.
     #[must_use]
-    pub fn has_forgotten(&self, id: crate::ProposalId) -> bool {
+    pub fn has_forgotten(&self, id: crate::sessions::ProposalId) -> bool {
         let lookup = self.applier.replica().ledger.lookup(id);
         matches!(lookup, crate::ledger::Lookup::Expired)
     }

@@ -12,6 +12,7 @@ use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
 use super::{Bug, Output, TIME_SPENT, TimerEntry};
+use crate::NodeFailure;
 use crate::delivery::ApplierPorts;
 use crate::delivery::compare::set_aside::SavedState;
 use crate::delivery::subscription::SubscriptionLog;
@@ -21,12 +22,12 @@ use crate::group::event_loop::ports::{
 };
 use crate::group::view::Now;
 use crate::ledger::{ApplyProgress, Request};
+use crate::sessions::SessionId;
 use crate::shared::link::{Link, SendFailure, Urgency};
 use crate::shared::memory::SharedMemory;
 use crate::shared::message::FromDelivery;
 use crate::shared::message::SetAside;
 use crate::shared::proposal::OwnSessionReply;
-use crate::{NodeFailure, SessionId};
 
 /// The state that a simulated node's Raft group shares with its applier (the component that applies commands).
 pub(super) struct SharedQueues {

@@ -149,7 +149,7 @@ impl Node {
                 ..
             } => Event::Fingerprint(
                 index,
-                crate::Fingerprint::compute(writer, None, Some(requester)),
+                crate::comparison::Fingerprint::compute(writer, None, Some(requester)),
             ),
             Task::Check(_) => Event::Checked(0, None),
             Task::RemoveSnapshot(last) => {

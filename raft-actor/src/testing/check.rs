@@ -20,10 +20,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Rng;
+use crate::StateMachine;
+use crate::comparison::{Fingerprint, PartHash};
 use crate::delivery::TaskThread;
 use crate::machine::variants::{Name, Variants, hides_variants};
 use crate::machine::{Machine, codec, stack};
-use crate::{Fingerprint, PartHash, StateMachine};
 use case::{Log, Step};
 use findings::Findings;
 use rules::{Observation, Subject, Violation};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::ledger::Request;
-use crate::{ProposalId, SessionId};
+use crate::sessions::{ProposalId, SessionId};
 
 /// The content of a log entry of kind [`EntryKind::Command`](raft_core::EntryKind::Command), for tools that read a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum LogEntryData {
 impl LogEntryData {
     /// Decodes the data of a command entry. Returns the [log time](crate::EntryContext::log_time_ms) of the entry, in
     /// milliseconds, and its content. Returns `None` if the data is invalid or has a format that this version does not
-    /// know, or if the entry is a [`VersionSwitch`](crate::VersionSwitch) or only sets the time of day.
+    /// know, or if the entry is a [`VersionSwitch`](crate::members::VersionSwitch) or only sets the time of day.
     #[must_use]
     pub fn decode(data: &Bytes) -> Option<(u64, Self)> {
         let (time_ms, request) = Request::decode(data).ok()?;

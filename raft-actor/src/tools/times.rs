@@ -11,7 +11,8 @@ use raft_core::{Entry, EntryKind, LogIndex};
 use raft_storage::SnapshotSource;
 use raft_storage::offline::LogSource;
 
-use crate::{Fatal, LogEntryData, LogTimes};
+use crate::subscriptions::LogEntryData;
+use crate::{Fatal, LogTimes};
 
 /// The forms of a time besides RFC 3339, which allows no space before the offset.
 const TIME_FORMATS: [&str; 6] = [

@@ -280,3 +280,20 @@ async fn a_task_that_fails_does_not_run_again_after_the_leadership_has_moved() -
     raft.shutdown().await?;
     Ok(timeout(LIMIT, running).await???)
 }
+
+#[actix::test]
+async fn a_task_that_a_shutdown_makes_fail_logs_no_error() -> Result<()> {
+    let (logs, _guard) = CapturedLogs::capture("error");
+    let cluster = Cluster::without_sockets(1)
+        .configure(Config::current_thread)
+        .start();
+    let raft = Raft::from_addr(cluster[1].actor.clone()).await?;
+
+    let task = |_| {
+        raft.addr().do_send(raft_actor::Shutdown);
+        std::future::ready(Err(anyhow!("the node is shutting down")))
+    };
+    timeout(LIMIT, raft.while_leader(task)).await??;
+    assert_eq!(logs.lines(), [""; 0]);
+    Ok(())
+}

@@ -138,6 +138,19 @@ async fn a_wait_ends_with_its_caller_or_its_node() {
 }
 
 #[actix::test]
+async fn a_wait_reports_why_its_node_has_failed() {
+    let cluster = Cluster::adders(1).start();
+    let checks = Arc::default();
+    let waiting = wait_for_sum(&handle(&cluster, 1).await, 1, &checks);
+    wait_for_checks(&checks, 1).await;
+
+    let panic = raft_actor::Propose::of(&Command::Panic).unwrap();
+    assert!(cluster[1].ask(panic).await.is_err());
+    let error = in_time(waiting).await.unwrap().unwrap_err();
+    assert!(matches!(error, ReadError::Failed(_)), "{error}");
+}
+
+#[actix::test]
 async fn a_panic_or_a_wrong_type_fails_only_that_call() {
     let cluster = Cluster::adders(1).start();
     let raft = handle(&cluster, 1).await;

@@ -31,7 +31,7 @@ async function updateLog({ node: { cluster, leader, applied } }) {
   logReader.due = Infinity;
   let bytes = 0;
   try {
-    const path = `v1/log?after=last:${logReader.count}&limit=${logReader.count}`;
+    const path = `v1/log?after=last:${logReader.count}&limit=${logReader.count}&refused=true`;
     const text = await requestText("GET", path, undefined, undefined, POLL_TIMEOUT_MS);
     bytes = text.length;
     /** @type {{ entries: Entry[], up_to_date: boolean }} */
@@ -48,8 +48,12 @@ async function updateLog({ node: { cluster, leader, applied } }) {
       cell("", formatCount(index)), cell("muted", String(term)), timeCell(time),
       element("td", { class: "mono", title: text }, refused ? span("tag bad", "Refused") : "", text)));
     show("log-rows", ...rows.length ? rows : [emptyRow("No recent commands.")]);
-  } catch {
-    // The old rows remain, and the verdict names the cause.
+  } catch (/** @type {any} */ error) {
+    // The server does not offer its log to this user. After other errors, the verdict names the cause.
+    if ([403, 404].includes(error.problem?.status)) {
+      logReader.applied = applied;
+      show("log-rows", emptyRow(`The log is not shown: ${error.message}`));
+    }
   } finally {
     logReader.due = performance.now() + 1000 * Math.max(1, bytes / MAX_LOG_BYTES_PER_SECOND);
   }

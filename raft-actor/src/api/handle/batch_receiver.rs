@@ -126,6 +126,16 @@ impl BatchReceiver {
         self.close().await;
     }
 
+    /// Drops the current batch if the subscription has ended, because its events can no longer move the cursor. Returns
+    /// whether it has ended.
+    pub(super) fn drop_batch_if_ended(&mut self) -> bool {
+        let has_ended = self.subscription.ending.has_ended();
+        if has_ended {
+            self.current_batch = None;
+        }
+        has_ended
+    }
+
     pub(super) fn end_with(&mut self, end: SubscriptionEnd) {
         self.subscription.cancel();
         self.current_batch = None;

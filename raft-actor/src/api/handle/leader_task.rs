@@ -175,12 +175,15 @@ impl Handler<TaskFailed> for RaftActor {
         TaskFailed { error, delay }: TaskFailed,
         _: &mut Self::Context,
     ) -> Self::Result {
-        self.leader_task_failures.increment(1);
-        // The text is quoted, because it can contain a user's input.
-        tracing::error!(
-            node = %self.last_status.id,
-            "a task on the leader has failed, and runs again in {delay:?} if this node still leads: {error:?}"
-        );
+        // A shutdown makes the task's requests fail shortly before the task is dropped.
+        if !self.memory.stop_failures.is_ending() {
+            self.leader_task_failures.increment(1);
+            // The text is quoted, because it can contain a user's input.
+            tracing::error!(
+                node = %self.last_status.id,
+                "a task on the leader has failed, and runs again in {delay:?} if this node still leads: {error:?}"
+            );
+        }
         Box::pin(tokio::time::sleep(delay))
     }
 }

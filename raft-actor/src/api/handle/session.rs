@@ -12,13 +12,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::{RETRY_PAUSE, Raft};
+use crate::errors::UnknownCause;
 use crate::ledger::WINDOW;
 use crate::message::IdSource;
 use crate::message::OnBusy;
-use crate::{
-    Cancellation, Committed, ProposalId, Propose, ProposeError, SessionId, StateMachine,
-    UnknownCause,
-};
+use crate::sessions::{Cancellation, ProposalId, SessionId};
+use crate::{Committed, Propose, ProposeError, StateMachine};
 
 /// The maximum timeout of a proposal. It is the same limit as in [`Propose::timeout`].
 const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -373,7 +372,7 @@ impl Session {
         self.propose_as(sequence, proposal).await?.typed_response()
     }
 
-    /// Returns the outcome of a proposal, or `None` if it has not been applied yet; see [`Resolve`](crate::Resolve).
+    /// Returns the outcome of a proposal, or `None` if it has not been applied yet; see [`Resolve`](crate::sessions::Resolve).
     /// Once the outcome is known, the sequence number is no longer outstanding.
     ///
     /// # Errors
@@ -388,7 +387,7 @@ impl Session {
         resolved
     }
 
-    /// Prevents a proposal from being applied, unless it was applied already; see [`Cancel`](crate::Cancel). In both
+    /// Prevents a proposal from being applied, unless it was applied already; see [`Cancel`](crate::sessions::Cancel). In both
     /// cases, its sequence number is no longer outstanding.
     ///
     /// # Errors
@@ -403,7 +402,7 @@ impl Session {
         cancelled
     }
 
-    /// Closes the session for this handle and all its clones; see [`CloseSession`](crate::CloseSession). Proposals that
+    /// Closes the session for this handle and all its clones; see [`CloseSession`](crate::sessions::CloseSession). Proposals that
     /// have not been applied yet then fail with [`ProposeError::SessionExpired`].
     ///
     /// # Errors

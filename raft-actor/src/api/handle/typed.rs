@@ -4,11 +4,10 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use super::{Raft, Updates};
+use crate::errors::CodecError;
 use crate::machine::codec;
 use crate::message::Position;
-use crate::{
-    CodecError, Propose, ProposeError, ReadError, ReadValue, StateMachine, SubscribeError, Update,
-};
+use crate::{Propose, ProposeError, ReadError, ReadValue, StateMachine, SubscribeError, Update};
 
 /// A [`Raft`] handle whose methods use the types of the state machine `M`. [`Raft::of`] returns it.
 ///

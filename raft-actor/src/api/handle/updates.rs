@@ -14,12 +14,11 @@ use raft_core::LogIndex;
 
 use super::Raft;
 use super::batch_receiver::BatchReceiver;
+use crate::errors::CodecError;
 use crate::machine::disk::prefix;
 use crate::message::Position;
-use crate::{
-    CatchUpError, CodecError, CommandOutcome, EntryContext, SubscribeError, Subscription,
-    SubscriptionEnd, Update,
-};
+use crate::subscriptions::CatchUpError;
+use crate::{CommandOutcome, EntryContext, SubscribeError, Subscription, SubscriptionEnd, Update};
 
 /// A subscription to everything that happens to the replicated state, in log order: commands with their outcomes,
 /// timers, version switches and snapshots. [`Raft::updates`] and [`TypedRaft::updates`](crate::TypedRaft::updates)
@@ -73,14 +72,14 @@ pub struct Updates<C = Bytes> {
     decode: fn(Update) -> Update<C>,
 }
 
-/// The error that [`Updates::recv_applied`] returns.
+/// The error of [`Updates::recv_applied`] and [`Updates::for_each_applied`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecvAppliedError {
     /// The subscription has ended. Each further call returns the same error.
     #[error(transparent)]
     Ended(#[from] SubscriptionEnd),
-    /// A command was applied, but does not have the expected type. The next call continues after it.
+    /// A command was applied, but does not have the expected type. The next call of `recv_applied` continues after it.
     #[error("the command of entry {index} was applied, but {error}")]
     #[non_exhaustive]
     Unreadable {
@@ -121,7 +120,7 @@ impl<C> Updates<C> {
     /// disk. [`for_each_applied`](Self::for_each_applied) and [`recv`](Self::recv) continue with a snapshot or a gap instead.
     pub async fn recv_applied(&mut self) -> Result<(EntryContext, C), RecvAppliedError> {
         loop {
-            match self.recv().await? {
+            match check_readable(self.recv().await?)? {
                 Update::Command {
                     at,
                     outcome,
@@ -129,18 +128,6 @@ impl<C> Updates<C> {
                     ..
                 } if outcome != CommandOutcome::Refused => {
                     return Ok((at, command));
-                }
-                Update::Unreadable {
-                    at,
-                    outcome: CommandOutcome::Applied,
-                    error,
-                    command,
-                    ..
-                } if prefix::split(&command).is_none_or(|(_, typed)| !typed.is_empty()) => {
-                    return Err(RecvAppliedError::Unreadable {
-                        index: at.index,
-                        error,
-                    });
                 }
                 update @ (Update::Snapshot(_) | Update::Gap { .. }) => {
                     let first = update.index().next();
@@ -152,13 +139,14 @@ impl<C> Updates<C> {
     }
 
     /// Passes each update to `handle`, except for commands that the state machine has refused. Use it for a worker with
-    /// a [cursor](Position::Cursor), which then moves past an update exactly when `handle` has returned `Ok` for it.
+    /// a [cursor](Position::Cursor), which then moves past an update only when `handle` has returned `Ok` for it.
     ///
     /// The call ends when `handle` returns [`ControlFlow::Break`] or an error. The cursor is then on disk, so the program
-    /// can exit. After an error, or if you drop the future, the next subscription begins with the unfinished update. A
-    /// crash can also repeat the updates before it.
+    /// can exit. After an error or a shutdown, or if you drop the future, the next subscription begins with the unfinished
+    /// update. A crash can also repeat the updates before it.
     ///
-    /// A node with a new disk can begin with [`Update::Snapshot`], so handle that too.
+    /// A node with a new disk can begin with [`Update::Snapshot`], so handle that too. If you spawn the worker, await its
+    /// result, and write `async move`: the compiler cannot show that a closure which borrows is `Send`.
     ///
     /// ```no_run
     /// use std::ops::ControlFlow;
@@ -167,7 +155,7 @@ impl<C> Updates<C> {
     /// # async fn send_mail(_: &[u8]) -> anyhow::Result<()> { Ok(()) }
     /// async fn work(raft: Raft) -> anyhow::Result<()> {
     ///     let updates = raft.updates(Position::Cursor("mail".into())).await?;
-    ///     updates.for_each_applied(async |update| {
+    ///     updates.for_each_applied(async move |update| {
     ///         match update {
     ///             Update::Command { command, .. } => send_mail(&command).await?,
     ///             Update::Snapshot(_) | Update::Gap { .. } => eprintln!("some mails are no longer in the log"),
@@ -180,16 +168,23 @@ impl<C> Updates<C> {
     /// ```
     ///
     /// # Errors
-    /// The error of `handle`, or the reason why the subscription has ended.
-    pub async fn for_each_applied<E: From<SubscriptionEnd>>(
+    /// The error of `handle`, or a [`RecvAppliedError`].
+    pub async fn for_each_applied<E: From<RecvAppliedError>>(
         mut self,
         mut handle: impl AsyncFnMut(Update<C>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
         let result = loop {
-            let next = match self.recv().await {
+            let received = self.recv().await.map_err(RecvAppliedError::from);
+            let next = match received.and_then(check_readable) {
+                Ok(_) if self.receiver.drop_batch_if_ended() => continue,
                 Ok(update) if update.is_refused() => Ok(ControlFlow::Continue(())),
-                Ok(update) => handle(update).await,
-                Err(end) => Err(end.into()),
+                Ok(update) => {
+                    let index = update.index();
+                    let warn =
+                        |_: &E| tracing::warn!("a worker has failed at entry {index}, and stops");
+                    handle(update).await.inspect_err(warn)
+                }
+                Err(error) => Err(error.into()),
             };
 
             if next.is_ok() {
@@ -257,6 +252,25 @@ impl<C> Updates<C> {
     /// [`Subscribe::from_cursor`](crate::Subscribe::from_cursor).
     pub async fn finish(self) {
         self.receiver.finish().await;
+    }
+}
+
+/// Fails if `update` is an applied command that does not have the type `C`.
+fn check_readable<C>(update: Update<C>) -> Result<Update<C>, RecvAppliedError> {
+    match update {
+        Update::Unreadable {
+            at,
+            outcome: CommandOutcome::Applied,
+            error,
+            command,
+            ..
+        } if prefix::split(&command).is_none_or(|(_, typed)| !typed.is_empty()) => {
+            Err(RecvAppliedError::Unreadable {
+                index: at.index,
+                error,
+            })
+        }
+        update => Ok(update),
     }
 }
 

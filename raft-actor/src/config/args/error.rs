@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::{FILE_SETTING, SETTINGS, flag_name, variable_name};
-use crate::ConfigError;
+use crate::settings::ConfigError;
 
 /// Where the value of a setting comes from. Its `Display` output names the source, as in `--session-timeout`.
 ///

@@ -110,7 +110,7 @@ fn all_settings_can_come_from_a_file_named_by_a_variable() {
 
 #[test]
 fn the_store_can_be_set_by_flag_variable_or_file() {
-    use crate::StoreKind::{RocksDb, Segments};
+    use crate::settings::StoreKind::{RocksDb, Segments};
     let file = temp_config_file("store = \"segments\"");
     let path = Some(file.path());
     let variables = [("RAFT_STORE", "rocksdb")];

@@ -25,7 +25,7 @@ impl Config {
     /// [`join`](Self::join), which also continue with an existing folder.
     ///
     /// The first node has the id 1. Before it creates the cluster, it listens for at least 1.5 s. If a node of an
-    /// existing cluster connects in this time, the start fails with [`JoinError::Expected`](crate::JoinError::Expected),
+    /// existing cluster connects in this time, the start fails with [`JoinError::Expected`](crate::errors::JoinError::Expected),
     /// because this node probably belongs to that cluster and has lost its data folder.
     #[must_use]
     pub fn lead(mut self) -> Self {
@@ -57,7 +57,7 @@ impl Config {
     ///
     /// The leader assigns a new id to the node. The start returns when the membership is committed and recorded on the
     /// node's disk, and you can repeat it if it is interrupted. The node then receives the log as a learner; see
-    /// [when it becomes a voter](crate::ChangeMembership::promote).
+    /// [when it becomes a voter](crate::members::ChangeMembership::promote).
     ///
     /// Whenever the running node cannot reach a member, it asks at `addresses` every few seconds whether that member
     /// has moved.

@@ -87,7 +87,7 @@ impl Config {
     /// directory at the start of the node.
     ///
     /// Only one node can use the folder at a time. A second one does not start
-    /// ([`OpenError::Locked`](crate::OpenError::Locked)).
+    /// ([`OpenError::Locked`](crate::errors::OpenError::Locked)).
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.store = Store::Folder(dir.into());
@@ -116,10 +116,10 @@ impl Config {
     /// ([`StartError::Tls`](crate::StartError::Tls)).
     ///
     /// While the node runs, a changed file is loaded within seconds. If it is invalid, the node keeps its secret, and
-    /// [warns](crate::HealthWarning::UnusableFile). The file can have a second secret, which the node accepts but does
+    /// [warns](crate::monitoring::HealthWarning::UnusableFile). The file can have a second secret, which the node accepts but does
     /// not present. So you can replace the secret in three steps: add the new one as the second line, make it the first,
     /// and remove the old one. Before the next step, check that each node has
-    /// [loaded the change](crate::MemberDetails::secret_fingerprints). Connections that have used a removed secret are
+    /// [loaded the change](crate::monitoring::MemberDetails::secret_fingerprints). Connections that have used a removed secret are
     /// closed.
     ///
     /// Whoever has the secret can pose as any node, so a removed node is locked out only when you replace the secret.
@@ -151,7 +151,7 @@ impl Config {
     /// only if the CA of the other node was removed from the CA file. If a changed file is invalid, the node logs an
     /// error and continues with the previous one.
     ///
-    /// The expiry of the CA itself only causes a [warning](crate::HealthWarning::CertificateExpires). Certificates cannot
+    /// The expiry of the CA itself only causes a [warning](crate::monitoring::HealthWarning::CertificateExpires). Certificates cannot
     /// be revoked: whoever has the key of a removed node can still connect, and can join under a new id, until you replace
     /// the CA.
     #[must_use]
@@ -240,9 +240,9 @@ impl Config {
 /// Use these methods to control how nodes join a running cluster, and when the cluster switches to a new version.
 impl Config {
     /// Sets whether a node that [joins](crate::Config::join) remains a learner, which receives the log and does
-    /// not vote. Off by default. See [when a learner becomes a voter](crate::ChangeMembership::promote).
+    /// not vote. Off by default. See [when a learner becomes a voter](crate::members::ChangeMembership::promote).
     ///
-    /// If a member adds the node with [`Invite`](crate::Invite), the options of `Invite` apply instead of this
+    /// If a member adds the node with [`Invite`](crate::members::Invite), the options of `Invite` apply instead of this
     /// setting.
     #[must_use]
     pub fn learner(mut self, on: bool) -> Self {
@@ -252,11 +252,11 @@ impl Config {
 
     /// Makes a node that [joins](crate::Config::join) replace the member `node`, which is removed in the same
     /// step. Use it if `node` has failed permanently. If `node` is still running, the join is refused
-    /// ([`Refusal::Alive`](crate::Refusal::Alive)).
+    /// ([`Refusal::Alive`](crate::errors::Refusal::Alive)).
     ///
     /// You do not need this setting if the new node has the failed node's address (without TLS) or the failed
     /// node's [`own_tls_name`](Self::own_tls_name) (with certificates). If a member adds the node with
-    /// [`Invite`](crate::Invite), the options of `Invite` apply instead.
+    /// [`Invite`](crate::members::Invite), the options of `Invite` apply instead.
     #[must_use]
     pub fn replacing(mut self, node: NodeId) -> Self {
         self.replacing = Some(node);
@@ -264,7 +264,7 @@ impl Config {
     }
 
     /// Sets whether new nodes can join the cluster while this node is the leader. On by default. If it is off, they
-    /// are refused with [`Refusal::NoJoins`](crate::Refusal::NoJoins). Without TLS, anyone who can reach the port
+    /// are refused with [`Refusal::NoJoins`](crate::errors::Refusal::NoJoins). Without TLS, anyone who can reach the port
     /// can join.
     ///
     /// The setting does not affect nodes that have already joined.
@@ -275,7 +275,7 @@ impl Config {
     }
 
     /// Sets how long [`join`](crate::Config::join) tries before it returns
-    /// [`JoinError::TimedOut`](crate::JoinError::TimedOut). The default is 60 s, the range 1 s to 1 day.
+    /// [`JoinError::TimedOut`](crate::errors::JoinError::TimedOut). The default is 60 s, the range 1 s to 1 day.
     #[must_use]
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = timeout;
@@ -304,7 +304,7 @@ impl Config {
     /// Sets whether this node, as the leader, switches the cluster to a newer version as soon as all members
     /// support it. This applies to the version of the state machine
     /// ([`supported_version`](crate::StateMachine::supported_version)) and to the [library
-    /// version](crate::VersionStatus::library). On by default.
+    /// version](crate::members::VersionStatus::library). On by default.
     ///
     /// After the switch, no node can be rolled back to the older version. To choose the time yourself, start the
     /// new version on every node with this setting off. Later, call

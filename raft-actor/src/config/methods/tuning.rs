@@ -26,7 +26,7 @@ impl Config {
     ///
     /// The log keeps at least [`margin_entries`](SnapshotPolicy::margin_entries), and at most
     /// [`snapshot_margin_bytes`](Self::snapshot_margin_bytes).
-    /// If you set an age that does not fit into that size, the node [warns](crate::HealthWarning::KeepLogTooLong).
+    /// If you set an age that does not fit into that size, the node [warns](crate::monitoring::HealthWarning::KeepLogTooLong).
     /// Without a state machine, the setting has no effect.
     #[must_use]
     pub fn keep_log(mut self, age: Duration) -> Self {
@@ -66,12 +66,12 @@ impl Config {
 
     /// Sets the store of a new [data folder](Self::data_dir). The default is RocksDB if the feature `rocksdb` is
     /// on, and segments otherwise. On macOS, RocksDB also needs
-    /// [a compiler flag](crate::OpenError::RocksDbCannotSync), and the default without it is segments. The nodes of
+    /// [a compiler flag](crate::errors::OpenError::RocksDbCannotSync), and the default without it is segments. The nodes of
     /// a cluster can use different stores.
     ///
     /// An existing folder keeps its store. If that differs from this setting, the node logs a warning; `raftctl
     /// convert` changes the store. Without the feature `rocksdb`, a node that needs RocksDB does not start
-    /// ([`OpenError::NoRocksDb`](crate::OpenError::NoRocksDb)).
+    /// ([`OpenError::NoRocksDb`](crate::errors::OpenError::NoRocksDb)).
     #[must_use]
     pub fn store(mut self, store: StoreKind) -> Self {
         self.store_kind = Some(store);
@@ -92,7 +92,7 @@ impl Config {
     }
 
     /// Sets how fast the node rereads its log and its snapshot from the disk to find
-    /// [damage](crate::HealthWarning::Damaged) early, in bytes per second. The default is 2 MiB, the range 1 KiB to
+    /// [damage](crate::monitoring::HealthWarning::Damaged) early, in bytes per second. The default is 2 MiB, the range 1 KiB to
     /// 1 TiB. Before each pass, the check pauses for the time that reading 32 MiB would take. `None` turns the
     /// check off. The node then still repairs the damage that other reads find.
     #[must_use]
@@ -115,13 +115,13 @@ impl Config {
     ///
     /// Turn this off on all nodes, one at a time, if the responses differ in a harmless way and you cannot correct `apply`
     /// yet. A node then no longer stops because of its responses, and they count against no other node. If the node was
-    /// [outvoted](crate::HealthWarning::Outvoted) because of them, it serves again.
+    /// [outvoted](crate::monitoring::HealthWarning::Outvoted) because of them, it serves again.
     ///
     /// A real difference is then found only by the next [comparison of the states](crate::Raft::compare). **If the state
     /// machine has no [fingerprint](crate::StateMachine::fingerprint), nothing at all is compared.**
     ///
     /// Responses that have differed once keep counting as different. So before you turn the setting on again, correct the
-    /// program, [trust](crate::Raft::trust) one node, and [shorten the log](crate::ShortenLog). `docs/compare.md` has the steps.
+    /// program, [trust](crate::Raft::trust) one node, and [shorten the log](crate::messages::ShortenLog). `docs/compare.md` has the steps.
     #[must_use]
     pub fn compare_responses(mut self, compare: bool) -> Self {
         self.compare_responses = compare;
@@ -171,7 +171,7 @@ impl Config {
     ///
     /// In two cases, a node waits longer than that:
     ///
-    /// - If another voter has a higher [priority](crate::ChangeMembership::priority), it waits an extra `max - min`.
+    /// - If another voter has a higher [priority](crate::members::ChangeMembership::priority), it waits an extra `max - min`.
     /// - If it restarts and its log lists it as the only voter, it waits an extra `max`, clamped to between 1 s and
     ///   5 s. The reason is that its data folder could be an old copy, and members that joined later need time to
     ///   connect. This extra time doubles if the log also lists learners.

@@ -7,18 +7,19 @@ use std::time::Instant;
 use raft_core::{Entry, LogId, LogIndex, SnapshotMeta};
 use raft_storage::{ReadEntries, StorageError};
 
+use crate::NodeFailure;
 use crate::delivery::applier::{
     Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES, SLOW_COMMAND_MEMORY,
     SLOW_TIME_SLICE,
 };
 use crate::delivery::replica::{Batch, Replica};
 use crate::error::storage::is_unreadable;
+use crate::errors::UnknownCause;
 use crate::ledger::{EntryOutcome, Lookup};
 use crate::machine::snapshot_file;
 use crate::machine::stack;
 use crate::shared::message::FromDelivery;
 use crate::shared::proposal::Settled;
-use crate::{NodeFailure, UnknownCause};
 
 /// The applied entries, each with the outcome for its proposer.
 type Outcomes = Vec<(LogId, Option<EntryOutcome>)>;

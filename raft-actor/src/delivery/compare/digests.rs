@@ -19,9 +19,10 @@ use std::time::Instant;
 use disagreement::DigestDisagreement;
 use raft_core::{LogIndex, NodeId};
 
+use crate::NodeFailure;
 use crate::metrics::Registry;
+use crate::monitoring::HealthWarning;
 use crate::shared::message::DigestReport;
-use crate::{HealthWarning, NodeFailure};
 
 /// The number of recent entries for which this node keeps its own digest. If the leader asks for the digest of an older
 /// entry, this node does not answer.

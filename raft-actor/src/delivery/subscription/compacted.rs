@@ -11,7 +11,8 @@ use super::{MAX_READ_ATTEMPTS, StopReason, Subscription};
 use crate::error::storage::READ_RETRY_DELAY;
 use crate::machine::snapshot_file::{self, SnapshotKind};
 use crate::message::Destination;
-use crate::{Compacted, SnapshotReader, SubscriptionEnd, UpdateBatch};
+use crate::subscriptions::SnapshotReader;
+use crate::{Compacted, SubscriptionEnd, UpdateBatch};
 
 impl Subscription {
     /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.

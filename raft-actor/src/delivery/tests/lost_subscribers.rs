@@ -1,7 +1,8 @@
 //! The warning about a cursor whose subscriber has failed.
 
 use super::*;
-use crate::{Delivered, ForgetCursor, HealthWarning, Subscribe, Subscription};
+use crate::monitoring::HealthWarning;
+use crate::{Delivered, ForgetCursor, Subscribe, Subscription};
 
 /// Panics at the event with this index.
 struct PanicsAt(u64);

@@ -121,13 +121,13 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
 /// Creates a commit whose first entry opens session 1, followed by copies of one proposal. Only the first copy is
 /// applied.
 fn commit_with_duplicates(from: u64, through: u64) -> Commit {
-    let session = crate::SessionId(1);
+    let session = crate::sessions::SessionId(1);
     let entry = |i| {
         let mut data = Vec::new();
         let request = match i {
             1 => LedgerRequest::OpenSession { timeout_ms: 60_000 },
             _ => LedgerRequest::InSession {
-                id: crate::ProposalId {
+                id: crate::sessions::ProposalId {
                     session,
                     sequence: 1,
                 },
@@ -172,7 +172,11 @@ async fn collect_delivered_indexes(delivery: &Addr<Delivery>, from: u64, through
 
 /// Returns the indexes of the commands that the applied log has after `index`.
 async fn read_commands(delivery: &Addr<Delivery>, index: u64) -> Result<Vec<u64>, SubscriptionEnd> {
-    let log = delivery.send(crate::GetAppliedLog).await.unwrap().unwrap();
+    let log = delivery
+        .send(crate::subscriptions::GetAppliedLog)
+        .await
+        .unwrap()
+        .unwrap();
     let (updates, _) = log.read_after(LogIndex(index), usize::MAX).await?;
     let index_of = |update| match update {
         crate::Update::Command { at, .. } => at.index.0,

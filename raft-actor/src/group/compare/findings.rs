@@ -14,7 +14,7 @@ use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::group::serving::successor::Reason;
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
-use crate::{HealthWarning, HistoryKind};
+use crate::monitoring::{HealthWarning, HistoryKind};
 
 /// The minimum time between two transfers of the leadership. An election or an operator can return the leadership to
 /// this node at once.

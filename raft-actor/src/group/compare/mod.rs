@@ -30,7 +30,7 @@ use raft_storage::notes::COPY;
 
 pub(crate) use self::request::CompareReply;
 pub(crate) use self::status::ReplicaStatus;
-use crate::PartHash;
+use crate::comparison::PartHash;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::report::summary::clean_text;

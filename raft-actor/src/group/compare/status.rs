@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::STATUS_INTERVAL;
-use crate::CodecError;
+use crate::errors::CodecError;
 use crate::group::Group;
 use crate::group::event_loop::manage::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
 use crate::group::event_loop::ports::Ports;

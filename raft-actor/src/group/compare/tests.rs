@@ -8,15 +8,16 @@ use tokio::sync::oneshot;
 
 use super::status::Decision;
 use super::*;
+use crate::LogId;
+use crate::comparison::{Compare, CompareError};
 use crate::group::serving::StatusReport;
 use crate::group::view::tests::cluster_views;
 use crate::ledger::empty::is_marker;
 use crate::message::reply::Reply;
+use crate::monitoring::HealthWarning;
 use crate::shared::message::SetAsideError;
 use crate::shared::notes::Notes;
 use crate::simulation::Node;
-use crate::{Compare, CompareError};
-use crate::{HealthWarning, LogId};
 
 const MARKER: LogIndex = LogIndex(9);
 

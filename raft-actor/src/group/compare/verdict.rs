@@ -14,7 +14,7 @@ use raft_core::{LogIndex, NodeId};
 
 use super::RESPONSES;
 use super::status::ReplicaStatus;
-use crate::PartHash;
+use crate::comparison::PartHash;
 use crate::machine::fingerprint::Parts;
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
 

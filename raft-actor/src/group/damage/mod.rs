@@ -27,12 +27,12 @@ use raft_core::quorum::majority;
 use raft_core::{Input, LogId, LogIndex, ReadFailure, RequestId};
 use raft_storage::{ReadEntries, StorageError};
 
-use crate::HealthWarning;
 use crate::error::storage::READ_RETRY_DELAY;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::serving::successor::Reason;
 use crate::machine::snapshot_file::substitute_id;
+use crate::monitoring::HealthWarning;
 use crate::shared::message::NewLogStart;
 
 /// The minimum time between two transfers of the leadership. The other nodes may be damaged too.

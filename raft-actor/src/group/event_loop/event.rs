@@ -9,6 +9,7 @@ use raft_net::{
 };
 use raft_storage::{ReadEntries, StorageError};
 
+use crate::errors::SnapshotError;
 use crate::group::damage::CheckPosition;
 use crate::group::damage::DamagedPart;
 use crate::group::event_loop::ports::AfterMetadataWrite;
@@ -19,12 +20,13 @@ use crate::group::report::exchange::ReportCaller;
 use crate::group::snapshots::shorten::ShortenReply;
 use crate::machine::disk::damage::StateError;
 use crate::machine::snapshot_file::WrittenSnapshot;
+use crate::members::{Invite, Leave};
 use crate::message::reply::Reply;
+use crate::messages::GetReport;
+use crate::monitoring::NodeResources;
+use crate::sessions::SessionId;
 use crate::shared::message::FromDelivery;
-use crate::{
-    GetReport, Invite, Leave, MembershipError, NodeFailure, NodeResources, ProposeError, SessionId,
-    SnapshotError,
-};
+use crate::{MembershipError, NodeFailure, ProposeError};
 
 /// An input to a [`Group`](crate::group::Group).
 #[derive(Message)]
@@ -86,7 +88,7 @@ pub(crate) enum Event {
     AllowUpgrade,
     /// The application has requested a snapshot. The reply is the last entry that the snapshot covers.
     TakeSnapshot(Reply<Result<raft_core::LogId, SnapshotError>>),
-    ShortenLog(crate::ShortenLog, ShortenReply),
+    ShortenLog(crate::messages::ShortenLog, ShortenReply),
     /// Prepares a backup: the snapshot and the log must contain the whole state. With a state machine, the snapshot
     /// should also cover this index. The reply is `NothingNew` if no new snapshot is needed.
     PrepareBackup(
@@ -100,7 +102,10 @@ pub(crate) enum Event {
     /// The application has asked this node to leave the cluster.
     Leave(Leave, Reply<LeaveResult>),
     /// The application has asked for a comparison of the replicas.
-    Compare(crate::Compare, crate::group::compare::CompareReply),
+    Compare(
+        crate::comparison::Compare,
+        crate::group::compare::CompareReply,
+    ),
     /// The application has asked for a report.
     Report(GetReport, ReportCaller),
     /// The application has set the URL that reports show for this node.

@@ -20,14 +20,15 @@ use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{Incarnation, LogIndex, NodeId, Raft, Role, Term};
 use raft_net::{PeerCertificate, Refusal};
 
+use crate::MembershipError;
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::membership::joining::JoinRequest;
 use crate::group::membership::requests::Response;
 use crate::group::view::GroupView;
+use crate::members::MembershipChanged;
 use crate::metrics::ChangeOutcome;
-use crate::{MembershipChanged, MembershipError};
 
 /// The maximum number of membership changes and leadership transfers that wait in the leader's queue.
 const MAX_QUEUED_REQUESTS: usize = 64;

@@ -5,10 +5,11 @@ use std::time::Duration;
 use actix::Message;
 
 use super::requests::{Op, Requester, Response};
+use crate::MembershipError;
 use crate::group::event_loop::event::Event;
+use crate::members::{ChangeMembership, GetMembers, TransferLeadership};
 use crate::message::change::DEFAULT_TIMEOUT;
 use crate::message::reply::Reply;
-use crate::{ChangeMembership, GetMembers, MembershipError, TransferLeadership};
 
 /// A message that the leader answers.
 pub(crate) trait LeaderRequest: Message {

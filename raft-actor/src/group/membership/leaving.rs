@@ -29,9 +29,10 @@ use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::membership::requests::{Op, Requester, Response};
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::{GroupView, Lifecycle};
+use crate::members::Leave;
 use crate::message::change::DEFAULT_TIMEOUT;
 use crate::message::reply::Reply;
-use crate::{Leave, MembershipError, NodeFailure};
+use crate::{MembershipError, NodeFailure};
 
 /// How long the node waits for earlier proposals to be committed before it requests its removal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

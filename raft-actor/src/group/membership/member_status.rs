@@ -7,9 +7,9 @@ use raft_core::{NodeId, PeerState, Role, Status};
 
 use crate::group::membership::tolerance::compute_tolerance;
 use crate::group::view::GroupView;
+use crate::members::{MemberRole, MemberStatus, Members};
 use crate::message::status::{FailureTolerance, UnhealthyReason};
 use crate::shared::link::Link;
-use crate::{MemberRole, MemberStatus, Members};
 
 /// A node that lacks more entries than this is unhealthy. A busy cluster commits this many in a fraction of a second.
 const MAX_MISSING_ENTRIES: u64 = 10_000;
@@ -145,7 +145,7 @@ impl<L: Link> GroupView<L> {
         ids.into_iter().map(member).collect()
     }
 
-    /// The response to [`GetMembers`](crate::GetMembers), or `None` if this node is not the leader.
+    /// The response to [`GetMembers`](crate::members::GetMembers), or `None` if this node is not the leader.
     pub(crate) fn members_as_leader(&self) -> Option<Members> {
         let raft = self.as_leader()?;
         let status = raft.status();

@@ -21,13 +21,15 @@ use raft_core::membership::{ChangeError, MemberChange};
 use raft_net::Frame;
 
 use super::changes::{Action, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResult};
+use crate::MembershipError;
 use crate::config::step::Step;
+use crate::errors::CodecError;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::Lifecycle;
+use crate::members::{Members, MembershipChanged};
 use crate::shared::link::Urgency;
-use crate::{CodecError, Members, MembershipChanged, MembershipError};
 
 /// The maximum number of this node's requests that wait for an answer.
 const MAX_PENDING_REQUESTS: usize = 64;
@@ -41,7 +43,7 @@ const SEQUENCE_BITS: u32 = 40;
 /// A request that only the leader can carry out or answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
-    /// Changes members, as [`ChangeMembership`](crate::ChangeMembership) describes.
+    /// Changes members, as [`ChangeMembership`](crate::members::ChangeMembership) describes.
     Change {
         steps: Vec<MemberChange>,
         forced: bool,

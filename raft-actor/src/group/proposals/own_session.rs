@@ -13,9 +13,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::ProposeError;
+use crate::errors::UnknownCause;
 use crate::ledger::WINDOW;
+use crate::sessions::{ProposalId, SessionId};
 use crate::shared::proposal::sequences::{OutstandingSequences, SequenceTracker};
-use crate::{ProposalId, ProposeError, SessionId, UnknownCause};
 
 /// How many sequence numbers the node may use, counted from the lowest outstanding one.
 const MAX_OUTSTANDING: u64 = WINDOW;

@@ -18,13 +18,12 @@ use crate::ledger::Request;
 use crate::message::IdSource;
 use crate::message::OnBusy;
 use crate::message::reply::{Caller, DeferredReply, Reply, deferred_reply};
+use crate::messages::ProposeBatch;
+use crate::sessions::{Cancel, Cancellation, CloseSession, SessionId};
 use crate::shared::proposal::batch::replies;
 use crate::shared::proposal::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::shared::stop_failures::StopFailures;
-use crate::{
-    Cancel, Cancellation, CloseSession, Committed, NodeFailure, OpenSession, Propose, ProposeBatch,
-    ProposeError, SessionId, metrics,
-};
+use crate::{Committed, NodeFailure, OpenSession, Propose, ProposeError, metrics};
 
 /// The longest time that a proposal may wait for its outcome.
 pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);

@@ -27,6 +27,8 @@ use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded, Frame, NotApplie
 
 use order::{OwnRun, PeerRun, RunMark, RunState};
 
+use crate::ProposeError;
+use crate::errors::UnknownCause;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::proposals::own_session::OwnSession;
@@ -34,12 +36,12 @@ use crate::group::proposals::pacing::BatchPacer;
 use crate::group::view::Lifecycle;
 use crate::ledger::Request;
 use crate::message::OnBusy;
+use crate::sessions::SessionId;
 use crate::shared::link::SendFailure;
 use crate::shared::proposal::peer_answers::{
     AnswerSender, MAX_FRAME_BYTES, MAX_FRAME_ITEMS, MAX_IN_FLIGHT,
 };
 use crate::shared::proposal::{Budget, PeerReply, Proposal, ReplyTo};
-use crate::{ProposeError, SessionId, UnknownCause};
 
 /// How many low bits of a request number hold the request counter. The high bits hold the node's start count.
 const REQUEST_COUNTER_BITS: u32 = 40;

@@ -13,6 +13,8 @@ use raft_net::Frame;
 
 use super::history::History;
 use super::summary::{self, Summary};
+use crate::ClusterReport;
+use crate::errors::NodeEnded;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::report::progress::SnapshotProgress;
@@ -21,9 +23,9 @@ use crate::group::view::Peer;
 use crate::message::labels::Labels;
 use crate::message::reply::Reply;
 use crate::message::report::NodeResources;
+use crate::messages::GetReport;
 use crate::metrics::RecentMean;
 use crate::shared::link::Link;
-use crate::{ClusterReport, GetReport, NodeEnded};
 
 /// How long a report waits for the peers and for this node's resources.
 const MAX_WAIT: Duration = Duration::from_millis(400);

@@ -1,7 +1,7 @@
 //! The checks of summaries in the fuzz target `manage`.
 
 use super::summary::{MAX_SHARED_EVENTS, Summary};
-use crate::UnhealthyReason::{NotConnected, Refuses};
+use crate::monitoring::UnhealthyReason::{NotConnected, Refuses};
 
 /// Returns whether `data` is a summary. Panics if it is not safe to show, or does not survive a round trip.
 pub(crate) fn check_summary(data: &[u8]) -> bool {

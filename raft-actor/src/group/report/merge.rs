@@ -11,16 +11,15 @@ use raft_core::quorum::majority;
 use raft_core::{LogIndex, NodeId, Raft};
 
 use super::summary::{MemberView, Summary, clean_text};
+use crate::ClusterReport;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::membership::tolerance::compute_tolerance;
 use crate::ledger::{ApplyProgress, Versions};
+use crate::members::{MemberRole, MemberStatus};
 use crate::message::labels::is_valid_url;
 use crate::metrics::duration_limits;
-use crate::{
-    ClusterReport, MemberDetails, MemberReport, MemberRole, MemberStatus, NodeResources,
-    NodeStatus, UnhealthyReason,
-};
+use crate::monitoring::{MemberDetails, MemberReport, NodeResources, NodeStatus, UnhealthyReason};
 
 /// An older view of the leader is ignored.
 const MAX_VIEW_AGE: Duration = Duration::from_secs(2);

@@ -14,10 +14,12 @@ use raft_core::membership::MEMBERS_MAX;
 use raft_core::{LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
+use crate::errors::CodecError;
 pub(crate) use crate::group::event_loop::manage::SUMMARY_TAG as TAG;
 use crate::group::membership::member_status::truncate_reason;
+use crate::members::MemberRole;
 use crate::message::labels::is_valid_url;
-use crate::{CodecError, MemberRole, UnhealthyReason};
+use crate::monitoring::UnhealthyReason;
 
 /// The maximum number of events in a summary.
 pub(super) const MAX_SHARED_EVENTS: usize = 32;
@@ -49,7 +51,7 @@ pub(super) struct Summary {
     pub(super) secret_fingerprints: Vec<String>,
 }
 
-/// How one node sees a member. The fields are those of [`MemberReport`](crate::MemberReport).
+/// How one node sees a member. The fields are those of [`MemberReport`](crate::monitoring::MemberReport).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct MemberView {
     pub(super) role: MemberRole,
@@ -59,7 +61,7 @@ pub(super) struct MemberView {
     pub(super) round_trip: Option<Duration>,
 }
 
-/// A [`HistoryEvent`](crate::HistoryEvent). It has an age instead of a time, because the clocks of nodes differ.
+/// A [`HistoryEvent`](crate::monitoring::HistoryEvent). It has an age instead of a time, because the clocks of nodes differ.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct SharedEvent {
     pub(super) sequence: u64,

@@ -3,10 +3,13 @@
 use raft_net::Frame;
 use tokio::sync::oneshot::{self, Receiver};
 
+use crate::errors::NodeEnded;
 use crate::group::view::tests::follower_view;
 use crate::message::reply::Reply;
+use crate::messages::GetReport;
+use crate::monitoring::{NodeResources, UnhealthyReason};
 use crate::simulation::{Node, Output};
-use crate::{ClusterReport, GetReport, NodeEnded, NodeId, NodeResources, UnhealthyReason};
+use crate::{ClusterReport, NodeId};
 use std::time::{Duration, SystemTime};
 
 const ONLINE: NodeId = NodeId(2);

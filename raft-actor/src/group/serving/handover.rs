@@ -176,7 +176,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn send_without_answer(
         &mut self,
         to: NodeId,
-        data: Result<bytes::Bytes, crate::CodecError>,
+        data: Result<bytes::Bytes, crate::errors::CodecError>,
     ) {
         let frame = |data| Frame::Manage {
             request: NO_ANSWER_REQUEST_NUMBER,

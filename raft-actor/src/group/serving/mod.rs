@@ -29,13 +29,13 @@ use bytes::Bytes;
 use raft_core::{LogId, LogIndex, NodeId, Raft, Role, Term};
 use serde::{Deserialize, Serialize};
 
-use crate::NotReady;
 use crate::config::TICK;
 use crate::group::event_loop::manage::STATUS_REPORT_TAG as REPORT_TAG;
 use crate::group::view::log_clock::LogTime;
 use crate::group::view::{GroupView, Lifecycle, Now, Peer};
 use crate::ledger::{ApplyProgress, Versions};
 use crate::message::labels::Labels;
+use crate::monitoring::NotReady;
 
 /// How often a node sends a status report to its peers.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
@@ -90,7 +90,10 @@ pub(crate) struct StatusReport {
 }
 
 impl StatusReport {
-    pub(crate) fn encode(&self, labels: Option<&Labels>) -> Result<Bytes, crate::CodecError> {
+    pub(crate) fn encode(
+        &self,
+        labels: Option<&Labels>,
+    ) -> Result<Bytes, crate::errors::CodecError> {
         let mut bytes = REPORT_TAG.to_vec();
         rmp_serde::encode::write(&mut bytes, self)
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
@@ -101,7 +104,7 @@ impl StatusReport {
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_stopping))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.unix_time_ms))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_wrong_clock))
-            .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
+            .map_err(|error| crate::errors::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
 

@@ -16,11 +16,12 @@ use std::time::{Duration, Instant};
 use raft_core::{Input, LogId, LogIndex, NodeId};
 
 use super::{SnapshotSchedule, SnapshotStage};
+use crate::errors::SnapshotError;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, WakeReason};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
-use crate::{CloseSession, SessionId, SnapshotError};
+use crate::sessions::{CloseSession, SessionId};
 
 /// With a database, the log keeps this many times the configured margin, so that a follower needs no copy of the
 /// database after a short outage.

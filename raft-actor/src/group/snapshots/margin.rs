@@ -14,8 +14,9 @@ use raft_core::LogIndex;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::view::Lifecycle;
+use crate::monitoring::HealthWarning;
 use crate::shared::log_sizes::MIB;
-use crate::{Config, HealthWarning, SnapshotPolicy};
+use crate::{Config, SnapshotPolicy};
 
 /// The lowest default limit for the size of the margin. The limit is otherwise a quarter of the bytes between two
 /// snapshots.

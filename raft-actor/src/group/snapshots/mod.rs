@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
 
+use crate::errors::SnapshotError;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task, ToDelivery};
 use crate::group::snapshots::checkpoints::Checkpoints;
@@ -35,9 +36,9 @@ use crate::machine::snapshot_file::substitute_id;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
+use crate::monitoring::HealthWarning;
 use crate::shared::log_sizes::MIB;
 use crate::shared::message::NewLogStart;
-use crate::{HealthWarning, SnapshotError};
 
 /// The delay before retrying a snapshot that could not be written. It doubles with each consecutive failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -12,10 +12,11 @@ use std::time::Instant;
 use raft_core::LogIndex;
 
 use super::{STALLED, SnapshotSchedule, SnapshotStage};
+use crate::errors::{ShortenLogError, SnapshotError};
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::message::reply::Reply;
-use crate::{ShortenLog, ShortenLogError, SnapshotError};
+use crate::messages::ShortenLog;
 
 pub(crate) type ShortenReply = Reply<Result<(), ShortenLogError>>;
 

@@ -50,7 +50,7 @@ impl Damage {
 }
 
 /// Returns the error with which any method of a [`DiskStateMachine`](crate::DiskStateMachine) reports that the database
-/// is damaged. The node shows [`HealthWarning::Damaged`](crate::HealthWarning::Damaged) until it has restored a full
+/// is damaged. The node shows [`HealthWarning::Damaged`](crate::monitoring::HealthWarning::Damaged) until it has restored a full
 /// snapshot, or has taken one without damage.
 ///
 /// The node recognises this error by its type. If you wrap it, keep it as the [source](Error::source) of your error.

@@ -55,7 +55,7 @@ pub trait DiskHook {
         None
     }
     /// See [`DiskStateMachine::warning`].
-    fn warning(&self) -> Option<crate::HealthWarning> {
+    fn warning(&self) -> Option<crate::monitoring::HealthWarning> {
         None
     }
     /// See [`DiskStateMachine::first_state`].
@@ -193,7 +193,7 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
         self.database.as_ref()?.deadline_error()
     }
 
-    fn warning(&self) -> Option<crate::HealthWarning> {
+    fn warning(&self) -> Option<crate::monitoring::HealthWarning> {
         self.database.as_ref()?.warning()
     }
 

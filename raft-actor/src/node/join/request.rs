@@ -14,15 +14,16 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::resolve_addresses;
+use crate::StartError;
 use crate::config::step::{Step, StepHook};
 use crate::error::join::{ANSWER_JOINING, LEADER_AT_PREFIX, NO_LEADER_ADVICE, all_wait_to_join};
+use crate::errors::JoinError;
 use crate::group::membership::joining::message::{
     self, InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome, check_cluster_name,
     decode_incarnation as incarnation_of, unknown_request_refusal,
 };
 use crate::node::attempt::ResourceGuard;
 use crate::node::spawn::PreparedNode;
-use crate::{JoinError, StartError};
 
 /// The capacity of the queues for requests and for connection attempts from other nodes.
 const MAX_QUEUED_INQUIRIES: usize = 16;

@@ -17,8 +17,8 @@ use raft_core::LogId;
 use raft_net::lock;
 
 use super::{Proposal, Settled};
-use crate::ProposalId;
 use crate::ledger::{EntryOutcome, Ledger, Lookup};
+use crate::sessions::ProposalId;
 
 /// How long a proposal that was sent only once still waits for the leader's answer after this node has applied it. Only
 /// the leader can recognise a concurrent call with the same id. The wait also keeps callers from outpacing a leader
@@ -120,8 +120,8 @@ mod tests {
     use raft_core::{LogIndex, Term};
 
     use super::*;
-    use crate::SessionId;
     use crate::ledger::Request;
+    use crate::sessions::SessionId;
     use crate::shared::proposal::{Budget, ReplyTo, Waiter};
 
     /// The end of the log when the watch begins, and the entry after it.

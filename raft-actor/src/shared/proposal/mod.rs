@@ -26,16 +26,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Rejection, Term};
 
+use crate::errors::UnknownCause;
 use crate::ledger::{EntryOutcome, Request};
 use crate::machine::codec::Encoded;
 use crate::message::OnBusy;
 use crate::message::reply::Reply;
+use crate::sessions::{Cancellation, ProposalId, SessionId};
 use crate::shared::proposal::batch::BatchReply;
 use crate::shared::proposal::local_outcome::Watch;
 use crate::shared::proposal::sequences::SequenceTracker;
-use crate::{
-    ApplyError, Cancellation, Committed, ProposalId, ProposeError, SessionId, UnknownCause,
-};
+use crate::{ApplyError, Committed, ProposeError};
 
 /// The outcome of a proposal.
 pub(crate) type ProposalOutcome = Result<Settled, ProposeError>;

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use raft_core::LogId;
 use raft_net::{ForwardOutcome, NotApplied};
 
-use crate::UnknownCause;
+use crate::errors::UnknownCause;
 use crate::ledger::{EntryOutcome, Request};
 use crate::machine::encoding_failure;
+use crate::sessions::{Cancellation, ProposalId, SessionId};
 use crate::shared::proposal::ProposalOutcome;
-use crate::{ApplyError, Cancellation, Committed, ProposalId, ProposeError, SessionId};
+use crate::{ApplyError, Committed, ProposeError};
 
 /// The outcome of a committed proposal, together with the id of its log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

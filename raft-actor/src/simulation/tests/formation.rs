@@ -4,10 +4,10 @@ use raft_core::Incarnation;
 
 use super::cluster::Cluster;
 use super::*;
-use crate::Phase;
 use crate::group::event_loop::manage::FORMATION_TAG;
 use crate::group::formation::{ClusterFormation, FormationState};
 use crate::group::view::Lifecycle;
+use crate::monitoring::Phase;
 
 /// Starts three nodes, and returns before the first election. Nodes 1 and 2 have then recorded the first members.
 fn start_cluster(unreachable: &[(u64, u64)]) -> Cluster {

@@ -5,10 +5,12 @@ use raft_net::{Answer, ForwardOutcome, NotApplied};
 use raft_storage::notes::OUTVOTED;
 
 use super::*;
+use crate::Consistency;
 use crate::config::TICK;
 use crate::group::view::tests::cluster_views;
+use crate::messages::ReadIndex;
+use crate::sessions::ProposalId;
 use crate::shared::reads::ConfirmedReads;
-use crate::{Consistency, ProposalId, ReadIndex};
 
 /// The ways in which a caller can ask for a linearizable read.
 #[derive(Clone, Copy, Debug)]

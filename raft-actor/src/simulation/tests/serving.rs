@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use super::cluster::{Cluster, Counter, command};
 use super::*;
-use crate::NotReady;
 use crate::config::TICK;
+use crate::monitoring::NotReady;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::config::TICK;
+use crate::errors::ShortenLogError;
+use crate::messages::ShortenLog;
 use crate::simulation::cluster::Cluster;
-use crate::{ShortenLog, ShortenLogError};
 
 /// MessagePack for `()`, which both state machines accept.
 const COMMAND: &[u8] = &[0xc0];

@@ -2,8 +2,11 @@
 
 use super::cluster::{Cluster, command};
 use super::*;
+use crate::Update;
 use crate::group::view::tests::cluster_views;
-use crate::{Phase, ProposalId, ReadIndex, Update};
+use crate::messages::ReadIndex;
+use crate::monitoring::Phase;
+use crate::sessions::ProposalId;
 
 #[test]
 fn commands_and_their_updates_have_the_leaders_time_of_day() {

@@ -9,10 +9,10 @@ use raft_core::{Entry, EntryKind, LogIndex, Term};
 use serde::de::DeserializeOwned;
 
 use super::Rng;
-use crate::SessionId;
 use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{LIBRARY_VERSION, RECORDS_VERSION, Request, Versions};
 use crate::machine::codec;
+use crate::sessions::SessionId;
 
 pub(super) const MAX_COMMANDS: usize = 60;
 /// One in this many lists has a *burst*: enough commands of one variant to reach a state machine's size limits of up to

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::ops::ControlFlow;
 
 use anyhow::{Result, ensure};
+use raft_actor::subscriptions::RecvAppliedError;
 
 use super::*;
 use crate::support::MANUAL_SNAPSHOTS;
@@ -149,4 +150,76 @@ async fn a_worker_begins_with_a_snapshot_if_the_log_was_compacted() {
     });
     in_time(work).await.unwrap();
     assert_eq!(cursor_start(&cluster[1]).await, last.index.next());
+}
+
+#[actix::test]
+async fn a_worker_handles_no_further_command_after_a_shutdown() {
+    let cluster = Cluster::without_sockets(1).machine(|_| Delay(0)).start();
+    commit(&cluster[1], 0..20).await;
+    let raft = Raft::from_addr(cluster[1].actor.clone()).await.unwrap();
+
+    let mut handled = 0;
+    let updates = raft.of::<Delay>().updates(cursor()).await.unwrap();
+    let work = updates.for_each_applied(async |update| {
+        if matches!(update, Update::Command { .. }) {
+            handled += 1;
+            raft.shutdown().await.unwrap();
+        }
+        Ok(ControlFlow::Continue(()))
+    });
+    let ended = RecvAppliedError::Ended(SubscriptionEnd::NodeEnded);
+    assert_eq!((in_time(work).await, handled), (Err(ended), 1));
+}
+
+#[actix::test]
+async fn a_worker_stops_at_an_applied_command_that_it_cannot_decode() {
+    let cluster = Cluster::without_sockets(1).start();
+    let numbers = commit(&cluster[1], 0..1).await;
+    let text = cluster[1].commit(Propose::of(&"text").unwrap()).await;
+    let raft = Raft::from_addr(cluster[1].actor.clone()).await.unwrap();
+
+    let updates = raft.of::<Delay>().updates(cursor()).await.unwrap();
+    let work = updates.for_each_applied(async |_| Ok(ControlFlow::Continue(())));
+    let error = in_time(work).await.unwrap_err();
+    assert!(
+        matches!(error, RecvAppliedError::Unreadable { index, .. } if index == text.index),
+        "{error}"
+    );
+    assert_eq!(cursor_start(&cluster[1]).await, numbers[0].next());
+}
+
+#[actix::test]
+async fn a_waiting_call_does_not_prevent_that_a_shutdown_saves_the_cursors() {
+    let mut cluster = Cluster::without_sockets(1).machine(|_| Delay(0)).start();
+    let raft = Raft::from_addr(cluster[1].actor.clone()).await.unwrap();
+    let is_waiting = std::sync::Arc::new(tokio::sync::Notify::new());
+    let checked = std::sync::Arc::clone(&is_waiting);
+    let never = move |_: &Delay| {
+        checked.notify_one();
+        None::<()>
+    };
+    let waiting = tokio::spawn(async move { raft.wait_for(never).await });
+    is_waiting.notified().await;
+
+    let subscribe = Subscribe::from_cursor(CURSOR, Slow.start().recipient()).until_compacted();
+    cluster[1].ask_ok(subscribe).await;
+    let last = commit(&cluster[1], 0..10).await[9];
+    cluster.restart(1).await;
+    assert!(waiting.await.unwrap().is_err());
+    assert!(cursor_start(&cluster[1]).await > last);
+}
+
+/// Is still busy with its events when a shutdown begins.
+struct Slow;
+
+impl Actor for Slow {
+    type Context = Context<Self>;
+}
+
+impl Handler<Delivered> for Slow {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: Delivered, _: &mut Self::Context) -> Self::Result {
+        Box::pin(tokio::time::sleep(Duration::from_millis(30)))
+    }
 }

@@ -112,6 +112,25 @@ async fn a_node_that_has_caught_up_needs_no_majority_to_subscribe() {
     assert_eq!(received(&collector, &subscription).await, [10]);
 }
 
+#[actix::test]
+async fn a_node_that_is_ready_delivers_every_later_command_of_other_nodes() {
+    let mut cluster = Cluster::without_sockets(3).start();
+    commit(&cluster[1], 0..1).await;
+    let follower = cluster.follower().await;
+    let other = follower % 3 + 1;
+
+    for number in 1..10 {
+        cluster.restart(follower).await;
+        let health = || cluster[follower].ask(raft_actor::messages::GetHealth);
+        in_time(async { while !health().await.ready {} }).await;
+
+        let (collector, subscription) = subscribe(&cluster[follower]);
+        let subscription = subscription.await;
+        commit(&cluster[other], number..number + 1).await;
+        assert_eq!(received(&collector, &subscription).await, [number]);
+    }
+}
+
 /// A state machine that counts its commands, so that a read shows which numbers it has seen.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Count(u64);

@@ -3,10 +3,10 @@
 use raft_core::LogIndex;
 
 use crate::api::handle::channels;
-use crate::{
-    AppliedLog, CommandReceiver, CommandSender, GetAppliedLog, NodeEnded, Position, Raft,
-    ReadError, ReadIndex, SubscribeError,
-};
+use crate::errors::NodeEnded;
+use crate::messages::ReadIndex;
+use crate::subscriptions::{AppliedLog, CommandReceiver, CommandSender, GetAppliedLog};
+use crate::{Position, Raft, ReadError, SubscribeError};
 
 /// # Other ways to follow the log
 /// The usual way is [`updates`](Self::updates).
@@ -16,7 +16,7 @@ impl Raft {
     ///
     /// Use it for a plain log, if the sender should not wait until each command is committed. Otherwise, use
     /// [`propose`](Self::propose) and [`updates`](Self::updates). If a state machine refuses a command, the
-    /// receiver returns [an error](crate::RecvCommandError::Refused) in its place.
+    /// receiver returns [an error](crate::subscriptions::RecvCommandError::Refused) in its place.
     ///
     /// ```
     /// # use raft_actor::{Config, MemoryDisk, Position, Raft};

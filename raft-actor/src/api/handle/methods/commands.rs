@@ -6,12 +6,15 @@ use actix::Addr;
 
 use crate::api::proposals::QueueBatch;
 use crate::delivery::WaitFor;
+use crate::errors::UnknownCause;
 use crate::machine::codec;
 use crate::message::IdSource;
+use crate::messages::ProposeBatch;
+use crate::sessions::ProposalId;
 use crate::shared::proposal::node_ended;
 use crate::{
-    Committed, Consistency, ProposalId, Propose, ProposeBatch, ProposeError, Raft, RaftActor, Read,
-    ReadError, ReadValue, StateMachine, TypedRaft, UnknownCause,
+    Committed, Consistency, Propose, ProposeError, Raft, RaftActor, Read, ReadError, ReadValue,
+    StateMachine, TypedRaft,
 };
 
 /// # Propose and read
@@ -156,7 +159,7 @@ impl Raft {
     /// because the node applies no commands meanwhile.
     ///
     /// There is no timeout: the call also waits while there is no leader, or this node is
-    /// [outvoted](crate::HealthWarning::Outvoted). To stop waiting, drop the future.
+    /// [outvoted](crate::monitoring::HealthWarning::Outvoted). To stop waiting, drop the future.
     ///
     /// # Errors
     /// [`ReadError`], for example if the node ends. It is [`ReadError::Busy`] if 10,000 calls are already waiting.
@@ -173,10 +176,14 @@ impl Raft {
 
         let (waiter, answer) = WaitFor::new(read_index, condition);
         self.addr().do_send(waiter);
-        answer
-            .await
-            .unwrap_or(Err(ReadError::NodeEnded))
-            .inspect_err(|_| self.shared.memory.stop_failures.record())
+
+        // A waiter fails only once the node has ended, so it does not prevent that a shutdown saves the cursors.
+        let result = tokio::select! {
+            biased;
+            Ok(result) = answer => result,
+            end = self.ended() => Err(end.map_or_else(ReadError::Failed, |()| ReadError::NodeEnded)),
+        };
+        result.inspect_err(|_| self.shared.memory.stop_failures.record())
     }
 
     /// Returns the node's [`Config::propose_timeout`](crate::Config::propose_timeout).

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 
-use crate::{ChangeMembership, Invite, MemberRole, MembershipError, Raft};
+use crate::members::{ChangeMembership, Invite, MemberRole};
+use crate::{MembershipError, Raft};
 
 /// The maximum time to wait for a new leader to determine which nodes are healthy.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +23,7 @@ impl Raft {
     /// A node that starts with [`Config::cluster`](crate::Config::cluster) joins by itself, and does not need this
     /// call.
     ///
-    /// The new node starts as a learner; see [when it becomes a voter](crate::ChangeMembership::promote).
+    /// The new node starts as a learner; see [when it becomes a voter](crate::members::ChangeMembership::promote).
     ///
     /// # Errors
     /// [`MembershipError`], for example [`Unreachable`](MembershipError::Unreachable) if no node waits at the address,

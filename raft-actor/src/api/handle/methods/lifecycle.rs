@@ -52,7 +52,7 @@ impl Raft {
 
     /// Stops the node and waits until its data folder and address can be used again; see [`Shutdown`](crate::Shutdown).
     /// This also affects all other handles to the node. If the future is dropped, the shutdown continues. Commands
-    /// that a [`CommandSender`](crate::CommandSender) has accepted are committed first, or this returns an error.
+    /// that a [`CommandSender`](crate::subscriptions::CommandSender) has accepted are committed first, or this returns an error.
     ///
     /// # Errors
     /// The reason, if the node had failed or could not stop cleanly. The node is stopped even if this returns an error,

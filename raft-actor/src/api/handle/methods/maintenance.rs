@@ -2,11 +2,12 @@
 
 use raft_core::{LogId, NodeId};
 
-use crate::{
-    AllowUpgrade, BackupError, BackupStream, Compare, CompareError, Comparison, Consistency,
-    GetVersions, NodeEnded, OpenBackup, Raft, ReadError, ReleaseUpgrade, ShortenLog,
-    ShortenLogError, SnapshotError, TakeSnapshot, VersionStatus,
-};
+use crate::backup::{BackupError, BackupStream, OpenBackup};
+use crate::comparison::{Compare, CompareError, Comparison};
+use crate::errors::{NodeEnded, ShortenLogError, SnapshotError};
+use crate::members::{AllowUpgrade, GetVersions, ReleaseUpgrade, VersionStatus};
+use crate::messages::{ShortenLog, TakeSnapshot};
+use crate::{Consistency, Raft, ReadError};
 
 /// # Maintenance
 impl Raft {
@@ -58,7 +59,7 @@ impl Raft {
     ///
     /// Each node reads its whole state at the [rate of snapshots](crate::Config::max_snapshot_bytes_per_second), and
     /// this call waits for that. Commands continue meanwhile. A difference causes a
-    /// [warning](crate::HealthWarning::ReplicasDiffer), and changes no state.
+    /// [warning](crate::monitoring::HealthWarning::ReplicasDiffer), and changes no state.
     ///
     /// # Errors
     /// [`CompareError`]. You can always repeat the call.
@@ -70,7 +71,7 @@ impl Raft {
     }
 
     /// Compares the replicas, and declares that the voter `node` has the correct state. That can be a node in the
-    /// minority, or one that is [outvoted](crate::HealthWarning::Outvoted), which then serves again.
+    /// minority, or one that is [outvoted](crate::monitoring::HealthWarning::Outvoted), which then serves again.
     ///
     /// All running members that differ from `node`, or whose databases are damaged, stop serving at once. They set their
     /// states aside, and receive the correct state in a snapshot. They keep voting meanwhile. A member that cannot restore

@@ -4,12 +4,14 @@ use raft_core::{NodeId, Term};
 use tokio::sync::oneshot;
 use tokio::sync::watch::Receiver;
 
-use crate::node::LeaveWithChannel;
-use crate::{
-    AdvertiseUrl, BeginDryRun, ChangeMembership, ClusterLabels, DryRun, GetMembers, LabelError,
-    Members, MembershipChanged, MembershipError, NodeEnded, NodeFailure, Raft, SetLabel,
-    TaskResult, TransferLeadership, WatchLabels, WatchLeadership,
+use crate::errors::NodeEnded;
+use crate::members::{
+    BeginDryRun, ChangeMembership, ClusterLabels, DryRun, GetMembers, LabelError, Members,
+    MembershipChanged, SetLabel, TaskResult, TransferLeadership, WatchLabels,
 };
+use crate::messages::AdvertiseUrl;
+use crate::node::LeaveWithChannel;
+use crate::{MembershipError, NodeFailure, Raft, WatchLeadership};
 
 /// # Members and the leader
 /// To add a node, [start](Self::start_with) it with an empty data folder and the same
@@ -36,7 +38,7 @@ impl Raft {
         self.change(ChangeMembership::new().remove(node)).await
     }
 
-    /// Removes this node from the cluster permanently and stops it; see [`Leave`](crate::Leave).
+    /// Removes this node from the cluster permanently and stops it; see [`Leave`](crate::members::Leave).
     ///
     /// # Errors
     /// [`MembershipError`]. The node has stopped after [`MembershipError::Failed`] and [`MembershipError::NodeEnded`].
@@ -116,14 +118,14 @@ impl Raft {
     /// Runs `task` whenever this node is the leader, and returns when the node has ended. Call it on every node. The
     /// task runs inside the returned future, so any executor works, and dropping that future cancels the task.
     ///
-    /// - The task starts when this node leads and is [ready](crate::Health::ready), and its state includes all commands
+    /// - The task starts when this node leads and is [ready](crate::monitoring::Health::ready), and its state includes all commands
     ///   of earlier terms.
     /// - It is dropped, at whichever `await` it has reached, when the node stops leading, begins to shut down or fails.
     ///   It starts again in the next term that the node leads.
-    /// - It is also dropped while most listed nodes belong to [another cluster](crate::HealthWarning::OtherCluster),
+    /// - It is also dropped while most listed nodes belong to [another cluster](crate::monitoring::HealthWarning::OtherCluster),
     ///   and then starts again in the same term.
     /// - If it returns an error, the node logs that error, and counts it in `raft_leader_task_failures_total`. The task
-    ///   then starts again while the node leads, after a delay that doubles from 100 ms to 5 s.
+    ///   then starts again while the node leads, after a delay that doubles from 100 ms to 5 s. A run of 5 s resets it.
     /// - If it returns `()` or `Ok(())`, it does not run again in that term.
     ///
     /// **The tasks of two nodes can overlap.** A leader that is cut off steps down only after an election timeout or

@@ -2,11 +2,11 @@
 
 use tokio::sync::watch;
 
+use crate::errors::NodeEnded;
+use crate::messages::{GetHealth, GetReport, GetStatus, Watch};
 use crate::metrics::Registry;
-use crate::{
-    ClusterReport, GetHealth, GetReport, GetStatus, Health, NodeEnded, NodeStatus, NodeView, Raft,
-    Watch,
-};
+use crate::monitoring::{Health, NodeStatus, NodeView};
+use crate::{ClusterReport, Raft};
 
 /// # Monitoring
 impl Raft {

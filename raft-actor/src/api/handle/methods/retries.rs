@@ -1,9 +1,7 @@
 //! The methods of [`Raft`] that find out the outcome of a proposal, and that open and close sessions.
 
-use crate::{
-    Cancel, Cancellation, CloseSession, Committed, OpenSession, ProposalId, ProposeError, Raft,
-    Resolve, Session, SessionId,
-};
+use crate::sessions::{Cancel, Cancellation, CloseSession, ProposalId, Resolve, SessionId};
+use crate::{Committed, OpenSession, ProposeError, Raft, Session};
 
 /// # Retry safely
 /// After [`ProposeError::Unknown`], call [`cancel`](Self::cancel) before you repeat the command. To repeat a command

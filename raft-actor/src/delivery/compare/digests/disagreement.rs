@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
 
-use crate::HealthWarning;
 use crate::metrics::{Gauge, Registry};
+use crate::monitoring::HealthWarning;
 
 /// How often the log line is repeated while the replicas' digests still differ.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);

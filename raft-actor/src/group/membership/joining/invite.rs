@@ -6,12 +6,13 @@ use raft_core::{Incarnation, NodeId};
 use raft_net::{DialError, DisconnectReason, InquiryError};
 
 use super::message::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
+use crate::MembershipError;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::GroupView;
+use crate::members::Invite;
 use crate::message::reply::Reply;
-use crate::{Invite, MembershipError};
 
 /// The maximum number of invited nodes that this node waits for at the same time.
 const MAX_INVITATIONS: usize = 64;

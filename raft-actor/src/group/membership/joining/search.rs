@@ -17,10 +17,11 @@ use std::time::{Duration, Instant};
 use raft_core::{ClusterId, NodeId};
 
 use super::message::{InquiryAnswer, MAX_ADDRESSES};
+use crate::Config;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::view::{GroupView, Lifecycle};
-use crate::{Config, HealthWarning};
+use crate::monitoring::HealthWarning;
 
 /// How often a node asks for addresses while it cannot reach all members.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);

@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::{LeaderAnswer, Op, Response};
+use crate::MembershipError;
+use crate::errors::CodecError;
+use crate::members::{MemberRole, MemberStatus, Members, MembershipChanged};
 use crate::message::status::{FailureTolerance, UnhealthyReason};
-use crate::{
-    CodecError, MemberRole, MemberStatus, Members, MembershipChanged, MembershipError,
-    ReplicationProgress,
-};
+use crate::monitoring::ReplicationProgress;
 
 const VERSION: u8 = 1;
 

@@ -7,12 +7,13 @@ use raft_net::{Abilities, Refusal};
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::{advance_until_health_is_known, commit_change};
+use crate::MembershipError;
 use crate::group::membership::changes::{Action, Origin, QUEUE_TIMEOUT, RequestFailure};
 use crate::group::membership::requests::{LeaderAnswer, Op, Requester, Response};
 use crate::group::view::tests::{VOTERS, cluster_views, follower_view, run_protocol};
+use crate::members::{Leave, MembershipChanged};
 use crate::message::reply::Reply;
 use crate::simulation::Node;
-use crate::{Leave, MembershipChanged, MembershipError};
 
 /// Queues a request on the leader, and returns whether it has begun or ended.
 fn begin_request(node: &mut Node, goal: Action) -> bool {

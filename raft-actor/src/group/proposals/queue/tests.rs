@@ -10,16 +10,16 @@ use raft_net::{Answer, ForwardOutcome, Frame};
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::ProposalQueue;
+use crate::errors::UnknownCause;
 use crate::group::proposals::router::ProposalRouter;
 use crate::group::view::Lifecycle;
 use crate::group::view::tests::{View, follower_view};
 use crate::ledger::EntryOutcome;
+use crate::messages::ProposeBatch;
 use crate::metrics::Registry;
+use crate::sessions::{ProposalId, SessionId};
 use crate::shared::proposal::{Proposal, Settled};
-use crate::{
-    Committed, Config, NodeFailure, ProposalId, Propose, ProposeBatch, ProposeError, SessionId,
-    UnknownCause,
-};
+use crate::{Committed, Config, NodeFailure, Propose, ProposeError};
 
 const SESSION: SessionId = SessionId(7);
 /// The first proposal id in [`SESSION`].
