@@ -76,25 +76,29 @@ fn numbers(count: u32) -> String {
 }
 
 #[test]
-fn a_node_warns_until_its_first_state_is_renamed() {
+fn a_node_warns_only_of_a_first_state_that_it_has_not_imported() {
     let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("app.db");
-    raft_sqlite::Connection::open(&file)
+    raft_sqlite::Connection::open(folder.path().join("app.db"))
         .unwrap()
-        .execute_batch("CREATE TABLE old (v)")
+        .execute_batch("VACUUM")
         .unwrap();
-    let warnings = || {
+    let warnings = |flags: &[&str]| {
         let mut orders = command(ORDERS);
-        orders.arg("--first-state=app.db");
+        orders.args(flags);
         let log = Node::start(orders, folder.path()).process.read_log();
         log.lines()
             .filter(|line| line.contains("WARN") && line.contains("app.db"))
             .collect::<String>()
     };
-    assert!(warnings().contains("If this node has run before, its data folder is missing"));
-    assert!(warnings().contains("ignoring the first state"));
-    fs::rename(&file, file.with_extension("imported")).unwrap();
-    assert_eq!(warnings(), "");
+
+    warnings(&[]);
+    assert!(warnings(&["--first-state=app.db"]).contains("ignoring the first state"));
+    assert!(!folder.path().join("app.db.imported").exists());
+
+    fs::remove_dir_all(folder.path().join("data")).unwrap();
+    for _ in 0..2 {
+        assert_eq!(warnings(&["--first-state=app.db"]), "");
+    }
 }
 
 mod needs_mount {

@@ -217,7 +217,8 @@ fn write_new_file(
 }
 
 /// Copies an existing database to a new `file` for `Config::first_state`, and notes in the copy that the database
-/// already has the migrations in `applied`. Without migrations, `Config::first_state` can name the database itself.
+/// already has the migrations in `applied`, which can be empty. If the program has no migrations, or a known tool has
+/// recorded them, `Config::first_state` can name the database itself.
 ///
 /// # Errors
 /// The database cannot be read, is damaged or cannot be replicated, or `file` cannot be written. `file` must not exist,
@@ -229,18 +230,18 @@ pub fn write_first_state(
 ) -> Result<(), Error> {
     let database = database.as_ref();
     write_new_file(file.as_ref(), |folder| {
-        prepare_first_state(database, None, folder, applied)
+        prepare_first_state(database, None, folder, Some(applied))
             .map_err(|error| format!("cannot copy {}: {error}", database.display()).into())
     })
 }
 
 /// Copies an existing database into `folder`, and checks that it can be replicated. The indexes can only be checked
-/// with the application's `setup`.
+/// with the application's `setup`. `applied` is `None` unless the program has said which migrations the database has.
 pub(crate) fn prepare_first_state(
     database: &Path,
     setup: Option<Setup>,
     folder: &Path,
-    applied: &[Migration],
+    applied: Option<&[Migration]>,
 ) -> Result<NamedTempFile, Fatal> {
     // Every page size is a multiple of 512. SQLite would accept an empty file, and fill an incomplete page with zeros.
     let len = fs::metadata(database)?.len();
@@ -289,14 +290,26 @@ pub(crate) fn prepare_first_state(
     schema::check_no_automerge(db)?;
     risks::delete_samples(db)?;
 
+    match applied {
+        Some(applied) => record_applied(db, applied)?,
+        None => migration::mark_if_unknown(db)?,
+    }
+    copy.without_cluster_data()
+}
+
+fn record_applied(db: &Connection, applied: &[Migration]) -> rusqlite::Result<()> {
+    db.execute_batch(&format!(
+        "DROP TABLE IF EXISTS {}",
+        migration::UNKNOWN_MIGRATIONS
+    ))?;
     if !applied.is_empty() {
         db.execute_batch("DROP TABLE IF EXISTS raft_migrations")?;
     }
-    for migration in applied {
-        migration::record(db, &migration.proposed(true))?;
-    }
 
-    copy.without_cluster_data()
+    migration::create_table(db)?;
+    applied
+        .iter()
+        .try_for_each(|migration| migration::record(db, &migration.proposed(true)))
 }
 
 fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {

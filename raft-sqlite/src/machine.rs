@@ -486,8 +486,12 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
-        let copy =
-            copy::prepare_first_state(file, Some(self.pool.setup), &self.folder.join(COPIES), &[])?;
+        let copy = copy::prepare_first_state(
+            file,
+            Some(self.pool.setup),
+            &self.folder.join(COPIES),
+            None,
+        )?;
         schema_check::warn(schema_check::check(copy.path(), self.pool.setup, true));
         Ok(Box::new(move |to| {
             io::copy(&mut copy.reopen()?, to).map(drop)

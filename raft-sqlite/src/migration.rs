@@ -80,13 +80,35 @@ fn applied(db: &Connection) -> rusqlite::Result<Vec<[u8; 32]>> {
     })
 }
 
+/// An empty table that marks an imported database whose migrations are not known. They must not run again.
+pub(crate) const UNKNOWN_MIGRATIONS: &str = "raft_unknown_migrations";
+
+pub(crate) fn create_table(db: &Connection) -> rusqlite::Result<()> {
+    db.execute_batch(
+        "CREATE TABLE IF NOT EXISTS main.raft_migrations
+             (number INTEGER PRIMARY KEY, name TEXT NOT NULL, checksum BLOB NOT NULL)",
+    )
+}
+
+/// Marks an imported database that has tables, but no known record of the migrations that have created them.
+pub(crate) fn mark_if_unknown(db: &Connection) -> Result<(), Error> {
+    let has_tables = schema::tables(db)?
+        .iter()
+        .any(|name| !name.starts_with("raft_"));
+    let has_record = schema::has_table(db, "raft_migrations")?
+        || !other_tools::OtherRecords::read(db)?.tables.is_empty();
+    if has_tables && !has_record {
+        db.execute_batch(&format!(
+            "CREATE TABLE IF NOT EXISTS {UNKNOWN_MIGRATIONS} (unused)"
+        ))?;
+    }
+    Ok(())
+}
+
 /// Notes that a migration is applied.
 pub(crate) fn record(db: &Connection, migration: &ProposedMigration) -> rusqlite::Result<()> {
     guard::trusted(|| {
-        db.execute_batch(
-            "CREATE TABLE IF NOT EXISTS main.raft_migrations
-             (number INTEGER PRIMARY KEY, name TEXT NOT NULL, checksum BLOB NOT NULL)",
-        )?;
+        create_table(db)?;
         let sql = "INSERT INTO main.raft_migrations (name, checksum) VALUES (?1, ?2)";
         db.execute(sql, (&migration.name, migration.checksum))?;
         Ok(())

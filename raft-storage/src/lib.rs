@@ -52,7 +52,7 @@ pub use ::rocksdb;
 #[doc(hidden)]
 pub use actors::run_periodically;
 pub use actors::{
-    Close, DurableWrites, LogReads, LogStorage, LogStorageHandle, ReadEntries, Write,
+    Close, DurableWrites, LogReads, LogStorage, LogStorageHandle, ReadEntries, SaveOutcomes, Write,
     WriteListener, WriteResult,
 };
 pub use batch::Batch;

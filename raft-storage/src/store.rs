@@ -38,6 +38,22 @@ pub trait LogStore: Send + 'static {
         Ok(())
     }
 
+    /// Replaces the *outcomes*: what the node has applied, so that it can tell whether a later release of its program gives the
+    /// same results. They need no sync. A store that does not keep them only lacks that check.
+    ///
+    /// # Errors
+    /// An error is logged, and has no other effect.
+    fn save_outcomes(&mut self, outcomes: &[u8]) -> Result<(), StorageError> {
+        let _ = outcomes;
+        Ok(())
+    }
+
+    /// Returns the last saved outcomes, or earlier ones. It must return `None` if they are damaged, or were saved in another
+    /// cluster, because the node takes their entries for committed.
+    fn load_outcomes(&self) -> Option<Vec<u8>> {
+        None
+    }
+
     /// Returns a reader of the written entries, for any thread.
     fn reader(&self) -> Arc<dyn LogReader>;
 

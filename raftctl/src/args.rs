@@ -313,12 +313,15 @@ pub(crate) struct RestoreArgs {
     /// Data folders or backups of the same cluster, with the entries that SOURCE lacks. They are not changed.
     #[arg(long, value_name = "FOLDER_OR_BACKUP", num_args = 1.., requires = "before")]
     pub(crate) log: Vec<PathBuf>,
-    /// Leave out the cursors of the node that has made the backup, so that subscribers begin at the start of the log.
+    /// Keep the cursors of the node that has made the backup. Otherwise, subscribers begin at the start of the log.
     ///
-    /// Use it if this machine lacks the output of that node's subscribers, such as their files. They would otherwise
-    /// skip the commands up to those cursors.
+    /// Use it only if this machine has the output of that node's subscribers, such as their files, because they skip the
+    /// commands up to those cursors.
     #[arg(long)]
-    pub(crate) forget_cursors: bool,
+    pub(crate) keep_cursors: bool,
+    /// Leave out the cursors. This is the default.
+    #[arg(long, conflicts_with = "keep_cursors")]
+    forget_cursors: bool,
 }
 
 #[derive(Debug, clap::Args)]

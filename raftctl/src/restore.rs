@@ -14,10 +14,10 @@ use crate::out::{Exit, Out};
 use crate::{entries, text};
 
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit> {
-    let choice = if args.forget_cursors {
-        RestoredCursors::Forget
-    } else {
+    let choice = if args.keep_cursors {
         RestoredCursors::Keep
+    } else {
+        RestoredCursors::Forget
     };
     let (details, restored) = match args.before {
         None => (
@@ -95,7 +95,7 @@ fn describe_cursors(cursors: &BTreeMap<String, u64>, node: NodeId) -> String {
         lines += &format!("- \"{name}\" continues after entry {position}\n");
     }
     lines
-        + "If this machine lacks the output of those subscribers, restore into an empty folder again, with --forget-cursors.\n"
+        + "If this machine lacks the output of those subscribers, restore into an empty folder again, without --keep-cursors.\n"
 }
 
 /// Returns lines that say what was taken and what was left out.

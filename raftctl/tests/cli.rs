@@ -687,7 +687,7 @@ fn each_restore_of_a_backup_is_another_cluster_unless_several_nodes_remain() {
 }
 
 #[test]
-fn a_restore_lists_the_cursors_and_can_leave_them_out() {
+fn a_restore_keeps_and_lists_the_cursors_only_on_request() {
     for (kind, before) in stores().flat_map(|kind| [(kind, &[][..]), (kind, &["--before", "50"])]) {
         let source = member_with(kind);
         let temp = tempfile::tempdir().unwrap();
@@ -699,21 +699,23 @@ fn a_restore_lists_the_cursors_and_can_leave_them_out() {
             (text, open(&dir, Some(NODE)).unwrap().cursors)
         };
 
-        let (text, cursors) = restore("kept", &[]);
+        let (text, cursors) = restore("kept", &["--keep-cursors"]);
         assert!(
             text.contains("- \"printer\" continues after entry 9\n"),
             "{text}"
         );
-        assert!(text.contains("--forget-cursors"), "{text}");
+        assert!(text.contains("without --keep-cursors"), "{text}");
         assert_eq!(cursors, [("printer".to_owned(), LogIndex(9))].into());
 
-        let (text, _) = restore("json", &["--json"]);
+        let (text, _) = restore("json", &["--json", "--keep-cursors"]);
         let summary: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(summary["cursors"], serde_json::json!({"printer": 9}));
 
-        let (text, cursors) = restore("forgotten", &["--forget-cursors"]);
-        assert!(!text.contains("printer"), "{text}");
-        assert!(cursors.is_empty(), "{cursors:?}");
+        for (name, flags) in [("default", &[][..]), ("forgotten", &["--forget-cursors"])] {
+            let (text, cursors) = restore(name, flags);
+            assert!(!text.contains("printer"), "{text}");
+            assert!(cursors.is_empty(), "{cursors:?}");
+        }
     }
 }
 

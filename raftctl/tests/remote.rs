@@ -52,7 +52,7 @@ impl Cluster {
                 .cluster_name("shop")
                 .label("zone", "north")
                 .data_dir(places.data_dir(id));
-            let raft = Raft::start(config.automatic_upgrade(false)).await.unwrap();
+            let raft = Raft::start(config.at_library_version(2)).await.unwrap();
             let server = raft_http::serve("127.0.0.1:0", &raft, Api::new())
                 .await
                 .unwrap();

@@ -26,7 +26,7 @@ fn all_views_agree_while_the_state_machine_is_blocked() {
     let places = TestCluster::new(1).unwrap();
     let config = places
         .config(NodeId(1))
-        .automatic_upgrade(false)
+        .at_library_version(2)
         .propose_timeout(TIMEOUT);
     let raft = runtime.block_on(Raft::start_with(config, Empty)).unwrap();
     runtime.block_on(raft.apply::<Empty>(&())).unwrap();

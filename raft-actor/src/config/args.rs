@@ -69,10 +69,10 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// The variable `RAFT_CLUSTER_SECRET` can contain the [cluster secret](Config::cluster_secret) itself. It has no flag and no
 /// key, because other users can read a command line, and settings files are often shared.
 ///
-/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Seven names do not need a prefix:
+/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Eight names do not need a prefix:
 /// `--cluster-name`, `--cluster-secret-file`, `--first-state`, `--compare-every`, `--compare-responses`,
-/// `--snapshot-margin-bytes` and `--keep-log`. If your application has one of these flags, the node takes that setting only
-/// from the variable or the file.
+/// `--accept-changed-history`, `--snapshot-margin-bytes` and `--keep-log`. If your application has one of these flags, the
+/// node takes that setting only from the variable or the file.
 ///
 /// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
 /// that the settings select:

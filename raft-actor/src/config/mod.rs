@@ -127,8 +127,15 @@ impl Config {
     /// Keeps a new cluster at library version 0 until an upgrade is allowed, to test the rules of that version.
     #[doc(hidden)]
     #[must_use]
-    pub fn as_first_release(mut self) -> Self {
-        self.starts_with_timers = false;
+    pub fn as_first_release(self) -> Self {
+        self.at_library_version(0)
+    }
+
+    /// Like [`as_first_release`](Self::as_first_release), for any library version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at_library_version(mut self, version: u32) -> Self {
+        self.first_library_version = version;
         self.automatic_upgrade(false)
     }
 

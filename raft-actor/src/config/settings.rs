@@ -132,7 +132,8 @@ settings! {
         /// The variables that begin with `RAFT_` but set nothing. A program may have no log yet when it reads its settings.
         unknown_variables: Vec<String> = Vec::new(),
         holds_upgrade: bool = false,
-        starts_with_timers: bool = true,
+        /// The library version of a new cluster with a hold.
+        first_library_version: u32 = 3,
         /// The addresses that were passed to `join`, or those of the listed nodes.
         join_addresses: Vec<String> = Vec::new(),
         labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),
@@ -336,6 +337,12 @@ settings! {
                again, follow the steps in docs/compare.md";
     }
 
+    accept_changed_history: String = String::new() => {
+        flag: "CODES", text::parse_string;
+        help: "Start although this program changes the results of stored commands. The error of the start has the code, \
+               which works only once. Separate the codes of several nodes with commas";
+    }
+
     cluster_secret as "cluster_secret_file": Option<ClusterSecret> = None => {
         flag: "FILE", text::parse_secret_path;
         help: "Encrypt and authenticate the connections between the nodes with the secret in this file, the same on \
@@ -403,8 +410,8 @@ settings! {
 
     automatic_upgrade: bool = true => {
         flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "on";
-        help: "Switch the cluster to a newer version as soon as all members support it. With off, nodes can \
-               return to the older program until you run raftctl upgrade";
+        help: "Switch the cluster to a newer version as soon as all members support it. One voter with off holds \
+               the switch, so that nodes can return to the older program until you run raftctl upgrade";
     }
 
     insecure: bool = false => {

@@ -51,7 +51,7 @@ impl SettingSyntax {
     }
 
     /// The method call or the flag that sets `setting` to `value`.
-    fn format_assignment(self, setting: &str, value: &str) -> String {
+    pub(crate) fn format_assignment(self, setting: &str, value: &str) -> String {
         match self {
             Self::ConfigMethods => format!("Config::{setting}({value:?})"),
             Self::CommandLineFlags => {

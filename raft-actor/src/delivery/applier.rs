@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Entry, LogId, LogIndex, NodeId};
 use raft_net::Frame;
-use raft_storage::{ReadEntries, Snapshots};
+use raft_storage::{ReadEntries, SaveOutcomes, Snapshots};
 
 use super::answers::AnswerBatch;
 use super::reads::WaitingReads;
@@ -60,6 +60,8 @@ const SLOW_TIME_SLICE: Duration = Duration::from_millis(100);
 const SLOW_COMMAND_MEMORY: Duration = Duration::from_secs(10);
 /// The maximum number of bytes to read from the log at a time.
 const MAX_READ_BYTES: usize = 1 << 20;
+/// How often the outcomes are saved while entries are applied.
+const SAVE_OUTCOMES_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The I/O, clock and scheduling operations that an [`Applier`] needs. No method blocks or calls back into the applier.
 pub(crate) trait ApplierPorts {
@@ -83,6 +85,8 @@ pub(crate) trait ApplierPorts {
     fn log(&self) -> &SubscriptionLog;
     /// Publishes how far the log has been applied.
     fn publish(&mut self, progress: ApplyProgress);
+    /// Sends the node's outcomes to the storage.
+    fn save_outcomes(&mut self, outcomes: SaveOutcomes);
     /// Saves the state after the entry at `index`. Unlike the other methods, this one blocks. A node without a data
     /// folder keeps nothing across a restart, so it saves nothing here either.
     fn set_aside(
@@ -133,6 +137,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     warnings: WarningSource,
     pub(super) is_leader: bool,
     pub(super) digest_announced_at: Instant,
+    outcomes_saved_at: Instant,
     /// The last applied entry, and when the applier first noticed that entry or last repeated its digest.
     pub(super) idle_since: (LogIndex, Instant),
     /// Whether the current batch has reached a [marker](crate::group::compare), and therefore ends.
@@ -162,6 +167,7 @@ impl<P: ApplierPorts> Applier<P> {
         let is_on_disk = replica.borrow().journal.is_some();
         let applier = Self {
             digest_announced_at: ports.now(),
+            outcomes_saved_at: ports.now(),
             idle_since: (published_progress.index, ports.now()),
             is_at_marker: false,
             set_aside_at: None,
@@ -191,6 +197,9 @@ impl<P: ApplierPorts> Applier<P> {
         };
 
         applier.memory.add_warning_source(&applier.warnings);
+        applier
+            .memory
+            .add_growth(applier.replica.borrow().replayed_bytes);
         applier.publish_database();
         applier
     }
@@ -296,6 +305,9 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Answers all waiting callers when the node ends.
     pub(crate) fn shut_down(&mut self) {
+        if !self.has_ended {
+            self.save_outcomes();
+        }
         self.has_ended = true;
 
         let mut answers = self.new_answers();
@@ -308,6 +320,18 @@ impl<P: ApplierPorts> Applier<P> {
         self.waiting_reads = WaitingReads::default();
         self.memory.direct_reads.end();
         self.replica.borrow_mut().close();
+    }
+
+    fn save_outcomes(&mut self) {
+        let (first, snapshot) = self.ports.log().log_start.get();
+        let changed = self
+            .replica
+            .borrow_mut()
+            .changed_outcomes(first, snapshot.index);
+        if let Some(outcomes) = changed {
+            self.outcomes_saved_at = self.ports.now();
+            self.ports.save_outcomes(outcomes.into());
+        }
     }
 
     fn new_answers(&self) -> AnswerBatch {
@@ -385,12 +409,12 @@ impl<P: ApplierPorts> Applier<P> {
         }
 
         let mut answers = self.new_answers();
-        let is_outvoted = self.replica.borrow().is_outvoted();
+        let may_be_wrong = self.replica.borrow().may_be_wrong();
         let mut waiting = self.memory.proposals.lock();
         for (at, outcome) in settled {
             let proposal = waiting.take_committed(at, |other| answers.handle_superseded(other));
             match (proposal, outcome) {
-                (Some(proposal), _) if is_outvoted => {
+                (Some(proposal), _) if may_be_wrong => {
                     answers.on_unknown(proposal, UnknownCause::LeaderUnsure(self.digests.own_id));
                 }
                 (Some(proposal), Some(outcome)) => {
@@ -408,7 +432,7 @@ impl<P: ApplierPorts> Applier<P> {
     /// Finds the outcomes of the proposals that the node [watches](crate::shared::proposal::local_outcome).
     fn look_up_watched(&self, now: Instant) {
         // After a failure, the ledger may list a command that was not applied. An outvoted node's responses may be wrong.
-        if !self.has_ended && !self.replica.borrow().is_outvoted() {
+        if !self.has_ended && !self.replica.borrow().may_be_wrong() {
             self.memory
                 .watches
                 .look_up(&self.replica.borrow().ledger, now);
@@ -430,6 +454,9 @@ impl<P: ApplierPorts> Applier<P> {
         }
 
         let now = self.ports.now();
+        if now >= self.outcomes_saved_at + SAVE_OUTCOMES_INTERVAL {
+            self.save_outcomes();
+        }
         self.look_up_watched(now);
         self.exchange_digests(now);
 

@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use raft_core::{LogId, LogIndex, NodeId};
 use raft_net::{Frame, FrameEncoder, PeerSender};
-use raft_storage::{LogReads, LogStorage, ReadEntries, Snapshots};
+use raft_storage::{LogReads, LogStorage, ReadEntries, SaveOutcomes, Snapshots};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::yield_now;
 
@@ -126,6 +126,7 @@ pub(crate) struct Delivery {
 /// The [`ApplierPorts`] of a running node.
 struct ActorPorts {
     log: Rc<SubscriptionLog>,
+    storage: Addr<LogStorage>,
     progress: watch::Sender<ApplyProgress>,
     node: Recipient<FromDelivery>,
     failure_recipient: Recipient<ComponentFailed>,
@@ -168,6 +169,10 @@ impl ApplierPorts for ActorPorts {
         self.deferred_actions.log_read = Some(read);
     }
 
+    fn save_outcomes(&mut self, outcomes: SaveOutcomes) {
+        self.storage.do_send(outcomes);
+    }
+
     fn resume_later(&mut self) {
         self.deferred_actions.should_resume = true;
     }
@@ -203,6 +208,7 @@ impl Delivery {
         };
         let actors = ActorPorts {
             log: Rc::new(log),
+            storage: parts.storage.clone(),
             progress: parts.progress,
             node: parts.node,
             failure_recipient: parts.failure_recipient,

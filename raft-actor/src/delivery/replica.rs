@@ -5,12 +5,12 @@
 //! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
 
 mod journal;
+mod lost_fields;
+mod outcomes;
 mod recovery;
 mod replay;
 pub(crate) mod startup;
 mod too_old;
-
-use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
@@ -20,7 +20,6 @@ use crate::delivery::{TaskThread, TimerProblem};
 use crate::ledger::ApplyProgress;
 use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
-use crate::machine::codec::IgnoredField;
 use crate::machine::disk::damage::Damage;
 use crate::machine::disk::hook::MachineCall;
 use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, SnapshotKind};
@@ -33,6 +32,7 @@ use crate::{ApplyError, NodeFailure};
 use crate::shared::reads::ReadState;
 pub(super) use journal::Batch;
 use journal::Journal;
+use outcomes::{AppliedCommand, Outcomes};
 
 /// This node's copy of the replicated state: the state machine and the ledger of applied proposals. See the
 /// [module](self).
@@ -63,8 +63,9 @@ pub(crate) struct Replica {
     pub(super) clock_ms: u64,
     /// The damage that a call to the database has reported, until the applier tells the node.
     found_damage: Option<Damage>,
-    /// The fields of restored snapshots about which this replica has warned.
-    ignored_fields: BTreeSet<IgnoredField>,
+    pub(crate) outcomes: Outcomes,
+    /// The size of the entries that the start has applied. They count towards the next snapshot.
+    pub(super) replayed_bytes: u64,
     /// Set while a node runs a state machine. Its tasks end only after it, because its `Drop` may wait for them.
     pub(crate) task_thread: Option<TaskThread>,
 }
@@ -108,7 +109,8 @@ impl Replica {
             timer_error: None,
             clock_ms: 0,
             found_damage: None,
-            ignored_fields: BTreeSet::new(),
+            outcomes: Outcomes::default(),
+            replayed_bytes: 0,
             task_thread: None,
         }
     }
@@ -214,41 +216,10 @@ impl Replica {
         // Set the state machine's version both before and after restoring: it may be needed to decode the state, and
         // restoring may overwrite it.
         self.notify_version()?;
-        let (restored, ignored) =
-            codec::find_ignored_fields(|| self.call_machine(|machine| machine.restore(from)));
-        if let Some(Err(error)) = restored? {
+        if let Some(Err(error)) = self.call_machine(|machine| machine.restore(from))? {
             return Err(error.to_string());
         }
-
-        self.warn_of_ignored_fields(ignored);
         self.notify_version()
-    }
-
-    /// Logs each field once. The node keeps running, because a field can be removed on purpose.
-    fn warn_of_ignored_fields(&mut self, ignored: Vec<IgnoredField>) {
-        for field in ignored {
-            if !self.ignored_fields.insert(field.clone()) {
-                continue;
-            }
-
-            let described = match &field.name {
-                Some(name) => format!("the field `{name}`"),
-                None => "a field whose name is not shown".to_owned(),
-            };
-            let rollback = if self.journal.is_some() {
-                "a rollback without the folder `state`"
-            } else {
-                "a rollback"
-            };
-            tracing::warn!(
-                "the snapshot has {described} in `{}`, but this program ignores it, so the state lacks its data. If \
-                 the field was renamed, add `#[serde(alias)]` with the old name, or roll back: {rollback} has the data \
-                 until this node's next snapshot, which a backup also takes. If a newer program has written the snapshot, \
-                 upgrade this node before then. If the field was removed on purpose, or has `skip_deserializing`, you \
-                 need to do nothing",
-                field.type_name
-            );
-        }
     }
 
     fn try_restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
@@ -289,7 +260,7 @@ impl Replica {
         }
 
         if let Some(mut reading) = opened.machine_reader {
-            self.restore_machine(&mut reading)?;
+            self.restore_without_loss(&mut reading)?;
         }
         if self.journal.is_some() {
             return self.adopt_restored_database();
@@ -313,7 +284,8 @@ impl Replica {
             supported: self.supported,
             is_waiting_for_upgrade: self.is_waiting_for_upgrade(),
             waits_at_variant: self.upgrade_stall == Stall::BeforeVariant,
-            is_outvoted: self.is_outvoted(),
+            is_outvoted: self.may_be_wrong(),
+            has_new_doubt: self.outcomes.has_new_doubt,
             is_halted: self.is_halted,
         }
     }
@@ -380,9 +352,9 @@ impl Replica {
     }
 
     /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
-    /// restored or is outvoted. Reads are allowed only if it does.
+    /// restored or may be wrong. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {
-        self.upgrade_stall != Stall::StateNotRestored && !self.is_outvoted()
+        self.upgrade_stall != Stall::StateNotRestored && !self.may_be_wrong()
     }
 
     /// Calls `apply`, which applies entries, and then stores their effects. A database does both in one transaction,
@@ -464,16 +436,57 @@ impl Replica {
                 .map_err(bug),
             ApplyStep::Run { command } => {
                 let command = entry.data.slice_ref(command);
-                let answer = self.call(batch, index, MachineCall::Apply(at, &command))?;
-                if let Err(error) = &answer
-                    && crate::machine::encoding_failure(error.reason()).is_none()
-                {
-                    self.ledger.record_refusal(index);
-                }
+                let answer = self.apply_command(batch, at, &command)?;
                 let answer = answer.map_err(Into::into);
                 self.ledger.record_response(answer).map(Some).map_err(bug)
             }
         }
+    }
+
+    /// Passes a command to the state machine, and records its outcome.
+    #[inline]
+    fn apply_command(
+        &mut self,
+        batch: &mut Batch<'_>,
+        at: EntryContext,
+        command: &Bytes,
+    ) -> Result<Result<Bytes, ApplyError>, NodeFailure> {
+        let call = MachineCall::Apply(at, command);
+        let (answer, findings) = codec::find_ignored_fields(|| self.call(batch, at.index, call));
+        let answer = answer?;
+
+        let is_refused = answer
+            .as_ref()
+            .is_err_and(|error| crate::machine::encoding_failure(error.reason()).is_none());
+        if is_refused {
+            self.ledger.record_refusal(at.index);
+        }
+
+        // A database's record repeats the earlier outcome, whatever this program would do.
+        if !matches!(batch, Batch::Replaying(_)) {
+            self.outcomes.check(&AppliedCommand {
+                index: at.index,
+                version: self.ledger.versions().machine,
+                is_refused,
+                findings: &findings,
+            })?;
+        }
+        Ok(answer)
+    }
+
+    /// Returns the [`outcomes`] to store, if they have changed. The log begins at `log_start`, and has a snapshot at
+    /// `snapshot`.
+    pub(super) fn changed_outcomes(
+        &mut self,
+        log_start: LogIndex,
+        snapshot: LogIndex,
+    ) -> Option<Vec<u8>> {
+        // After a failure, the ledger can be ahead of the state.
+        if !self.has_machine() || self.is_halted {
+            return None;
+        }
+        self.outcomes
+            .encode_if_changed(&self.ledger, log_start, snapshot)
     }
 
     #[cold]

@@ -625,6 +625,17 @@ pub enum NodeFailure {
         /// The error of the state machine.
         message: String,
     },
+    /// This program treats a command differently from the program that has applied it on this node: it refuses the command,
+    /// no longer refuses it, or drops the value of a field. The node finds this out while it starts, and changes nothing.
+    /// [`Config::accept_changed_history`](crate::Config::accept_changed_history) overrides the check.
+    #[error("{message}")]
+    #[non_exhaustive]
+    ChangedHistory {
+        /// The log index of the command.
+        index: LogIndex,
+        /// What has changed, and what you can do.
+        message: String,
+    },
     /// The state of this node differs from that of a majority. Either its state machine depends on something other than
     /// the log, or its memory or disk is faulty, or the nodes run different programs. The majority can be
     /// wrong. After a restart, the node keeps its state, and is [outvoted](crate::monitoring::HealthWarning::Outvoted).

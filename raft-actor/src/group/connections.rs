@@ -31,6 +31,7 @@ impl<P: Ports> Group<P> {
                 peer.connected = true;
                 peer.disconnect_reason = None;
                 peer.abilities = self.ports.abilities_of(id).unwrap_or_default();
+                peer.record.holds_switch = None;
                 peer.refuses = false;
                 peer.reports_removal = false;
                 peer.exit_detector.on_connected();

@@ -7,8 +7,10 @@
 //! Invariants:
 //! - A member that is not connected to the leader does not count as supporting newer versions, because it may be
 //!   restarting with the older release.
+//! - Any voter without `automatic_upgrade` *holds* the switch, and so does one that has not reported since it connected.
 //! - The first leader of a new cluster writes the switch before any command. It relies on the last handshakes, because
-//!   all members have just answered. Without `automatic_upgrade`, that switch only enables timers.
+//!   all members have just answered. With a hold, that switch selects only a library version, because the cluster
+//!   needs timers and the time of day, and has no earlier release to roll back to.
 //! - Versions never decrease.
 
 use raft_core::{NodeId, Term};
@@ -25,12 +27,13 @@ use crate::shared::proposal::Proposed;
 
 /// The state that a node needs to switch the cluster to newer versions of the state machine and the library.
 pub(crate) struct UpgradeState {
-    is_automatic: bool,
+    pub(crate) is_automatic: bool,
     /// Whether the program has yet to finish its migrations.
     is_held: bool,
     /// Whether this process has led the cluster before its first command.
     has_founded: bool,
-    starts_with_timers: bool,
+    /// What a new cluster uses in spite of a hold.
+    first_versions: Versions,
     /// The term and the versions of the last version-switch entry that this node has appended.
     last_switch: Option<(Term, Versions)>,
 }
@@ -41,13 +44,16 @@ impl UpgradeState {
             is_automatic: config.automatic_upgrade,
             is_held: config.holds_upgrade,
             has_founded: false,
-            starts_with_timers: config.starts_with_timers,
+            first_versions: Versions {
+                library: config.first_library_version,
+                machine: 0,
+            },
             last_switch: None,
         }
     }
 
     pub(crate) fn allow_upgrade(&mut self) {
-        tracing::info!("this node may switch the cluster to newer versions while it leads");
+        tracing::info!("this node no longer holds the switch to newer versions");
         self.is_automatic = true;
     }
 
@@ -76,16 +82,13 @@ impl UpgradeState {
             return None;
         }
 
-        let may_upgrade = is_unused || !self.is_held;
-        let needs_timers = self.starts_with_timers && (is_unused || self.has_founded);
-        let limit = if self.is_automatic && may_upgrade {
+        let is_held_by_voter = !self.holding_voters(view).is_empty();
+        let is_founding = is_unused || self.has_founded;
+        let may_upgrade = is_unused || (!self.is_held && have_all_voters_reported(view));
+        let limit = if !is_held_by_voter && may_upgrade {
             progress.supported
-        } else if !self.is_automatic && needs_timers {
-            // Timers need this version, and a new cluster has no earlier release to roll back to.
-            Versions {
-                library: RECORDS_VERSION,
-                machine: 0,
-            }
+        } else if is_held_by_voter && is_founding {
+            self.first_versions.min(progress.supported)
         } else {
             return None;
         };
@@ -100,6 +103,15 @@ impl UpgradeState {
         let to = progress.versions.max(all);
         let is_due = to != progress.versions && self.last_switch != Some((raft.term(), to));
         is_due.then_some(to)
+    }
+
+    /// Returns the voters that are known to hold the switch.
+    fn holding_voters<L>(&self, view: &GroupView<L>) -> Vec<NodeId> {
+        let holds = |id: &NodeId| match view.peers.get(id) {
+            Some(peer) => peer.record.holds_switch == Some(true),
+            None => *id == view.id && !self.is_automatic,
+        };
+        voters(view).filter(holds).collect()
     }
 
     /// Returns the library version for which to encode a command that is proposed now. Returns `None` while the log may
@@ -217,10 +229,24 @@ impl<P: Ports> Group<P> {
             supported_machine: progress.supported.machine,
             supported_library: progress.supported.library,
             missing,
+            held_by: self.version_upgrade.holding_voters(view),
             automatic: self.version_upgrade.is_automatic,
             waits_for_program: progress.is_waiting_for_upgrade,
         }
     }
+}
+
+fn voters<L>(view: &GroupView<L>) -> impl Iterator<Item = NodeId> {
+    let configuration = view.raft().map(|raft| raft.configuration());
+    configuration
+        .into_iter()
+        .flat_map(|it| it.voters.union(&it.voters_outgoing).copied())
+}
+
+fn have_all_voters_reported<L>(view: &GroupView<L>) -> bool {
+    voters(view)
+        .filter_map(|id| view.peers.get(&id))
+        .all(|peer| peer.record.holds_switch.is_some())
 }
 
 /// Returns the versions that a peer supports. A disconnected peer may come back with an older release, so it counts as
@@ -291,6 +317,22 @@ mod tests {
     fn set_connected(view: &mut View, connected: bool) {
         for peer in view.peers.values_mut() {
             peer.connected = connected;
+            peer.record.holds_switch = Some(false);
+        }
+    }
+
+    #[test]
+    fn a_voter_that_has_not_reported_since_it_connected_delays_the_switch() {
+        for holds in [None, Some(true)] {
+            let (mut leader, progress, upgrade) = leader_ready_to_upgrade();
+            leader
+                .peers
+                .values_mut()
+                .next()
+                .unwrap()
+                .record
+                .holds_switch = holds;
+            assert_eq!(upgrade.next_due(&leader, &progress), None);
         }
     }
 

@@ -69,6 +69,8 @@ pub(crate) struct ApplyProgress {
     pub(crate) waits_at_variant: bool,
     /// Whether the state may be wrong. Subscribers then receive nothing.
     pub(crate) is_outvoted: bool,
+    /// Whether the state may lack a value, and the node has not [noted](raft_storage::notes::DOUBT) that yet.
+    pub(crate) has_new_doubt: bool,
     /// Whether applying has stopped until a snapshot replaces the state. The node then also counts as outvoted.
     pub(crate) is_halted: bool,
 }
@@ -490,6 +492,20 @@ impl Ledger {
             return None;
         }
         Some(self.refused_indexes.contains(index))
+    }
+
+    /// Returns the first entry after `index` for which refusals are known, and the first and the last index of each run of
+    /// refused commands from there on.
+    pub(crate) fn refusals_after(&self, index: LogIndex) -> (LogIndex, Vec<(LogIndex, LogIndex)>) {
+        let IndexSet {
+            first_tracked,
+            ranges,
+        } = &self.refused_indexes;
+        let start = ranges.partition_point(|(_, last)| *last <= index);
+        (
+            index.next().max(*first_tracked),
+            ranges.range(start..).copied().collect(),
+        )
     }
 
     /// Forgets what happened to the entries before `first`, the new start of the log.

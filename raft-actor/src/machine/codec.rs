@@ -26,7 +26,7 @@ use self::compare::have_same_somes;
 use self::decode::NestedSomeMode;
 use self::encode::Nils;
 use self::ignored::FieldSearch;
-pub(crate) use self::ignored::{IgnoredField, find_ignored_fields};
+pub(crate) use self::ignored::{Findings, IgnoredField, find_ignored_fields};
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
 use crate::Propose;
@@ -34,6 +34,7 @@ use crate::errors::CodecError;
 
 mod compare;
 mod decode;
+mod empty;
 mod encode;
 mod ignored;
 mod retry;
@@ -230,8 +231,15 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
         }
 
         let source = Source::from_slice(bytes);
-        let value = decode::deserialize(&source, somes, depth, None)
-            .map_err(|error| CodecError::Decode(error.to_string()))?;
+        let field_search = FieldSearch::begin();
+        let value = decode::deserialize(&source, somes, depth, field_search.as_ref())
+            .map_err(|error| error.to_string())
+            .inspect_err(|error| ignored::record_decode_error(error))
+            .map_err(CodecError::Decode)?;
+        if let Some(search) = field_search {
+            search.finish();
+        }
+
         match bytes.len() - source.0.into_inner().offset {
             0 => Ok(value),
             more => Err(CodecError::Decode(format!("{more} bytes follow it"))),

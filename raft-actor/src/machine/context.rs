@@ -62,9 +62,8 @@ impl EntryContext {
     /// on all nodes and in every replay. It decreases only after a leader whose clock was more than 10 s off, so use the
     /// [log time](Self::log_time_ms) for deadlines.
     ///
-    /// Returns `None` before [library version](crate::members::VersionStatus::library) 3. A new cluster with
-    /// [`automatic_upgrade`](crate::Config::automatic_upgrade) off stays at version 2 until an operator allows the switch.
-    /// So refuse the command instead of calling `unwrap`, which would stop every node.
+    /// Returns `None` before [library version](crate::members::VersionStatus::library) 3, which an older cluster may not
+    /// use yet. So refuse the command instead of calling `unwrap`, which would stop every node.
     ///
     /// The time is within a second of the leader's clock. A leader hands over if its clock is about 5 s or more from a time on
     /// which a majority of the voters agree. Until then, commands get the wrong time.

@@ -98,7 +98,7 @@ pub enum CommandOutcome {
     Refused,
     /// The outcome is no longer known. This can happen only to commands from before
     /// [library version](crate::members::VersionStatus::library) 2: after the switch to that version, or after a restart from a
-    /// snapshot that covers them. Their log time can then be slightly too low. New clusters start with version 2.
+    /// snapshot that covers them. Their log time can then be slightly too low. New clusters start with a later version.
     Unknown,
 }
 

@@ -31,19 +31,21 @@ pub struct VersionStatus {
     /// The highest [library version](Self::library) that this node supports.
     pub supported_library: u32,
     /// The other members that do not support this node's highest versions, or are not connected to this node. Once the
-    /// leader's list is empty, the leader can switch the cluster to the versions that it supports.
+    /// leader's list is empty, and no voter holds the switch, the leader can switch the cluster to the versions that it supports.
     pub missing: Vec<NodeId>,
-    /// Whether this node switches the cluster to newer versions while it is the leader; see
-    /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) and [`AllowUpgrade`].
+    /// The voters that hold the switch, because they have [`Config::automatic_upgrade`](crate::Config::automatic_upgrade)
+    /// off, and have not received [`AllowUpgrade`].
+    pub held_by: Vec<NodeId>,
+    /// Whether this node lets the cluster switch to newer versions.
     pub automatic: bool,
     /// Whether this node's software is too old for the current versions. The node then applies no further commands
     /// until it is restarted with a newer release.
     pub waits_for_program: bool,
 }
 
-/// Allows this node to switch the cluster to newer versions while it is the leader, even if
+/// Ends this node's hold on the switch to newer versions, which it has if
 /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off. This lasts until the node is restarted. Send
-/// it to all nodes, because any of them can become the leader.
+/// it to every voter that [holds](VersionStatus::held_by) the switch.
 #[derive(Clone, Copy, Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct AllowUpgrade;

@@ -1,10 +1,15 @@
 //! Founds a cluster with existing data. The data becomes a snapshot that ends at the first entry, so every node that
 //! joins receives the data.
 //!
-//! Invariant: the members are stored last. Until then, the folder belongs to no cluster, and the next start with `lead`
-//! completes the founding.
+//! Invariants:
+//! - The members are stored last. Until then, the folder belongs to no cluster, and the next start with `lead` completes
+//!   the founding.
+//! - A *mark* beside the file prevents a second import, which would silently replace a lost folder with old data. It is
+//!   written after the members, because an interrupted start must read the file again.
 
-use std::path::Path;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_core::membership::Configuration;
@@ -13,6 +18,7 @@ use raft_storage::Batch;
 use raft_storage::offline::FileKind;
 
 use super::spawn::{PreparedNode, random_cluster_id};
+use crate::config::Store;
 use crate::config::wording::SettingSyntax;
 use crate::ledger::Ledger;
 use crate::machine::TaskSpawner;
@@ -22,8 +28,7 @@ use crate::machine::stack::DropOnLargeStack;
 use crate::members::ClusterFormation;
 use crate::{NodeFailure, SnapshotCheck, SnapshotWriter, StartError};
 
-const RENAME_ADVICE: &str =
-    "rename the first state, or a start without the data folder imports its old data again";
+const MARK_SUFFIX: &str = ".imported";
 
 impl PreparedNode {
     /// Fails if a new node has a first state but does not start with `lead`, because the cluster would never get that
@@ -41,17 +46,51 @@ impl PreparedNode {
         Ok(())
     }
 
-    /// Warns if a member still has the file of a first state. The folder may be left over from a trial, and the file
-    /// would silently replace a lost folder.
+    /// Warns if a member ignores a first state that no cluster has imported. The folder may be left over from a trial.
     pub(super) fn warn_of_unused_first_state(&self) {
         if let Some(path) = &self.config.first_state
             && self.store.identity.known.is_some()
+            && !self.may_have_first_state()
             && path.exists()
         {
             tracing::warn!(
                 "ignoring the first state {}, because the data folder already belongs to a cluster. If that folder is only \
-                 left over from a trial, stop the node and move the folder away. Otherwise, {RENAME_ADVICE}",
+                 left over from a trial, stop the node and move the folder away",
                 path.display()
+            );
+        }
+    }
+
+    /// A cluster with a first state never has entry 1 in its log.
+    fn may_have_first_state(&self) -> bool {
+        self.store.recovered.log_start.index >= FIRST_ENTRY.index
+    }
+
+    /// Returns the path of the first state's mark. Tests import one file many times, so a node in memory has none.
+    fn import_mark(&self) -> Option<PathBuf> {
+        let address = self.config.advertised_address().unwrap_or_default();
+        if raft_net::is_within_process(&address) || matches!(self.config.store, Store::Memory(_)) {
+            return None;
+        }
+
+        let mut path = self.config.first_state.clone()?.into_os_string();
+        path.push(MARK_SUFFIX);
+        Some(path.into())
+    }
+
+    /// Called at every start of a member, so a start that was interrupted before the mark also gets one.
+    pub(super) fn mark_first_state_as_imported(&self) {
+        let has_file = self.config.first_state.as_deref().is_some_and(Path::exists);
+        if let Some(mark) = self.import_mark()
+            && has_file
+            && self.may_have_first_state()
+            && !mark.exists()
+            && let Err(error) = create_mark(&mark)
+        {
+            tracing::warn!(
+                "cannot create {}: {error}. So remove the setting `first_state`, or a start without the data folder imports \
+                 the old data again",
+                mark.display()
             );
         }
     }
@@ -77,6 +116,15 @@ impl PreparedNode {
             return Ok(self.replica.snapshot_cluster_id);
         };
 
+        if let Some(mark) = self.import_mark().filter(|mark| mark.exists()) {
+            return Err(StartError::FirstState(format!(
+                "{} was imported before, and lacks all later writes. If this node has run before, its data folder is missing: \
+                 check the volume, or restore a backup. To import the file again, as after a trial, delete {}",
+                path.display(),
+                mark.display()
+            )));
+        }
+
         let advice = advice_for_file(&path, self.replica.has_machine());
         let failed = |why| StartError::FirstState(format!("{}: {why}{advice}", path.display()));
         if !self.replica.has_machine() {
@@ -101,12 +149,7 @@ impl PreparedNode {
             .map_err(failed)?;
         self.begin_log_after(snapshot)?;
 
-        tracing::warn!(
-            %cluster,
-            "formed a new cluster with the state in {}. If this node has run before, its data folder is missing: stop it, \
-             and check the volume or restore a backup. Otherwise, {RENAME_ADVICE}",
-            path.display()
-        );
+        tracing::info!(%cluster, "formed a new cluster with the state in {}", path.display());
         Ok(Some(cluster))
     }
 
@@ -163,6 +206,12 @@ impl PreparedNode {
         batch.push(Some(hard_state), None, [].into());
         Ok(self.store.store.write(&batch)?)
     }
+}
+
+fn create_mark(mark: &Path) -> io::Result<()> {
+    File::create(mark)?.sync_all()?;
+    mark.parent()
+        .map_or(Ok(()), raft_storage::platform::sync_folder)
 }
 
 /// Returns the end of an error message if `path` is a kind of file that is easy to mistake for a first state.

@@ -221,6 +221,7 @@ impl PreparedNode {
 
     /// Makes the last calls to the state machine before [`run`](Self::run).
     pub(crate) fn finish_recovery(&mut self) -> Result<RecoveredState, StartError> {
+        self.mark_first_state_as_imported();
         Ok(self.replica.prepare_to_run(&self.store)?)
     }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use raft_core::LogIndex;
-use raft_storage::notes::{COPY, DECLARED_WRONG, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, TIE};
+use raft_storage::notes::{
+    COPY, DECLARED_WRONG, DOUBT, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, TIE,
+};
 
 /// What the [notes](raft_storage::notes) mean together.
 #[derive(Clone, Copy, Default)]
@@ -12,6 +14,7 @@ pub(crate) struct Notes {
     /// The last entry at which this node has seen the replicas differ.
     pub(crate) differs_at: Option<LogIndex>,
     pub(crate) is_in_minority: bool,
+    pub(crate) is_in_doubt: bool,
     pub(crate) outvoted_at: Option<LogIndex>,
     /// Whether an operator has decided that this node's state is to be replaced.
     pub(crate) is_rebuilding: bool,
@@ -39,6 +42,7 @@ impl Notes {
             is_copy: note(COPY).is_some(),
             differs_at,
             is_in_minority,
+            is_in_doubt: note(DOUBT).is_some(),
             outvoted_at,
             is_rebuilding,
             is_declared_wrong: is_rebuilding || applies(DECLARED_WRONG),

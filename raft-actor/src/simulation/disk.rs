@@ -6,7 +6,8 @@ use actix::Addr;
 use futures_util::FutureExt;
 use raft_core::Persist;
 use raft_storage::{
-    Close, LogStorage, LogStore, MetadataUpdate, StorageError, Write, WriteListener, WriteResult,
+    Close, LogStorage, LogStore, MetadataUpdate, SaveOutcomes, StorageError, Write, WriteListener,
+    WriteResult,
 };
 
 use super::thread::SimThread;
@@ -56,6 +57,11 @@ impl SimDisk {
 
     pub(super) fn write_metadata(&mut self, record: MetadataUpdate) -> Result<(), StorageError> {
         self.run_request(self.storage.send(record))
+    }
+
+    pub(super) fn save_outcomes(&mut self, outcomes: SaveOutcomes) {
+        self.storage.do_send(outcomes);
+        self.thread.run_until_idle();
     }
 
     pub(super) fn close(&mut self) -> Result<(), StorageError> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{EntryKind, LogId, LogIndex, NodeId, Persist};
 use raft_net::{Frame, LocalNode, PeerStats};
-use raft_storage::ReadEntries;
+use raft_storage::{ReadEntries, SaveOutcomes};
 
 use super::subscribers::Subscribers;
 use super::{Bug, Output, TIME_SPENT, TimerEntry};
@@ -252,6 +252,7 @@ pub(crate) struct SimApplierPorts {
     pub(super) subscribers: Subscribers,
     pub(super) now: Now,
     pub(super) read: Option<ReadEntries>,
+    pub(super) unsaved_outcomes: Option<SaveOutcomes>,
     pub(super) has_postponed_work: bool,
     pub(super) has_pending_retry: bool,
     /// Whether the applier's periodic check of deadlines was postponed because the applier was busy.
@@ -277,6 +278,7 @@ impl SimApplierPorts {
             subscribers,
             now,
             read: None,
+            unsaved_outcomes: None,
             has_postponed_work: false,
             has_pending_retry: false,
             is_deadline_check_due: false,
@@ -344,6 +346,10 @@ impl ApplierPorts for SimApplierPorts {
     fn fail(&mut self, failure: NodeFailure) {
         self.deferred_effects
             .push(DeferredEffect::Event(Event::ComponentFailed(failure)));
+    }
+
+    fn save_outcomes(&mut self, outcomes: SaveOutcomes) {
+        self.unsaved_outcomes = Some(outcomes);
     }
 
     fn read(&mut self, read: ReadEntries) {

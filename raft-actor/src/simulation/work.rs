@@ -64,11 +64,18 @@ impl Node {
         }
 
         self.applier.run_periodic_tasks();
+        self.save_outcomes();
         if self.applier_ports().has_pending_retry {
             self.applier_ports_mut().has_pending_retry = false;
             self.applier.apply_committed();
         }
         self.applier_ports_mut().finish_work();
+    }
+
+    fn save_outcomes(&mut self) {
+        if let Some(outcomes) = self.applier_ports_mut().unsaved_outcomes.take() {
+            self.disk.save_outcomes(outcomes);
+        }
     }
 
     fn step_applier(&mut self) {
@@ -159,6 +166,7 @@ impl Node {
             }
             Task::CloseComponents(..) => {
                 self.applier.shut_down();
+                self.save_outcomes();
                 self.applier_ports_mut().end_busy_period();
                 let closed = self.disk.close().map_err(NodeFailure::from);
                 Event::ComponentsClosed(closed)

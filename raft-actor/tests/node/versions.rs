@@ -147,6 +147,47 @@ async fn a_cluster_switches_versions_when_its_last_member_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_voter_holds_the_switch_whichever_node_leads() {
+    let mut cluster = new_cluster(3, false);
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(start(&cluster, id, 1).await);
+    }
+    nodes[0].apply::<VersionedMachine>(&None).await.unwrap();
+
+    nodes[2].shutdown().await.unwrap();
+    cluster.reconfigure(3, |config| config.automatic_upgrade(true));
+    nodes[2] = start(&cluster, 3, 1).await;
+    nodes[0].allow_upgrade().await.unwrap();
+    wait_for("node 3 to lead", async || {
+        nodes[2].transfer_leadership(NodeId(3)).await.ok()
+    })
+    .await;
+    wait_for("the reports", async || {
+        let versions = nodes[2].versions().await.unwrap();
+        (versions.missing.is_empty() && versions.held_by == [NodeId(2)]).then_some(())
+    })
+    .await;
+
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(
+        nodes[2].apply::<VersionedMachine>(&None).await.unwrap().0,
+        0
+    );
+    nodes[1].allow_upgrade().await.unwrap();
+    assert_eq!(wait_for_version(&nodes[2], 1).await.held_by, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_with_a_hold_starts_at_library_version_3() {
+    let cluster = Cluster::new(1).configure(|config| config.automatic_upgrade(false));
+    let node = start(&cluster, 1, 1).await;
+    node.apply::<VersionedMachine>(&None).await.unwrap();
+    let versions = node.versions().await.unwrap();
+    assert_eq!((versions.machine, versions.library), (0, 3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_leader_does_not_repeat_the_version_switch() {
     let cluster = new_cluster(1, true).configure(patient);
     let mut raft = start(&cluster, 1, 1).await;
@@ -155,9 +196,8 @@ async fn a_restarted_leader_does_not_repeat_the_version_switch() {
         let last = raft.status().await.unwrap().last.index;
         raft.shutdown().await.unwrap();
         raft = start(&cluster, 1, 1).await;
-        // The version is restored once the whole log is applied. If the leader repeated the version switch, the log
-        // would contain the extra entry by then.
-        wait_for_version(&raft, 1).await;
+        // If the leader repeated the version switch, the log would contain the extra entry before it can read.
+        read_history(&raft).await;
         let now = raft.status().await.unwrap().last.index;
         assert_eq!(now, last.next(), "only the entry of the new term");
     }

@@ -414,8 +414,8 @@ impl From<ShortenLogError> for Problem {
 
 /// Allow this node to switch the cluster to newer versions
 ///
-/// This is needed only if automatic upgrades are off, and lasts until the node restarts. Send it to all nodes, because
-/// only the leader makes the switch.
+/// This is needed only if automatic upgrades are off, and lasts until the node restarts. Send it to all voters, because
+/// each of them can hold the switch.
 #[utoipa::path(
     post,
     path = "/v1/node/allow-upgrade",

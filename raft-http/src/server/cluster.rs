@@ -177,6 +177,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
             supported_machine: versions.supported_machine,
             supported_library: versions.supported_library,
             missing: versions.missing.iter().map(NodeId::to_string).collect(),
+            held_by: versions.held_by.iter().map(NodeId::to_string).collect(),
             automatic: versions.automatic,
             waits_for_program: versions.waits_for_program,
         },

@@ -98,7 +98,10 @@ wire_types! {
         pub supported_library: u32,
         /// The members that do not support the node's highest versions, or are not connected to it.
         pub missing: Vec<String>,
-        /// Whether the node switches the cluster to newer versions while it leads.
+        /// The voters that hold the switch to newer versions, as far as the node knows.
+        #[serde(default)]
+        pub held_by: Vec<String>,
+        /// Whether the node lets the cluster switch to newer versions.
         pub automatic: bool,
         /// Whether the node's program is too old for the cluster, so that it applies nothing.
         pub waits_for_program: bool,

@@ -12,7 +12,7 @@ use rusqlite::Connection;
 use super::folder::version;
 use super::other_tools::OtherRecords;
 use super::script::{is_code, script};
-use super::{Migration, ProposedMigration};
+use super::{Migration, ProposedMigration, UNKNOWN_MIGRATIONS};
 use crate::{Error, command, schema};
 
 /// The room in a command for everything but the migrations.
@@ -23,7 +23,8 @@ const OVERHEAD_BYTES: usize = 64;
 pub(crate) struct History {
     applied: Vec<ProposedMigration>,
     others: OtherRecords,
-    has_tables: bool,
+    /// Whether the database was imported with tables, but without a record of its migrations.
+    is_unknown: bool,
 }
 
 /// The content of one command.
@@ -111,13 +112,11 @@ impl History {
         }
 
         let others = OtherRecords::read(db)?;
-        let has_tables = schema::tables(db)?
-            .iter()
-            .any(|name| !name.starts_with("raft_"));
+        let is_unknown = applied.is_empty() && schema::has_table(db, UNKNOWN_MIGRATIONS)?;
         Ok(Self {
             applied,
             others,
-            has_tables,
+            is_unknown,
         })
     }
 
@@ -132,6 +131,7 @@ impl History {
             .into_iter()
             .partition(|migration| self.others.contains(&migration.name));
         self.check_other_records(migrations, &adopted, &new)?;
+        self.check_adoption(&adopted, &new)?;
 
         // An empty script records a migration without running it.
         let mut scripts: Vec<_> = adopted
@@ -159,25 +159,41 @@ impl History {
         Ok(Some(Part { list, new_count }))
     }
 
-    fn log_adoption(&self, adopted: &[&Migration]) {
-        if self.has_tables && self.applied.is_empty() && self.others.tables.is_empty() {
-            tracing::warn!(
-                "the database has tables, but no known record of migrations, so all migrations run. If it already has \
-                 some of them, start again from a copy that `write_first_state` has made"
-            );
+    /// Fails if an imported database may already have one of the `new` migrations, or may lack a part of an `adopted` one.
+    fn check_adoption(&self, adopted: &[&Migration], new: &[&Migration]) -> Result<(), Error> {
+        const IMPORT_AGAIN: &str =
+            "delete the data folder, and import a copy that `write_first_state` has made";
+
+        if let Some(first) = new.first().filter(|_| self.is_unknown) {
+            return Err(Error::refuse(format!(
+                "the first state had tables, but no known record of its migrations, so {} may run a second time. If the \
+                 database has some of the migrations, {IMPORT_AGAIN}. If it has none, execute `DROP TABLE \
+                 {UNKNOWN_MIGRATIONS}`",
+                first.name
+            )));
         }
 
+        let is_edited = |migration: &&&Migration| {
+            self.applied.is_empty() && self.others.has_other_text(migration)
+        };
+        match adopted.iter().find(is_edited) {
+            Some(edited) => Err(Error::refuse(format!(
+                "{} has the number of migration {}, but another checksum. Restore the text that was applied, and add changes \
+                 as a new migration. If the database does have this text's effect, {IMPORT_AGAIN}",
+                self.others.tables.join(" and "),
+                edited.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn log_adoption(&self, adopted: &[&Migration]) {
+        let tables = self.others.tables.join(" and ");
         for migration in adopted {
-            let name = &migration.name;
-            let tables = self.others.tables.join(" and ");
-            if self.others.has_other_text(migration) {
-                tracing::warn!(
-                    "migration {name} does not run, because {tables} has its number, but with another checksum. If the \
-                     database lacks a change, add it as a new migration"
-                );
-            } else {
-                tracing::info!("migration {name} does not run, because {tables} has it");
-            }
+            tracing::info!(
+                "migration {} does not run, because {tables} has it",
+                migration.name
+            );
         }
     }
 

@@ -159,7 +159,7 @@ async fn commands_have_the_exact_math_functions_from_the_switch_on() {
     let config = || {
         cluster
             .config(NodeId(1))
-            .automatic_upgrade(false)
+            .at_library_version(2)
             .propose_timeout(TIMEOUT)
     };
     let start = || {

@@ -10,6 +10,7 @@ mod fingerprints;
 mod generated;
 mod http;
 mod migrations;
+mod new_release;
 mod reads;
 mod releases;
 mod replica;

@@ -184,7 +184,7 @@ async fn the_old_release_serves_again_after_a_failed_migration() {
 #[tokio::test]
 async fn a_migration_that_needs_the_switch_gets_it() {
     let cluster = TestCluster::new(1).unwrap();
-    let db = start::<Old>(cluster.config(NodeId(1)).automatic_upgrade(false)).await;
+    let db = start::<Old>(cluster.config(NodeId(1)).at_library_version(2)).await;
     db.apply(&OldCommand::Add(1)).await.unwrap();
     assert_eq!(db.raft().versions().await.unwrap().library, 2);
     let db: Db<Old> = replace(db, cluster.config(NodeId(1)).hold_upgrade()).await;

@@ -57,9 +57,15 @@ async fn a_log_from_before_version_3_replays_with_its_dates_in_1970() {
         .propose_timeout(TIMEOUT);
     let start = async |is_automatic| {
         let options = Options::new().initial_schema(EVENTS);
-        Db::<Script>::start_with(config.clone().automatic_upgrade(is_automatic), options)
-            .await
-            .unwrap()
+        Db::<Script>::start_with(
+            config
+                .clone()
+                .at_library_version(2)
+                .automatic_upgrade(is_automatic),
+            options,
+        )
+        .await
+        .unwrap()
     };
     let insert = vec!["INSERT INTO events DEFAULT VALUES".to_owned()];
     let db = start(false).await;

@@ -45,6 +45,8 @@ pub struct LogStorage {
     flush_scheduled: bool,
     last_periodic_sync: Instant,
     failure: Option<StorageError>,
+    /// Whether the last attempt has succeeded, so that a lasting failure is logged once.
+    has_saved_outcomes: bool,
     has_own_thread: bool,
 }
 
@@ -193,6 +195,7 @@ impl LogStorage {
             flush_scheduled: false,
             last_periodic_sync: Instant::now(),
             failure: None,
+            has_saved_outcomes: true,
             has_own_thread,
         }
     }
@@ -386,6 +389,36 @@ impl Handler<MetadataUpdate> for LogStorage {
     fn handle(&mut self, record: MetadataUpdate, ctx: &mut Self::Context) -> Self::Result {
         self.flush(ctx);
         self.call_store(|store| store.record(&record))
+    }
+}
+
+/// Calls [`LogStore::save_outcomes`].
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+#[non_exhaustive]
+pub struct SaveOutcomes(Vec<u8>);
+
+impl From<Vec<u8>> for SaveOutcomes {
+    fn from(outcomes: Vec<u8>) -> Self {
+        Self(outcomes)
+    }
+}
+
+impl Handler<SaveOutcomes> for LogStorage {
+    type Result = ();
+
+    fn handle(&mut self, SaveOutcomes(outcomes): SaveOutcomes, _: &mut Self::Context) {
+        let Some(store) = self.store.as_mut().filter(|_| self.failure.is_none()) else {
+            return;
+        };
+
+        let saved = catch_panic(|| store.save_outcomes(&outcomes));
+        if let Err(error) = &saved
+            && self.has_saved_outcomes
+        {
+            tracing::warn!(%error, "the next start cannot check the newest commands for changed results");
+        }
+        self.has_saved_outcomes = saved.is_ok();
     }
 }
 

@@ -6,6 +6,7 @@ mod periodic;
 
 pub use log_reads::{LogReads, ReadEntries};
 pub use log_storage::{
-    Close, DurableWrites, LogStorage, LogStorageHandle, Write, WriteListener, WriteResult,
+    Close, DurableWrites, LogStorage, LogStorageHandle, SaveOutcomes, Write, WriteListener,
+    WriteResult,
 };
 pub use periodic::run_periodically;

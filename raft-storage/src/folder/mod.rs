@@ -7,6 +7,7 @@
 pub(crate) mod files;
 pub(crate) mod limits;
 pub(crate) mod mark;
+mod outcomes;
 mod reserve;
 pub(crate) mod space;
 pub(crate) mod state;

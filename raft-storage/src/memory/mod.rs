@@ -48,6 +48,7 @@ struct DiskState {
     log: SlicedLog,
     /// The finished snapshots on the disk, by the last entry that each one covers.
     snapshots: BTreeMap<LogId, MemorySnapshot>,
+    outcomes: Option<Vec<u8>>,
 
     in_use: bool,
     crash_count: u64,

@@ -132,6 +132,15 @@ impl LogStore for MemoryStore {
         self.run_write(|store| store.handle.wait_for_sync()?.state.record(record))
     }
 
+    fn save_outcomes(&mut self, outcomes: &[u8]) -> Result<(), StorageError> {
+        self.handle.lock_disk()?.outcomes = Some(outcomes.to_vec());
+        Ok(())
+    }
+
+    fn load_outcomes(&self) -> Option<Vec<u8>> {
+        self.handle.lock_disk().ok()?.outcomes.clone()
+    }
+
     fn reader(&self) -> Arc<dyn LogReader> {
         Arc::new(self.handle.open_store_handle())
     }

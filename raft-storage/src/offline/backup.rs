@@ -106,12 +106,12 @@ pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
 }
 
 /// Creates the data folder `to` from a backup, as [`backup`] does, and makes its node the only voter of a new cluster.
-/// The summary has the id of that cluster.
+/// The summary has the id of that cluster. The folder has no cursors, because they describe the output on another machine.
 ///
 /// # Errors
 /// The errors of [`backup`] and [`Recovery::plan`]. After an error, there is nothing at `to`.
 pub fn restore(from: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
-    restore_with(from, to, RestoredCursors::Keep)
+    restore_with(from, to, RestoredCursors::Forget)
 }
 
 /// Like [`restore`], but the caller chooses what happens to the cursors. For internal use only.

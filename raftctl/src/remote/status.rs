@@ -240,6 +240,12 @@ fn describe_details(cluster: &Cluster<'_>) -> String {
         }
     };
 
+    let holding = report.node.versions.held_by.iter();
+    add(
+        "Switch held by",
+        holding.map(|id| format!("node {id}")).collect(),
+    );
+
     for member in &report.members {
         // Only a node that has a variant knows who lacks it.
         let missing: BTreeSet<_> = cluster

@@ -152,7 +152,27 @@ impl Survey {
         if !self.reports.iter().any(leads) && !self.has_switched() {
             return Some(NO_LEADER.to_owned());
         }
+
+        let unlisted = self.unlisted_holding_voters();
+        if !unlisted.is_empty() && !self.has_switched() {
+            return Some(format!(
+                "the cluster has not switched, because these voters hold the switch: {}. Repeat the command with their \
+                 URLs too",
+                unlisted.join(", ")
+            ));
+        }
         None
+    }
+
+    fn unlisted_holding_voters(&self) -> Vec<&str> {
+        let leader = self.reports.iter().find(|report| leads(report));
+        let holding = leader
+            .into_iter()
+            .flat_map(|leader| &leader.versions.held_by);
+        holding
+            .filter(|id| self.reports.iter().all(|report| report.id != **id))
+            .map(String::as_str)
+            .collect()
     }
 
     /// Returns the members that prevent the switch. The leader makes the switch, so its list counts if it runs the newest

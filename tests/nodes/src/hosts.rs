@@ -123,6 +123,8 @@ impl World {
             // The limits differ, so that a leader can refuse proposals that a follower has accepted.
             .max_pending_proposals([12, 48][at % 2], 1 << 20)
             .lease_reads(self.uses_lease_reads.then_some(Duration::from_millis(10)))
+            // Older clusters still use this version.
+            .at_library_version(2)
             .automatic_upgrade(self.is_upgrade_automatic)
             .compare_every(self.comparisons.every)
             .snapshots(snapshots)
@@ -559,7 +561,6 @@ impl World {
             let versions = node.versions();
             let used = (first.machine_version, versions.library);
             let supported = (self.old_version, versions.supported_library);
-            // Without automatic upgrades, a new cluster only enables timers.
             let supported = if self.is_upgrade_automatic {
                 supported
             } else {

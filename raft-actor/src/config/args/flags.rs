@@ -33,7 +33,7 @@ fn add_flags(command: Command, prefix: &str) -> Command {
 
 /// The settings that have a flag only if the application has no flag of the same name. clap rejects two flags with one
 /// name.
-const YIELDING_SETTINGS: [&str; 7] = [
+const YIELDING_SETTINGS: [&str; 8] = [
     "cluster_name",
     "first_state",
     "compare_every",
@@ -41,6 +41,7 @@ const YIELDING_SETTINGS: [&str; 7] = [
     "keep_log",
     "cluster_secret_file",
     "compare_responses",
+    "accept_changed_history",
 ];
 
 /// The settings that `-h` shows: those of a first start, on one machine or on several.

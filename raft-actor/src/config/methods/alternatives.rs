@@ -41,8 +41,9 @@ impl Config {
     /// receive the state from the cluster. A node that is already a member ignores this setting. Any other start
     /// with this setting fails with [`StartError::FirstState`](crate::StartError::FirstState).
     ///
-    /// Rename the file after the first start, or a node that has lost its folder imports it again. The node warns
-    /// at each start while the file exists.
+    /// The node then creates an empty file beside it, with the suffix `.imported`. While that exists, a node that has lost
+    /// its folder refuses to import the old data again. Delete it to repeat a trial. On a read-only volume, the node can only
+    /// warn. The nodes of a [`TestCluster`](crate::testing::TestCluster) neither create nor obey such a file.
     #[must_use]
     pub fn first_state(mut self, file: impl Into<PathBuf>) -> Self {
         self.first_state = Some(file.into());

@@ -301,14 +301,16 @@ impl Config {
         self
     }
 
-    /// Sets whether this node, as the leader, switches the cluster to a newer version as soon as all members
+    /// Sets whether this node lets the cluster switch to a newer version as soon as all members
     /// support it. This applies to the version of the state machine
     /// ([`supported_version`](crate::StateMachine::supported_version)) and to the [library
     /// version](crate::members::VersionStatus::library). On by default.
     ///
     /// After the switch, no node can be rolled back to the older version. To choose the time yourself, start the
-    /// new version on every node with this setting off. Later, call
-    /// [`Raft::allow_upgrade`](crate::Raft::allow_upgrade) on every node, or restart the nodes with the setting on.
+    /// new version with this setting off. One such voter holds the switch, whichever node leads. Later, call
+    /// [`Raft::allow_upgrade`](crate::Raft::allow_upgrade) on these voters, or restart them with the setting on.
+    ///
+    /// With this setting off on all nodes, a new cluster starts at version 0 of the state machine and 3 of the library.
     #[must_use]
     pub fn automatic_upgrade(mut self, on: bool) -> Self {
         self.automatic_upgrade = on;

@@ -127,6 +127,18 @@ impl Config {
         self.compare_responses = compare;
         self
     }
+
+    /// Lets the node start although this program [changes the results](crate::NodeFailure::ChangedHistory) of stored commands.
+    /// The error of that start has the code. It names what this node has stored, so it has no effect on later releases.
+    /// Separate the codes of several nodes with commas.
+    ///
+    /// The state then differs from that of nodes with the previous program, so stop all nodes first. After the next snapshot,
+    /// a rollback no longer brings the old results back.
+    #[must_use]
+    pub fn accept_changed_history(mut self, codes: impl Into<String>) -> Self {
+        self.accept_changed_history = codes.into();
+        self
+    }
 }
 
 /// # Timeouts and limits

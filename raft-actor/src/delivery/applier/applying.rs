@@ -12,7 +12,7 @@ use crate::delivery::applier::{
     Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES, SLOW_COMMAND_MEMORY,
     SLOW_TIME_SLICE,
 };
-use crate::delivery::replica::{Batch, Replica};
+use crate::delivery::replica::{Batch, Replica, Stall};
 use crate::error::storage::is_unreadable;
 use crate::errors::UnknownCause;
 use crate::ledger::{EntryOutcome, Lookup};
@@ -108,6 +108,10 @@ impl<P: ApplierPorts> Applier<P> {
         let Some(run) = self.next_run(replica) else {
             return Ok(());
         };
+
+        if replica.outcomes.history_end.is_none() {
+            replica.outcomes.history_end = self.memory.history_end.get();
+        }
 
         // The log is compacted up to the checkpoint, so the database must be durable beyond it. Syncing this batch
         // ensures that.
@@ -308,12 +312,20 @@ impl<P: ApplierPorts> Applier<P> {
             .replica
             .borrow_mut()
             .restore(self.snapshots.as_ref(), last);
-        if let Err(why) = restored {
-            self.fail(NodeFailure::StateMachine {
-                index: last.index,
-                message: format!("cannot restore the snapshot: {why}"),
-            });
-            return;
+        match restored {
+            Ok(()) => {}
+            Err(why) if self.replica.borrow().upgrade_stall == Stall::StateNotRestored => {
+                tracing::error!(
+                    %last,
+                    "stopped applying commands: {why}. Until then, this node stores the log and votes, but answers no reads"
+                );
+            }
+            Err(why) => {
+                return self.fail(NodeFailure::StateMachine {
+                    index: last.index,
+                    message: format!("cannot restore the snapshot: {why}"),
+                });
+            }
         }
 
         self.replica.borrow_mut().is_halted = false;

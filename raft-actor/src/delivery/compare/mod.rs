@@ -29,6 +29,14 @@ impl<P: ApplierPorts> Applier<P> {
         let before = std::mem::replace(&mut self.replica.borrow_mut().notes, notes);
         self.digests.set_tied(notes.differs_at.is_some());
 
+        if notes.is_in_doubt {
+            self.replica.borrow_mut().outcomes.has_new_doubt = false;
+        }
+        if notes.is_in_doubt || before.is_in_doubt {
+            self.publish_outvoting();
+            self.resume_later();
+        }
+
         if before.outvoted_at != notes.outvoted_at || before.is_rebuilding != notes.is_rebuilding {
             self.digests.forget_reports();
             self.publish_outvoting();
@@ -39,7 +47,8 @@ impl<P: ApplierPorts> Applier<P> {
     fn publish_outvoting(&mut self) {
         let mut progress = self.published_progress;
         let replica = self.replica.borrow();
-        progress.is_outvoted = replica.is_outvoted();
+        progress.is_outvoted = replica.may_be_wrong();
+        progress.has_new_doubt = replica.outcomes.has_new_doubt;
         progress.is_halted = replica.is_halted;
         drop(replica);
 

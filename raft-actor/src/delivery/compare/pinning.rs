@@ -33,9 +33,13 @@ impl Replica {
         !matches!(self.pin().writer, Ok(DropOnLargeStack(None)))
     }
 
-    /// Whether the state may be wrong, so that nothing that depends on it may reach a caller or a subscriber.
     pub(crate) fn is_outvoted(&self) -> bool {
         self.notes.outvoted_at.is_some() || self.is_halted
+    }
+
+    /// Whether the state may be wrong, so that nothing that depends on it may reach a caller or a subscriber.
+    pub(crate) fn may_be_wrong(&self) -> bool {
+        self.is_outvoted() || self.notes.is_in_doubt || self.outcomes.has_new_doubt
     }
 
     /// Whether a rebuild has stopped applying, so that the leader's snapshot can be newer than the state.
@@ -52,9 +56,7 @@ impl Replica {
     /// Writes the state machine's own snapshot, without the ledger.
     pub(crate) fn write_state(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
         if self.upgrade_stall == Stall::StateNotRestored {
-            return Err(io::Error::other(
-                "this program does not support the cluster's version",
-            ));
+            return Err(io::Error::other("this program cannot restore the state"));
         }
 
         let written = self.call_machine(|machine| with_large_stack(|| machine.snapshot()(to)));

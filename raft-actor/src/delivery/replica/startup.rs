@@ -1,11 +1,13 @@
 //! Recovers the replica before the node starts. This applies the log from entry 1 if the snapshot or the database cannot
-//! provide the state, and up to the entry at which the replicas have differed.
+//! provide the state, and then up to the end of the stored [outcomes](super::outcomes), or the entry at which the replicas
+//! have differed.
 //!
 //! Invariant: only entries that this node has applied before are applied, because only those are known to be committed.
 
 use raft_core::{Entry, LogId, LogIndex, Recovered, Term};
 use raft_storage::{LogReader, OpenedStore};
 
+use super::outcomes::{Outcomes, StoredOutcomes};
 use super::replay::MAX_READ_BYTES;
 use super::{RecoverError, Replica};
 use crate::ledger::Ledger;
@@ -28,7 +30,7 @@ enum ApplyLogError {
     Blocked(String),
     /// The state machine has failed, so the state must not be used.
     #[error("{0}")]
-    MachineFailed(String),
+    MachineFailed(NodeFailure),
 }
 
 pub(super) fn has_whole_log(store: &OpenedStore) -> bool {
@@ -57,11 +59,7 @@ impl Replica {
         self.notes = Notes::of(&opened.cursors);
         self.last_at_start = opened.recovered.last;
 
-        self.apply_through_difference(opened.store.reader().as_ref())
-            .map_err(|message| NodeFailure::StateMachine {
-                index: self.last_applied().index,
-                message,
-            })?;
+        self.apply_known_entries(opened.store.reader().as_ref())?;
         self.set_log_start(opened.recovered.log_start.index.next());
 
         Ok(RecoveredState {
@@ -95,6 +93,7 @@ impl Replica {
 
         self.apply_log(store.store.reader().as_ref(), last)
             .map_err(|error| error.to_string())?;
+        self.replayed_bytes = 0;
         if let Some(journal) = &mut self.journal {
             journal.snapshot_index = last;
             journal.new_bytes = 0;
@@ -102,13 +101,14 @@ impl Replica {
         Ok(())
     }
 
-    /// Applies the log up to the entry at which this replica has differed from the others. The node may be too far behind
-    /// to learn from a leader that these entries are committed, and would otherwise set an earlier state aside.
+    /// Applies the log up to the end of the stored outcomes, so that a program that changes them does not start. After a
+    /// difference, it ends at that entry instead. The node may be too far behind to learn from a leader that these entries are
+    /// committed, and would otherwise set an earlier state aside.
     ///
     /// # Errors
-    /// The state machine has failed.
-    pub(crate) fn apply_through_difference(&mut self, log: &dyn LogReader) -> Result<(), String> {
-        let Some(last) = self.notes.differs_at else {
+    /// The state machine has failed, or has changed an outcome.
+    fn apply_known_entries(&mut self, log: &dyn LogReader) -> Result<(), NodeFailure> {
+        let Some(last) = self.notes.differs_at.or(self.outcomes.earlier_end()) else {
             return Ok(());
         };
         if last > self.last_at_start.index || !self.has_machine() || self.is_waiting_for_upgrade() {
@@ -168,7 +168,7 @@ impl Replica {
             // The database must be durable through the checkpoint, so each batch that can be the last one is synced.
             let sync = last.0 - applied.0 <= MAX_BATCH_ENTRIES as u64;
             self.apply_entries(entries.by_ref().take(MAX_BATCH_ENTRIES), sync)
-                .map_err(|failure| ApplyLogError::MachineFailed(failure.to_string()))?;
+                .map_err(ApplyLogError::MachineFailed)?;
 
             if self.is_waiting_for_upgrade() {
                 let why = "this program is too old for the log".to_owned();
@@ -191,6 +191,7 @@ impl Replica {
                     && !replica.check_stall(&entry)
                 {
                     replica.apply(&entry, batch)?;
+                    replica.replayed_bytes += entry.size_bytes() as u64;
                 }
                 Ok(())
             })
@@ -210,6 +211,11 @@ pub(crate) fn recover_replica(
 ) -> Result<Replica, StartError> {
     let mut replica = Replica::new(machine);
     replica.compares_responses = config.compare_responses;
+    replica.outcomes = Outcomes::new(
+        load_outcomes(opened),
+        replica.supported.machine,
+        &config.accept_changed_history,
+    );
 
     let result = match replica.journal {
         Some(_) => replica.recover_database(opened, config.data_folder()),
@@ -223,6 +229,7 @@ pub(crate) fn recover_replica(
     let recovered = &opened.recovered;
     let applied = replica.last_applied();
     if term_at(recovered, applied.index) == Some(applied.term) {
+        replica.outcomes.resume_after(applied.index);
         return Ok(replica);
     }
 
@@ -235,6 +242,19 @@ pub(crate) fn recover_replica(
          mounted. If so, delete the state machine's own database or files, and the node rebuilds them from the \
          cluster's data. Keep a copy unless another node has that data"
     )))
+}
+
+/// Returns the stored outcomes, if they are about this log and can be relied on.
+fn load_outcomes(opened: &OpenedStore) -> Option<StoredOutcomes> {
+    // A replica that has differed is repaired by computing its state again.
+    let notes = Notes::of(&opened.cursors);
+    if notes.differs_at.or(notes.outvoted_at).is_some() {
+        return None;
+    }
+
+    let outcomes = StoredOutcomes::decode(&opened.store.load_outcomes()?)?;
+    let last = outcomes.last;
+    (term_at(&opened.recovered, last.index) == Some(last.term)).then_some(outcomes)
 }
 
 /// Returns the term of the entry at `index`, if the log contains that index.

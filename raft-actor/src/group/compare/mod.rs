@@ -7,10 +7,12 @@
 //! Invariants:
 //! - A majority can be wrong, so no node discards its state on its own judgement.
 //! - A fingerprint that differs or fails only causes a warning. Only different [responses](crate::delivery::compare::digests)
-//!   and an operator's decision take a node out of service. Such a node is *outvoted*.
+//!   and an operator's decision take a node out of service. Such a node is *outvoted*. A node in [`doubt`] waits
+//!   for a comparison before it serves.
 //! - A node whose state came from another node's snapshot is a *copy* until all voters agree. A copy has no vote in
 //!   comparisons. The [note](raft_storage::notes) that marks it as a copy is durable before the snapshot is.
 
+mod doubt;
 mod findings;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
@@ -68,6 +70,8 @@ pub(crate) struct Comparer {
     /// The last finished comparison.
     pub(crate) last: Option<Comparison>,
     pub(crate) last_at: Option<Instant>,
+    /// Since when this node, which is in [`doubt`], has had no voter to compare with.
+    without_witness_since: Option<Instant>,
     findings: findings::Findings,
     requests: request::Requests,
     rebuild: rebuild::Rebuild,
@@ -102,6 +106,7 @@ impl Comparer {
             updated_at: now,
             last: None,
             last_at: None,
+            without_witness_since: None,
             findings: findings::Findings::new(now),
             requests: request::Requests::default(),
             rebuild: rebuild::Rebuild::default(),
@@ -203,7 +208,7 @@ impl<P: Ports> Group<P> {
         self.answer_compare_requests();
 
         if self.view.life.running().is_some() {
-            self.comparer.own.wants_marker_after = self.wanted_marker();
+            self.comparer.own.wants_marker_after = self.resolve_doubt().max(self.wanted_marker());
             self.write_due_marker();
             self.hand_over_if_in_minority();
             self.log_growth_while_outvoted();

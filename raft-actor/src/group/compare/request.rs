@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use raft_core::{LogIndex, NodeId, Raft};
-use raft_storage::notes::{COPY, DECLARED_WRONG, OUTVOTED, REBUILD};
+use raft_storage::notes::{COPY, DECLARED_WRONG, DOUBT, OUTVOTED, REBUILD};
 
 use super::status::Decision;
 use super::verdict::compared_parts;
@@ -262,6 +262,7 @@ impl<P: Ports> Group<P> {
             self.set_note(REBUILD, decided_at);
         } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {
             tracing::warn!(%index, "an operator has trusted node {trusted}, and this node has the same state");
+            self.set_note(DOUBT, None);
             self.end_outvoting();
         } else if !wrong.is_empty() {
             // This node may differ too, so as the leader it must not pass its state on before the next comparison.

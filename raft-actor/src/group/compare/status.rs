@@ -83,7 +83,7 @@ impl<P: Ports> Group<P> {
         own.is_damaged = is_damaged;
         own.waits_at_variant = self.ports.applied().waits_at_variant && self.snapshots.is_on_disk;
 
-        self.view.serving.is_outvoted = own.is_outvoted;
+        self.view.serving.is_outvoted = own.is_outvoted || notes.is_in_doubt;
         self.comparer
             .outvoted_gauge
             .set_count(own.is_outvoted.into());

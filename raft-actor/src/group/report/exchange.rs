@@ -62,6 +62,9 @@ pub(crate) struct Reporter {
 /// What reports need to know about one peer.
 #[derive(Default)]
 pub(crate) struct PeerRecord {
+    /// Whether the peer holds the switch of versions. `None` until it reports that on its current connection, because it
+    /// may have restarted with another setting.
+    pub(crate) holds_switch: Option<bool>,
     /// When the peer was last known to be there, if it is not connected.
     pub(crate) lost_at: Option<Instant>,
     pub(super) has_connected: bool,

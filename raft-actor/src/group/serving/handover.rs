@@ -162,6 +162,7 @@ impl<P: Ports> Group<P> {
             is_stopping: view.life.running().is_none() || self.leave_state.is_requested(),
             unix_time_ms: view.now.unix_time_ms,
             has_wrong_clock: view.has_wrong_clock(view.id),
+            holds_switch: !self.version_upgrade.is_automatic,
         }
     }
 

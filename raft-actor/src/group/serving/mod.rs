@@ -87,6 +87,9 @@ pub(crate) struct StatusReport {
     /// Whether the sender knows that its clock is [wrong](wrong_clock).
     #[serde(skip)]
     pub(crate) has_wrong_clock: bool,
+    /// Whether the sender has automatic upgrades off, and no operator has allowed the switch. Older releases do not send this.
+    #[serde(skip)]
+    pub(crate) holds_switch: bool,
 }
 
 impl StatusReport {
@@ -104,6 +107,7 @@ impl StatusReport {
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_stopping))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.unix_time_ms))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_wrong_clock))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.holds_switch))
             .map_err(|error| crate::errors::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
@@ -121,6 +125,7 @@ impl StatusReport {
         report.is_stopping = rmp_serde::from_read(&mut rest).ok()?;
         report.unix_time_ms = rmp_serde::from_read(&mut rest).ok()?;
         report.has_wrong_clock = rmp_serde::from_read(&mut rest).ok()?;
+        report.holds_switch = rmp_serde::from_read(&mut rest).unwrap_or(false);
         Some((report, labels.unwrap_or_default()))
     }
 }
@@ -368,6 +373,7 @@ impl<L> GroupView<L> {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
+        peer.record.holds_switch = Some(report.holds_switch);
         let last = peer.reported.get_or_insert(PeerReportState {
             report,
             received: now,
@@ -417,7 +423,7 @@ impl<L> GroupView<L> {
 
         let progress = &self.serving.progress;
         let required = self.required_index();
-        if self.serving.is_outvoted {
+        if self.serving.is_outvoted || progress.has_new_doubt {
             Some(NotReady::Outvoted)
         } else if progress.is_waiting_for_upgrade {
             Some(NotReady::ProgramTooOld)

@@ -54,10 +54,15 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2, 0,
         0xc2,
     ];
-    assert_eq!(report.encode(None).unwrap(), bytes[..]);
+    assert_eq!(report.encode(None).unwrap(), [&bytes[..], b"\xc2"].concat());
 
-    let longer = [&bytes[..], b"more"].concat();
-    assert_eq!(StatusReport::decode(&longer), Some((report, Labels::new())));
+    // Older releases end the report before the hold.
+    for received in [&bytes[..], &[&bytes[..], b"\xc2more"].concat()] {
+        assert_eq!(
+            StatusReport::decode(received),
+            Some((report, Labels::new()))
+        );
+    }
     for len in 0..bytes.len() {
         assert_eq!(StatusReport::decode(&bytes[..len]), None, "{len}");
     }
@@ -66,8 +71,9 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
     report.is_stopping = true;
     report.unix_time_ms = 9;
     report.has_wrong_clock = true;
+    report.holds_switch = true;
     let labelled = report.encode(Some(&labels)).unwrap();
-    assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3\x09\xc3");
+    assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3\x09\xc3\xc3");
     assert_eq!(StatusReport::decode(&labelled), Some((report, labels)));
 }
 

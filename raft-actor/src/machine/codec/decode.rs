@@ -8,6 +8,7 @@
 //! - All other values are read by the wrapped deserializer, with the same result as without the wrapper.
 //! - The wrapper peeks only at the beginning of a value, before the wrapped deserializer has read any of that value.
 
+use std::cell::Cell;
 use std::marker::PhantomData;
 
 use rmp_serde::MSGPACK_EXT_STRUCT_NAME;
@@ -18,7 +19,7 @@ use serde::de::{
 };
 use serde::forward_to_deserialize_any;
 
-use super::ignored::FieldSearch;
+use super::ignored::{FieldSearch, is_searching};
 use super::retry;
 use super::source::Source;
 use crate::machine::stack::Depth;
@@ -46,6 +47,7 @@ pub(super) fn deserialize<T: DeserializeOwned>(
         some_mode,
         depth,
         field_search,
+        has_skipped: Cell::new(false),
     };
     let attempt = || context.read(&mut rmp_serde::Deserializer::new(source));
 
@@ -64,16 +66,21 @@ pub(super) fn deserialize<T: DeserializeOwned>(
 }
 
 /// Decodes a value directly from `bytes`, which avoids the copies that a [`Source`] needs. The value must have no
-/// nested `Some`s. Returns `None` if decoding fails, or if bytes remain after the value.
+/// nested `Some`s. Returns `None` if decoding fails, if bytes remain after the value, or if a search must find out
+/// what it has skipped.
 pub(super) fn from_slice<T: DeserializeOwned>(bytes: &[u8], depth: &Depth) -> Option<T> {
     let context = DecodeContext {
         source: &Source::from_slice(&[]),
         some_mode: NestedSomeMode::Ignored,
         depth,
         field_search: None,
+        has_skipped: Cell::new(false),
     };
     let from = &mut rmp_serde::Deserializer::from_read_ref(bytes);
     let value = context.read(&mut *from).ok()?;
+    if context.has_skipped.get() && is_searching() {
+        return None;
+    }
 
     // Check that no bytes remain. A `bool` is a single byte, so reading its marker fails only at the end of the input.
     match bool::deserialize(from) {
@@ -100,6 +107,7 @@ struct DecodeContext<'c, 's> {
     some_mode: NestedSomeMode,
     depth: &'c Depth,
     field_search: Option<&'c FieldSearch>,
+    has_skipped: Cell<bool>,
 }
 
 /// How much of the current value has already been read from the input.
@@ -260,6 +268,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for DecodeWrapper<'_, '_, D> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.context.has_skipped.set(true);
         if let Some(search) = self.context.field_search {
             search.record_skipped_value(self.context.source, self.nesting_level);
         }

@@ -1,42 +1,93 @@
-//! Finds the fields of a snapshot that the state's type ignores. Serde skips such fields silently, so a renamed field
-//! would lose its data unnoticed.
+//! Finds the fields of a command or a snapshot that the program's types ignore. Serde skips such fields silently, so a
+//! renamed field would lose its data unnoticed.
 //!
 //! Invariants:
-//! - Only the keys of structs are recorded. Values and the keys of maps are data, and never leave the decoder.
-//! - A struct is encoded like a map, so its keys may be data from a map that the program had there before. If the struct
-//!   knows none of its keys, they are named only if they can be the old names of its fields.
+//! - A struct is encoded like a map, so its keys may be data from a map that the program had there before. A key is shown
+//!   only if it looks like the name of a field, and the struct has room for it. Values never leave the decoder.
 //! - The search does not change what is decoded.
 //!
 //! Serde decodes structs with a flattened field, and enums with `tag` or `untagged`, from a buffer of its own. Their fields
 //! are not seen here.
 
 use std::cell::{Cell, RefCell, RefMut};
+use std::fmt;
 
+use twox_hash::XxHash3_64;
+
+use super::empty::starts_with_empty_value;
 use super::source::Source;
 
-/// The maximum number of fields that are recorded for one snapshot.
+/// The maximum number of fields with a value, and of those without one, that are recorded for one command or snapshot.
 const MAX_FIELDS: usize = 64;
+/// If a type ignores more keys than this, they are probably data.
+const MAX_SHOWN_KEYS_OF_TYPE: usize = 4;
+const MAX_SHOWN_KEY_BYTES: usize = 32;
+/// A longer value never counts as empty.
+const MAX_EMPTY_VALUE_BYTES: usize = 4096;
 
 thread_local! {
-    /// The fields that this thread has ignored so far, or `None` outside of [`find_ignored_fields`].
-    static FOUND: RefCell<Option<Vec<IgnoredField>>> = const { RefCell::new(None) };
+    /// What this thread has found so far, or `None` outside of [`find_ignored_fields`].
+    static FOUND: RefCell<Option<Findings>> = const { RefCell::new(None) };
 }
 
-/// A field that a snapshot has, but the type that has decoded it does not.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Default)]
+pub(crate) struct Findings {
+    pub(crate) fields: Vec<IgnoredField>,
+    /// Serde's error, if a command could not be decoded because of the name of a field.
+    pub(crate) field_error: Option<String>,
+}
+
+/// A field that a value has, but the type that has decoded it does not.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IgnoredField {
     /// The name of the struct, or of the enum whose variant has the field.
     pub(crate) type_name: &'static str,
-    /// `None` if the key does not look like the name of a field. It may then be data, from a map that has become a struct.
-    pub(crate) name: Option<String>,
+    /// Identifies the key without revealing it.
+    pub(crate) key_hash: u64,
+    /// `None` if the key may be data.
+    name: Option<String>,
+    /// Whether the field was [not empty](super::empty) at least once.
+    pub(crate) has_value: bool,
 }
 
-/// Calls `restore`, and returns the fields that were ignored by the states that it has [read](super::read_state).
-pub(crate) fn find_ignored_fields<R>(restore: impl FnOnce() -> R) -> (R, Vec<IgnoredField>) {
-    let outer = FOUND.replace(Some(Vec::new()));
-    let result = restore();
+impl IgnoredField {
+    pub(crate) fn is_same_field(&self, other: &Self) -> bool {
+        self.key_hash == other.key_hash && self.type_name == other.type_name
+    }
+}
+
+impl fmt::Display for IgnoredField {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let type_name = self.type_name;
+        match &self.name {
+            Some(name) => write!(f, "the field `{name}` in `{type_name}`"),
+            None => write!(f, "a field in `{type_name}` whose name may be data"),
+        }
+    }
+}
+
+/// Calls `call`, and returns the fields that were ignored by the commands and states that it has decoded.
+#[inline]
+pub(crate) fn find_ignored_fields<R>(call: impl FnOnce() -> R) -> (R, Findings) {
+    let outer = FOUND.replace(Some(Findings::default()));
+    let result = call();
     let found = FOUND.replace(outer);
     (result, found.unwrap_or_default())
+}
+
+pub(super) fn is_searching() -> bool {
+    FOUND.with_borrow(Option::is_some)
+}
+
+/// Passes the reason why a command cannot be decoded to [`find_ignored_fields`]. Other errors can quote values.
+pub(super) fn record_decode_error(error: &str) {
+    if error.starts_with("missing field `") || error.starts_with("unknown field `") {
+        FOUND.with_borrow_mut(|all| {
+            if let Some(all) = all {
+                all.field_error = Some(error.to_owned());
+            }
+        });
+    }
 }
 
 /// A struct, or a variant with named fields, that is being decoded.
@@ -54,6 +105,14 @@ pub(super) struct CurrentStruct {
     found_before: usize,
 }
 
+impl CurrentStruct {
+    /// Whether the ignored keys can be the old names of its fields, and at most one field that was dropped.
+    fn has_room_for_ignored_keys(&self) -> bool {
+        let knows_a_key = self.ignored_count < self.key_count;
+        self.key_count <= self.fields.len() + usize::from(knows_a_key)
+    }
+}
+
 /// The search for ignored fields in one value.
 #[derive(Default)]
 pub(super) struct FieldSearch {
@@ -67,7 +126,7 @@ pub(super) struct FieldSearch {
 impl FieldSearch {
     /// Begins a search, if this thread is inside [`find_ignored_fields`].
     pub(super) fn begin() -> Option<Self> {
-        FOUND.with_borrow(Option::is_some).then(Self::default)
+        is_searching().then(Self::default)
     }
 
     /// Called before a struct at this nesting level is decoded. Returns the argument for [`Self::leave_struct`].
@@ -103,23 +162,18 @@ impl FieldSearch {
             Some(current) if current.key_count > 0 => current,
             _ => return,
         };
-        let input = source.0.borrow();
-        let key = input.preceding_key();
 
-        // A state can have the same field millions of times, so this check comes first.
-        if key.is_some() && self.has_found(current.type_name, key) {
-            current.ignored_count += 1;
-            return;
-        }
+        let mut input = source.0.borrow_mut();
+        let has_value = !input.peek(MAX_EMPTY_VALUE_BYTES).is_ok_and(|bytes| {
+            starts_with_empty_value(&bytes[..bytes.len().min(MAX_EMPTY_VALUE_BYTES)])
+        });
 
         // A field of the type `IgnoredAny` is ignored on purpose.
-        let key = key.and_then(|key| str::from_utf8(key).ok());
-        if key.is_some_and(|key| current.fields.contains(&key)) {
-            return;
+        let key = input.preceding_key().unwrap_or_default();
+        if !current.fields.iter().any(|field| field.as_bytes() == key) {
+            current.ignored_count += 1;
+            self.record(current.type_name, key, has_value);
         }
-
-        current.ignored_count += 1;
-        self.record(current.type_name, key.filter(|key| is_field_name(key)));
     }
 
     /// Called after a struct was decoded. `outer` is the struct around it.
@@ -127,28 +181,13 @@ impl FieldSearch {
     pub(super) fn leave_struct(&self, outer: Option<CurrentStruct>) {
         if let Some(left) = self.current.replace(outer)
             && left.ignored_count > 0
-            && left.ignored_count == left.key_count
+            && !left.has_room_for_ignored_keys()
         {
-            self.hide_possible_data(left);
+            hide_names(
+                &mut self.found.borrow_mut()[left.found_before..],
+                left.type_name,
+            );
         }
-    }
-
-    /// Removes the names that `unknown` has added, unless they can be the old names of its fields. It knows none of its keys.
-    fn hide_possible_data(&self, unknown: CurrentStruct) {
-        let mut found = self.found.borrow_mut();
-        let is_snake_case = |field: &IgnoredField| {
-            let name = field.name.as_ref();
-            name.is_some_and(|name| !name.contains(|it: char| it.is_uppercase() || it == '-'))
-        };
-        if unknown.key_count <= unknown.fields.len()
-            && found[unknown.found_before..].iter().all(is_snake_case)
-        {
-            return;
-        }
-
-        found.truncate(unknown.found_before);
-        drop(found);
-        self.record(unknown.type_name, None);
     }
 
     #[inline]
@@ -159,43 +198,55 @@ impl FieldSearch {
         .ok()
     }
 
-    fn has_found(&self, type_name: &'static str, name: Option<&[u8]>) -> bool {
-        self.found.borrow().iter().any(|field| {
-            field.name.as_ref().map(String::as_bytes) == name && field.type_name == type_name
-        })
-    }
-
-    fn record(&self, type_name: &'static str, name: Option<&str>) {
-        if self.has_found(type_name, name.map(str::as_bytes)) {
-            return;
-        }
+    fn record(&self, type_name: &'static str, key: &[u8], has_value: bool) {
+        let mut field = IgnoredField {
+            type_name,
+            key_hash: XxHash3_64::oneshot(key),
+            name: None,
+            has_value,
+        };
 
         let mut found = self.found.borrow_mut();
-        if found.len() < MAX_FIELDS {
-            found.push(IgnoredField {
-                type_name,
-                name: name.map(str::to_owned),
-            });
+        if let Some(known) = found.iter_mut().find(|it| it.is_same_field(&field)) {
+            known.has_value |= has_value;
+        } else if found.iter().filter(|it| it.has_value == has_value).count() < MAX_FIELDS {
+            let name = str::from_utf8(key).ok().filter(|key| is_field_name(key));
+            field.name = name.map(str::to_owned);
+            found.push(field);
         }
     }
 
     /// Passes the fields to [`find_ignored_fields`]. Called only if the value was decoded, because a program may try
     /// several types.
     pub(super) fn finish(self) {
+        let mut found = self.found.into_inner();
+        for type_name in found.iter().map(|it| it.type_name).collect::<Vec<_>>() {
+            let count = found.iter().filter(|it| it.type_name == type_name).count();
+            if count > MAX_SHOWN_KEYS_OF_TYPE {
+                hide_names(&mut found, type_name);
+            }
+        }
+
         FOUND.with_borrow_mut(|all| {
             if let Some(all) = all {
-                all.extend(self.found.into_inner());
+                all.fields.extend(found);
             }
         });
     }
 }
 
-/// Whether `key` is a Rust identifier, or what `rename_all` makes of one.
+fn hide_names(fields: &mut [IgnoredField], type_name: &str) {
+    for field in fields.iter_mut().filter(|it| it.type_name == type_name) {
+        field.name = None;
+    }
+}
+
+/// Whether `key` consists of words in snake case, kebab case or camel case. Tokens and ids usually have digits.
 fn is_field_name(key: &str) -> bool {
-    key.starts_with(|first: char| first.is_alphabetic() || first == '_')
-        && key
-            .chars()
-            .all(|it| it.is_alphanumeric() || it == '_' || it == '-')
+    let is_separated = |it: char| it.is_lowercase() || it == '_' || it == '-';
+    key.len() <= MAX_SHOWN_KEY_BYTES
+        && key.starts_with(char::is_lowercase)
+        && (key.chars().all(is_separated) || key.chars().all(char::is_alphabetic))
 }
 
 #[cfg(test)]
@@ -209,7 +260,7 @@ mod tests {
     use super::*;
     use crate::machine::codec::{MAX_RETAINED_BYTES, read_state, write};
 
-    /// Writes `old` as a snapshot, reads it as a `T`, and returns the ignored fields as `Type.field`.
+    /// Writes `old` as a snapshot, reads it as a `T`, and returns the ignored fields with a value as `Type.field`.
     fn ignored<T: DeserializeOwned>(old: &impl Serialize) -> Vec<String> {
         let mut bytes = Vec::new();
         write(old, &mut bytes).unwrap();
@@ -219,7 +270,10 @@ mod tests {
             let name = field.name.unwrap_or("?".to_owned());
             format!("{}.{name}", field.type_name)
         };
-        found.into_iter().map(describe).collect()
+        let with_values = found.fields.into_iter().filter(|field| field.has_value);
+        let mut described: Vec<_> = with_values.map(describe).collect();
+        described.dedup();
+        described
     }
 
     #[derive(Default, Deserialize)]
@@ -287,6 +341,30 @@ mod tests {
         assert_eq!(
             ignored::<Account>(&BTreeMap::from([(7, 1), (8, 2)])),
             ["Account.?"]
+        );
+    }
+
+    #[test]
+    fn the_keys_of_a_removed_flattened_map_are_not_named() {
+        for old in [
+            json!({ "cents": 1, "sk_live_51Hx9": 2 }),
+            json!({ "cents": 1, "key_abc123": 2 }),
+            json!({ "cents": 1, "ann": 2, "bob": 3 }),
+        ] {
+            assert_eq!(ignored::<Account>(&old), ["Account.?"], "{old}");
+        }
+
+        let one_each = ["a", "b", "c", "d", "e"].map(|key| json!({ "cents": 1, key: 2 }));
+        assert_eq!(ignored::<Vec<Account>>(&one_each), ["Account.?"]);
+    }
+
+    #[test]
+    fn a_field_has_a_value_if_it_is_not_empty_at_least_once() {
+        let accounts = |limits: [u8; 3]| limits.map(|limit| json!({ "limit": limit }));
+        assert_eq!(ignored::<Vec<Account>>(&accounts([0, 0, 0])), [""; 0]);
+        assert_eq!(
+            ignored::<Vec<Account>>(&accounts([0, 7, 0])),
+            ["Account.limit"]
         );
     }
 

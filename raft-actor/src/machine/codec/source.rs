@@ -139,7 +139,7 @@ impl Input<'_> {
 
     /// Returns at least the next `count` bytes without consuming them, or fewer at the end of the input.
     #[inline]
-    fn peek(&mut self, count: usize) -> io::Result<&[u8]> {
+    pub(super) fn peek(&mut self, count: usize) -> io::Result<&[u8]> {
         while self.bytes.len() - self.offset < count
             && let Some(from) = &mut self.reader
         {

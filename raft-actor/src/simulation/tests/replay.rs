@@ -55,6 +55,24 @@ fn a_restart_after_any_transaction_keeps_all_commands_and_timers() {
 }
 
 #[test]
+fn a_start_applies_the_entries_that_a_power_cut_has_taken_from_the_database() {
+    let _runtime = enter_runtime();
+    let (mut single, database) = SingleNode::with_database(config(), 0);
+    single.commit(b"x");
+    single.run_for(Duration::from_secs(1));
+    let applied = single.node.applier.replica().last_applied();
+
+    let disk = single.crash();
+    database.lose_power();
+    let opened = disk.open(None).unwrap();
+    let machine = Box::new(database);
+    let mut replica = crate::delivery::recover_replica(Some(machine), &opened, &config()).unwrap();
+    assert!(replica.last_applied() < applied);
+    replica.prepare_to_run(&opened).unwrap();
+    assert_eq!(replica.last_applied(), applied);
+}
+
+#[test]
 fn a_timer_from_before_the_snapshot_fires_in_the_replay() {
     let _runtime = enter_runtime();
     let (mut single, database) = SingleNode::with_database(config(), 0);

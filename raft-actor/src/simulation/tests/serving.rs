@@ -60,11 +60,12 @@ fn a_command_that_is_slow_on_all_nodes_causes_no_election() {
 }
 
 #[test]
-fn a_node_that_replays_its_log_does_not_take_the_leadership() {
+fn a_node_that_has_not_applied_its_log_does_not_take_the_leadership() {
     let _runtime = enter_runtime();
     let mut cluster = Cluster::new(3);
     // Of two followers with the same log, the one with the lower id is preferred.
     cluster.stop(2);
+    cluster.commit(1);
     cluster.blocked_appliers.insert(2);
     cluster.start(2);
     cluster.run_until("a leader", |cluster| cluster[2].health().leader.is_some());

@@ -123,7 +123,7 @@ pub(super) fn shorter_lists(steps: &[Step], tries_singles: bool) -> Vec<Vec<Step
 pub(super) struct Log {
     /// Whether all nodes already run the new release, but the cluster never switches to its version.
     pub(super) delays_switch: bool,
-    /// Whether the cluster stays at the versions with which it starts if automatic upgrades are off.
+    /// Whether the cluster is an older one, which has not switched to library version 3.
     pub(super) lacks_time_of_day: bool,
     pub(super) entries: Vec<Entry>,
     pub(super) time_ms: u64,

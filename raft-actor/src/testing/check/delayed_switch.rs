@@ -18,8 +18,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
 
         let mut result = self.record_into(steps, log, &mut Vec::new());
         if let Err(violation) = &mut result {
-            violation.details += ". That happens in a new cluster with `automatic_upgrade` off, where the version is 0 and \
-                                  `unix_time_ms()` is `None`";
+            violation.details += ". That happens with `automatic_upgrade` off, where the version is 0, and in an \
+                                  older cluster `unix_time_ms()` is `None`";
         }
         result
     }
@@ -44,7 +44,13 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 let snapshot = take_snapshot(&mut replica)?;
                 replica = start(new_machine)?;
                 replica.restore(&snapshot).map_err(|why| {
-                    incompatible.broken()(format!(
+                    let would_lose_values = replica.replica.is_waiting_for_upgrade();
+                    let rule = if would_lose_values {
+                        Rule::RollbackKeepsWrites
+                    } else {
+                        incompatible
+                    };
+                    rule.broken()(format!(
                         "a snapshot cannot be restored after a rollback: {why}"
                     ))
                 })?;

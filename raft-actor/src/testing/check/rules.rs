@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 
 use super::case::{Log, MAX_COMMANDS, Step};
 use super::replica::{End, Snapshot, TestReplica};
-use super::{NewMachine, OldRelease, Rule};
+use super::{NewMachine, OldRelease, Rule, losses};
 use crate::StateMachine;
 use crate::delivery::TimerProblem;
 use crate::ledger::MachineResponse;
@@ -386,7 +386,9 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 .map_err(rule.broken())?;
             self.follow(&mut upgraded, log, trace, rule)?;
         }
-        Ok(())
+
+        losses::test_command_fields::<M>(log)?;
+        losses::test_fingerprint(old, &self.new_machine)
     }
 
     /// Applies the rest of the entries that `trace` describes. Any difference breaks `rule`.

@@ -95,7 +95,7 @@ fn a_lost_write_fails_a_strict_check() {
     for (result, text) in [
         (
             run::<KEEPS_VERSION>(true),
-            "the view is (0, []) instead of (0, [7])",
+            "would lose the value of the field `tags`",
         ),
         (run::<ACCEPTS_EARLY>(true), "`Tag` is not refused"),
     ] {

@@ -26,6 +26,7 @@ use super::{
     Folder,
     files::WatchedFile,
     mark::{self, Mark},
+    outcomes,
 };
 use crate::{
     Batch, Damage, DurableState, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError,
@@ -407,6 +408,18 @@ impl LogStore for FolderStore {
 
             store.mark.sync_if_dirty()
         })
+    }
+
+    fn save_outcomes(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        let (Some(folder), Some(cluster)) = (&self.folder, self.records.cluster) else {
+            return Ok(());
+        };
+        outcomes::save(folder.path(), cluster, bytes)
+            .map_err(StorageError::io("save the outcomes in", folder.path()))
+    }
+
+    fn load_outcomes(&self) -> Option<Vec<u8>> {
+        outcomes::load(self.folder.as_ref()?.path(), self.records.cluster?)
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {

@@ -65,7 +65,7 @@ pub fn restore_before(
     before: LogIndex,
     logs: &[PathBuf],
 ) -> Result<RestoreReport, OfflineError> {
-    restore_before_with(from, to, before, logs, RestoredCursors::Keep)
+    restore_before_with(from, to, before, logs, RestoredCursors::Forget)
 }
 
 /// Like [`restore_before`], but the caller chooses what happens to the cursors. For internal use only.

@@ -3,6 +3,7 @@
 use super::repair::{Step::*, damage, folder_of, repaired};
 use super::*;
 use crate::notes::{COPY, FAILED_BATCH, OUTVOTED, TIE};
+use crate::offline::{RestoredCursors, restore_before_with, restore_with};
 
 /// Restores into an empty folder, and checks that no source has changed.
 fn rewound(before: u64, sources: &[&TempDir]) -> Result<(TempDir, RestoreReport), String> {
@@ -133,7 +134,7 @@ fn the_folder_of_a_removed_node_is_not_restored() {
 }
 
 #[test]
-fn a_restore_drops_notes_and_clamps_cursors() {
+fn a_restore_drops_notes_and_cursors_or_clamps_the_cursors() {
     for _ in each_store_kind() {
         let dir = member_folder();
         let whole = tempfile::tempdir().unwrap();
@@ -142,7 +143,21 @@ fn a_restore_drops_notes_and_clamps_cursors() {
         }
         assert_eq!(content(&dir).readers().count(), 1);
         restore(dir.path(), whole.path()).unwrap();
-        for (to, at) in [(whole, 40), (rewound(25, &[&dir]).unwrap().0, 24)] {
+        for to in [whole, rewound(25, &[&dir]).unwrap().0] {
+            assert_eq!(content(&to).cursors, [].into());
+        }
+
+        let [whole, part] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        restore_with(dir.path(), whole.path(), RestoredCursors::Keep).unwrap();
+        restore_before_with(
+            dir.path(),
+            part.path(),
+            LogIndex(25),
+            &[],
+            RestoredCursors::Keep,
+        )
+        .unwrap();
+        for (to, at) in [(whole, 40), (part, 24)] {
             assert_eq!(
                 content(&to).cursors,
                 [("a reader".to_owned(), LogIndex(at))].into()

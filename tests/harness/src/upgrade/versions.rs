@@ -16,7 +16,7 @@ use crate::replicas::slot::Slot;
 pub(super) enum StartVersion {
     /// The version of a cluster that has never switched.
     Initial,
-    /// The version of a new cluster whose automatic upgrades are off.
+    /// The version of a cluster that the release has created with automatic upgrades off.
     WithoutAutomaticUpgrade,
     /// The newest version that the released commit supports.
     Newest,

@@ -117,7 +117,7 @@ impl Raft {
         self.addr().send(GetVersions).await.map_err(|_| NodeEnded)
     }
 
-    /// Allows this node to switch the cluster to newer versions while it is the leader. This is needed only if
+    /// Ends this node's hold on the switch to newer versions. This is needed only if
     /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off; see [`AllowUpgrade`].
     ///
     /// # Errors

@@ -1,0 +1,48 @@
+//! Refuses a snapshot with a field whose value this program would lose.
+
+use std::io::Read;
+
+use super::{Replica, Stall};
+use crate::machine::codec::{IgnoredField, find_ignored_fields};
+
+impl Replica {
+    /// Restores the state machine from `from`.
+    ///
+    /// # Errors
+    /// The state machine has failed. Or it lacks a field, and the replica then waits for another program.
+    pub(super) fn restore_without_loss(&mut self, from: &mut dyn Read) -> Result<(), String> {
+        let (restored, found) = find_ignored_fields(|| self.restore_machine(from));
+        restored?;
+
+        let mut lost = found.fields;
+        lost.retain(|field| field.has_value);
+        if !lost.is_empty() && self.journal.is_none() {
+            let unread = self.find_unread_fields()?;
+            lost.retain(|field| !unread.iter().any(|it| it.is_same_field(field)));
+        }
+        if lost.is_empty() {
+            return Ok(());
+        }
+
+        self.upgrade_stall = Stall::StateNotRestored;
+        let mut fields: Vec<_> = lost.iter().map(ToString::to_string).collect();
+        fields.dedup();
+        Err(format!(
+            "this program would lose the value of {}. The snapshot is unchanged, so you can return to the previous \
+             program. If you have renamed a field, add `#[serde(alias)]` with its old name. To drop a field on purpose, \
+             keep it as `#[serde(default, skip_serializing)] name: IgnoredAny`. If a newer program has written the snapshot, upgrade this node",
+            fields.join(", and of ")
+        ))
+    }
+
+    /// Returns the fields that this program writes but never reads, such as a struct's `tag`. They show when it restores
+    /// its own snapshot.
+    fn find_unread_fields(&mut self) -> Result<Vec<IgnoredField>, String> {
+        let mut own = Vec::new();
+        self.write_state(&mut own)
+            .map_err(|error| error.to_string())?;
+
+        let (restored, found) = find_ignored_fields(|| self.restore_machine(&mut own.as_slice()));
+        restored.map(|()| found.fields)
+    }
+}

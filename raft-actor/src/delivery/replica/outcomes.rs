@@ -1,0 +1,268 @@
+//! Checks that this program reproduces what the node has applied before.
+//!
+//! A restart computes the state from the log again, with whatever program now runs. So the node keeps its *outcomes*: how far
+//! it has applied the log, which commands it has refused, and which fields it has ignored. Responses are not compared,
+//! because a reworded error is harmless.
+//!
+//! Invariants:
+//! - Stored outcomes end at an entry that this node has applied without a failure. If the log has that entry, it is
+//!   committed.
+//! - They are replaced only when the state has reached their end.
+//! - Where no outcomes exist, a field that is lost while the node catches up raises a *doubt*, which the node then
+//!   [resolves](crate::group::compare) with a comparison.
+
+use std::collections::BTreeMap;
+
+use raft_core::{LogId, LogIndex};
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
+
+use crate::NodeFailure;
+use crate::config::wording::SettingSyntax;
+use crate::ledger::Ledger;
+use crate::machine::codec::{Findings, IgnoredField};
+
+/// With more ignored fields than this, the node forgets them, and checks only later entries.
+const MAX_FIELDS: usize = 1000;
+
+/// The fields with a value that were ignored in applied commands.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct IgnoredFields {
+    /// Nothing is known about earlier entries.
+    from: LogIndex,
+    /// The hash of each field's name, and the last entry that had it. A type can be renamed, so its name does not count.
+    last_seen: BTreeMap<u64, LogIndex>,
+}
+
+/// The outcomes in their stored form. They are a MessagePack map, so later releases can add fields.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredOutcomes {
+    pub(super) last: LogId,
+    /// The version of the state machine that the program has supported.
+    supported_version: u32,
+    /// The first entry that `refused` covers.
+    refused_from: LogIndex,
+    /// The first and the last index of each run of refused commands.
+    refused: Vec<(LogIndex, LogIndex)>,
+    ignored: IgnoredFields,
+    /// With this code, an operator accepts a change of exactly these outcomes.
+    #[serde(skip)]
+    code: String,
+}
+
+impl StoredOutcomes {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(Self {
+            code: format!("{:08x}", XxHash3_64::oneshot(bytes) >> 32),
+            ..rmp_serde::from_slice(bytes).ok()?
+        })
+    }
+
+    fn was_refused(&self, index: LogIndex) -> Option<bool> {
+        let position = self.refused.partition_point(|(_, last)| *last < index);
+        let run = self.refused.get(position);
+        (index >= self.refused_from).then(|| run.is_some_and(|(first, _)| *first <= index))
+    }
+
+    /// Describes what this program does differently with a command that these outcomes cover.
+    fn find_change(&self, command: &AppliedCommand<'_>, supported_version: u32) -> Option<String> {
+        let index = command.index;
+        match (self.was_refused(index), command.is_refused) {
+            (Some(false), true) => {
+                let cause = match &command.findings.field_error {
+                    Some(error) => format!(" ({})", crate::printable(error)),
+                    None => String::new(),
+                };
+                return Some(format!(
+                    "refuses the command of entry {index}{cause}, which this node has applied"
+                ));
+            }
+            (Some(true), false) => {
+                return Some(format!(
+                    "applies the command of entry {index}, which this node has refused"
+                ));
+            }
+            _ => {}
+        }
+
+        // Before a switch, a newer program must not use its new fields, so a rollback may ignore them.
+        let is_rollback = supported_version.max(command.version) < self.supported_version;
+        if is_rollback || index < self.ignored.from {
+            return None;
+        }
+        let is_new = |field: &&IgnoredField| !self.ignored.last_seen.contains_key(&field.key_hash);
+        let field = command.lost_fields().find(is_new)?;
+        Some(format!(
+            "drops the value of {field}, in the command of entry {index}"
+        ))
+    }
+}
+
+/// What the state machine has done with one command.
+pub(super) struct AppliedCommand<'a> {
+    pub(super) index: LogIndex,
+    /// The version of the state machine at this entry.
+    pub(super) version: u32,
+    pub(super) is_refused: bool,
+    pub(super) findings: &'a Findings,
+}
+
+impl AppliedCommand<'_> {
+    fn lost_fields(&self) -> impl Iterator<Item = &IgnoredField> {
+        let fields = self.findings.fields.iter();
+        fields.filter(|field| field.has_value && !self.is_refused)
+    }
+}
+
+/// See the [module](self).
+#[derive(Default)]
+pub(crate) struct Outcomes {
+    /// What the node had stored before this start.
+    earlier: Option<StoredOutcomes>,
+    is_change_accepted: bool,
+    supported_version: u32,
+    ignored: IgnoredFields,
+    /// The end of the stored outcomes, if they need no update at that entry.
+    saved_index: LogIndex,
+    /// See [`HistoryEnd`](crate::shared::history_end). Until it is known, every entry can be history.
+    pub(crate) history_end: Option<LogIndex>,
+    /// Whether there is a doubt that the node has not noted yet.
+    pub(crate) has_new_doubt: bool,
+}
+
+impl Outcomes {
+    /// `accepted_codes` is the setting [`accept_changed_history`](crate::Config::accept_changed_history).
+    pub(super) fn new(
+        earlier: Option<StoredOutcomes>,
+        supported_version: u32,
+        accepted_codes: &str,
+    ) -> Self {
+        let is_change_accepted = earlier.as_ref().is_some_and(|earlier| {
+            accepted_codes
+                .split(',')
+                .any(|code| code.trim() == earlier.code)
+        });
+        let unchanged = earlier.as_ref().filter(|_| !is_change_accepted);
+
+        Self {
+            saved_index: unchanged.map_or(LogIndex::ZERO, |earlier| earlier.last.index),
+            earlier,
+            is_change_accepted,
+            supported_version,
+            ..Self::default()
+        }
+    }
+
+    /// The last entry that the node is known to have applied before this start.
+    pub(super) fn earlier_end(&self) -> Option<LogIndex> {
+        self.earlier.as_ref().map(|earlier| earlier.last.index)
+    }
+
+    /// Called when a snapshot or a database has provided the state up to `applied`. Adopts what is known about those entries.
+    pub(super) fn resume_after(&mut self, applied: LogIndex) {
+        let Some(earlier) = self.earlier.as_ref().filter(|it| it.last.index >= applied) else {
+            self.ignored.from = applied.next();
+            return;
+        };
+
+        self.ignored.from = earlier.ignored.from.min(applied.next());
+        for (&field, &last) in &earlier.ignored.last_seen {
+            self.ignored
+                .last_seen
+                .entry(field)
+                .or_insert(last.min(applied));
+        }
+    }
+
+    /// Compares the outcome of `command` with the earlier one, and records it.
+    ///
+    /// # Errors
+    /// The outcomes differ.
+    #[inline]
+    pub(super) fn check(&mut self, command: &AppliedCommand<'_>) -> Result<(), NodeFailure> {
+        let earlier = self
+            .earlier
+            .as_ref()
+            .filter(|it| command.index <= it.last.index);
+        if let Some(earlier) = earlier
+            && !self.is_change_accepted
+            && let Some(change) = earlier.find_change(command, self.supported_version)
+        {
+            return Err(changed_history(command.index, &change, &earlier.code));
+        }
+
+        let is_checked = earlier.is_some_and(|earlier| command.index >= earlier.ignored.from);
+        for field in command.lost_fields() {
+            self.record_lost_field(field, command.index, is_checked);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn record_lost_field(&mut self, field: &IgnoredField, index: LogIndex, is_checked: bool) {
+        let is_new = self
+            .ignored
+            .last_seen
+            .insert(field.key_hash, index)
+            .is_none();
+        let is_history = self.history_end.is_none_or(|end| index <= end);
+        if is_new && is_history && !is_checked && !self.has_new_doubt {
+            tracing::warn!(
+                %index,
+                "this program ignores {field}, which has a value in the log, so this node compares its state with the \
+                 others before it serves"
+            );
+            self.has_new_doubt = true;
+        }
+
+        if self.ignored.last_seen.len() > MAX_FIELDS {
+            self.ignored = IgnoredFields {
+                from: index.next(),
+                last_seen: BTreeMap::new(),
+            };
+        }
+    }
+
+    /// Returns the outcomes up to the end of `ledger`, if the stored ones should be replaced. The log begins at `log_start`,
+    /// and a restart applies the entries after `snapshot`.
+    pub(super) fn encode_if_changed(
+        &mut self,
+        ledger: &Ledger,
+        log_start: LogIndex,
+        snapshot: LogIndex,
+    ) -> Option<Vec<u8>> {
+        let last = ledger.last_applied();
+        let is_behind = self.earlier_end().is_some_and(|end| last.index < end);
+        // The next start would take the field for harmless, so the note of a doubt must be stored first.
+        if last.index == self.saved_index || is_behind || self.has_new_doubt {
+            return None;
+        }
+
+        self.saved_index = last.index;
+        self.earlier = None;
+        self.ignored.last_seen.retain(|_, last| *last >= log_start);
+
+        let (refused_from, refused) = ledger.refusals_after(snapshot);
+        let outcomes = StoredOutcomes {
+            last,
+            supported_version: self.supported_version,
+            refused_from,
+            refused,
+            ignored: self.ignored.clone(),
+            code: String::new(),
+        };
+        rmp_serde::to_vec_named(&outcomes).ok()
+    }
+}
+
+fn changed_history(index: LogIndex, change: &str, code: &str) -> NodeFailure {
+    let setting = SettingSyntax::current().format_assignment("accept_changed_history", code);
+    let message = format!(
+        "this program would change the stored data, because it {change}. Nothing was changed, so you can return to the \
+         previous program. If you have renamed a field, add `#[serde(alias)]` with its old name. To drop a field on purpose, \
+         keep it as `#[serde(default, skip_serializing)] name: IgnoredAny`. For a new rule, raise `supported_version`, and keep the old rule for earlier \
+         versions. If the data folder is only left over from a trial, delete it. To accept the changed data instead, start \
+         with {setting}"
+    );
+    NodeFailure::ChangedHistory { index, message }
+}

@@ -1,0 +1,95 @@
+//! A node with a new disk does not serve a state that lacks the values of a field.
+
+use std::time::Duration;
+
+use raft_actor::monitoring::{HealthWarning, NotReady};
+use raft_actor::{NodeId, ReadError};
+
+use super::releases::*;
+use super::*;
+use crate::support::{in_time, wait_until};
+
+/// Commits `command` with the release `Old`, and lets node 3 return with a new disk and the release `New`.
+async fn replace_node<Old: Release, New: Release>(command: Old) -> (Cluster, Vec<Raft>) {
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all::<Old>(&cluster).await;
+    nodes[0].apply::<Notebook<_>>(&command).await.unwrap();
+    stop_all(nodes.split_off(2)).await;
+
+    // Without outcomes, the node knows as little as one with a new disk, and it remains a voter.
+    let mut opened = cluster.disk(3).open(Some(NodeId(3))).unwrap();
+    opened.store.save_outcomes(&[]).unwrap();
+    opened.store.close().unwrap();
+
+    cluster.reconfigure(3, |config| config.propose_timeout(Duration::from_secs(5)));
+    nodes.push(cluster.handle_with(3, Notebook::<New>::default()).await);
+    (cluster, nodes)
+}
+
+async fn assert_does_not_serve(node: &Raft) {
+    let read = node.read(|notebook: &Notebook<RenamedOption>| notebook.lines.clone());
+    assert_eq!(read.await, Err(ReadError::Outvoted));
+
+    wait_until("the difference", async || {
+        let warnings = node.health().await.unwrap().warnings;
+        warnings
+            .iter()
+            .any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
+    })
+    .await;
+    assert_eq!(node.health().await.unwrap().why, Some(NotReady::Outvoted));
+}
+
+#[tokio::test]
+async fn a_node_that_has_lost_a_value_serves_only_after_its_program_is_corrected() {
+    let (cluster, mut nodes) =
+        replace_node::<_, RenamedOption>(First::new("one", Some("ann"))).await;
+    assert_does_not_serve(&nodes[2]).await;
+
+    nodes[2].shutdown().await.unwrap();
+    nodes[2] = cluster
+        .handle_with(3, Notebook::<RenamedOption>::default())
+        .await;
+    assert_does_not_serve(&nodes[2]).await;
+
+    nodes[2].shutdown().await.unwrap();
+    nodes[2] = cluster.handle_with(3, Notebook::<Alias>::default()).await;
+    let read = nodes[2].wait_for(|notebook: &Notebook<Alias>| Some(notebook.lines.clone()));
+    assert_eq!(in_time(read).await.unwrap().value, ["ann: one"]);
+}
+
+#[tokio::test]
+async fn an_operator_can_replace_the_state_that_has_lost_a_value() {
+    let (_cluster, nodes) = replace_node::<_, RenamedOption>(First::new("one", Some("ann"))).await;
+    assert_does_not_serve(&nodes[2]).await;
+
+    nodes[0].trust(NodeId(1)).await.unwrap();
+    let read = nodes[2].wait_for(|notebook: &Notebook<RenamedOption>| Some(notebook.lines.clone()));
+    assert_eq!(in_time(read).await.unwrap().value, ["ann: one"]);
+}
+
+#[tokio::test]
+async fn a_field_that_all_nodes_ignore_only_causes_a_comparison() {
+    let (_cluster, nodes) = replace_node::<_, Tagged>(Tagged { text: "one".into() }).await;
+    let read = nodes[2].wait_for(|notebook: &Notebook<Tagged>| Some(notebook.lines.clone()));
+    assert_eq!(in_time(read).await.unwrap().value, ["?: one"]);
+}
+
+#[tokio::test]
+async fn a_node_does_not_wait_for_voters_of_another_version() {
+    let (_cluster, nodes) =
+        replace_node::<_, DroppedInNewVersion>(First::new("one", Some("ann"))).await;
+    let read =
+        nodes[2].wait_for(|notebook: &Notebook<DroppedInNewVersion>| Some(notebook.lines.len()));
+    assert_eq!(in_time(read).await.unwrap().value, 1);
+}
+
+#[tokio::test]
+async fn a_new_cluster_answers_its_first_command_although_it_ignores_a_field() {
+    for size in [1, 3] {
+        let nodes = start_all::<Tagged>(&new_cluster(size)).await;
+        let command = Tagged { text: "one".into() };
+        nodes[0].apply::<Notebook<_>>(&command).await.unwrap();
+        assert_eq!(lines::<Tagged>(&nodes[0]).await, ["?: one"]);
+    }
+}
