@@ -99,6 +99,13 @@ fn a_node_warns_only_of_a_first_state_that_it_has_not_imported() {
     for _ in 0..2 {
         assert_eq!(warnings(&["--first-state=app.db"]), "");
     }
+
+    // The import was only a trial, and the old program has continued.
+    raft_sqlite::Connection::open(folder.path().join("app.db"))
+        .unwrap()
+        .execute_batch("CREATE TABLE later (v)")
+        .unwrap();
+    assert!(warnings(&["--first-state=app.db"]).contains("ignoring the first state"));
 }
 
 mod needs_mount {

@@ -12,6 +12,9 @@ pub const COPY: &str = "\0raft copy";
 pub const TIE: &str = "\0raft tie";
 /// At this index, a majority agreed on another state than this node's. It counts only together with [`TIE`].
 pub const MINORITY: &str = "\0raft minority";
+/// The replicas differed at this index, but nothing spoke against this node's responses. It counts only if [`TIE`] has the
+/// same index.
+pub const RESPONSES_CONFIRMED: &str = "\0raft responses confirmed";
 /// The node does not serve, because its state differed at this index from a majority or from a trusted node.
 pub const OUTVOTED: &str = "\0raft outvoted";
 /// An operator has decided that a snapshot that ends after this index replaces the state. It counts only together with
@@ -21,7 +24,7 @@ pub const REBUILD: &str = "\0raft rebuild";
 /// carry out the rebuild. It counts only together with [`OUTVOTED`], and only if that note has no higher index.
 pub const DECLARED_WRONG: &str = "\0raft declared wrong";
 /// The program ignored the value of a field while the node built its state, and no comparison has confirmed the state since.
-/// The node had applied this entry by then.
+/// The index is 0 until a comparison finds a difference, and then that of the comparison.
 pub const DOUBT: &str = "\0raft doubt";
 /// The commit of a transaction that ended at this index has failed.
 pub const FAILED_BATCH: &str = "\0raft failed batch";

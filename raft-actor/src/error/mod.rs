@@ -648,8 +648,9 @@ pub enum NodeFailure {
         "diverged: at entry {index}, the state of this node has digest {own:032x}, but that of a majority has \
          {majority:032x}. If you are adding a state machine to a cluster that had none, that cannot be done one node at \
          a time: stop all nodes first, and then start them all with the new program. Otherwise, the usual cause is that \
-         `apply` depends on the clock, on random numbers or on the order of a `HashMap`, or that a snapshot is wrong. \
-         Correct that in the program: `testing::check` finds such mistakes. The majority can be wrong, so keep this \
+         `apply` depends on the clock, on random numbers or on the order of a `HashMap`, that a snapshot is wrong, or \
+         that a new release treats old commands differently. Correct that in the program: `testing::check` finds such \
+         mistakes. The majority can be wrong, so keep this \
          node's data folder, start it again, and run `raftctl compare`, or call `Raft::compare` if there is no HTTP \
          server. If only the responses differ, and harmlessly, you can turn the setting `compare_responses` off on all nodes. They can \
          then give different responses unnoticed, a wrong state is found only by the next comparison, and nothing at \

@@ -26,7 +26,7 @@ use self::compare::have_same_somes;
 use self::decode::NestedSomeMode;
 use self::encode::Nils;
 use self::ignored::FieldSearch;
-pub(crate) use self::ignored::{Findings, IgnoredField, find_ignored_fields};
+pub(crate) use self::ignored::{FIELD_ADVICE, Findings, IgnoredField, find_ignored_fields};
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
 use crate::Propose;

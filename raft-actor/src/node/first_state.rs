@@ -46,12 +46,14 @@ impl PreparedNode {
         Ok(())
     }
 
-    /// Warns if a member ignores a first state that no cluster has imported. The folder may be left over from a trial.
+    /// Warns if a member ignores a first state that it has not imported in its current form. The folder may be left over from a trial.
     pub(super) fn warn_of_unused_first_state(&self) {
         if let Some(path) = &self.config.first_state
             && self.store.identity.known.is_some()
-            && !self.may_have_first_state()
             && path.exists()
+            && !self
+                .import_mark()
+                .is_some_and(|mark| is_unchanged_since(path, &mark))
         {
             tracing::warn!(
                 "ignoring the first state {}, because the data folder already belongs to a cluster. If that folder is only \
@@ -206,6 +208,14 @@ impl PreparedNode {
         batch.push(Some(hard_state), None, [].into());
         Ok(self.store.store.write(&batch)?)
     }
+}
+
+fn is_unchanged_since(file: &Path, mark: &Path) -> bool {
+    let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+    // SQLite writes to its WAL first.
+    let mut wal = file.as_os_str().to_owned();
+    wal.push("-wal");
+    modified(file).max(modified(wal.as_ref())) <= modified(mark)
 }
 
 fn create_mark(mark: &Path) -> io::Result<()> {

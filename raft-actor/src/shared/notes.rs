@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use raft_core::LogIndex;
 use raft_storage::notes::{
-    COPY, DECLARED_WRONG, DOUBT, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, TIE,
+    COPY, DECLARED_WRONG, DOUBT, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, RESPONSES_CONFIRMED,
+    TIE,
 };
 
 /// What the [notes](raft_storage::notes) mean together.
@@ -15,6 +16,8 @@ pub(crate) struct Notes {
     pub(crate) differs_at: Option<LogIndex>,
     pub(crate) is_in_minority: bool,
     pub(crate) is_in_doubt: bool,
+    /// Whether this node may have refused other commands than the other replicas.
+    pub(crate) has_disputed_responses: bool,
     pub(crate) outvoted_at: Option<LogIndex>,
     /// Whether an operator has decided that this node's state is to be replaced.
     pub(crate) is_rebuilding: bool,
@@ -42,6 +45,8 @@ impl Notes {
             is_copy: note(COPY).is_some(),
             differs_at,
             is_in_minority,
+            has_disputed_responses: outvoted_at.is_some()
+                || (differs_at.is_some() && differs_at != note(RESPONSES_CONFIRMED)),
             is_in_doubt: note(DOUBT).is_some(),
             outvoted_at,
             is_rebuilding,

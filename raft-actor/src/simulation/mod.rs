@@ -267,6 +267,8 @@ impl Node {
         let read_limiter = ReadLimiter::new(config.propose_timeout, Default::default());
         let mut replica = recover_replica(Some(Box::new(machine)), &opened, &config)?;
         let state = replica.prepare_to_run(&opened)?;
+        // A start takes no simulated time, even if it has applied slow commands.
+        TIME_SPENT.take();
         let (start, store, _) =
             RecoveredGroup::recover(config, addresses, &state, opened, ClusterId(cluster), now)?;
 

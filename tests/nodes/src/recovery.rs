@@ -77,9 +77,11 @@ impl World {
         }
         if !self.is_upgrade_automatic {
             self.is_upgrade_allowed = true;
-            self.call_when_unpaused(leader, self.hosts[leader].process_id, |node, now| {
-                node.allow_upgrade(now)
-            });
+            for at in 0..self.hosts.len() {
+                self.call_when_unpaused(at, self.hosts[at].process_id, |node, now| {
+                    node.allow_upgrade(now)
+                });
+            }
         }
 
         // The leader must promote joining learners by itself, except for a single spare.

@@ -1,9 +1,10 @@
 //! Refuses a snapshot with a field whose value this program would lose.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 
 use super::{Replica, Stall};
-use crate::machine::codec::{IgnoredField, find_ignored_fields};
+use crate::machine::codec::{FIELD_ADVICE, IgnoredField, find_ignored_fields};
 
 impl Replica {
     /// Restores the state machine from `from`.
@@ -24,13 +25,18 @@ impl Replica {
             return Ok(());
         }
 
+        // The code names the fields, so it also holds for later snapshots that have only these.
+        let hashes: BTreeSet<_> = lost.iter().map(|field| field.key_hash).collect();
+        let Err(acceptance) = self.outcomes.check_accepted(&format!("{hashes:?}")) else {
+            return Ok(());
+        };
+
         self.upgrade_stall = Stall::StateNotRestored;
         let mut fields: Vec<_> = lost.iter().map(ToString::to_string).collect();
         fields.dedup();
         Err(format!(
             "this program would lose the value of {}. The snapshot is unchanged, so you can return to the previous \
-             program. If you have renamed a field, add `#[serde(alias)]` with its old name. To drop a field on purpose, \
-             keep it as `#[serde(default, skip_serializing)] name: IgnoredAny`. If a newer program has written the snapshot, upgrade this node",
+             program. If a newer program has written it, upgrade this node. {FIELD_ADVICE}. {acceptance}",
             fields.join(", and of ")
         ))
     }

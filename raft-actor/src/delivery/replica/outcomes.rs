@@ -20,10 +20,12 @@ use twox_hash::XxHash3_64;
 use crate::NodeFailure;
 use crate::config::wording::SettingSyntax;
 use crate::ledger::Ledger;
-use crate::machine::codec::{Findings, IgnoredField};
+use crate::machine::codec::{FIELD_ADVICE, Findings, IgnoredField};
 
 /// With more ignored fields than this, the node forgets them, and checks only later entries.
 const MAX_FIELDS: usize = 1000;
+
+const RULE_ADVICE: &str = "To change a rule or a type, raise `supported_version`, and keep the old behaviour for earlier versions";
 
 /// The fields with a value that were ignored in applied commands.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -45,15 +47,15 @@ pub(super) struct StoredOutcomes {
     /// The first and the last index of each run of refused commands.
     refused: Vec<(LogIndex, LogIndex)>,
     ignored: IgnoredFields,
-    /// With this code, an operator accepts a change of exactly these outcomes.
+    /// The hash of the stored form.
     #[serde(skip)]
-    code: String,
+    hash: u64,
 }
 
 impl StoredOutcomes {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         Some(Self {
-            code: format!("{:08x}", XxHash3_64::oneshot(bytes) >> 32),
+            hash: XxHash3_64::oneshot(bytes),
             ..rmp_serde::from_slice(bytes).ok()?
         })
     }
@@ -64,23 +66,28 @@ impl StoredOutcomes {
         (index >= self.refused_from).then(|| run.is_some_and(|(first, _)| *first <= index))
     }
 
-    /// Describes what this program does differently with a command that these outcomes cover.
-    fn find_change(&self, command: &AppliedCommand<'_>, supported_version: u32) -> Option<String> {
+    /// Returns what this program does differently with a command that these outcomes cover, and how to avoid that.
+    fn find_change(
+        &self,
+        command: &AppliedCommand<'_>,
+        supported_version: u32,
+    ) -> Option<(String, &'static str)> {
         let index = command.index;
         match (self.was_refused(index), command.is_refused) {
             (Some(false), true) => {
-                let cause = match &command.findings.field_error {
-                    Some(error) => format!(" ({})", crate::printable(error)),
-                    None => String::new(),
+                let (cause, advice) = match &command.findings.field_error {
+                    Some(error) => (format!(" ({})", crate::printable(error)), FIELD_ADVICE),
+                    None => (String::new(), RULE_ADVICE),
                 };
-                return Some(format!(
+                let change = format!(
                     "refuses the command of entry {index}{cause}, which this node has applied"
-                ));
+                );
+                return Some((change, advice));
             }
             (Some(true), false) => {
-                return Some(format!(
-                    "applies the command of entry {index}, which this node has refused"
-                ));
+                let change =
+                    format!("applies the command of entry {index}, which this node has refused");
+                return Some((change, RULE_ADVICE));
             }
             _ => {}
         }
@@ -90,11 +97,12 @@ impl StoredOutcomes {
         if is_rollback || index < self.ignored.from {
             return None;
         }
-        let is_new = |field: &&IgnoredField| !self.ignored.last_seen.contains_key(&field.key_hash);
+
+        let is_new =
+            |field: &&IgnoredField| self.ignored.last_seen.get(&field.key_hash) < Some(&index);
         let field = command.lost_fields().find(is_new)?;
-        Some(format!(
-            "drops the value of {field}, in the command of entry {index}"
-        ))
+        let change = format!("drops the value of {field}, in the command of entry {index}");
+        Some((change, FIELD_ADVICE))
     }
 }
 
@@ -119,6 +127,9 @@ impl AppliedCommand<'_> {
 pub(crate) struct Outcomes {
     /// What the node had stored before this start.
     earlier: Option<StoredOutcomes>,
+    /// The setting [`accept_changed_history`](crate::Config::accept_changed_history).
+    accepted_codes: String,
+    /// Whether an operator has accepted the first change of `earlier`, and so also the later ones.
     is_change_accepted: bool,
     supported_version: u32,
     ignored: IgnoredFields,
@@ -131,26 +142,36 @@ pub(crate) struct Outcomes {
 }
 
 impl Outcomes {
-    /// `accepted_codes` is the setting [`accept_changed_history`](crate::Config::accept_changed_history).
     pub(super) fn new(
         earlier: Option<StoredOutcomes>,
         supported_version: u32,
         accepted_codes: &str,
     ) -> Self {
-        let is_change_accepted = earlier.as_ref().is_some_and(|earlier| {
-            accepted_codes
-                .split(',')
-                .any(|code| code.trim() == earlier.code)
-        });
-        let unchanged = earlier.as_ref().filter(|_| !is_change_accepted);
-
         Self {
-            saved_index: unchanged.map_or(LogIndex::ZERO, |earlier| earlier.last.index),
+            saved_index: earlier
+                .as_ref()
+                .map_or(LogIndex::ZERO, |earlier| earlier.last.index),
             earlier,
-            is_change_accepted,
+            accepted_codes: accepted_codes.to_owned(),
             supported_version,
             ..Self::default()
         }
+    }
+
+    /// Succeeds if an operator has accepted the change that `identity` describes.
+    ///
+    /// # Errors
+    /// Returns the last sentence for the error about that change, with its code.
+    pub(super) fn check_accepted(&self, identity: &str) -> Result<(), String> {
+        let code = format!("{:08x}", XxHash3_64::oneshot(identity.as_bytes()) >> 32);
+        if self.accepted_codes.split(',').any(|it| it.trim() == code) {
+            return Ok(());
+        }
+
+        let setting = SettingSyntax::current().format_assignment("accept_changed_history", &code);
+        Err(format!(
+            "To accept the changed data instead, stop all nodes, and start this one with {setting}"
+        ))
     }
 
     /// The last entry that the node is known to have applied before this start.
@@ -186,9 +207,15 @@ impl Outcomes {
             .filter(|it| command.index <= it.last.index);
         if let Some(earlier) = earlier
             && !self.is_change_accepted
-            && let Some(change) = earlier.find_change(command, self.supported_version)
+            && let Some((change, advice)) = earlier.find_change(command, self.supported_version)
         {
-            return Err(changed_history(command.index, &change, &earlier.code));
+            self.check_accepted(&format!("{} {change}", earlier.hash))
+                .map_err(|acceptance| {
+                    changed_history(command.index, &change, advice, &acceptance)
+                })?;
+            tracing::warn!("as accepted, this program {change}, and may change later commands too");
+            self.is_change_accepted = true;
+            self.saved_index = LogIndex::ZERO;
         }
 
         let is_checked = earlier.is_some_and(|earlier| command.index >= earlier.ignored.from);
@@ -206,7 +233,13 @@ impl Outcomes {
             .insert(field.key_hash, index)
             .is_none();
         let is_history = self.history_end.is_none_or(|end| index <= end);
-        if is_new && is_history && !is_checked && !self.has_new_doubt {
+        if is_new && !is_checked && !is_history {
+            tracing::warn!(
+                %index,
+                "this program ignores {field}, which has a value. If other nodes read it, their states differ from this one: \
+                 upgrade this node before its next snapshot"
+            );
+        } else if is_new && !is_checked {
             tracing::warn!(
                 %index,
                 "this program ignores {field}, which has a value in the log, so this node compares its state with the \
@@ -249,20 +282,16 @@ impl Outcomes {
             refused_from,
             refused,
             ignored: self.ignored.clone(),
-            code: String::new(),
+            hash: 0,
         };
         rmp_serde::to_vec_named(&outcomes).ok()
     }
 }
 
-fn changed_history(index: LogIndex, change: &str, code: &str) -> NodeFailure {
-    let setting = SettingSyntax::current().format_assignment("accept_changed_history", code);
+fn changed_history(index: LogIndex, change: &str, advice: &str, acceptance: &str) -> NodeFailure {
     let message = format!(
         "this program would change the stored data, because it {change}. Nothing was changed, so you can return to the \
-         previous program. If you have renamed a field, add `#[serde(alias)]` with its old name. To drop a field on purpose, \
-         keep it as `#[serde(default, skip_serializing)] name: IgnoredAny`. For a new rule, raise `supported_version`, and keep the old rule for earlier \
-         versions. If the data folder is only left over from a trial, delete it. To accept the changed data instead, start \
-         with {setting}"
+         previous program. {advice}. A folder with only test data can be deleted. {acceptance}"
     );
     NodeFailure::ChangedHistory { index, message }
 }

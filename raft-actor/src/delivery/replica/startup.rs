@@ -102,13 +102,13 @@ impl Replica {
     }
 
     /// Applies the log up to the end of the stored outcomes, so that a program that changes them does not start. After a
-    /// difference, it ends at that entry instead. The node may be too far behind to learn from a leader that these entries are
+    /// difference, it also reaches that entry. The node may be too far behind to learn from a leader that these entries are
     /// committed, and would otherwise set an earlier state aside.
     ///
     /// # Errors
     /// The state machine has failed, or has changed an outcome.
     fn apply_known_entries(&mut self, log: &dyn LogReader) -> Result<(), NodeFailure> {
-        let Some(last) = self.notes.differs_at.or(self.outcomes.earlier_end()) else {
+        let Some(last) = self.notes.differs_at.max(self.outcomes.earlier_end()) else {
             return Ok(());
         };
         if last > self.last_at_start.index || !self.has_machine() || self.is_waiting_for_upgrade() {
@@ -247,8 +247,7 @@ pub(crate) fn recover_replica(
 /// Returns the stored outcomes, if they are about this log and can be relied on.
 fn load_outcomes(opened: &OpenedStore) -> Option<StoredOutcomes> {
     // A replica that has differed is repaired by computing its state again.
-    let notes = Notes::of(&opened.cursors);
-    if notes.differs_at.or(notes.outvoted_at).is_some() {
+    if Notes::of(&opened.cursors).has_disputed_responses {
         return None;
     }
 

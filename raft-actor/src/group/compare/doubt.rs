@@ -41,7 +41,7 @@ impl<P: Ports> Group<P> {
         if self.notes.get(DOUBT).is_none() {
             self.comparer.without_witness_since = None;
             if applied.has_new_doubt {
-                self.set_note(DOUBT, Some(applied.index));
+                self.set_note(DOUBT, Some(LogIndex::ZERO));
             }
             return None;
         }
@@ -104,7 +104,7 @@ impl<P: Ports> Group<P> {
             tracing::error!(
                 index = %marker,
                 "this node does not serve, because its state differs from the voters', and its program has ignored a field \
-                 of the log. If you have renamed that field, add `#[serde(alias)]` with its old name. Then run `raftctl compare`"
+                 of the log. If you have renamed that field, keep its old name with `#[serde(rename)]`. Then run `raftctl compare`"
             );
             self.note_difference(marker);
             self.set_note(DOUBT, Some(marker));
@@ -118,7 +118,9 @@ impl<P: Ports> Group<P> {
             && self.other_voters().next().is_some()
             && now < since + MAX_WAIT_FOR_WITNESS;
 
-        if !may_find_one && self.notes.get(TIE).is_none() {
+        let has_differed =
+            self.notes.get(DOUBT) > Some(LogIndex::ZERO) && self.notes.get(TIE).is_some();
+        if !may_find_one && !has_differed {
             tracing::warn!(
                 "this node serves without a comparison, because no voter can provide a fingerprint of the same version"
             );

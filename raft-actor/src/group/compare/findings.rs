@@ -8,8 +8,11 @@
 use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
-use raft_storage::notes::{COPY, DECLARED_WRONG, MINORITY, OUTVOTED, REBUILD, TIE};
+use raft_storage::notes::{
+    COPY, DECLARED_WRONG, MINORITY, OUTVOTED, REBUILD, RESPONSES_CONFIRMED, TIE,
+};
 
+use super::RESPONSES;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::group::serving::successor::Reason;
@@ -194,14 +197,21 @@ impl<P: Ports> Group<P> {
                     .collect();
                 tracing::error!(%index, ?minority, "a minority of the replicas differs in {parts}: take that minority away from its clients, replace no node, and run `raftctl compare`");
 
-                self.note_difference(index);
                 let is_in_minority = found
                     .member(self.view.id)
                     .is_some_and(|own| own.is_in_minority);
+                self.set_note(RESPONSES_CONFIRMED, (!is_in_minority).then_some(index));
+                self.note_difference(index);
                 self.set_note(MINORITY, is_in_minority.then_some(index));
             }
             Verdict::Tie => {
                 tracing::error!(%index, "the replicas differ in {parts}, and no majority agrees: stop the clients that write, replace no node, and run `raftctl compare`");
+
+                let responses_differ = found.has_ignored_difference()
+                    || found
+                        .compared()
+                        .any(|member| member.parts.contains_key(RESPONSES));
+                self.set_note(RESPONSES_CONFIRMED, (!responses_differ).then_some(index));
                 self.note_difference(index);
             }
         }
@@ -221,6 +231,7 @@ impl<P: Ports> Group<P> {
         if self.notes.get(OUTVOTED).is_none() {
             self.set_note(MINORITY, None);
             self.set_note(TIE, None);
+            self.set_note(RESPONSES_CONFIRMED, None);
         }
     }
 

@@ -25,6 +25,11 @@ const MAX_SHOWN_KEY_BYTES: usize = 32;
 /// A longer value never counts as empty.
 const MAX_EMPTY_VALUE_BYTES: usize = 4096;
 
+/// Old nodes would ignore the new name of a field that only has an alias.
+pub(crate) const FIELD_ADVICE: &str = "If you have renamed a field, keep its stored name with `#[serde(rename)]`. An `alias` is \
+    enough only if you stop all nodes together. To drop a field on purpose, keep it as `#[serde(default, skip_serializing)] name: \
+    IgnoredAny`. Other changes need a higher `supported_version`";
+
 thread_local! {
     /// What this thread has found so far, or `None` outside of [`find_ignored_fields`].
     static FOUND: RefCell<Option<Findings>> = const { RefCell::new(None) };

@@ -9,7 +9,7 @@ use super::rules::Violation;
 use super::{NewMachine, OldRelease, Rule};
 use crate::StateMachine;
 use crate::ledger::Request;
-use crate::machine::codec::{self, IgnoredField, find_ignored_fields};
+use crate::machine::codec::{self, FIELD_ADVICE, IgnoredField, find_ignored_fields};
 
 /// Fails if the new release `M` ignores a field of the old release's commands in `log`.
 ///
@@ -22,9 +22,7 @@ pub(super) fn test_command_fields<M: StateMachine>(log: &Log) -> Result<(), Viol
         .find_map(|(entry, number)| Some((dropped_field::<M>(entry)?, number)));
     match dropped {
         Some((field, number)) => Err(Rule::UpgradeKeepsFields.broken()(format!(
-            "the old release has sent entry {number} with {field}, which the new release ignores. If you have renamed it, add \
-             `#[serde(alias)]` with its old name. To drop its values on purpose, keep it as \
-             `#[serde(default, skip_serializing)] name: IgnoredAny`"
+            "the old release has sent entry {number} with {field}, which the new release ignores. {FIELD_ADVICE}"
         ))),
         None => Ok(()),
     }

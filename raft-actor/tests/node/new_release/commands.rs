@@ -44,7 +44,8 @@ async fn assert_refused<R: Release>(expected: &str) {
         for id in first_stopped..=size {
             for _ in 0..2 {
                 let error = refusal(&cluster, id, Notebook::<R>::default()).await;
-                let has_ways_out = error.contains("alias") && error.contains("supported_version");
+                let has_ways_out =
+                    error.contains("previous program") && error.contains("supported_version");
                 assert!(
                     error.contains(expected) && error.contains("of entry ") && has_ways_out,
                     "{error}"
@@ -132,6 +133,48 @@ async fn a_field_that_was_always_ignored_may_stay_ignored_and_hides_no_other_los
 }
 
 #[tokio::test]
+async fn a_field_that_was_ignored_earlier_is_protected_once_a_release_has_read_it() {
+    let cluster = new_cluster(1);
+    let nodes = start_all::<DroppedOption>(&cluster).await;
+    let command = First::new("one", Some("ann"));
+    nodes[0]
+        .propose(rmp_serde::to_vec_named(&command).unwrap())
+        .await
+        .unwrap();
+    nodes[0].take_snapshot().await.unwrap();
+    stop_all(nodes).await;
+
+    stop_all(write_history(&cluster).await).await;
+    let error = refusal(&cluster, 1, Notebook::<RenamedOption>::default()).await;
+    assert!(error.contains("drops the value"), "{error}");
+}
+
+#[tokio::test]
+async fn the_only_node_that_has_refused_a_command_starts_with_the_correct_program() {
+    let cluster = new_cluster(3);
+    let mut nodes = write_history(&cluster).await;
+    stop_all(nodes.split_off(2)).await;
+    nodes[0]
+        .apply::<Notebook<_>>(&First::new("boom", None))
+        .await
+        .unwrap();
+
+    let faulty = cluster
+        .handle_with(3, Notebook::<RefusesBoom>::default())
+        .await;
+    wait_until("the divergence", async || {
+        let read = faulty.read_stale(|_: &Notebook<RefusesBoom>| ());
+        read.await.is_err()
+    })
+    .await;
+    faulty.shutdown().await.unwrap_err();
+
+    let node = cluster.handle_with(3, Notebook::<First>::default()).await;
+    let read = node.wait_for(|notebook: &Notebook<First>| Some(notebook.lines.len()));
+    assert_eq!(in_time(read).await.unwrap().value, 3);
+}
+
+#[tokio::test]
 async fn a_rollback_during_a_hold_may_ignore_the_new_field() {
     let cluster = new_cluster(1).configure(|config| config.automatic_upgrade(false));
     let nodes = start_all::<NewFieldInNewVersion>(&cluster).await;
@@ -160,18 +203,7 @@ async fn a_program_that_is_corrected_after_a_panic_starts() {
     node.apply::<Notebook<_>>(&boom).await.unwrap_err();
     node.shutdown().await.unwrap_err();
 
-    /// Refuses the command at which the other release has panicked.
-    #[derive(serde::Serialize, serde::Deserialize)]
-    struct Corrected(First);
-    impl Release for Corrected {
-        fn line(&self) -> Result<String, ApplyError> {
-            match self.0.text.as_str() {
-                "boom" => Err(ApplyError::new("no")),
-                _ => self.0.line(),
-            }
-        }
-    }
-    assert_eq!(restart_with::<Corrected>(&cluster).await, LINES);
+    assert_eq!(restart_with::<RefusesBoom>(&cluster).await, LINES);
 }
 
 #[tokio::test]
@@ -179,13 +211,12 @@ async fn a_code_accepts_one_change_and_no_later_one() {
     let mut cluster = new_cluster(1);
     stop_all(write_history(&cluster).await).await;
     let error = refusal(&cluster, 1, Notebook::<NeedsAuthor>::default()).await;
-    let code = error
-        .rsplit(|it: char| !it.is_alphanumeric())
-        .find(|word| !word.is_empty());
+    let code = code_in(&error);
 
     cluster.reconfigure(1, |config| {
-        config.accept_changed_history(format!("other, {}", code.unwrap()))
+        config.accept_changed_history(format!("other, {code}"))
     });
+    refusal(&cluster, 1, Notebook::<RenamedText>::default()).await;
     assert_eq!(restart_with::<NeedsAuthor>(&cluster).await, ["ann: one"]);
     let error = refusal(&cluster, 1, Notebook::<First>::default()).await;
     assert!(error.contains("which this node has refused"), "{error}");

@@ -26,10 +26,7 @@ async fn replace_node<Old: Release, New: Release>(command: Old) -> (Cluster, Vec
     (cluster, nodes)
 }
 
-async fn assert_does_not_serve(node: &Raft) {
-    let read = node.read(|notebook: &Notebook<RenamedOption>| notebook.lines.clone());
-    assert_eq!(read.await, Err(ReadError::Outvoted));
-
+async fn wait_for_difference(node: &Raft) {
     wait_until("the difference", async || {
         let warnings = node.health().await.unwrap().warnings;
         warnings
@@ -37,6 +34,13 @@ async fn assert_does_not_serve(node: &Raft) {
             .any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
     })
     .await;
+}
+
+async fn assert_does_not_serve(node: &Raft) {
+    let read = node.read(|notebook: &Notebook<RenamedOption>| notebook.lines.clone());
+    assert_eq!(read.await, Err(ReadError::Outvoted));
+
+    wait_for_difference(node).await;
     assert_eq!(node.health().await.unwrap().why, Some(NotReady::Outvoted));
 }
 
@@ -56,6 +60,22 @@ async fn a_node_that_has_lost_a_value_serves_only_after_its_program_is_corrected
     nodes[2] = cluster.handle_with(3, Notebook::<Alias>::default()).await;
     let read = nodes[2].wait_for(|notebook: &Notebook<Alias>| Some(notebook.lines.clone()));
     assert_eq!(in_time(read).await.unwrap().value, ["ann: one"]);
+}
+
+#[tokio::test]
+async fn the_other_nodes_stay_protected_while_the_difference_is_noted() {
+    let (cluster, nodes) = replace_node::<_, RenamedOption>(First::new("one", Some("ann"))).await;
+    for node in &nodes {
+        wait_for_difference(node).await;
+    }
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+
+    for id in [1, 2] {
+        let error = refusal(&cluster, id, Notebook::<RenamedOption>::default()).await;
+        assert!(error.contains("drops the value"), "{error}");
+    }
 }
 
 #[tokio::test]

@@ -40,3 +40,9 @@ async fn refusal(cluster: &Cluster, id: u64, machine: impl BytesStateMachine) ->
     let started = Raft::start_with(cluster.config(id), machine).await;
     started.expect_err("the node has started").to_string()
 }
+
+/// Returns the code with which `error` ends.
+fn code_in(error: &str) -> String {
+    let mut words = error.rsplit(|it: char| !it.is_alphanumeric());
+    words.find(|word| !word.is_empty()).unwrap().to_owned()
+}

@@ -120,3 +120,7 @@ release!(Panics { text: String, author: Option<String> } => |it| {
     assert!(it.text != "boom", "on purpose");
     line(&it.text, it.author.as_deref())
 });
+release!(RefusesBoom { text: String, author: Option<String> } => |it| match it.text.as_str() {
+    "boom" => Err(ApplyError::new("no")),
+    text => line(text, it.author.as_deref()),
+});

@@ -107,6 +107,10 @@ async fn only_a_field_whose_value_would_be_lost_fails_the_start() {
     .await;
     let node = cluster.handle_with(1, Bank::<Old>::default()).await;
     assert_eq!(read_limit(&node).await, Some(7));
+    node.shutdown().await.unwrap();
+
+    let cluster = cluster.configure(|config| config.accept_changed_history(code_in(&error)));
+    stop_all(cluster.handles_with(Bank::<Renamed>::default).await).await;
 }
 
 #[tokio::test]

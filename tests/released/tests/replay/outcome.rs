@@ -14,6 +14,13 @@ pub(crate) async fn outcome(raft: &Raft, id: ProposalId) -> String {
         Err(ProposeError::Refused { index, reason, .. }) => {
             format!("refused at {}: {}", index.0, reason.reason())
         }
+        // The recorded release has reported this as a refusal.
+        Err(ProposeError::ResponseNotEncoded { index, why, .. }) => {
+            format!(
+                "refused at {}: its response cannot be encoded: {why}",
+                index.0
+            )
+        }
         Err(ProposeError::Cancelled) => "cancelled".to_owned(),
         Err(ProposeError::SessionExpired(_)) => "its session has ended".to_owned(),
         Err(error) => panic!("cannot resolve {id:?}: {error}"),
