@@ -41,8 +41,9 @@ async fn refusal(cluster: &Cluster, id: u64, machine: impl BytesStateMachine) ->
     started.expect_err("the node has started").to_string()
 }
 
-/// Returns the code with which `error` ends.
+/// Returns the code that accepts the change in `error`. The setting is a method or a flag.
 fn code_in(error: &str) -> String {
-    let mut words = error.rsplit(|it: char| !it.is_alphanumeric());
+    let (_, rest) = error.rsplit_once("history").unwrap();
+    let mut words = rest.split(|it: char| !it.is_alphanumeric());
     words.find(|word| !word.is_empty()).unwrap().to_owned()
 }
