@@ -76,7 +76,7 @@ impl StoredOutcomes {
         match (self.was_refused(index), command.is_refused) {
             (Some(false), true) => {
                 let (cause, advice) = match &command.findings.field_error {
-                    Some(error) => (format!(" ({})", crate::printable(error)), FIELD_ADVICE),
+                    Some(error) => (format!(" ({})", error.escape_debug()), FIELD_ADVICE),
                     None => (String::new(), RULE_ADVICE),
                 };
                 let change = format!(
