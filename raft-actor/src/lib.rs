@@ -190,7 +190,7 @@ pub mod errors {
 /// The members of a cluster: their roles, labels and versions, and the requests that change them.
 ///
 /// To add a node, start it with an empty folder and the same [`Config::cluster`] list as the others. It starts as a learner,
-/// and the leader [promotes](ChangeMembership::promote) it when that lets the cluster tolerate more failures. You can call
+/// and the leader [promotes](members::ChangeMembership::promote) it when that lets the cluster tolerate more failures. You can call
 /// these methods on any node:
 ///
 /// | call | effect |
@@ -225,21 +225,21 @@ pub mod members {
 /// | task | handle | message |
 /// |---|---|---|
 /// | start a node | [`Raft::start`], [`start_with`](Raft::start_with) | [`RaftActor::start`], [`start_with`](RaftActor::start_with) |
-/// | propose commands | [`propose`](Raft::propose), [`apply`](TypedRaft::apply), [`propose_batch`](Raft::propose_batch) | [`Propose`], [`ProposeBatch`] |
-/// | retry safely after a crash of the client | [`open_session`](Raft::open_session), [`Session`] | [`OpenSession`], [`Propose::with_id`], [`Resolve`], [`Cancel`], [`CloseSession`] |
-/// | read the state | [`read`](Raft::read), [`read_stale`](Raft::read_stale), [`read_with_time`](Raft::read_with_time), [`read_index`](Raft::read_index) | [`Read`], [`ReadIndex`] |
+/// | propose commands | [`propose`](Raft::propose), [`apply`](TypedRaft::apply), [`propose_batch`](Raft::propose_batch) | [`Propose`], [`ProposeBatch`](messages::ProposeBatch) |
+/// | retry safely after a crash of the client | [`open_session`](Raft::open_session), [`Session`] | [`OpenSession`], [`Propose::with_id`], [`Resolve`](sessions::Resolve), [`Cancel`](sessions::Cancel), [`CloseSession`](sessions::CloseSession) |
+/// | read the state | [`read`](Raft::read), [`read_stale`](Raft::read_stale), [`read_with_time`](Raft::read_with_time), [`read_index`](Raft::read_index) | [`Read`], [`ReadIndex`](messages::ReadIndex) |
 /// | receive committed commands | [`updates`](Raft::updates), [`forget_cursor`](Raft::forget_cursor) | [`Subscribe`], [`ForgetCursor`] |
 /// | see refusals and timers, catch up | [`updates`](Raft::updates), [`Updates::catch_up`] | [`Subscribe::updates`], [`Subscription::caught_up`] |
 /// | run a task on the leader | [`while_leader`](Raft::while_leader) | [`WatchLeadership`] |
 /// | use the types of a state machine | [`Raft::of`], [`TypedRaft`] | [`Propose::of`], [`Delivered::command_as`] |
-/// | add and replace nodes | [`add`](Raft::add), [`replace`](Raft::replace) | [`Invite`] |
-/// | change the members | [`members`](Raft::members), [`remove`](Raft::remove), [`promote`](Raft::promote), [`demote`](Raft::demote), [`change`](Raft::change), [`leave`](Raft::leave) | [`GetMembers`], [`ChangeMembership`], [`Leave`] |
-/// | choose the leader | [`transfer_leadership`](Raft::transfer_leadership), [`set_priority`](Raft::set_priority) | [`TransferLeadership`], [`ChangeMembership::priority`] |
-/// | upgrade the state machine | [`versions`](Raft::versions), [`allow_upgrade`](Raft::allow_upgrade) | [`GetVersions`], [`AllowUpgrade`] |
-/// | monitor the cluster | [`report`](Raft::report), [`local_report`](Raft::local_report) | [`GetReport`] |
-/// | publish labels | [`set_label`](Raft::set_label), [`watch_labels`](Raft::watch_labels), [`advertise_url`](Raft::advertise_url) | [`SetLabel`], [`WatchLabels`], [`AdvertiseUrl`] |
-/// | monitor a node | [`status`](Raft::status), [`watch`](Raft::watch), [`health`](Raft::health), [`metrics`](Raft::metrics) | [`GetStatus`], [`Watch`], [`WatchStatus`], [`GetHealth`], [`GetMetrics`] |
-/// | take a snapshot, shorten the log | [`take_snapshot`](Raft::take_snapshot), [`shorten_log`](Raft::shorten_log) | [`TakeSnapshot`], [`ShortenLog`] |
+/// | add and replace nodes | [`add`](Raft::add), [`replace`](Raft::replace) | [`Invite`](members::Invite) |
+/// | change the members | [`members`](Raft::members), [`remove`](Raft::remove), [`promote`](Raft::promote), [`demote`](Raft::demote), [`change`](Raft::change), [`leave`](Raft::leave) | [`GetMembers`](members::GetMembers), [`ChangeMembership`](members::ChangeMembership), [`Leave`](members::Leave) |
+/// | choose the leader | [`transfer_leadership`](Raft::transfer_leadership), [`set_priority`](Raft::set_priority) | [`TransferLeadership`](members::TransferLeadership), [`ChangeMembership::priority`](members::ChangeMembership::priority) |
+/// | upgrade the state machine | [`versions`](Raft::versions), [`allow_upgrade`](Raft::allow_upgrade) | [`GetVersions`](members::GetVersions), [`AllowUpgrade`](members::AllowUpgrade) |
+/// | monitor the cluster | [`report`](Raft::report), [`local_report`](Raft::local_report) | [`GetReport`](messages::GetReport) |
+/// | publish labels | [`set_label`](Raft::set_label), [`watch_labels`](Raft::watch_labels), [`advertise_url`](Raft::advertise_url) | [`SetLabel`](members::SetLabel), [`WatchLabels`](members::WatchLabels), [`AdvertiseUrl`](messages::AdvertiseUrl) |
+/// | monitor a node | [`status`](Raft::status), [`watch`](Raft::watch), [`health`](Raft::health), [`metrics`](Raft::metrics) | [`GetStatus`](messages::GetStatus), [`Watch`](messages::Watch), [`WatchStatus`](messages::WatchStatus), [`GetHealth`](messages::GetHealth), [`GetMetrics`](messages::GetMetrics) |
+/// | take a snapshot, shorten the log | [`take_snapshot`](Raft::take_snapshot), [`shorten_log`](Raft::shorten_log) | [`TakeSnapshot`](messages::TakeSnapshot), [`ShortenLog`](messages::ShortenLog) |
 /// | stop a node | [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`Shutdown`], [`WaitForEnd`] |
 pub mod messages {
     pub use crate::api::metrics::GetMetrics;
