@@ -672,6 +672,15 @@ fn a_change_without_an_answer_has_an_unknown_effect() {
 }
 
 #[test]
+fn the_status_and_an_upgrade_name_the_voters_that_hold_the_switch() {
+    let cluster = Cluster::start();
+    let url = cluster.nodes[0].1.url();
+    until(url, &["transfer", "1"], 0, "");
+    until(url, &["status"], 0, "Switch held by: node 1, node 2, node ");
+    until(url, &["upgrade"], 1, "these voters hold the switch: 2, ");
+}
+
+#[test]
 fn raftctl_authenticates_without_printing_its_token() {
     let cluster = Cluster::start();
     let folder = tempfile::tempdir().unwrap();
@@ -728,7 +737,7 @@ fn raftctl_authenticates_without_printing_its_token() {
     let utf_16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for content in [text.into_bytes(), utf_16] {
         fs::write(&token, content).unwrap();
-        let args = ["upgrade", "--cacert", &ca, "--token-file", &token];
+        let args = ["snapshot", "--cacert", &ca, "--token-file", &token];
         until(url, &args, 0, "");
     }
 

@@ -34,6 +34,11 @@ async fn a_first_start_logs_only_the_address_the_awaited_nodes_the_leader_and_th
     for node in &nodes {
         node.commit("hello").await;
     }
+    // A follower can receive its answer before it learns that the first entry is committed.
+    wait_until("all nodes to form the cluster", async || {
+        count("formed a new cluster") >= 3
+    })
+    .await;
 
     let listening = format!(
         "listening at {}, with the data in {}",
