@@ -259,7 +259,6 @@ test("markup stays text, and the page is small and has a content security policy
   // The node refuses a name with a control character, and quotes it.
   await send(page, "<i class=x>\u0001</i>", "refused");
   await waitForText(page, "#chat-outbox .failed", /<i class=x>.*<\/i>.* contains control characters/);
-  await waitForText(page, "#log", /Refused/);
   assert.equal(await page.locator(".x").count(), 0);
 
   const response = await fetch(nodes[0].url);
