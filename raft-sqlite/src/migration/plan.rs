@@ -164,7 +164,9 @@ impl History {
         const IMPORT_AGAIN: &str =
             "delete the data folder, and import a copy that `write_first_state` has made";
 
-        if let Some(first) = new.first().filter(|_| self.is_unknown) {
+        if self.is_unknown
+            && let Some(first) = new.first()
+        {
             return Err(Error::refuse(format!(
                 "the first state had tables, but no known record of its migrations, so {} may run a second time. If the \
                  database has some of the migrations, {IMPORT_AGAIN}. If it has none, execute `DROP TABLE \

@@ -408,7 +408,10 @@ impl Handler<SaveOutcomes> for LogStorage {
     type Result = ();
 
     fn handle(&mut self, SaveOutcomes(outcomes): SaveOutcomes, _: &mut Self::Context) {
-        let Some(store) = self.store.as_mut().filter(|_| self.failure.is_none()) else {
+        if self.failure.is_some() {
+            return;
+        }
+        let Some(store) = &mut self.store else {
             return;
         };
 

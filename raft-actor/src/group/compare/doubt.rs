@@ -55,7 +55,11 @@ impl<P: Ports> Group<P> {
         };
 
         let marker = self.comparer.own.marker;
-        let own = fingerprint_at(&self.comparer.own, marker).filter(|_| marker > history_end);
+        let own = if marker > history_end {
+            fingerprint_at(&self.comparer.own, marker)
+        } else {
+            None
+        };
         let witnesses: Vec<_> = self
             .witnesses()
             .map(|it| fingerprint_at(it, marker))

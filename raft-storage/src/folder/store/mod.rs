@@ -411,9 +411,13 @@ impl LogStore for FolderStore {
     }
 
     fn save_outcomes(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        let (Some(folder), Some(cluster)) = (&self.folder, self.records.cluster) else {
+        let Some(folder) = &self.folder else {
             return Ok(());
         };
+        let Some(cluster) = self.records.cluster else {
+            return Ok(());
+        };
+
         outcomes::save(folder.path(), cluster, bytes)
             .map_err(StorageError::io("save the outcomes in", folder.path()))
     }
