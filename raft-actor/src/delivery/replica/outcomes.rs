@@ -47,6 +47,9 @@ pub(super) struct StoredOutcomes {
     /// The first and the last index of each run of refused commands.
     refused: Vec<(LogIndex, LogIndex)>,
     ignored: IgnoredFields,
+    /// Whether there was a doubt that the node had not noted yet. The next start takes the field itself for harmless.
+    #[serde(default)]
+    has_new_doubt: bool,
     /// The hash of the stored form.
     #[serde(skip)]
     hash: u64,
@@ -98,8 +101,10 @@ impl StoredOutcomes {
             return None;
         }
 
-        let is_new =
-            |field: &&IgnoredField| self.ignored.last_seen.get(&field.key_hash) < Some(&index);
+        let is_new = |field: &&IgnoredField| {
+            let last_seen = self.ignored.last_seen.get(&field.key_hash);
+            last_seen.is_none_or(|last| *last < index)
+        };
         let field = command.lost_fields().find(is_new)?;
         let change = format!("drops the value of {field}, in the command of entry {index}");
         Some((change, FIELD_ADVICE))
@@ -151,6 +156,9 @@ impl Outcomes {
             saved_index: earlier
                 .as_ref()
                 .map_or(LogIndex::ZERO, |earlier| earlier.last.index),
+            has_new_doubt: earlier
+                .as_ref()
+                .is_some_and(|earlier| earlier.has_new_doubt),
             earlier,
             accepted_codes: accepted_codes.to_owned(),
             supported_version,
@@ -266,8 +274,7 @@ impl Outcomes {
     ) -> Option<Vec<u8>> {
         let last = ledger.last_applied();
         let is_behind = self.earlier_end().is_some_and(|end| last.index < end);
-        // The next start would take the field for harmless, so the note of a doubt must be stored first.
-        if last.index == self.saved_index || is_behind || self.has_new_doubt {
+        if last.index == self.saved_index || is_behind {
             return None;
         }
 
@@ -282,6 +289,7 @@ impl Outcomes {
             refused_from,
             refused,
             ignored: self.ignored.clone(),
+            has_new_doubt: self.has_new_doubt,
             hash: 0,
         };
         rmp_serde::to_vec_named(&outcomes).ok()
@@ -294,4 +302,34 @@ fn changed_history(index: LogIndex, change: &str, advice: &str, acceptance: &str
          previous program. {advice}. A folder with only test data can be deleted. {acceptance}"
     );
     NodeFailure::ChangedHistory { index, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Entry, EntryKind, Term};
+
+    use super::*;
+
+    #[test]
+    fn a_doubt_that_is_not_noted_yet_survives_a_restart() {
+        for has_new_doubt in [false, true] {
+            let mut ledger = Ledger::new();
+            let entry = Entry {
+                id: LogId::new(Term(1), LogIndex(1)),
+                kind: EntryKind::Noop,
+                data: bytes::Bytes::new(),
+            };
+            ledger.begin_entry(&entry).unwrap();
+
+            let mut outcomes = Outcomes {
+                has_new_doubt,
+                ..Outcomes::default()
+            };
+            let stored = outcomes
+                .encode_if_changed(&ledger, LogIndex(1), LogIndex::ZERO)
+                .unwrap();
+            let restarted = Outcomes::new(StoredOutcomes::decode(&stored), 0, "");
+            assert_eq!(restarted.has_new_doubt, has_new_doubt);
+        }
+    }
 }
