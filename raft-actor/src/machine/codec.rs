@@ -27,6 +27,7 @@ use self::decode::NestedSomeMode;
 use self::encode::Nils;
 use self::ignored::FieldSearch;
 pub(crate) use self::ignored::{FIELD_ADVICE, Findings, IgnoredField, find_ignored_fields};
+pub(crate) use self::omitted::find_omitted_fields;
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
 use crate::Propose;
@@ -37,6 +38,7 @@ mod decode;
 mod empty;
 mod encode;
 mod ignored;
+mod omitted;
 mod retry;
 mod source;
 

@@ -239,8 +239,7 @@ pub enum Rule {
     /// other's snapshots.
     #[error("until the version switch, a new release must behave like the old one")]
     CompatibleBeforeSwitch,
-    /// A new release reads every field of the [old one's](Check::upgrade_from) commands, because it applies them again. The
-    /// check cannot see a field that `skip_serializing_if` leaves out by default.
+    /// A new release reads every field of the [old one's](Check::upgrade_from) commands, because it applies them again.
     #[error("a new release must read every field of the old commands")]
     UpgradeKeepsFields,
     /// A new release has a [fingerprint](crate::StateMachine::fingerprint) if the [old one](Check::upgrade_from) has.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use super::{Replica, Stall};
-use crate::machine::codec::{FIELD_ADVICE, IgnoredField, find_ignored_fields};
+use crate::machine::codec::{FIELD_ADVICE, IgnoredField, find_ignored_fields, find_omitted_fields};
 
 impl Replica {
     /// Restores the state machine from `from`.
@@ -18,8 +18,7 @@ impl Replica {
         let mut lost = found.fields;
         lost.retain(|field| field.has_value);
         if !lost.is_empty() && self.journal.is_none() {
-            let unread = self.find_unread_fields()?;
-            lost.retain(|field| !unread.iter().any(|it| it.is_same_field(field)));
+            self.excuse_unread_fields(&mut lost)?;
         }
         if lost.is_empty() {
             return Ok(());
@@ -41,14 +40,18 @@ impl Replica {
         ))
     }
 
-    /// Returns the fields that this program writes but never reads, such as a struct's `tag`. They show when it restores
-    /// its own snapshot.
-    fn find_unread_fields(&mut self) -> Result<Vec<IgnoredField>, String> {
+    /// Removes the fields from `lost` that this program writes but never reads, such as a struct's `tag`. It ignores them
+    /// in its own snapshot too, or leaves them out of it.
+    fn excuse_unread_fields(&mut self, lost: &mut Vec<IgnoredField>) -> Result<(), String> {
         let mut own = Vec::new();
-        self.write_state(&mut own)
-            .map_err(|error| error.to_string())?;
+        let (written, omitted) = find_omitted_fields(|| self.write_state(&mut own));
+        written.map_err(|error| error.to_string())?;
 
-        let (restored, found) = find_ignored_fields(|| self.restore_machine(&mut own.as_slice()));
-        restored.map(|()| found.fields)
+        let (restored, unread) = find_ignored_fields(|| self.restore_machine(&mut own.as_slice()));
+        restored?;
+
+        lost.retain(|field| !unread.fields.iter().any(|it| field.is_same_field(it)));
+        lost.retain(|field| !omitted.iter().any(|it| field.is_omitted_field(it)));
+        Ok(())
     }
 }

@@ -14,6 +14,7 @@ use serde::ser::{
 };
 
 use super::NESTED_NIL;
+use super::omitted::FieldWriter;
 use crate::machine::stack::Depth;
 
 /// Counts the `None`s and units in a value, and the `Some`s that wrap them. Plain MessagePack writes all these as nil.
@@ -161,8 +162,39 @@ impl<'c, S: Serializer> Serializer for EncodeWrapper<'c, S> {
         serialize_tuple_struct(name: &'static str, len: usize) -> SerializeTupleStruct + 0,
         serialize_tuple_variant(name: &'static str, index: u32, variant: &'static str, len: usize) -> SerializeTupleVariant + 1,
         serialize_map(len: Option<usize>) -> SerializeMap + 0,
-        serialize_struct(name: &'static str, len: usize) -> SerializeStruct + 0,
-        serialize_struct_variant(name: &'static str, index: u32, variant: &'static str, len: usize) -> SerializeStructVariant + 1,
+    }
+
+    type SerializeStruct = FieldWriter<EncodeWrapper<'c, S::SerializeStruct>>;
+    type SerializeStructVariant = FieldWriter<EncodeWrapper<'c, S::SerializeStructVariant>>;
+
+    fn serialize_struct(
+        self,
+        name: &'static str,
+        len: usize,
+    ) -> Result<Self::SerializeStruct, S::Error> {
+        let position = self.wrap((), 0, 0);
+        let fields = self.inner.serialize_struct(name, len)?;
+        Ok(FieldWriter {
+            struct_name: Some(name),
+            inner: position.wrap(fields, 0, 0),
+        })
+    }
+
+    fn serialize_struct_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+        len: usize,
+    ) -> Result<Self::SerializeStructVariant, S::Error> {
+        let position = self.wrap((), 1, 0);
+        let fields = self
+            .inner
+            .serialize_struct_variant(name, index, variant, len)?;
+        Ok(FieldWriter {
+            struct_name: None,
+            inner: position.wrap(fields, 0, 0),
+        })
     }
 
     fn serialize_none(self) -> Result<S::Ok, S::Error> {

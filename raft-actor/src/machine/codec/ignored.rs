@@ -15,6 +15,7 @@ use std::fmt;
 use twox_hash::XxHash3_64;
 
 use super::empty::starts_with_empty_value;
+use super::omitted::OmittedField;
 use super::source::Source;
 
 /// The maximum number of fields with a value, and of those without one, that are recorded for one command or snapshot.
@@ -58,6 +59,12 @@ pub(crate) struct IgnoredField {
 impl IgnoredField {
     pub(crate) fn is_same_field(&self, other: &Self) -> bool {
         self.key_hash == other.key_hash && self.type_name == other.type_name
+    }
+
+    /// Never holds for a variant, because another variant of its enum can have the same key.
+    pub(crate) fn is_omitted_field(&self, other: &OmittedField) -> bool {
+        self.key_hash == XxHash3_64::oneshot(other.key.as_bytes())
+            && Some(self.type_name) == other.struct_name
     }
 }
 

@@ -387,7 +387,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
             self.follow(&mut upgraded, log, trace, rule)?;
         }
 
-        losses::test_command_fields::<M>(log)?;
+        losses::test_command_fields::<M>(old, log)?;
         losses::test_fingerprint(old, &self.new_machine)
     }
 

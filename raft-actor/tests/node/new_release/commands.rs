@@ -1,11 +1,16 @@
 //! A node reproduces the outcomes of its commands, or does not start.
 
+use std::collections::HashMap;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use raft_actor::testing::{Rng, Rule, check};
 use raft_actor::{
-    ApplyError, EntryContext, Fatal, FingerprintWriter, SnapshotWriter, StateMachine,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, ProposeError, SimpleStateMachine,
+    SnapshotWriter, StateMachine,
 };
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
 use super::releases::*;
 use super::*;
@@ -109,6 +114,78 @@ async fn harmless_releases_start() {
         ["?: one", "?: two"]
     );
     assert_eq!(restart_with::<First>(&cluster).await, LINES);
+}
+
+#[tokio::test]
+async fn a_response_whose_bytes_differ_in_every_run_does_not_fail_the_start() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Squares;
+
+    impl SimpleStateMachine for Squares {
+        type Command = u32;
+        type Response = HashMap<u32, u32>;
+
+        fn apply(&mut self, _: EntryContext, count: u32) -> HashMap<u32, u32> {
+            (0..count).map(|number| (number, number * number)).collect()
+        }
+    }
+
+    let cluster = new_cluster(1);
+    for _ in 0..3 {
+        let node = cluster.handle_with(1, Squares).await;
+        assert_eq!(node.apply::<Squares>(&30).await.unwrap().len(), 30);
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_new_variant_starts_although_it_was_refused_during_the_upgrade() {
+    #[derive(Serialize, Deserialize)]
+    enum Old {
+        Write(String),
+    }
+
+    #[derive(Serialize, Deserialize)]
+    enum New {
+        Shout(String),
+        Write(String),
+    }
+
+    impl Release for Old {
+        fn line(&self) -> Result<String, ApplyError> {
+            let Self::Write(text) = self;
+            Ok(text.clone())
+        }
+    }
+
+    impl Release for New {
+        fn line(&self) -> Result<String, ApplyError> {
+            match self {
+                Self::Shout(text) => Ok(text.to_uppercase()),
+                Self::Write(text) => Ok(text.clone()),
+            }
+        }
+    }
+
+    let cluster = new_cluster(3);
+    let mut nodes = start_all::<Old>(&cluster).await;
+    nodes[0]
+        .apply::<Notebook<_>>(&Old::Write("one".into()))
+        .await
+        .unwrap();
+    stop_all(nodes.split_off(2)).await;
+
+    nodes.push(cluster.handle_with(3, Notebook::<New>::default()).await);
+    let refused = nodes[2]
+        .apply::<Notebook<_>>(&New::Shout("two".into()))
+        .await;
+    assert!(
+        matches!(refused, Err(ProposeError::Refused { .. })),
+        "{refused:?}"
+    );
+    stop_all(nodes).await;
+
+    assert_eq!(restart_with::<New>(&cluster).await, ["one"]);
 }
 
 #[tokio::test]
@@ -263,27 +340,63 @@ async fn a_running_node_saves_its_outcomes_only_when_they_change() {
 
 #[test]
 fn the_check_finds_a_dropped_field_unless_it_is_dropped_on_purpose() {
-    fn check_upgrade<R: Release + std::fmt::Debug>(command: fn(String) -> R) -> Option<Rule> {
+    fn check_upgrade<Old: Release, New: Release + Debug>(
+        command: fn(String) -> New,
+    ) -> Option<Rule> {
         let random = move |rng: &mut Rng| command(rng.u8(..).to_string());
-        let check = check(Notebook::<R>::default, random, |it| it.lines.clone());
+        let check = check(Notebook::<New>::default, random, |it| it.lines.clone());
         let result = check
-            .upgrade_from(Notebook::<First>::default)
+            .upgrade_from(Notebook::<Old>::default)
             .seeds(5)
             .try_run();
         result.err().map(|failure| failure.rule)
     }
 
-    assert_eq!(
-        check_upgrade(|text| DroppedOption { text }),
-        Some(Rule::UpgradeKeepsFields)
-    );
-    assert_eq!(
-        check_upgrade(|text| DroppedOnPurpose {
-            text,
-            _author: serde::de::IgnoredAny
-        }),
-        None
-    );
+    let dropped = |text| DroppedOption { text };
+    let broken = Some(Rule::UpgradeKeepsFields);
+    assert_eq!(check_upgrade::<First, _>(dropped), broken);
+    assert_eq!(check_upgrade::<OmitsAuthor, _>(dropped), broken);
+
+    let on_purpose = |text| DroppedOnPurpose {
+        text,
+        _author: IgnoredAny,
+    };
+    assert_eq!(check_upgrade::<First, _>(on_purpose), None);
+    assert_eq!(check_upgrade::<OmitsAuthor, _>(on_purpose), None);
+}
+
+#[test]
+fn the_check_looks_for_an_omitted_field_in_its_own_struct() {
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Page<R> {
+        lines: Vec<R>,
+    }
+
+    impl<R: Release> Release for Page<R> {
+        fn line(&self) -> Result<String, ApplyError> {
+            self.lines.iter().map(R::line).collect()
+        }
+    }
+
+    fn broken_rule<New: Release + Debug>(line: fn() -> New) -> Option<Rule> {
+        let page = move |_: &mut Rng| Page {
+            lines: vec![line()],
+        };
+        let check = check(Notebook::<Page<New>>::default, page, |it| it.lines.clone());
+        let result = check
+            .upgrade_from(Notebook::<Page<OmitsAuthor>>::default)
+            .seeds(5)
+            .try_run();
+        result.err().map(|failure| failure.rule)
+    }
+
+    let unchanged = || OmitsAuthor {
+        text: "a".into(),
+        author: None,
+    };
+    assert_eq!(broken_rule(unchanged), None);
+    let dropped = || DroppedOption { text: "a".into() };
+    assert_eq!(broken_rule(dropped), Some(Rule::UpgradeKeepsFields));
 }
 
 #[test]

@@ -115,6 +115,10 @@ release!(DroppedOnPurpose {
     text: String,
     #[serde(default, skip_serializing, rename = "author")] _author: IgnoredAny
 } => |it| line(&it.text, None));
+release!(OmitsAuthor {
+    text: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")] author: Option<String>
+} => |it| line(&it.text, it.author.as_deref()));
 release!(#[serde(tag = "type")] Tagged { text: String } => |it| line(&it.text, None));
 release!(Panics { text: String, author: Option<String> } => |it| {
     assert!(it.text != "boom", "on purpose");

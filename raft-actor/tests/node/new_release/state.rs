@@ -36,6 +36,8 @@ struct Old {
     unused: (u64, String),
     #[serde(skip_deserializing)]
     cache: u64,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    hint: Option<u64>,
 }
 
 impl Account for Old {
@@ -43,6 +45,7 @@ impl Account for Old {
         Self {
             limit: Some(7),
             cache: 1,
+            hint: Some(1),
             ..Self::default()
         }
     }
@@ -55,6 +58,16 @@ struct Renamed {
     unused: (u64, String),
     #[serde(default)]
     cache: u64,
+    hint: Option<u64>,
+    #[serde(default)]
+    card: Card,
+}
+
+/// Leaves out a field that has the name of the lost one.
+#[derive(Default, Serialize, Deserialize)]
+struct Card {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<u64>,
 }
 
 impl Account for Renamed {}
@@ -66,6 +79,7 @@ struct DroppedOnPurpose {
     _limit: IgnoredAny,
     #[serde(skip_deserializing)]
     cache: u64,
+    hint: Option<u64>,
 }
 
 impl Account for DroppedOnPurpose {}
@@ -111,6 +125,29 @@ async fn only_a_field_whose_value_would_be_lost_fails_the_start() {
 
     let cluster = cluster.configure(|config| config.accept_changed_history(code_in(&error)));
     stop_all(cluster.handles_with(Bank::<Renamed>::default).await).await;
+}
+
+#[tokio::test]
+async fn a_lost_field_fails_the_start_after_a_joint_stop_and_in_a_rolling_upgrade() {
+    for first_stopped in [1, 3] {
+        let cluster = new_cluster(3);
+        let mut nodes = cluster.handles_with(Bank::<Old>::default).await;
+        open_account(&nodes[0]).await;
+        for node in &nodes {
+            node.read_index().await.unwrap();
+            node.take_snapshot().await.unwrap();
+        }
+        stop_all(nodes.split_off(first_stopped as usize - 1)).await;
+
+        for id in first_stopped..=3 {
+            let error = refusal(&cluster, id, Bank::<Renamed>::default()).await;
+            assert!(error.contains("the field `limit` in `Renamed`"), "{error}");
+            nodes.push(cluster.handle_with(id, Bank::<Old>::default()).await);
+        }
+        for node in &nodes {
+            assert_eq!(read_limit(node).await, Some(7));
+        }
+    }
 }
 
 #[tokio::test]
