@@ -269,6 +269,26 @@ test("markup stays text, and the page is small and has a content security policy
   checkFigure("page_size", (await response.arrayBuffer()).byteLength, "bytes", 100_000);
 });
 
+test("the log shows refused commands, and says why it is closed", async (t) => {
+  const { nodes } = await startCluster(t, { ids: ["1"] });
+  const page = await open(t, nodes[0].url);
+  // The chat refuses no command, so the test marks one, as a server does only on request.
+  await page.route("**/v1/log?after=last*", async (route) => {
+    const body = await (await route.fetch()).json();
+    const wantsRefused = new URL(route.request().url()).searchParams.get("refused") === "true";
+    for (const entry of body.entries) entry.refused = wantsRefused;
+    await route.fulfill({ json: body });
+  });
+  await send(page, "ann", "first");
+  await waitForText(page, "#log", /Refused.*first/);
+
+  const problem = { status: 404, code: "not_found", detail: "this server does not show its log" };
+  const contentType = "application/problem+json";
+  await page.route("**/v1/log?after=last*", (route) => route.fulfill({ status: 404, contentType, json: problem }));
+  await send(page, "ann", "second");
+  await waitForText(page, "#log", /The log is not shown: .*does not show its log/);
+});
+
 test("the largest node id is exact, and actions need a confirmation", async (t) => {
   const largest = String(2n ** 64n - 1n);
   const { nodes: [own] } = await startCluster(t, { ids: ["1", "2", largest] });
