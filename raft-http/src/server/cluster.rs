@@ -31,7 +31,6 @@ const MIN_STREAM_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The reason for a verdict describes at most this many members.
 const MAX_NAMED_MEMBERS: usize = 5;
-/// Why an outnumbered node does not serve.
 const MAX_SUBSCRIBERS: usize = 32;
 
 pub(super) fn routes() -> Routes {

@@ -78,21 +78,17 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
     // Until a node is attached, these routes answer that it is starting.
     let has_commands = api.as_ref().is_none_or(|api| api.has_commands);
     let log_right = api.as_ref().map_or(Some(Right::Read), |api| api.log_right);
+    let commands_right = has_commands.then_some(Right::Write);
+
     let mut closed = Router::new();
     for (right, routes, why_closed) in [
-        (
-            has_commands.then_some(Right::Write),
-            commands::routes(),
-            NO_COMMANDS,
-        ),
+        (commands_right, commands::routes(), NO_COMMANDS),
         (log_right, log::routes(), NO_LOG),
     ] {
-        match right {
-            Some(right) => {
-                all =
-                    all.merge(describe(routes, &[right]).route_layer(guard(right, Group::Clients)))
-            }
-            None => closed = closed.merge(closed_routes(&routes, why_closed)),
+        if let Some(right) = right {
+            all = all.merge(describe(routes, &[right]).route_layer(guard(right, Group::Clients)));
+        } else {
+            closed = closed.merge(closed_routes(&routes, why_closed));
         }
     }
 

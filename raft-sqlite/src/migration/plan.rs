@@ -175,10 +175,13 @@ impl History {
             )));
         }
 
-        let is_edited = |migration: &&&Migration| {
-            self.applied.is_empty() && self.others.has_other_text(migration)
-        };
-        match adopted.iter().find(is_edited) {
+        if !self.applied.is_empty() {
+            return Ok(());
+        }
+        match adopted
+            .iter()
+            .find(|migration| self.others.has_other_text(migration))
+        {
             Some(edited) => Err(Error::refuse(format!(
                 "{} has the number of migration {}, but another checksum. Restore the text that was applied, and add changes \
                  as a new migration. If the database does have this text's effect, {IMPORT_AGAIN}",

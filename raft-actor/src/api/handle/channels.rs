@@ -225,9 +225,12 @@ async fn propose_commands(
             biased;
             Some((mut propose, outcome)) = proposed.next() => match outcome {
                 // A command that the state machine refused also counts as committed, because receivers learn of it.
-                Ok(_) | Err(ProposeError::Refused { .. } | ProposeError::ResponseForgotten { .. } | ProposeError::ResponseNotEncoded { .. }) => {
-                    unconfirmed.record_outcome(true)
-                }
+                Ok(_)
+                | Err(
+                    ProposeError::Refused { .. }
+                    | ProposeError::ResponseForgotten { .. }
+                    | ProposeError::ResponseNotEncoded { .. },
+                ) => unconfirmed.record_outcome(true),
                 Err(error) if prepare_retry(&mut propose, &error) => unaccepted.push(propose),
                 Err(error) => {
                     tracing::warn!("a broadcast command failed and is not retried: {error}");

@@ -104,7 +104,7 @@ impl<P: Ports> Group<P> {
 
     /// The noted difference makes the node compare again from time to time.
     fn keep_doubt_after_difference(&mut self, marker: LogIndex) {
-        if self.notes.get(DOUBT) < Some(marker) {
+        if self.notes.get(DOUBT).is_none_or(|noted| noted < marker) {
             tracing::error!(
                 index = %marker,
                 "this node does not serve, because its state differs from the voters', and its program has ignored a field \
@@ -122,8 +122,11 @@ impl<P: Ports> Group<P> {
             && self.other_voters().next().is_some()
             && now < since + MAX_WAIT_FOR_WITNESS;
 
-        let has_differed =
-            self.notes.get(DOUBT) > Some(LogIndex::ZERO) && self.notes.get(TIE).is_some();
+        let has_differed = self
+            .notes
+            .get(DOUBT)
+            .is_some_and(|noted| noted > LogIndex::ZERO)
+            && self.notes.get(TIE).is_some();
         if !may_find_one && !has_differed {
             tracing::warn!(
                 "this node serves without a comparison, because no voter can provide a fingerprint of the same version"

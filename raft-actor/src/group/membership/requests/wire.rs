@@ -390,13 +390,13 @@ impl WireTolerance {
     fn encode(tolerance: &FailureTolerance) -> Self {
         let why = |(id, reason)| {
             let (number, text, entries) = encode_reason(reason);
-            Some((id, number, text, entries))
+            (id, number, text, entries)
         };
         Self {
             now: tolerance.now,
             possible: tolerance.possible,
             voters: tolerance.voters,
-            why: tolerance.why.iter().cloned().filter_map(why).collect(),
+            why: tolerance.why.iter().cloned().map(why).collect(),
         }
     }
 
