@@ -239,12 +239,6 @@ pub enum Rule {
     /// other's snapshots.
     #[error("until the version switch, a new release must behave like the old one")]
     CompatibleBeforeSwitch,
-    /// A new release reads every field of the [old one's](Check::upgrade_from) commands, because it applies them again.
-    #[error("a new release must read every field of the old commands")]
-    UpgradeKeepsFields,
-    /// A new release has a [fingerprint](crate::StateMachine::fingerprint) if the [old one](Check::upgrade_from) has.
-    #[error("a new release must keep the fingerprint")]
-    UpgradeKeepsFingerprint,
     /// A due timer changes the view or its deadline, and neither `on_deadline` nor `next_deadline` fails every time. Only
     /// a [strict](Check::strict) check fails because of this rule.
     #[error("a due timer must handle its deadline")]
@@ -257,6 +251,12 @@ pub enum Rule {
     /// [strict](Check::strict) check fails because of this rule.
     #[error("a rollback must not lose an acknowledged write")]
     RollbackKeepsWrites,
+    /// A new release reads every field of the [old one's](Check::upgrade_from) commands, because it applies them again.
+    #[error("a new release must read every field of the old commands")]
+    UpgradeKeepsFields,
+    /// A new release has a [fingerprint](crate::StateMachine::fingerprint) if the [old one](Check::upgrade_from) has.
+    #[error("a new release must keep the fingerprint")]
+    UpgradeKeepsFingerprint,
 }
 
 /// A broken rule, and how to see it again.
