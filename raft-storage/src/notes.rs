@@ -23,7 +23,7 @@ pub const REBUILD: &str = "\0raft rebuild";
 /// An operator has decided at this index that the state is wrong. Unlike [`REBUILD`], this note stays if the node cannot
 /// carry out the rebuild. It counts only together with [`OUTVOTED`], and only if that note has no higher index.
 pub const DECLARED_WRONG: &str = "\0raft declared wrong";
-/// The program ignored the value of a field while the node built its state, and no comparison has confirmed the state since.
+/// The program could not read a field or a command while the node built its state, and no comparison has confirmed the state since.
 /// The index is 0 until a comparison finds a difference, and then that of the comparison.
 pub const DOUBT: &str = "\0raft doubt";
 /// The commit of a transaction that ended at this index has failed.

@@ -340,7 +340,7 @@ settings! {
     accept_changed_history: String = String::new() => {
         flag: "CODES", text::parse_string;
         help: "Start although this program changes the results of stored commands. The error of the start has the code, \
-               which accepts only that change. Separate the codes of several nodes with commas";
+               which accepts only that change. Separate several codes with commas";
     }
 
     cluster_secret as "cluster_secret_file": Option<ClusterSecret> = None => {

@@ -223,7 +223,20 @@ impl<P: ApplierPorts> Applier<P> {
     pub(crate) fn handle(&mut self, message: ToDelivery<P::Link>) {
         match message {
             ToDelivery::Apply(apply) => self.handle_apply(apply),
-            ToDelivery::LeadershipChanged { is_leader } => self.is_leader = is_leader,
+            ToDelivery::LeadershipChanged {
+                is_leader,
+                last_index,
+            } => {
+                self.is_leader = is_leader;
+                // A new leader has the whole history, so it need not doubt its first commands.
+                if is_leader {
+                    self.replica
+                        .borrow_mut()
+                        .outcomes
+                        .history_end
+                        .get_or_insert(last_index);
+                }
+            }
             ToDelivery::PeersChanged { links, voters } => {
                 self.peer_links = links;
                 self.voters = voters;

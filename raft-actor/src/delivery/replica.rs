@@ -361,6 +361,9 @@ impl Replica {
         log_start: LogIndex,
         snapshot: LogIndex,
     ) -> Option<Vec<u8>> {
+        if self.notes.has_disputed_responses {
+            return self.outcomes.erase();
+        }
         // After a failure, the ledger can be ahead of the state.
         if !self.has_machine() || self.is_halted {
             return None;

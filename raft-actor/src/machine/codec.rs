@@ -26,7 +26,9 @@ use self::compare::have_same_somes;
 use self::decode::NestedSomeMode;
 use self::encode::Nils;
 use self::ignored::FieldSearch;
-pub(crate) use self::ignored::{FIELD_ADVICE, Findings, IgnoredField, find_ignored_fields};
+pub(crate) use self::ignored::{
+    FIELD_ADVICE, Findings, IgnoredField, find_ignored_fields, record_undecodable,
+};
 pub(crate) use self::omitted::find_omitted_fields;
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
@@ -336,9 +338,9 @@ fn decode_state<T: DeserializeOwned>(source: Source<'_>) -> io::Result<T> {
     let read = Depth::run_on_large_stack(limit, |depth| {
         decode::deserialize(&source, somes, depth, field_search.as_ref())
     });
-    if let Some(search) = field_search
-        && read.is_ok()
-    {
+    if let Err(error) = &read {
+        ignored::record_decode_error(&error.to_string());
+    } else if let Some(search) = field_search {
         search.finish();
     }
 

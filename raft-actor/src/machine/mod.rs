@@ -430,7 +430,10 @@ fn apply_encoded<C: DeserializeOwned, R: Serialize>(
             Some(&variants::INVALID) => crate::errors::CodecError::Decode(
                 "some member's program lacked its variant".to_owned(),
             ),
-            _ => error,
+            _ => {
+                codec::record_undecodable();
+                error
+            }
         };
         undecodable::log_undecodable_command(at, type_name::<C>(), &error);
         ApplyError::unknown_command()

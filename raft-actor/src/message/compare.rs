@@ -86,8 +86,8 @@ pub struct ComparedMember {
     pub id: NodeId,
     /// Why the member was not compared, or `None` if it was.
     pub missing: Option<String>,
-    /// Whether the member's state came from another node's snapshot, and no comparison has confirmed it since. Such a
-    /// member does not count towards the majority of a comparison.
+    /// Whether the member's state came from another node's snapshot, or from a log that its program could not fully read,
+    /// and no comparison has confirmed it since. Such a member does not count towards the majority of a comparison.
     pub is_copy: bool,
     /// Whether the member's state differs from the state of a majority of the voters.
     pub is_in_minority: bool,

@@ -95,9 +95,9 @@ pub enum NotReady {
     /// applies nothing until it is upgraded.
     #[error("this node applies nothing until its program is upgraded")]
     ProgramTooOld,
-    /// This node's state is [outvoted](HealthWarning::Outvoted) or damaged. Or its program has ignored a field of the log, and
+    /// This node's state is [outvoted](HealthWarning::Outvoted) or damaged. Or its program could not read a part of the log, and
     /// no comparison has confirmed its state yet.
-    #[error("this node does not serve its state")]
+    #[error("this node does not serve its state: its log says why")]
     Outvoted,
     /// The node has received [`Leave`](crate::members::Leave), and is leaving the cluster.
     #[error("the node is leaving the cluster")]

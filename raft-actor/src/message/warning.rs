@@ -182,8 +182,8 @@ warnings! {
     /// variant was removed on purpose, [`Raft::trust`](crate::Raft::trust) rebuilds a node that has a database.
     #[error(
         "this node applies no commands, because its program is too old for the version or a command that the cluster \
-         uses: start it with the newer program, and keep its data folder. If the program has removed that command, this \
-         node's log says what to do"
+         uses: start it with the newer program, and keep its data folder. If the program has removed that command or a \
+         field, this node's log says what to do"
     )]
     ProgramTooOld: Today,
     /// This node's responses differ from those of a majority, or its state differs from a [trusted](crate::Raft::trust)

@@ -42,6 +42,8 @@ pub(crate) enum ToDelivery<L> {
     /// This node has become the leader, or has stopped leading.
     LeadershipChanged {
         is_leader: bool,
+        /// The end of this node's log.
+        last_index: LogIndex,
     },
     /// The peers have changed. A majority of `voters` decides which digest is correct.
     PeersChanged {

@@ -193,7 +193,12 @@ impl Ports for SimPorts {
             }
             (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
             (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
-            (Some(Bug::LostAnswer), ToDelivery::LeadershipChanged { is_leader: false }) => {
+            (
+                Some(Bug::LostAnswer),
+                ToDelivery::LeadershipChanged {
+                    is_leader: false, ..
+                },
+            ) => {
                 if let Some(memory) = &self.memory {
                     memory.proposals.lock().take(|_| true);
                 }

@@ -31,8 +31,8 @@ wire_types! {
         pub id: String,
         /// Why the member was not compared, or `null` if it was.
         pub missing: Option<String>,
-        /// Whether the member's state came from another node's snapshot, and was not confirmed since. Such a member
-        /// does not count in a comparison.
+        /// Whether the member's state came from another node's snapshot, or from a log that its program could not fully
+        /// read, and was not confirmed since. Such a member does not count in a comparison.
         pub is_copy: bool,
         /// Whether the member differs from a majority of the voters.
         pub is_in_minority: bool,

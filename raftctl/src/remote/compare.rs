@@ -248,7 +248,7 @@ fn print(found: &Comparison, out: &mut Out) -> anyhow::Result<()> {
             out.line(printable(&format!("Node {id} was not compared: {why}.")))?;
         } else if member.is_copy && found.verdict != "equal" {
             out.line(printable(&format!(
-                "Node {id} does not count, because it has received its state from another node."
+                "Node {id} does not count, because it has received its state from another node, or could not read a part of the log."
             )))?;
         }
         for (name, part) in &member.parts {

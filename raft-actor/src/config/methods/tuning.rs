@@ -130,8 +130,8 @@ impl Config {
 
     /// Lets the node start although this program [changes the results](crate::NodeFailure::ChangedHistory) of stored commands.
     /// The error of that start has the code. It names one change of what this node has stored, so it has no effect on later
-    /// releases. The code for a snapshot accepts the loss of the fields that its error names.
-    /// Separate the codes of several nodes with commas.
+    /// releases. The code for a snapshot accepts the loss of the fields that its error names, and is needed until the
+    /// node's next snapshot. Separate several codes with commas.
     ///
     /// The state then differs from that of nodes with the previous program, so stop all nodes first. After the next snapshot,
     /// a rollback no longer brings the old results back.

@@ -4,8 +4,8 @@
 //! that entry. A node that differs from a majority has diverged: either its state machine is not deterministic, or its
 //! memory is corrupted. If no majority agrees, every node reports the disagreement.
 //!
-//! A copy, an outvoted node and a node with a damaged database take part, but their digests are no votes: they never stop
-//! a node with a state of its own.
+//! A copy, an outvoted node, a node in doubt and one with a damaged database take part, but their digests are no votes: they
+//! never stop a node with a state of its own.
 //!
 //! Limits: a node keeps its own digests for the last [`MAX_OWN_DIGESTS`] entries, and its peers' digests for the last
 //! [`MAX_COMPARED_ENTRIES`] announced entries. The digests with the highest indexes are dropped first, so a node cannot

@@ -127,6 +127,8 @@ impl<P: ApplierPorts> Applier<P> {
                 .send_to_node(FromDelivery::ResponsesTied { agreed, index }),
             Err(failure) => {
                 if let NodeFailure::Diverged { index, .. } = failure {
+                    // An older release can resolve the difference, and would leave the wrong outcomes behind.
+                    self.ports.save_outcomes(Vec::new().into());
                     self.ports.send_to_node(FromDelivery::Diverged(index));
                 }
                 self.fail(failure);
@@ -138,7 +140,7 @@ impl<P: ApplierPorts> Applier<P> {
         let Some(notes) = self.notes_for_digests() else {
             return;
         };
-        if notes.is_copy || notes.outvoted_at.is_some() {
+        if notes.is_copy || self.replica.borrow().may_be_wrong() {
             let message = FromDelivery::DigestWithoutVote(index, digest, announced);
             self.ports.send_to_node(message);
             return;

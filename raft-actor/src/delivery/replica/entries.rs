@@ -123,6 +123,7 @@ impl Replica {
                 index: at.index,
                 version: self.ledger.versions().machine,
                 is_refused,
+                was_stored: at.index <= self.last_at_start.index,
                 findings: &findings,
             })?;
         }

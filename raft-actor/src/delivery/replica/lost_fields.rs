@@ -6,6 +6,9 @@ use std::io::Read;
 use super::{Replica, Stall};
 use crate::machine::codec::{FIELD_ADVICE, IgnoredField, find_ignored_fields, find_omitted_fields};
 
+const WAYS_OUT: &str = "The snapshot is unchanged, so you can return to the previous program. If a newer program has written \
+                        it, upgrade this node";
+
 impl Replica {
     /// Restores the state machine from `from`.
     ///
@@ -13,7 +16,10 @@ impl Replica {
     /// The state machine has failed. Or it lacks a field, and the replica then waits for another program.
     pub(super) fn restore_without_loss(&mut self, from: &mut dyn Read) -> Result<(), String> {
         let (restored, found) = find_ignored_fields(|| self.restore_machine(from));
-        restored?;
+        restored.map_err(|why| match found.field_error {
+            Some(_) => format!("{why}. {WAYS_OUT}. {FIELD_ADVICE}"),
+            None => why,
+        })?;
 
         let mut lost = found.fields;
         lost.retain(|field| field.has_value);
@@ -24,19 +30,26 @@ impl Replica {
             return Ok(());
         }
 
+        let mut fields: Vec<_> = lost.iter().map(ToString::to_string).collect();
+        fields.dedup();
+        let fields = fields.join(", and of ");
+
         // The code names the fields, so it also holds for later snapshots that have only these.
-        let hashes: BTreeSet<_> = lost.iter().map(|field| field.key_hash).collect();
-        let Err(acceptance) = self.outcomes.check_accepted(&format!("{hashes:?}")) else {
+        let names: BTreeSet<_> = lost
+            .iter()
+            .map(|field| (field.type_name, field.key_hash))
+            .collect();
+        let Err(acceptance) = self.outcomes.check_accepted(&format!("{names:?}")) else {
+            tracing::warn!(
+                "as accepted, this program loses the value of {fields}. Keep `accept_changed_history` until this node's next \
+                 snapshot"
+            );
             return Ok(());
         };
 
         self.upgrade_stall = Stall::StateNotRestored;
-        let mut fields: Vec<_> = lost.iter().map(ToString::to_string).collect();
-        fields.dedup();
         Err(format!(
-            "this program would lose the value of {}. The snapshot is unchanged, so you can return to the previous \
-             program. If a newer program has written it, upgrade this node. {FIELD_ADVICE}. {acceptance}",
-            fields.join(", and of ")
+            "this program would lose the value of {fields}. {WAYS_OUT}. {FIELD_ADVICE}. {acceptance}"
         ))
     }
 
@@ -44,13 +57,15 @@ impl Replica {
     /// in its own snapshot too, or leaves them out of it.
     fn excuse_unread_fields(&mut self, lost: &mut Vec<IgnoredField>) -> Result<(), String> {
         let mut own = Vec::new();
-        let (written, omitted) = find_omitted_fields(|| self.write_state(&mut own));
+        let (written, mut omitted) = find_omitted_fields(|| self.write_state(&mut own));
         written.map_err(|error| error.to_string())?;
 
-        let (restored, unread) = find_ignored_fields(|| self.restore_machine(&mut own.as_slice()));
+        let (restored, found) = find_ignored_fields(|| self.restore_machine(&mut own.as_slice()));
         restored?;
 
-        lost.retain(|field| !unread.fields.iter().any(|it| field.is_same_field(it)));
+        // Another variant, or another type of the same name, can have a field with the lost one's name.
+        omitted.retain(|field| !found.is_read(field));
+        lost.retain(|field| !found.fields.iter().any(|it| field.is_same_field(it)));
         lost.retain(|field| !omitted.iter().any(|it| field.is_omitted_field(it)));
         Ok(())
     }

@@ -7,11 +7,12 @@
 //! Invariants:
 //! - Stored outcomes end at an entry that this node has applied without a failure. If the log has that entry, it is
 //!   committed.
-//! - They are replaced only when the state has reached their end.
-//! - Where no outcomes exist, a field that is lost while the node catches up raises a *doubt*, which the node then
-//!   [resolves](crate::group::compare) with a comparison.
+//! - They are replaced only when the state has reached their end, and are erased while the node's responses are disputed.
+//! - Where no outcomes exist, a field or a command that cannot be read while the node catches up raises a *doubt*, which
+//!   the node then [resolves](crate::group::compare) with a comparison.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use raft_core::{LogId, LogIndex};
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,9 @@ use crate::machine::codec::{FIELD_ADVICE, Findings, IgnoredField};
 /// With more ignored fields than this, the node forgets them, and checks only later entries.
 const MAX_FIELDS: usize = 1000;
 
+/// Takes the place of a field's hash if a whole command cannot be decoded.
+const WHOLE_COMMAND: u64 = 0;
+
 const RULE_ADVICE: &str = "To change a rule or a type, raise `supported_version`, and keep the old behaviour for earlier versions";
 
 /// The fields with a value that were ignored in applied commands.
@@ -34,6 +38,26 @@ struct IgnoredFields {
     from: LogIndex,
     /// The hash of each field's name, and the last entry that had it. A type can be renamed, so its name does not count.
     last_seen: BTreeMap<u64, LogIndex>,
+}
+
+impl IgnoredFields {
+    fn may_have_been_ignored(&self, key_hash: u64, index: LogIndex) -> bool {
+        index < self.from
+            || self
+                .last_seen
+                .get(&key_hash)
+                .is_some_and(|last| *last >= index)
+    }
+
+    /// Returns whether the field is ignored for the first time.
+    fn insert(&mut self, key_hash: u64, index: LogIndex) -> bool {
+        let is_new = self.last_seen.insert(key_hash, index).is_none();
+        if self.last_seen.len() > MAX_FIELDS {
+            self.from = index.next();
+            self.last_seen.clear();
+        }
+        is_new
+    }
 }
 
 /// The outcomes in their stored form. They are a MessagePack map, so later releases can add fields.
@@ -46,6 +70,10 @@ pub(super) struct StoredOutcomes {
     refused_from: LogIndex,
     /// The first and the last index of each run of refused commands.
     refused: Vec<(LogIndex, LogIndex)>,
+    /// The entries whose refusals are not binding. The node could not decode them when it applied its log again without
+    /// outcomes, so its earlier program may have applied them.
+    #[serde(default)]
+    unconfirmed: Option<RangeInclusive<LogIndex>>,
     ignored: IgnoredFields,
     /// Whether there was a doubt that the node had not noted yet. The next start takes the field itself for harmless.
     #[serde(default)]
@@ -76,36 +104,33 @@ impl StoredOutcomes {
         supported_version: u32,
     ) -> Option<(String, &'static str)> {
         let index = command.index;
-        match (self.was_refused(index), command.is_refused) {
-            (Some(false), true) => {
-                let (cause, advice) = match &command.findings.field_error {
-                    Some(error) => (format!(" ({})", error.escape_debug()), FIELD_ADVICE),
-                    None => (String::new(), RULE_ADVICE),
-                };
-                let change = format!(
-                    "refuses the command of entry {index}{cause}, which this node has applied"
-                );
-                return Some((change, advice));
-            }
-            (Some(true), false) => {
-                let change =
-                    format!("applies the command of entry {index}, which this node has refused");
-                return Some((change, RULE_ADVICE));
-            }
-            _ => {}
+        let was_refused = self.was_refused(index);
+        let is_unconfirmed = self
+            .unconfirmed
+            .as_ref()
+            .is_some_and(|range| range.contains(&index));
+        if was_refused == Some(false) && command.is_refused {
+            return Some(command.describe_refusal());
+        }
+        if was_refused == Some(true) && !command.is_refused && !is_unconfirmed {
+            let change =
+                format!("applies the command of entry {index}, which this node has refused");
+            return Some((change, RULE_ADVICE));
         }
 
         // Before a switch, a newer program must not use its new fields, so a rollback may ignore them.
         let is_rollback = supported_version.max(command.version) < self.supported_version;
-        if is_rollback || index < self.ignored.from {
+        if is_rollback {
             return None;
         }
 
-        let is_new = |field: &&IgnoredField| {
-            let last_seen = self.ignored.last_seen.get(&field.key_hash);
-            last_seen.is_none_or(|last| *last < index)
-        };
-        let field = command.lost_fields().find(is_new)?;
+        // A rebuild also applies the entries before the snapshot, whose refusals are not stored.
+        let is_new = |key_hash| !self.ignored.may_have_been_ignored(key_hash, index);
+        if was_refused.is_none() && command.findings.is_undecodable && is_new(WHOLE_COMMAND) {
+            return Some(command.describe_refusal());
+        }
+
+        let field = command.lost_fields().find(|field| is_new(field.key_hash))?;
         let change = format!("drops the value of {field}, in the command of entry {index}");
         Some((change, FIELD_ADVICE))
     }
@@ -117,6 +142,8 @@ pub(super) struct AppliedCommand<'a> {
     /// The version of the state machine at this entry.
     pub(super) version: u32,
     pub(super) is_refused: bool,
+    /// Whether the entry was in the log before this start.
+    pub(super) was_stored: bool,
     pub(super) findings: &'a Findings,
 }
 
@@ -124,6 +151,19 @@ impl AppliedCommand<'_> {
     fn lost_fields(&self) -> impl Iterator<Item = &IgnoredField> {
         let fields = self.findings.fields.iter();
         fields.filter(|field| field.has_value && !self.is_refused)
+    }
+
+    /// Describes the refusal of a command that was applied before, and how to avoid it.
+    fn describe_refusal(&self) -> (String, &'static str) {
+        let (cause, advice) = match &self.findings.field_error {
+            Some(error) => (format!(" ({})", error.escape_debug()), FIELD_ADVICE),
+            None => (String::new(), RULE_ADVICE),
+        };
+        let change = format!(
+            "refuses the command of entry {}{cause}, which this node has applied",
+            self.index
+        );
+        (change, advice)
     }
 }
 
@@ -137,10 +177,11 @@ pub(crate) struct Outcomes {
     /// Whether an operator has accepted the first change of `earlier`, and so also the later ones.
     is_change_accepted: bool,
     supported_version: u32,
+    unconfirmed: Option<RangeInclusive<LogIndex>>,
     ignored: IgnoredFields,
     /// The end of the stored outcomes, if they need no update at that entry.
     saved_index: LogIndex,
-    /// See [`HistoryEnd`](crate::shared::history_end). Until it is known, every entry can be history.
+    /// No later entry is [history](crate::shared::history_end). Until this is known, every entry can be.
     pub(crate) history_end: Option<LogIndex>,
     /// Whether there is a doubt that the node has not noted yet.
     pub(crate) has_new_doubt: bool,
@@ -159,6 +200,9 @@ impl Outcomes {
             has_new_doubt: earlier
                 .as_ref()
                 .is_some_and(|earlier| earlier.has_new_doubt),
+            unconfirmed: earlier
+                .as_ref()
+                .and_then(|earlier| earlier.unconfirmed.clone()),
             earlier,
             accepted_codes: accepted_codes.to_owned(),
             supported_version,
@@ -176,7 +220,15 @@ impl Outcomes {
             return Ok(());
         }
 
-        let setting = SettingSyntax::current().format_assignment("accept_changed_history", &code);
+        // A release can need one code for the snapshot and another for the log.
+        let given = self
+            .accepted_codes
+            .split(',')
+            .map(str::trim)
+            .filter(|it| !it.is_empty());
+        let codes: Vec<_> = [code.as_str()].into_iter().chain(given).collect();
+        let setting =
+            SettingSyntax::current().format_assignment("accept_changed_history", &codes.join(","));
         Err(format!(
             "To accept the changed data instead, stop all nodes, and start this one with {setting}"
         ))
@@ -189,7 +241,11 @@ impl Outcomes {
 
     /// Called when a snapshot or a database has provided the state up to `applied`. Adopts what is known about those entries.
     pub(super) fn resume_after(&mut self, applied: LogIndex) {
-        let Some(earlier) = self.earlier.as_ref().filter(|it| it.last.index >= applied) else {
+        // A newer program has read fields that this one would ignore.
+        let is_usable = |it: &&StoredOutcomes| {
+            it.last.index >= applied && it.supported_version <= self.supported_version
+        };
+        let Some(earlier) = self.earlier.as_ref().filter(is_usable) else {
             self.ignored.from = applied.next();
             return;
         };
@@ -228,40 +284,63 @@ impl Outcomes {
 
         let is_checked = earlier.is_some_and(|earlier| command.index >= earlier.ignored.from);
         for field in command.lost_fields() {
-            self.record_lost_field(field, command.index, is_checked);
+            if self.ignored.insert(field.key_hash, command.index) && !is_checked {
+                self.report_lost_field(field, command.index);
+            }
+        }
+        if command.findings.is_undecodable {
+            self.record_undecodable(command, is_checked);
         }
         Ok(())
     }
 
+    fn is_history(&self, index: LogIndex) -> bool {
+        self.history_end.is_none_or(|end| index <= end)
+    }
+
     #[cold]
-    fn record_lost_field(&mut self, field: &IgnoredField, index: LogIndex, is_checked: bool) {
-        let is_new = self
-            .ignored
-            .last_seen
-            .insert(field.key_hash, index)
-            .is_none();
-        let is_history = self.history_end.is_none_or(|end| index <= end);
-        if is_new && !is_checked && !is_history {
+    fn report_lost_field(&mut self, field: &IgnoredField, index: LogIndex) {
+        if self.is_history(index) {
+            self.raise_doubt(
+                index,
+                &format!("ignores {field}, which has a value in the log"),
+            );
+        } else {
             tracing::warn!(
                 %index,
                 "this program ignores {field}, which has a value. If other nodes read it, their states differ from this one: \
-                 upgrade this node before its next snapshot"
+                 give this node their program before its next snapshot"
             );
-        } else if is_new && !is_checked {
-            tracing::warn!(
-                %index,
-                "this program ignores {field}, which has a value in the log, so this node compares its state with the \
-                 others before it serves"
-            );
-            self.has_new_doubt = true;
+        }
+    }
+
+    #[cold]
+    fn record_undecodable(&mut self, command: &AppliedCommand<'_>, is_checked: bool) {
+        let index = command.index;
+        let is_new = self.ignored.insert(WHOLE_COMMAND, index);
+        if is_checked {
+            return;
         }
 
-        if self.ignored.last_seen.len() > MAX_FIELDS {
-            self.ignored = IgnoredFields {
-                from: index.next(),
-                last_seen: BTreeMap::new(),
-            };
+        if command.was_stored {
+            let known = self.unconfirmed.take().unwrap_or(index..=index);
+            self.unconfirmed = Some(index.min(*known.start())..=index.max(*known.end()));
         }
+        if is_new && self.is_history(index) {
+            self.raise_doubt(index, "cannot decode a command in the log");
+        }
+    }
+
+    fn raise_doubt(&mut self, index: LogIndex, cause: &str) {
+        tracing::warn!(%index, "this program {cause}, so this node compares its state with the others before it serves");
+        self.has_new_doubt = true;
+    }
+
+    /// Returns the stored form of no outcomes, unless that is stored already.
+    pub(super) fn erase(&mut self) -> Option<Vec<u8>> {
+        self.earlier = None;
+        let is_stored = std::mem::take(&mut self.saved_index) != LogIndex::ZERO;
+        is_stored.then(Vec::new)
     }
 
     /// Returns the outcomes up to the end of `ledger`, if the stored ones should be replaced. The log begins at `log_start`,
@@ -288,6 +367,7 @@ impl Outcomes {
             supported_version: self.supported_version,
             refused_from,
             refused,
+            unconfirmed: self.unconfirmed.clone(),
             ignored: self.ignored.clone(),
             has_new_doubt: self.has_new_doubt,
             hash: 0,
@@ -298,8 +378,8 @@ impl Outcomes {
 
 fn changed_history(index: LogIndex, change: &str, advice: &str, acceptance: &str) -> NodeFailure {
     let message = format!(
-        "this program would change the stored data, because it {change}. Nothing was changed, so you can return to the \
-         previous program. {advice}. A folder with only test data can be deleted. {acceptance}"
+        "this program would change the stored data, because it {change}. Later commands may change too. Nothing was changed, \
+         so you can return to the previous program. {advice}. A folder with only test data can be deleted. {acceptance}"
     );
     NodeFailure::ChangedHistory { index, message }
 }
@@ -309,6 +389,51 @@ mod tests {
     use raft_core::{Entry, EntryKind, Term};
 
     use super::*;
+
+    /// The outcomes of a program at version 1 that has read everything, and has a snapshot at their last entry.
+    fn stored_through_entry_5() -> StoredOutcomes {
+        StoredOutcomes {
+            last: LogId::new(Term(1), LogIndex(5)),
+            supported_version: 1,
+            refused_from: LogIndex(6),
+            refused: Vec::new(),
+            unconfirmed: None,
+            ignored: IgnoredFields {
+                from: LogIndex(1),
+                last_seen: BTreeMap::new(),
+            },
+            has_new_doubt: false,
+            hash: 0,
+        }
+    }
+
+    #[test]
+    fn a_rebuild_finds_a_command_before_the_snapshot_that_can_no_longer_be_decoded() {
+        let mut findings = Findings::default();
+        findings.is_undecodable = true;
+        let command = AppliedCommand {
+            index: LogIndex(3),
+            version: 1,
+            is_refused: true,
+            was_stored: true,
+            findings: &findings,
+        };
+
+        let mut earlier = stored_through_entry_5();
+        assert!(earlier.find_change(&command, 1).is_some());
+        earlier.ignored.insert(WHOLE_COMMAND, LogIndex(3));
+        assert_eq!(earlier.find_change(&command, 1), None);
+    }
+
+    #[test]
+    fn after_a_rollback_nothing_is_known_about_the_fields_that_the_newer_program_has_read() {
+        for (supported_version, known_from) in [(1, 1), (0, 6)] {
+            let earlier = stored_through_entry_5();
+            let mut outcomes = Outcomes::new(Some(earlier), supported_version, "");
+            outcomes.resume_after(LogIndex(5));
+            assert_eq!(outcomes.ignored.from, LogIndex(known_from));
+        }
+    }
 
     #[test]
     fn a_doubt_that_is_not_noted_yet_survives_a_restart() {

@@ -1,10 +1,11 @@
 //! Keeps a node from serving values that it has lost while it built its state.
 //!
 //! A node with a new disk has no earlier outcomes to compare with. If its program ignores a field that has a value in the log,
-//! it is *in doubt*, and serves only when a voter has the same state.
+//! or cannot decode a command there, it is *in doubt*, and serves only when a voter has the same state.
 //!
 //! Invariants:
 //! - A node waits only while a voter with the same version serves, and can provide a fingerprint.
+//! - Like a copy, a node in doubt has no vote, so new nodes cannot outvote the only one that has the data.
 //! - After a difference, only an equal comparison or an operator's decision ends the doubt.
 
 use std::time::Duration;
@@ -107,8 +108,9 @@ impl<P: Ports> Group<P> {
         if self.notes.get(DOUBT).is_none_or(|noted| noted < marker) {
             tracing::error!(
                 index = %marker,
-                "this node does not serve, because its state differs from the voters', and its program has ignored a field \
-                 of the log. If you have renamed that field, keep its old name with `#[serde(rename)]`. Then run `raftctl compare`"
+                "this node does not serve, because its state differs from the voters', and its program could not read a field or a \
+                 command of the log, which an earlier warning names. Return to the previous program, or keep the old name of a \
+                 renamed field with `#[serde(rename)]`. Trusting another node does not correct the program"
             );
             self.note_difference(marker);
             self.set_note(DOUBT, Some(marker));

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::{LogId, LogIndex};
-use raft_storage::notes::COPY;
+use raft_storage::notes::{COPY, DOUBT};
 
 pub(crate) use self::request::CompareReply;
 pub(crate) use self::status::ReplicaStatus;
@@ -141,7 +141,8 @@ impl<P: Ports> Group<P> {
 
         comparer.record_marker(index, self.view.now.instant);
         comparer.has_fingerprints = !pinned.writer.as_ref().is_ok_and(|it| it.0.is_none());
-        comparer.own.is_copy = self.notes.get(COPY).is_some();
+        let is_in_doubt = self.notes.get(DOUBT).is_some() || self.ports.applied().has_new_doubt;
+        comparer.own.is_copy = self.notes.get(COPY).is_some() || is_in_doubt;
         comparer.own.version = comparer
             .has_fingerprints
             .then_some(self.ports.applied().supported.machine);

@@ -28,7 +28,7 @@ pub(crate) struct ReplicaStatus {
     /// The version that the sender's state machine supports, or `None` if that state machine has no fingerprints. Only
     /// nodes with the same version are compared.
     pub(super) version: Option<u32>,
-    /// Whether the sender was a copy at that marker.
+    /// Whether the sender was a copy or in doubt at that marker.
     pub(super) is_copy: bool,
     /// Whether the sender is outvoted now.
     pub(super) is_outvoted: bool,

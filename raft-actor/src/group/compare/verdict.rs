@@ -28,7 +28,7 @@ struct Ballot<'a> {
     /// The hash of the member's responses, if it was left out of `fingerprint`.
     ignored_responses: Option<PartHash>,
     compares_responses: bool,
-    /// Whether the member's state came from another node, and no comparison has confirmed it since.
+    /// Whether the member's state came from another node or is in doubt, and no comparison has confirmed it since.
     is_copy: bool,
 }
 

@@ -355,9 +355,12 @@ impl<P: Ports> Group<P> {
             .log_clock
             .on_leader_changed(leader.is_some(), is_leader.then_some(term), now);
 
-        if matches!(self.view.life, Lifecycle::Running(_)) {
-            self.ports
-                .deliver(ToDelivery::LeadershipChanged { is_leader });
+        if let Some(raft) = self.view.life.running() {
+            let last_index = raft.last().index;
+            self.ports.deliver(ToDelivery::LeadershipChanged {
+                is_leader,
+                last_index,
+            });
         }
         self.reroute_proposals(leader, term);
         if leader.is_some() {

@@ -175,7 +175,7 @@ impl<'c, S: Serializer> Serializer for EncodeWrapper<'c, S> {
         let position = self.wrap((), 0, 0);
         let fields = self.inner.serialize_struct(name, len)?;
         Ok(FieldWriter {
-            struct_name: Some(name),
+            type_name: name,
             inner: position.wrap(fields, 0, 0),
         })
     }
@@ -192,7 +192,7 @@ impl<'c, S: Serializer> Serializer for EncodeWrapper<'c, S> {
             .inner
             .serialize_struct_variant(name, index, variant, len)?;
         Ok(FieldWriter {
-            struct_name: None,
+            type_name: name,
             inner: position.wrap(fields, 0, 0),
         })
     }

@@ -10,7 +10,7 @@
 //! are not seen here.
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::fmt;
+use std::{fmt, ptr};
 
 use twox_hash::XxHash3_64;
 
@@ -28,8 +28,8 @@ const MAX_EMPTY_VALUE_BYTES: usize = 4096;
 
 /// Old nodes would ignore the new name of a field that only has an alias.
 pub(crate) const FIELD_ADVICE: &str = "If you have renamed a field, keep its stored name with `#[serde(rename)]`. An `alias` is \
-    enough only if you stop all nodes together. To drop a field on purpose, keep it as `#[serde(default, skip_serializing)] name: \
-    IgnoredAny`. Other changes need a higher `supported_version`";
+    enough only if you stop all nodes together. To drop a field that has never affected a result, keep it as `#[serde(default, \
+    skip_serializing)] name: IgnoredAny`. Other changes need a higher `supported_version`";
 
 thread_local! {
     /// What this thread has found so far, or `None` outside of [`find_ignored_fields`].
@@ -41,6 +41,24 @@ pub(crate) struct Findings {
     pub(crate) fields: Vec<IgnoredField>,
     /// Serde's error, if a command could not be decoded because of the name of a field.
     pub(crate) field_error: Option<String>,
+    /// Whether a command was refused because it could not be decoded, for any reason.
+    pub(crate) is_undecodable: bool,
+    structs: Vec<KnownFields>,
+}
+
+impl Findings {
+    /// Whether a decoded type of the same name, or a variant of it, reads `field`.
+    pub(crate) fn is_read(&self, field: &OmittedField) -> bool {
+        self.structs
+            .iter()
+            .any(|known| known.type_name == field.type_name && known.keys.contains(&field.key))
+    }
+}
+
+/// The keys that a struct or a variant reads.
+struct KnownFields {
+    type_name: &'static str,
+    keys: &'static [&'static str],
 }
 
 /// A field that a value has, but the type that has decoded it does not.
@@ -61,10 +79,9 @@ impl IgnoredField {
         self.key_hash == other.key_hash && self.type_name == other.type_name
     }
 
-    /// Never holds for a variant, because another variant of its enum can have the same key.
     pub(crate) fn is_omitted_field(&self, other: &OmittedField) -> bool {
         self.key_hash == XxHash3_64::oneshot(other.key.as_bytes())
-            && Some(self.type_name) == other.struct_name
+            && self.type_name == other.type_name
     }
 }
 
@@ -91,15 +108,28 @@ pub(super) fn is_searching() -> bool {
     FOUND.with_borrow(Option::is_some)
 }
 
-/// Passes the reason why a command cannot be decoded to [`find_ignored_fields`]. Other errors can quote values.
+/// Passes the reason why a value cannot be decoded to [`find_ignored_fields`]. Other errors can quote data.
 pub(super) fn record_decode_error(error: &str) {
-    if error.starts_with("missing field `") || error.starts_with("unknown field `") {
-        FOUND.with_borrow_mut(|all| {
-            if let Some(all) = all {
-                all.field_error = Some(error.to_owned());
-            }
-        });
-    }
+    let field_error = if error.starts_with("missing field `") {
+        error.to_owned()
+    } else if let Some(rest) = error.strip_prefix("unknown field `") {
+        match rest.split('`').next().filter(|key| is_field_name(key)) {
+            Some(name) => format!("unknown field `{name}`"),
+            None => "an unknown field".to_owned(),
+        }
+    } else {
+        return;
+    };
+    update_findings(|all| all.field_error = Some(field_error));
+}
+
+/// Tells [`find_ignored_fields`] that the command was refused because it cannot be decoded.
+pub(crate) fn record_undecodable() {
+    update_findings(|all| all.is_undecodable = true);
+}
+
+fn update_findings(update: impl FnOnce(&mut Findings)) {
+    FOUND.with_borrow_mut(|all| all.as_mut().map(update));
 }
 
 /// A struct, or a variant with named fields, that is being decoded.
@@ -133,6 +163,7 @@ pub(super) struct FieldSearch {
     /// The name of the enum whose variant is decoded next.
     pub(super) enum_name: Cell<&'static str>,
     found: RefCell<Vec<IgnoredField>>,
+    structs: RefCell<Vec<KnownFields>>,
 }
 
 impl FieldSearch {
@@ -149,6 +180,17 @@ impl FieldSearch {
         fields: &'static [&'static str],
         level: usize,
     ) -> Option<CurrentStruct> {
+        let mut structs = self.structs.borrow_mut();
+        let is_same = |known: &KnownFields| {
+            ptr::eq(known.keys, fields) && ptr::eq(known.type_name, type_name)
+        };
+        if !structs.iter().any(is_same) {
+            structs.push(KnownFields {
+                type_name,
+                keys: fields,
+            });
+        }
+
         self.current.replace(Some(CurrentStruct {
             type_name,
             fields,
@@ -239,10 +281,9 @@ impl FieldSearch {
             }
         }
 
-        FOUND.with_borrow_mut(|all| {
-            if let Some(all) = all {
-                all.fields.extend(found);
-            }
+        update_findings(|all| {
+            all.fields.extend(found);
+            all.structs.extend(self.structs.into_inner());
         });
     }
 }
@@ -377,6 +418,24 @@ mod tests {
         assert_eq!(
             ignored::<Vec<Account>>(&accounts([0, 7, 0])),
             ["Account.limit"]
+        );
+    }
+
+    #[test]
+    fn an_error_names_an_unknown_key_only_if_it_looks_like_a_field() {
+        let shown = |error| {
+            find_ignored_fields(|| record_decode_error(error))
+                .1
+                .field_error
+                .unwrap()
+        };
+        assert_eq!(
+            shown("unknown field `note`, expected `text`"),
+            "unknown field `note`"
+        );
+        assert_eq!(
+            shown("unknown field `sk_live_51Hx9`, expected `text`"),
+            "an unknown field"
         );
     }
 

@@ -13,8 +13,8 @@ thread_local! {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OmittedField {
-    /// `None` for a variant of an enum.
-    pub(crate) struct_name: Option<&'static str>,
+    /// The name of the struct, or of the enum whose variant has the field.
+    pub(crate) type_name: &'static str,
     pub(crate) key: &'static str,
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn find_omitted_fields<R>(call: impl FnOnce() -> R) -> (R, BTreeSet<O
 
 /// Writes the fields of a struct or a variant, and passes those that are left out to [`find_omitted_fields`].
 pub(super) struct FieldWriter<W> {
-    pub(super) struct_name: Option<&'static str>,
+    pub(super) type_name: &'static str,
     pub(super) inner: W,
 }
 
@@ -44,7 +44,7 @@ macro_rules! write_fields {
             }
 
             fn skip_field(&mut self, key: &'static str) -> Result<(), W::Error> {
-                record(OmittedField { struct_name: self.struct_name, key });
+                record(OmittedField { type_name: self.type_name, key });
                 self.inner.skip_field(key)
             }
 

@@ -6,7 +6,7 @@ mod first_state;
 mod releases;
 mod state;
 
-use raft_actor::{BytesStateMachine, Raft};
+use raft_actor::{BytesStateMachine, NodeId, Raft};
 use releases::{Notebook, Release};
 
 use crate::support::{Cluster, MANUAL_SNAPSHOTS, quick_elections};
@@ -35,15 +35,22 @@ async fn lines<R: Release>(node: &Raft) -> Vec<String> {
     read.await.unwrap().value
 }
 
+/// Makes the disk of a stopped node look like one of a release without outcomes.
+fn erase_outcomes(cluster: &Cluster, id: u64) {
+    let mut opened = cluster.disk(id).open(Some(NodeId(id))).unwrap();
+    opened.store.save_outcomes(&[]).unwrap();
+    opened.store.close().unwrap();
+}
+
 /// Returns why node `id` does not start with `machine`.
 async fn refusal(cluster: &Cluster, id: u64, machine: impl BytesStateMachine) -> String {
     let started = Raft::start_with(cluster.config(id), machine).await;
     started.expect_err("the node has started").to_string()
 }
 
-/// Returns the code that accepts the change in `error`. The setting is a method or a flag.
+/// Returns the codes that accept the change in `error`. The setting is a method or a flag.
 fn code_in(error: &str) -> String {
     let (_, rest) = error.rsplit_once("history").unwrap();
-    let mut words = rest.split(|it: char| !it.is_alphanumeric());
+    let mut words = rest.split(|it: char| !it.is_alphanumeric() && it != ',');
     words.find(|word| !word.is_empty()).unwrap().to_owned()
 }

@@ -38,6 +38,21 @@ struct Old {
     cache: u64,
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     hint: Option<u64>,
+    status: Status,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Status {
+    Open {
+        #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+        clerk: Option<u64>,
+    },
+}
+
+impl Default for Status {
+    fn default() -> Self {
+        Self::Open { clerk: Some(1) }
+    }
 }
 
 impl Account for Old {
@@ -59,12 +74,14 @@ struct Renamed {
     #[serde(default)]
     cache: u64,
     hint: Option<u64>,
+    status: Status,
     #[serde(default)]
     card: Card,
 }
 
-/// Leaves out a field that has the name of the lost one.
+/// Has the name of the type with the lost field, and leaves out a field with that one's name.
 #[derive(Default, Serialize, Deserialize)]
+#[serde(rename = "Renamed")]
 struct Card {
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<u64>,
@@ -80,9 +97,28 @@ struct DroppedOnPurpose {
     #[serde(skip_deserializing)]
     cache: u64,
     hint: Option<u64>,
+    status: Status,
 }
 
 impl Account for DroppedOnPurpose {}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(tag = "type")]
+struct AlsoDropped {
+    #[serde(skip_deserializing)]
+    cache: u64,
+    hint: Option<u64>,
+    status: Status,
+}
+
+impl Account for AlsoDropped {}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Required {
+    overdraft: u64,
+}
+
+impl Account for Required {}
 
 async fn open_account(node: &Raft) {
     node.apply::<Bank<Old>>(&"Annabel".to_owned())
@@ -125,6 +161,19 @@ async fn only_a_field_whose_value_would_be_lost_fails_the_start() {
 
     let cluster = cluster.configure(|config| config.accept_changed_history(code_in(&error)));
     stop_all(cluster.handles_with(Bank::<Renamed>::default).await).await;
+
+    // The code does not cover a field of that name in another type, and the next error keeps it.
+    let next = refusal(&cluster, 1, Bank::<AlsoDropped>::default()).await;
+    assert!(
+        code_in(&next).ends_with(&format!(",{}", code_in(&error))),
+        "{next}"
+    );
+
+    let error = refusal(&cluster, 1, Bank::<Required>::default()).await;
+    assert!(
+        error.contains("missing field `overdraft`") && error.contains("serde(rename)"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
