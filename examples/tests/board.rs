@@ -130,6 +130,8 @@ fn all_nodes_have_the_same_posts_after_the_leader_is_killed() {
     let leader = (0..3)
         .max_by_key(|at| nodes[*at].last_term_as_leader())
         .unwrap();
+    // The leader notes twice a second what it has applied, and delivers that at its next start.
+    std::thread::sleep(Duration::from_secs(2));
     drop(nodes.remove(leader));
 
     // Meanwhile, one archiver cannot write, so its supervisor restarts it.
@@ -147,7 +149,19 @@ fn all_nodes_have_the_same_posts_after_the_leader_is_killed() {
     });
     fs::rename(&moved, &nodes[1].archive).unwrap();
 
-    nodes.push(start(leader));
+    // The restarted node prints its own posts first, and then receives a snapshot that has them too.
+    for node in &nodes {
+        node.process.signal(Signal::STOP);
+    }
+    let restarted = start(leader);
+    restarted.wait_until("lacks its own posts", || {
+        restarted.output.text().contains("post 0\n")
+    });
+    for node in &nodes {
+        node.process.signal(Signal::CONT);
+    }
+
+    nodes.push(restarted);
     for node in &nodes {
         assert_eq!(node.posts(90), posts);
     }

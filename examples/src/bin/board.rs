@@ -65,13 +65,6 @@ impl Board {
         }
     }
 
-    fn print(self) {
-        for (index, Post { author, text }) in self.0 {
-            let line = format!("#{index} {author}: {text}");
-            println!("{}", line.replace(char::is_control, " "));
-        }
-    }
-
     /// Writes a file for each post. A cursor can repeat a post, which then only overwrites its own file.
     fn save(self, folder: &Path) -> Result<()> {
         for (index, Post { author, text }) in self.0 {
@@ -84,7 +77,21 @@ impl Board {
 }
 
 /// Prints the board at each start of the program, and then each new post.
-struct Printer;
+#[derive(Default)]
+struct Printer {
+    last_printed: LogIndex,
+}
+
+impl Printer {
+    /// A snapshot also has the posts that were delivered before it, so this skips them.
+    fn print(&mut self, board: &Board) {
+        for (&index, Post { author, text }) in board.0.range(self.last_printed.next()..) {
+            let line = format!("#{index} {author}: {text}");
+            println!("{}", line.replace(char::is_control, " "));
+            self.last_printed = index;
+        }
+    }
+}
 
 impl Actor for Printer {
     type Context = Context<Self>;
@@ -94,7 +101,7 @@ impl Handler<Delivered> for Printer {
     type Result = ();
 
     fn handle(&mut self, event: Delivered, _: &mut Context<Self>) {
-        Board::from_event(&event).print();
+        self.print(&Board::from_event(&event));
     }
 }
 
@@ -103,7 +110,7 @@ impl Handler<Compacted> for Printer {
 
     fn handle(&mut self, compacted: Compacted, _: &mut Context<Self>) {
         match Board::from_snapshot(compacted) {
-            Ok(board) => board.print(),
+            Ok(board) => self.print(&board),
             Err(error) => eprintln!("cannot show the older posts: {error}"),
         }
     }
@@ -200,7 +207,7 @@ async fn main() -> Result<()> {
     let raft = RaftActor::start_with(config, Board::default()).await?;
     let mut signals = Signals::listen()?;
 
-    let printer = Printer.start();
+    let printer = Printer::default().start();
     let subscribe = Subscribe::from_start(printer.clone().recipient::<Delivered>())
         .or_compacted(printer.recipient());
     raft.send(subscribe).await??;

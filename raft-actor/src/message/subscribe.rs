@@ -54,8 +54,8 @@ pub struct DeliveredBatch(pub Arc<Vec<Delivered>>);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub enum Compacted {
-    /// The state that the missing commands have produced, if the node has a state machine. Delivery continues after the
-    /// last entry that the snapshot covers.
+    /// The state that the missing commands have produced, if the node has a state machine. It is the whole state, so it
+    /// also includes the commands that were already delivered. Delivery continues after the last entry that the snapshot covers.
     Snapshot(SnapshotReader),
     /// The missing commands cannot be delivered, because the node has no state machine, and its log keeps only as many
     /// entries as configured with [`Config::retention`](crate::Config::retention).
