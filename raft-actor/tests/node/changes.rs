@@ -398,6 +398,13 @@ async fn changes_are_queued_up_to_a_limit() {
     }
     assert_eq!(seen.len(), 12);
 
+    // A slow node repeats its requests, and a repetition that arrives after the answer is queued again. These requests
+    // wait until such repetitions have left the queue.
+    for at in [asked, other] {
+        let sent = cluster[at].spawn_send(set_priority(leader, 100));
+        sent.await.unwrap().unwrap();
+    }
+
     // Requests that exceed the queue limit are refused at once, and do not affect the queued requests.
     let disks = [asked, other].map(|id| cluster.disk(id));
     disks.iter().for_each(|disk| disk.hold());
