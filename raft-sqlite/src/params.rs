@@ -1,8 +1,6 @@
 //! Converts the parameters of a statement into values that can be sent to other nodes.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 pub(crate) use raft_actor::sql::Value;
 use rusqlite::types::ValueRef;
@@ -54,8 +52,8 @@ pub(crate) fn as_ref(value: &Value) -> ValueRef<'_> {
 /// | any number, of different types | a `Vec<rusqlite::types::Value>` |
 /// | with names | this crate's [`named_params!`](crate::named_params): `named_params! {":name": "ann", ":age": 7}` |
 ///
-/// For SQLite, `$1` is a name and not a number. So `$2` receives the first value if it comes before `$1`, and the crate
-/// logs a warning. Write `?1` and `?2` instead.
+/// For SQLite, `$1` is a name and not a number. So `$2` would receive the first value if it comes before `$1`, and the
+/// call fails. Write `?1` and `?2` instead.
 pub trait Params {
     /// Calls `each` with the values in their order.
     fn for_each(&self, each: &mut dyn FnMut(&dyn ToSql));
@@ -212,13 +210,11 @@ pub(crate) fn to_values(sql: &str, params: &impl Params) -> Result<Vec<Value>, S
         return named.in_order(sql);
     }
 
-    if let Some(name) = misplaced_number(sql)
-        && is_first_warning(sql)
-    {
-        tracing::warn!(
-            "SQLite numbers parameters in the order of their appearance, so {name} does not receive that value. Write \
-             ?1 instead of $1, and so on, in: {sql:.200}"
-        );
+    if let Some((name, number)) = misplaced_number(sql) {
+        return Err(format!(
+            "{name} would receive value number {number}, because SQLite numbers such parameters in the order of their \
+             appearance. Write ?1 instead of $1, and so on"
+        ));
     }
 
     let mut values = Vec::new();
@@ -226,8 +222,8 @@ pub(crate) fn to_values(sql: &str, params: &impl Params) -> Result<Vec<Value>, S
     values.into_iter().collect()
 }
 
-/// Finds a parameter such as `$2` that is not the second one.
-fn misplaced_number(sql: &str) -> Option<&str> {
+/// Finds a parameter such as `$2` that is not the second one. Returns it with the number that SQLite gives it.
+fn misplaced_number(sql: &str) -> Option<(&str, usize)> {
     // Most statements need no closer look.
     let has_number = sql
         .as_bytes()
@@ -237,21 +233,9 @@ fn misplaced_number(sql: &str) -> Option<&str> {
         return None;
     }
 
-    let is_misplaced = |(place, name): &(usize, &str)| {
-        !name.starts_with('?') && name[1..].parse().is_ok_and(|n: usize| n != *place)
-    };
-    (1..)
-        .zip(tokens::parameters(sql))
-        .find(is_misplaced)
-        .map(|(_, name)| name)
-}
-
-/// Limits the warnings to one for each statement, and to 100 statements.
-fn is_first_warning(sql: &str) -> bool {
-    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    WARNED
-        .lock()
-        .is_ok_and(|mut warned| warned.len() < 100 && warned.insert(sql.to_owned()))
+    tokens::numbered_parameters(sql).find(|(name, number)| {
+        !name.starts_with('?') && name[1..].parse().is_ok_and(|n: usize| n != *number)
+    })
 }
 
 #[cfg(test)]
@@ -261,8 +245,10 @@ mod tests {
     #[test]
     fn a_number_in_a_name_must_match_its_place() {
         for (sql, expected) in [
-            ("UPDATE t SET a = $2 WHERE id = $1", Some("$2")),
-            ("SELECT :1, :3", Some(":3")),
+            ("UPDATE t SET a = $2 WHERE id = $1", Some(("$2", 1))),
+            ("SELECT :1, :3", Some((":3", 2))),
+            ("SELECT @name, @1", Some(("@1", 2))),
+            ("SELECT ?2, $3, ?1, $4", None),
             ("SELECT $1, $2, $1, '$4', ?4, $name", None),
         ] {
             assert_eq!(misplaced_number(sql), expected, "{sql}");

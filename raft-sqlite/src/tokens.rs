@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-fn is_word_char(c: char) -> bool {
+pub(crate) fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii()
 }
 
@@ -95,16 +95,25 @@ pub(crate) fn parameters(sql: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Returns how many values a statement needs, which is the highest number of a parameter.
-pub(crate) fn parameter_count(sql: &str) -> usize {
+/// Returns the [`parameters`], each with the number of the value that it receives, counted from 1.
+pub(crate) fn numbered_parameters(sql: &str) -> impl Iterator<Item = (&str, usize)> {
     let mut highest: usize = 0;
-    for parameter in parameters(sql) {
-        highest = match parameter.strip_prefix('?').map(str::parse) {
-            Some(Ok(number)) => highest.max(number),
+    parameters(sql).into_iter().map(move |parameter| {
+        let number = match parameter.strip_prefix('?').map(str::parse) {
+            Some(Ok(number)) => number,
             _ => highest.saturating_add(1),
         };
-    }
-    highest
+        highest = highest.max(number);
+        (parameter, number)
+    })
+}
+
+/// Returns how many values a statement needs, which is the highest number of a parameter.
+pub(crate) fn parameter_count(sql: &str) -> usize {
+    numbered_parameters(sql)
+        .map(|(_, number)| number)
+        .max()
+        .unwrap_or(0)
 }
 
 pub(crate) fn is_one_of(token: &str, words: &[&str]) -> bool {

@@ -16,6 +16,40 @@ fn user(row: &Row<'_>) -> rusqlite::Result<(i64, String)> {
 }
 
 #[tokio::test]
+async fn a_numbered_name_never_receives_another_value() {
+    let (_cluster, nodes) = start_with_users(1).await;
+    let db = &nodes[0];
+    let insert = "INSERT INTO users (id, name) VALUES ($1, $2), ($2, $1)";
+    db.execute(insert, (1, 2)).await.unwrap();
+
+    let update = "UPDATE users SET name = $2 WHERE id = $1";
+    let errors = [
+        db.execute(update, (1, 2)).await.unwrap_err(),
+        db.transaction([Statement::new(update, (1, 2))])
+            .await
+            .unwrap_err(),
+        db.query("SELECT $2, $1", (1, 2), |_| Ok(()))
+            .await
+            .unwrap_err(),
+    ];
+    for error in errors {
+        assert!(
+            error.to_string().contains("Write ?1 instead of $1"),
+            "{error}"
+        );
+        assert!(error.is_certainly_not_applied());
+    }
+
+    db.execute(update, named_params! {"$1": 1, "$2": "ann"})
+        .await
+        .unwrap();
+    assert_eq!(
+        select(db, "SELECT name FROM users ORDER BY id").await,
+        "ann, 1"
+    );
+}
+
+#[tokio::test]
 async fn one_function_converts_queried_and_returned_rows() {
     let (_cluster, nodes) = start_with_users(1).await;
     let db = nodes[0].clone();
